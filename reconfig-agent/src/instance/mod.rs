@@ -16,6 +16,7 @@
 
 mod bootstrap;
 mod commit;
+mod control;
 mod error;
 pub mod files;
 mod identify;
