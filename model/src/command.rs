@@ -1,8 +1,8 @@
 //! What may be asked of the partition map, and how it refuses.
 
 use crate::{
-    ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Lineage, NodeId, NodeRecord, OperationId,
-    OperationState, ReplicaId, ReplicaState, ServerId, ServerOption, Step,
+    ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, Lineage, NodeId, NodeRecord,
+    OperationId, OperationState, ReplicaId, ReplicaState, ServerId, ServerOption, Step,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -117,6 +117,26 @@ pub enum Command {
     },
     /// Gives the cluster its id, once. Since 0.2.
     NameCluster(ClusterId),
+    /// Replaces all facts of a node. Since 0.3, like the commands below.
+    SetNodeFacts {
+        node: NodeId,
+        facts: Facts,
+    },
+    /// Sets the named facts and keeps the others. An empty value removes a fact.
+    SetDatabaseFacts {
+        database: DatabaseId,
+        facts: Facts,
+    },
+    /// [`Command::CreateDatabase`] and the database's first facts, atomically.
+    CreateDatabaseWithFacts {
+        server: String,
+        name: String,
+        placement: Vec<NodeId>,
+        now_ms: u64,
+        facts: Facts,
+    },
+    /// Sets the named settings and keeps the others. An empty value removes a setting.
+    SetClusterSettings(Facts),
 }
 
 /// A change of one database's record, compare-and-set on its version.

@@ -13,6 +13,7 @@ pub mod database;
 pub mod disk;
 pub mod epoch;
 pub mod event;
+pub mod facts;
 pub mod ids;
 pub mod lsn;
 pub mod map;
@@ -35,6 +36,7 @@ pub use database::{
 pub use disk::{DiskReport, DiskState, Kept};
 pub use epoch::Epoch;
 pub use event::{Event, EventKind, StepTime};
+pub use facts::Facts;
 pub use ids::{ClusterId, DatabaseId, NodeId, OperationId, ReplicaId, ServerId};
 pub use lsn::{Lsn, Timeline};
 pub use map::{NodeRecord, PartitionMap};

@@ -34,6 +34,13 @@ pub struct PartitionMap {
     /// which earlier releases read: whoever keeps a map keeps this beside it.
     #[serde(skip)]
     pub cluster: Option<ClusterId>,
+    /// Since 0.3, and stored beside the map like `cluster`, as are the facts below. See [`crate::facts`].
+    #[serde(skip)]
+    pub cluster_settings: Facts,
+    #[serde(skip)]
+    pub node_facts: BTreeMap<NodeId, Facts>,
+    #[serde(skip)]
+    pub database_facts: BTreeMap<DatabaseId, Facts>,
 }
 
 /// What a node says of itself.
@@ -128,6 +135,12 @@ impl PartitionMap {
                     Ok(Applied::Done)
                 }
             },
+            Command::SetNodeFacts { node, facts } => self.set_node_facts(node, facts),
+            Command::SetDatabaseFacts { database, facts } => self.set_database_facts(database, facts),
+            Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts } => {
+                self.create_with_facts(Command::CreateDatabase { server, name, placement, now_ms }, facts)
+            }
+            Command::SetClusterSettings(settings) => self.set_cluster_settings(settings),
             Command::Noted { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);
@@ -273,7 +286,7 @@ impl PartitionMap {
                     "only a database that is being dropped can be removed".to_owned(),
                 ));
             }
-            self.databases.remove(&id);
+            self.remove_database(id);
             return Ok(Applied::Done);
         }
         let mut next = self.database(id)?.clone();

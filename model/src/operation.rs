@@ -130,6 +130,7 @@ impl Operation {
     pub fn answers(&self, command: &Command) -> bool {
         match (command, &self.kind) {
             (Command::CreateDatabase { server, name, .. }, OperationKind::CreateDatabase)
+            | (Command::CreateDatabaseWithFacts { server, name, .. }, OperationKind::CreateDatabase)
             | (Command::DropDatabase { server, name, .. }, OperationKind::DropDatabase) => {
                 self.target == format!("{server}.{name}")
             }

@@ -300,7 +300,7 @@ impl PartitionMap {
             record.version += 1;
             // Whoever waited for the end may use the name again.
             if record.phase == Phase::Dropping {
-                self.databases.remove(&database);
+                self.remove_database(database);
             }
         }
         let ended: Vec<OperationId> =

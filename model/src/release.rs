@@ -16,6 +16,8 @@ pub struct Release {
 impl Release {
     /// Leases are asked of a replica, not only of its node.
     pub const V0_2: Release = Release { major: 0, minor: 2 };
+    /// The map holds cluster settings, and facts of nodes and databases.
+    pub const V0_3: Release = Release { major: 0, minor: 3 };
 
     /// Of a version such as `0.2.1`. What cannot be read counts as the oldest.
     pub fn of(version: &str) -> Release {

@@ -14,6 +14,8 @@ pub(crate) const OUTCOMES_KEPT: usize = 4096;
 const FORMAT: u8 = 2;
 /// The same with the cluster's id behind it. Written once there is one, when all nodes read it.
 const FORMAT_WITH_CLUSTER: u8 = 3;
+/// The same with an optional id, then settings and facts. Written once there are any, when all nodes read it.
+const FORMAT_WITH_FACTS: u8 = 4;
 
 /// Outcomes of recent proposals. A proposal that comes a second time gets the outcome of the first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +57,12 @@ impl MapState {
     }
 
     pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
-        match self.map.cluster {
+        let map = &self.map;
+        if map.has_facts() {
+            let beside = (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts);
+            return postcard::to_extend(&(self, beside), vec![FORMAT_WITH_FACTS]);
+        }
+        match map.cluster {
             None => postcard::to_extend(self, vec![FORMAT]),
             Some(cluster) => postcard::to_extend(&(self, cluster), vec![FORMAT_WITH_CLUSTER]),
         }
@@ -70,7 +77,14 @@ impl MapState {
                 Arc::make_mut(&mut state.map).cluster = Some(cluster);
                 Ok(state)
             }
-            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_CLUSTER}")),
+            Some((&FORMAT_WITH_FACTS, rest)) => {
+                let (mut state, beside): (MapState, _) =
+                    postcard::from_bytes(rest).map_err(|e| e.to_string())?;
+                let map = Arc::make_mut(&mut state.map);
+                (map.cluster, map.cluster_settings, map.node_facts, map.database_facts) = beside;
+                Ok(state)
+            }
+            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_FACTS}")),
             None => Err("an empty snapshot".to_owned()),
         }
     }
@@ -123,6 +137,14 @@ mod tests {
         // Earlier releases read it as long as there is no id.
         assert_eq!(state.encode().unwrap()[0], 2);
         Arc::make_mut(&mut state.map).cluster = Some(ClusterId(7));
+        assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
+        // Release 0.2 reads it as long as there are no facts.
+        assert_eq!(state.encode().unwrap()[0], 3);
+        let facts = |value: &str| quorate_model::Facts::from([("name".to_owned(), value.to_owned())]);
+        let map = Arc::make_mut(&mut state.map);
+        map.cluster_settings = facts("cluster");
+        map.node_facts.insert(NodeId(1), facts("node"));
+        map.database_facts.insert(quorate_model::DatabaseId(2), facts("database"));
         assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
         assert!(MapState::decode(&[9, 0]).is_err());
         assert!(MapState::decode(&[]).is_err());

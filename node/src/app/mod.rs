@@ -6,6 +6,7 @@
 mod bridges;
 pub mod control;
 mod disks;
+mod facts;
 mod operator;
 mod run;
 mod streams;
@@ -80,6 +81,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
     let node = plan.record.id;
     let postgres = Postgres::locate(plan.pg_bin.as_deref())?;
     let user = OsUser::for_instances()?;
+    let facts = facts::collect(&plan);
     let identity = Identity::load(node, &plan.tls_dir)?;
     let replicas_dir = plan.data_dir.join("replicas");
     std::fs::create_dir_all(&replicas_dir)?;
@@ -136,6 +138,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
         host: PostgresHost::new(host_config, peers.clone()),
     };
     let agent = control::start(ground, stop.clone()).await?;
+    facts::register(&map, node, facts, &stop).await;
 
     let admission = Admission::new(plan.max_sessions_node, plan.max_sessions_server);
     let proxy = Proxy::start(
