@@ -30,6 +30,7 @@ mod refusals;
 mod released;
 mod resume;
 mod rewind;
+mod savepoints;
 mod session_state;
 mod strict;
 mod switchover;

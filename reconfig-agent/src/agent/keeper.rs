@@ -280,7 +280,8 @@ impl Agent {
         let divergent = replica.state().run == RunState::Divergent;
         replica.set_run(RunState::Starting);
         self.0.changed.notify_one();
-        if let Err(error) = replica.instance.start().await {
+        let Some(started) = self.start_while_wanted(replica).await else { return Ok(Next::Look) };
+        if let Err(error) = started {
             if divergent {
                 replica.set_run(RunState::Divergent);
             }
@@ -297,6 +298,27 @@ impl Agent {
         Ok(Next::Look)
     }
 
+    /// Starts the instance. Recovery can take hours, so this gives way (`None`) when the daemon stops or the map gives the
+    /// replica up; the caller's next step then stops the instance.
+    async fn start_while_wanted(&self, replica: &Replica) -> Option<Result<(), InstanceError>> {
+        let (mut map, mut process) = (self.0.watch.clone(), replica.instance.process());
+        let is_wanted = |d: &Database| d.phase != Phase::Dropping && d.copies().any(|id| id == replica.id);
+        let unwanted = async {
+            // Not before the launch, so that the stop finds the postmaster.
+            let _ = process.wait_for(Process::is_live).await;
+            tokio::select! {
+                biased;
+                () = self.0.stop.cancelled() => {}
+                Ok(_) = map.wait_for(|map| !map.databases.get(&replica.database).is_some_and(is_wanted)) => {}
+            }
+        };
+        tokio::select! {
+            biased;
+            started = replica.instance.start() => Some(started),
+            () = unwanted => None,
+        }
+    }
+
     /// A standby that was ended in the middle of a switch of timelines may refuse its own log ever after ("previous
     /// recovered WAL file came from timeline …"). What counts is tried again, since its log may be needed; a learner's is
     /// not, and a copy that works takes its place. Nor is one that cannot be made here: its disk may be too small for it. But
@@ -307,7 +329,10 @@ impl Agent {
         database: &Database,
         error: InstanceError,
     ) -> Result<Next, Failed> {
-        let ended = matches!(error, InstanceError::Exited(_) | InstanceError::Tool { .. });
+        let ended = matches!(
+            error,
+            InstanceError::Exited(_) | InstanceError::Tool { .. } | InstanceError::Inconsistent
+        );
         let failed = replica.failed_starts.fetch_add(u32::from(ended), Ordering::Relaxed) + u32::from(ended);
         let waits_for_room = replica.instance.is_complete() && self.trouble(replica).is_some();
         if failed < MAX_FAILED_STARTS || database.members().contains(&replica.id) || waits_for_room {
@@ -349,7 +374,8 @@ impl Agent {
             return self.did_not_start(replica, database, error);
         }
         replica.downstream.cut().await;
-        if let Err(error) = replica.instance.start().await {
+        let Some(started) = self.start_while_wanted(replica).await else { return Ok(Next::Look) };
+        if let Err(error) = started {
             return self.did_not_start(replica, database, error);
         }
         replica.failed_starts.store(0, Ordering::Relaxed);

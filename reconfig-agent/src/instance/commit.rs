@@ -96,6 +96,10 @@ impl Inner {
         *lock(&self.sync_names) = names.to_owned();
         blocking(WHAT, move || inner.settings(&wanted).write_daemon_file(&inner.user)).await?;
         self.reload();
+        // No session can begin before a promotion, and `promote` checks the names when it can.
+        if self.without_sql.is_active() {
+            return Ok(());
+        }
         // The postmaster reads its configuration before it tells its children to: what a session that was there before
         // shows, a new one has.
         let session = self.sessions.quick(SYNC_NAMES_DEADLINE).await?;

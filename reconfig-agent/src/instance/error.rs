@@ -41,6 +41,9 @@ pub enum InstanceError {
     #[error("the instance runs as a primary and is not started again")]
     AlreadyRunning,
 
+    #[error("the log ends before the data is consistent")]
+    Inconsistent,
+
     #[error("the instance does not run")]
     NotRunning,
 

@@ -3,7 +3,7 @@
 use super::error::InstanceError;
 use super::files::{self, blocking};
 use super::process::{self, Process};
-use super::session::{lock, within};
+use super::session::lock;
 use super::settings::Settings;
 use super::{Inner, Instance, StopMode, orphan, unfilled};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
@@ -11,16 +11,18 @@ use rustix::process::Signal;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Replaying the log after a crash takes its time; a caller that cannot wait drops the future, and the instance
-/// goes on starting.
-pub const START_DEADLINE: Duration = Duration::from_secs(300);
+/// Replay after a crash has no bound in PostgreSQL, and giving up would only start it over. A caller that cannot wait
+/// drops the future, and the instance goes on starting.
+pub const START_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+/// A start fails once it has waited this many seconds for log that it needs to become consistent.
+const STARVED_LIMIT_S: u32 = 300;
 /// What a directory's name ends with from when it is no replica's any more until it is deleted.
 pub const ASIDE: &str = "dropped";
 const DESTROY_STOP_DEADLINE: Duration = Duration::from_secs(2);
 const QUICK: Duration = Duration::from_secs(5);
 
 impl Instance {
-    /// Starts the instance as a standby, whatever it was before, and returns when it answers queries. Running
+    /// Starts the instance as a standby, whatever it was before, and returns when it runs. Running
     /// already as a standby is fine; as a primary it is an error.
     pub async fn start(&self) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
@@ -38,6 +40,12 @@ impl Instance {
             }
             self.inner.prepare(Role::Standby).await?;
             process::launch(&self.inner).await?;
+            // It was launched as a standby. A start that fails leaves no postmaster whose role nobody has noted.
+            let started = self.inner.wait_until_answering(START_DEADLINE).await;
+            if started.is_err() && self.inner.process.borrow().is_live() {
+                self.stop(StopMode::Immediate, QUICK).await?;
+            }
+            return started;
         }
         self.inner.wait_until_answering(START_DEADLINE).await?;
         if self.inner.is_in_recovery(QUICK).await? { Ok(()) } else { Err(InstanceError::AlreadyRunning) }
@@ -135,19 +143,39 @@ impl Inner {
     }
 
     pub async fn wait_until_answering(&self, deadline: Duration) -> Result<(), InstanceError> {
+        self.wait_until_running(deadline, || tokio::time::sleep(Duration::from_secs(1))).await
+    }
+
+    /// `second` is the clock: it returns when one more has passed.
+    pub(super) async fn wait_until_running<F: Future<Output = ()>>(
+        &self,
+        deadline: Duration,
+        mut second: impl FnMut() -> F,
+    ) -> Result<(), InstanceError> {
         let mut process = self.process.subscribe();
-        within("starting the instance", deadline, async {
-            let settled = process.wait_for(|state| !matches!(state, Process::Starting { .. }));
-            match settled.await.as_deref() {
-                Ok(Process::Exited { reason, .. }) => Err(InstanceError::Exited(reason.clone())),
-                Ok(Process::Running { .. } | Process::Hung { .. }) => Ok(()),
-                _ => Err(InstanceError::NotRunning),
+        let mut starved_s = 0;
+        for _ in 0..deadline.as_secs() {
+            tokio::select! {
+                settled = process.wait_for(|state| !matches!(state, Process::Starting { .. })) => {
+                    return match settled.as_deref() {
+                        Ok(Process::Exited { reason, .. }) => Err(InstanceError::Exited(reason.clone())),
+                        Ok(Process::Running { .. } | Process::Hung { .. }) => Ok(()),
+                        _ => Err(InstanceError::NotRunning),
+                    };
+                }
+                () = second() => starved_s += u32::from(self.waits_for_log()),
             }
-        })
-        .await
+            if starved_s == STARVED_LIMIT_S {
+                return Err(InstanceError::Inconsistent);
+            }
+        }
+        Err(InstanceError::Timeout { what: "starting the instance", after: deadline })
     }
 
     pub async fn is_in_recovery(&self, deadline: Duration) -> Result<bool, InstanceError> {
+        if self.without_sql.is_active() {
+            return Ok(true);
+        }
         self.sessions
             .row("asking for the role", "SELECT pg_catalog.pg_is_in_recovery()", deadline)
             .await?

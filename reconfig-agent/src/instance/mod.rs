@@ -36,6 +36,7 @@ mod session;
 mod settings;
 mod spawn;
 mod stall;
+mod startup_probe;
 mod sync_names;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,8 @@ mod unfilled;
 mod user;
 mod version;
 pub mod wal;
+mod wal_scan;
+mod without_sql;
 
 pub use bootstrap::Bootstrap;
 pub use error::InstanceError;
@@ -112,6 +115,7 @@ struct Inner {
     horizon: Mutex<Option<i64>>,
     /// Held while the epoch row is between the log and its visibility.
     epoch_writer: tokio::sync::Mutex<()>,
+    without_sql: without_sql::WithoutSql,
     seed: watch::Sender<SeedProgress>,
     size: observe::SizeCache,
     timeline: observe::TimelineCache,
@@ -145,6 +149,7 @@ impl Instance {
             reconfiguring: tokio::sync::Mutex::new(()),
             horizon: Mutex::new(None),
             epoch_writer: tokio::sync::Mutex::new(()),
+            without_sql: without_sql::WithoutSql::default(),
             seed: watch::Sender::new(SeedProgress::default()),
             size: observe::SizeCache::default(),
             timeline: observe::TimelineCache::default(),

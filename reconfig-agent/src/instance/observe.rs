@@ -4,7 +4,7 @@ use super::error::InstanceError;
 use super::position::{epoch_of, timeline_of};
 use super::session::{Purpose, lock, quote_literal, within};
 use super::{Inner, Instance};
-use quorate_model::{Epoch, Lsn, ReplicaId, Timeline};
+use quorate_model::{Epoch, Lsn, Position, ReplicaId, Timeline};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -99,11 +99,18 @@ impl Instance {
     /// before it is used. False: one that is not named is still in use (a walsender whose tunnel was cut ends a moment
     /// later), and is to be dropped another time.
     pub async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
+        if self.inner.without_sql.is_active() {
+            return Ok(false);
+        }
         within("arranging the slots", SLOTS_DEADLINE, self.inner.ensure_slots(names)).await
     }
 
     pub async fn checkpoint(&self) -> Result<(), InstanceError> {
         const WHAT: &str = "the checkpoint";
+        // On a standby it only shortens the next recovery.
+        if self.inner.without_sql.is_active() {
+            return Ok(());
+        }
         let session = self.inner.sessions.fresh(Purpose::Patient, QUICK).await?;
         within(WHAT, CHECKPOINT_DEADLINE, session.rows(WHAT, "CHECKPOINT")).await.map(|_| ())
     }
@@ -118,6 +125,18 @@ impl Inner {
                 CASE WHEN pg_is_in_recovery() THEN NULL \
                      ELSE pg_walfile_name(pg_current_wal_flush_lsn()) END \
             FROM quorate.epoch";
+        if self.without_sql.is_active() {
+            let Position { epoch, lsn, timeline } = self.scan_log().await?.position;
+            return Ok(Progress {
+                in_recovery: true,
+                receive_lsn: Some(lsn),
+                replay_lsn: None,
+                flush_lsn: lsn,
+                timeline,
+                epoch,
+                size_bytes: lock(&self.size.0).bytes,
+            });
+        }
         let row = self.sessions.row(WHAT, ROW, QUICK).await?;
         let in_recovery = row.is_true(3)?;
         let (receive_lsn, replay_lsn) = (row.maybe(4)?, row.maybe(5)?);

@@ -15,7 +15,7 @@ use super::error::InstanceError;
 use super::files::blocking;
 use super::session::{Row, Session, within};
 use super::wal::{self, Segments, Tail};
-use super::{Inner, Instance, identify};
+use super::{Inner, Instance, Process, identify};
 use quorate_model::{Epoch, Lsn, Position, Timeline};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -28,12 +28,13 @@ const POLL: Duration = Duration::from_millis(1);
 /// Replay that is behind for this many looks may be asleep until its next attempt to stream
 /// (`wal_retrieve_retry_interval`): a reload, which changes nothing, wakes it.
 const WAKE_AFTER_LOOKS: u32 = 8;
+const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const WHAT: &str = "finding the end of the log";
 
 /// In the order in which the values are needed: a receiver that is gone has flushed before. `waiting` is a
-/// receiver that came to the end of a timeline, and flushed there.
+/// receiver that came to the end of a timeline, and flushed there; `connecting` (from PostgreSQL 19) has received nothing.
 const LOOK: &str = "SELECT pg_is_in_recovery(), \
-     EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status NOT IN ('waiting', 'stopped')), \
+     EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status NOT IN ('waiting', 'stopped', 'connecting')), \
      pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()";
 
 /// The name under which the epoch row is written; see [`super::commit`].
@@ -69,6 +70,11 @@ fn judge(detached: bool, receive: Option<Lsn>, replay: Option<Lsn>) -> Look {
 
 impl Inner {
     pub(super) async fn position(self: &Arc<Self>) -> Result<Position, InstanceError> {
+        // Asking a starting server would only fill its log.
+        let _ = self.process.subscribe().wait_for(|state| !matches!(state, Process::Starting { .. })).await;
+        if let Some(end) = self.end_without_sql().await? {
+            return Ok(end.position);
+        }
         let session = self.answering().await?;
         let first = session.row(WHAT, LOOK).await?;
         let position = if first.is_true(0)? {
@@ -88,7 +94,7 @@ impl Inner {
             }
             match self.sessions.quick(POSITION_DEADLINE).await {
                 Err(e) if e.is_not_ready() || matches!(e, InstanceError::Lost { .. }) => {
-                    tokio::time::sleep(POLL).await;
+                    tokio::time::sleep(RECONNECT_PAUSE).await;
                 }
                 other => return other,
             }
@@ -146,16 +152,20 @@ impl Inner {
     /// After a promotion that did not reach its end, the timeline that it chose is in files, perhaps not yet in a
     /// record: then the highest is told, so that the replica counts as having left the history.
     pub async fn replayed_timeline(self: &Arc<Self>) -> Result<Timeline, InstanceError> {
-        let pg_wal = self.paths.data.join("pg_wal");
-        let promoting = self.paths.promoting.clone();
-        let (highest, mid_promotion) =
-            blocking(WHAT, move || Ok((highest_timeline(&pg_wal)?, promoting.exists()))).await?;
+        let (highest, mid_promotion) = self.timeline_in_files().await?;
         if mid_promotion || self.timeline.seen() == highest {
             return Ok(highest);
         }
         let exact = identify::timeline(&self.paths.sockets).await?;
         self.timeline.see(exact);
         Ok(exact)
+    }
+
+    /// The highest timeline in `pg_wal`, and whether a promotion was begun and not finished.
+    pub async fn timeline_in_files(&self) -> Result<(Timeline, bool), InstanceError> {
+        let pg_wal = self.paths.data.join("pg_wal");
+        let promoting = self.paths.promoting.clone();
+        blocking(WHAT, move || Ok((highest_timeline(&pg_wal)?, promoting.exists()))).await
     }
 
     /// The log's end first, then the epoch: so every row up to that end is seen. The row is committed without

@@ -4,7 +4,7 @@
 use super::error::InstanceError;
 use super::session::{Purpose, Session, lock};
 use super::stall::{self, LogProgress, Stall};
-use super::{Inner, files, orphan, spawn};
+use super::{Inner, files, orphan, spawn, startup_probe};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom};
@@ -15,8 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::process::Child;
 
-/// While it starts, the instance is asked this often.
-const STARTING_POLL: Duration = Duration::from_millis(3);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// An instance that does not answer for this long is hung.
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
@@ -38,7 +36,7 @@ pub enum Process {
     Down,
     /// It runs and does not answer queries yet.
     Starting { pid: u32 },
-    /// It answers.
+    /// It answers, or is a consistent standby that accepts no connections yet ([`super::without_sql`]).
     Running { pid: u32 },
     /// It is there and misses its probes: it does not answer, or what it writes does not get to the disk.
     Hung { pid: u32 },
@@ -130,6 +128,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<Postmaster>, mut child: Child,
     drop(leash);
     *lock(&inner.postmaster) = None;
     inner.sessions.clear();
+    inner.without_sql.end();
     let failure = end_of_log(&inner.paths.log, log_from, super::trust::LOG_SEARCH_BYTES)
         .and_then(|text| super::trust::storage_failure(&text).map(str::to_owned));
     if let Some(failure) = &failure {
@@ -159,18 +158,15 @@ enum Never {}
 
 async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
     let pid = postmaster.pid;
-    let mut session = loop {
-        match first_answer(&inner.paths.sockets).await {
-            Some(session) => break Some(session),
-            None => tokio::time::sleep(STARTING_POLL).await,
-        }
-    };
+    let mut session = Some(startup_probe::first_session(inner, pid).await);
     inner.process.send_replace(Process::Running { pid });
     let mut probes = 0u32;
     let mut stall = Stall::default();
     let mut refused_since: Option<Instant> = None;
     loop {
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        // PostgreSQL logs every refusal.
+        let is_refusing = lock(&inner.refusal).is_some();
+        tokio::time::sleep(if is_refusing { REFUSAL_LIMIT } else { PROBE_INTERVAL }).await;
         probes = probes.wrapping_add(1);
         if probes.is_multiple_of(PROBES_PER_CONNECTION) {
             session = None;
@@ -208,15 +204,6 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
             changed
         });
     }
-}
-
-async fn first_answer(sockets: &Path) -> Option<Session> {
-    let ask = async {
-        let session = Session::open(sockets, Purpose::Quick).await?;
-        session.rows("probe", stall::PROBE).await?;
-        Ok::<_, InstanceError>(session)
-    };
-    tokio::time::timeout(PROBE_DEADLINE, ask).await.ok()?.ok()
 }
 
 /// Returns when the instance answered; the caller bounds the wait. Of a primary, how far its log is. An error: why it takes

@@ -15,6 +15,7 @@ use super::position::timeline_of;
 use super::session::{Purpose, Row, lock, within};
 use super::{Inner, Instance, wal};
 use quorate_model::{Epoch, Lsn, Timeline};
+use rustix::process::Signal;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +43,11 @@ impl Instance {
     /// Ends recovery and returns when the instance takes writes. The sync names are set before (R6). A primary
     /// already is fine: it tells what its promotion made.
     pub async fn promote(&self) -> Result<Promoted, InstanceError> {
-        within(WHAT, PROMOTE_DEADLINE, self.inner.promote()).await
+        let promoted = within(WHAT, PROMOTE_DEADLINE, self.inner.promote()).await?;
+        // Costs nothing unless the names were set while the standby accepted no SQL.
+        let names = lock(&self.inner.sync_names).clone();
+        self.set_sync_names(&names).await?;
+        Ok(promoted)
     }
 }
 
@@ -53,7 +58,7 @@ impl Inner {
             blocking(WHAT, move || files::replace(&mark, "", Durability::Durable, None)).await?;
             let horizon = self.find_horizon().await;
             *lock(&self.horizon) = horizon;
-            self.sessions.rows(WHAT, "SELECT pg_promote(false)", QUICK).await?;
+            self.signal_promotion().await?;
             let promoted = async {
                 while self.is_in_recovery(QUICK).await? {
                     tokio::time::sleep(POLL).await;
@@ -72,10 +77,25 @@ impl Inner {
         self.read_history().await
     }
 
+    /// As `pg_ctl promote` does it, which needs no connection.
+    async fn signal_promotion(self: &Arc<Self>) -> Result<(), InstanceError> {
+        let postmaster = lock(&self.postmaster).clone().ok_or(InstanceError::NotRunning)?;
+        let inner = self.clone();
+        blocking(WHAT, move || {
+            files::replace(&inner.paths.data.join("promote"), "", Durability::Volatile, Some(&inner.user))?;
+            postmaster.signal(Signal::USR1);
+            Ok(())
+        })
+        .await
+    }
+
     /// The first transaction id that the log, replayed to its end, does not know as ended. None: it cannot be told, and
     /// then nobody is told of a transaction that was lost here; a promotion does not wait for that.
     async fn find_horizon(self: &Arc<Self>) -> Option<i64> {
         let finding = async {
+            if let Some(end) = self.end_without_sql().await? {
+                return Ok(Some(end.next_xid));
+            }
             self.position().await?;
             const HORIZON: &str = "SELECT pg_snapshot_xmax(pg_current_snapshot()), pg_is_in_recovery()";
             let row = self.sessions.row(WHAT, HORIZON, QUICK).await?;

@@ -34,8 +34,6 @@ const WHAT: &str = "the rewind";
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 const SOURCE_DEADLINE: Duration = Duration::from_secs(10);
 const ROLE_DEADLINE: Duration = Duration::from_secs(10);
-/// Replaying what a crash left, in single-user mode.
-const RECOVERY_DEADLINE: Duration = Duration::from_secs(300);
 /// A rewind copies what changed since the fork; one that takes longer than this is no better than a copy.
 const REWIND_DEADLINE: Duration = Duration::from_secs(3600);
 /// As pg_rewind calls itself: the tunnel lets nothing else of its kind through.
@@ -134,7 +132,7 @@ impl Inner {
         let mut command = spawn::command(&self.pg.bin("postgres"), &self.user, Signal::KILL);
         // Commands come from the standard input, which is empty.
         command.arg("--single").arg("-D").arg(&self.paths.data).arg(MAINTENANCE_DATABASE);
-        tool::run("postgres --single", command, RECOVERY_DEADLINE, |_| ()).await
+        tool::run("postgres --single", command, START_DEADLINE, |_| ()).await
     }
 
     async fn run_rewind(&self, source_dir: &Path) -> Result<(), InstanceError> {

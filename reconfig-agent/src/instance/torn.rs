@@ -52,6 +52,9 @@ impl Instance {
 
 impl Inner {
     async fn is_torn(&self, end: Lsn) -> Result<bool, InstanceError> {
+        if let Some(found) = self.end_without_sql().await? {
+            return Ok(found.is_torn);
+        }
         // Where nothing was received, what replay last asked for: the beginning of the segment that it wants.
         const RECEIVED: &str = "SELECT pg_last_wal_receive_lsn()";
         let received: Option<Lsn> = self.sessions.row(WHAT, RECEIVED, QUICK).await?.maybe(0)?;

@@ -108,6 +108,11 @@ impl Segments {
         (1 << 32) / self.bytes
     }
 
+    /// The first segment boundary at or behind `lsn`.
+    pub fn round_up(self, lsn: Lsn) -> Lsn {
+        Lsn(lsn.0.next_multiple_of(self.bytes))
+    }
+
     /// Where in its file `lsn` is.
     pub fn offset(self, lsn: Lsn) -> u64 {
         lsn.0 % self.bytes

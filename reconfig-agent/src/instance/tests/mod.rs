@@ -12,3 +12,4 @@ mod shim;
 mod storage;
 mod timings;
 mod torn;
+mod without_sql;

@@ -68,6 +68,8 @@ async fn a_standby_whose_log_ends_inside_a_record_follows_who_goes_on_before_it(
         primary.write_epoch(Epoch::new(0, epoch, 0), Uuid::from_u128(2), limit).await
     };
     assert!(standby.is_torn(end).await.unwrap());
+    let in_files = standby.inner.scan_log().await.unwrap();
+    assert_eq!((in_files.position.lsn, in_files.is_torn), (end, true));
     let relay = Relay::open(&standby, &primary);
     let refused = barrier(2).await;
     assert!(matches!(refused, Err(InstanceError::Timeout { .. })), "PostgreSQL copes with it: {refused:?}");

@@ -1,0 +1,88 @@
+//! Watches a postmaster until it accepts its first connection.
+//!
+//! PostgreSQL logs every refused connection, and a start can take hours. So the probe reads the status line of
+//! `postmaster.pid`, as `pg_ctl` does, and connects when that says `ready`.
+
+use super::error::InstanceError;
+use super::process::Process;
+use super::session::{Purpose, Session, within};
+use super::{Inner, orphan, stall};
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+/// The status is read often during the first second, in which most starts end.
+const FIRST_POLL: Duration = Duration::from_millis(3);
+const LATER_POLL: Duration = Duration::from_millis(20);
+const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
+/// The pause after a failed connection doubles up to this.
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// A full disk can keep the status from being written, so a connection is tried this often whatever it says.
+const BLIND_ATTEMPT: Duration = Duration::from_secs(60);
+const REPLAY_POLL: Duration = Duration::from_millis(100);
+
+/// Returns the first session. Until then, publishes the state of a standby that runs without SQL.
+pub async fn first_session(inner: &Inner, pid: u32) -> Session {
+    let session = tokio::select! {
+        session = connect_when_ready(inner, pid) => session,
+        never = watch_without_sql(inner, pid) => match never {},
+    };
+    inner.without_sql.end();
+    session
+}
+
+async fn connect_when_ready(inner: &Inner, pid: u32) -> Session {
+    let began = Instant::now();
+    let (mut attempted, mut pause) = (began, FIRST_POLL);
+    loop {
+        if is_ready(inner, pid).await || attempted.elapsed() > BLIND_ATTEMPT {
+            let connect = async {
+                let session = Session::open(&inner.paths.sockets, Purpose::Quick).await?;
+                session.rows("probe", stall::PROBE).await?;
+                Ok::<_, InstanceError>(session)
+            };
+            match within("probe", CONNECT_DEADLINE, connect).await {
+                Ok(session) => return session,
+                Err(_) if is_ready(inner, pid).await => {
+                    tokio::time::sleep(pause).await;
+                    pause = (pause * 2).min(LONGEST_PAUSE);
+                }
+                Err(_) => {}
+            }
+            attempted = Instant::now();
+        }
+        tokio::time::sleep(if began.elapsed().as_secs() == 0 { FIRST_POLL } else { LATER_POLL }).await;
+    }
+}
+
+async fn is_ready(inner: &Inner, pid: u32) -> bool {
+    let text = tokio::fs::read_to_string(inner.paths.data.join("postmaster.pid")).await.unwrap_or_default();
+    let line = |number: usize| text.lines().nth(number - 1).map(str::trim);
+    // The file may still be that of a crashed predecessor.
+    line(1) == Some(&pid.to_string()) && line(8) == Some("ready")
+}
+
+async fn watch_without_sql(inner: &Inner, pid: u32) -> Infallible {
+    let (database, replica) = (inner.database, inner.replica);
+    let mut pause = REPLAY_POLL;
+    loop {
+        tokio::time::sleep(pause).await;
+        if !inner.has_asked_for_log() || is_ready(inner, pid).await {
+            continue;
+        }
+        match inner.scan_log().await {
+            Ok(_) if !is_ready(inner, pid).await => break,
+            Ok(_) | Err(InstanceError::Inconsistent) => {}
+            Err(error) => {
+                tracing::warn!(%database, %replica, %error, "the standby's position is not known yet")
+            }
+        }
+        pause = (pause * 2).min(LONGEST_PAUSE);
+    }
+    tracing::info!(%database, %replica, pid, "the standby accepts no connections yet and takes part without SQL");
+    inner.without_sql.begin();
+    loop {
+        let now = if orphan::is_stopped(pid) { Process::Hung { pid } } else { Process::Running { pid } };
+        inner.process.send_if_modified(|state| std::mem::replace(state, now.clone()) != now);
+        tokio::time::sleep(REPLAY_POLL).await;
+    }
+}
