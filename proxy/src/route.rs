@@ -73,6 +73,7 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
         Some((server, name)) => (name, Some(server)),
         None => (asked_name, None),
     };
+    let (user, name) = (truncated(user), truncated(name));
     if RESERVED_LOGINS.contains(&user) {
         return Err(RouteError::Reserved(user.to_owned()));
     }
@@ -101,6 +102,11 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
         }
     };
     Ok(target(map, database, user))
+}
+
+/// The name as PostgreSQL stores an identifier. The logical server is split off first and does not count.
+fn truncated(name: &str) -> &str {
+    (0..=quorate_model::map::MAX_NAME).rev().find_map(|end| name.get(..end)).unwrap_or(name)
 }
 
 fn target(map: &PartitionMap, database: &Database, user: &str) -> Target {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::signature_algorithm::SignatureAlgorithm;
 
 /// What a client that begins with TLS names (PostgreSQL documentation, "SSL Session Encryption").
 pub const ALPN: &[u8] = b"postgresql";
@@ -134,7 +135,16 @@ fn serve(chain: &Path, key: &Path) -> Result<Arc<Served>, TlsError> {
 /// The hash of a certificate by the hash of its signature, where that is not older than SHA-256.
 fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    match parsed.signature_algorithm.algorithm.to_id_string().as_str() {
+    let algorithm = match SignatureAlgorithm::try_from(&parsed.signature_algorithm) {
+        // RSA-PSS names its hash in the parameters.
+        Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => parameters.hash_algorithm_oid().to_id_string(),
+        _ => parsed.signature_algorithm.algorithm.to_id_string(),
+    };
+    match algorithm.as_str() {
+        // The hashes themselves: SHA-1 and SHA-256, SHA-384, SHA-512.
+        "1.3.14.3.2.26" | "2.16.840.1.101.3.4.2.1" => Some(Sha256::digest(certificate).to_vec()),
+        "2.16.840.1.101.3.4.2.2" => Some(Sha384::digest(certificate).to_vec()),
+        "2.16.840.1.101.3.4.2.3" => Some(Sha512::digest(certificate).to_vec()),
         // RSA and ECDSA with MD5, SHA-1 (both replaced by SHA-256) and SHA-256.
         "1.2.840.113549.1.1.4"
         | "1.2.840.113549.1.1.5"

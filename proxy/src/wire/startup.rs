@@ -132,10 +132,7 @@ fn parse_parameters(mut body: &[u8], minor: u16) -> Result<Startup, BadStartup> 
             "user" => startup.user = value.to_owned(),
             "database" => startup.database = value.to_owned(),
             // Off is what it is without being said.
-            "replication" => {
-                let off = ["false", "off", "no", "0"];
-                startup.replication = !off.iter().any(|o| value.eq_ignore_ascii_case(o));
-            }
+            "replication" => startup.replication = !is_false(value),
             _ if name.starts_with("_pq_.") => startup.unknown_options.push(name.to_owned()),
             _ => startup.parameters.push((name.to_owned(), value.to_owned())),
         }
@@ -147,6 +144,13 @@ fn parse_parameters(mut body: &[u8], minor: u16) -> Result<Startup, BadStartup> 
         startup.database.clone_from(&startup.user);
     }
     Ok(startup)
+}
+
+/// PostgreSQL accepts every unambiguous prefix of a Boolean word; `o` could also be `on`.
+fn is_false(value: &str) -> bool {
+    let value = value.to_ascii_lowercase();
+    !matches!(value.as_str(), "" | "o")
+        && ["false", "off", "no", "0"].iter().any(|word| word.starts_with(&value))
 }
 
 /// A StartupMessage of protocol 3.0, its length word included.
@@ -215,5 +219,13 @@ mod tests {
         };
         assert_eq!((s.database.as_str(), s.minor, s.replication), ("u", 2, true));
         assert_eq!(s.unknown_options, ["_pq_.x"]);
+    }
+
+    #[test]
+    fn an_application_name_in_latin_1_is_accepted() {
+        let Ok(Packet::Startup(s)) = parse(b"\0\x03\0\0user\0u\0application_name\0caf\xe9\0\0") else {
+            panic!("a startup packet")
+        };
+        assert_eq!(s.parameters[0].1, "caf?");
     }
 }

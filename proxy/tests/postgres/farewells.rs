@@ -155,3 +155,26 @@ async fn a_client_that_says_goodbye_and_reads_on_sees_the_end_of_tls() {
         assert_eq!(last_words(&mut cancels).await, b"");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_moves_does_not_see_the_warning_of_an_immediate_shutdown() {
+    let (mut first, second) = (Postgres::start().await, Postgres::start().await);
+    let cluster = Cluster::start().await;
+    cluster.open(1, &first);
+    let mut direct = RawClient::direct(&first).await;
+    let mut clients = [RawClient::log_in(&cluster, 1).await, RawClient::log_in(&cluster, 2).await];
+    // A backend that is interrupted while it sends omits the warning.
+    let admin = first.admin().await;
+    let busy = "select count(*) from pg_stat_activity \
+        where usename = 'demo' and wait_event is distinct from 'ClientRead'";
+    until("the backends are idle", async || number(&admin, busy).await.unwrap() == 0).await;
+    first.stop_immediately();
+    let warning = last_words(&mut direct).await;
+    assert!(warning[0] == b'N' && warning.windows(5).any(|w| w == b"57P01"));
+    fail_over(&cluster, 2, &second, true).await;
+    for client in &mut clients {
+        client.send(b'Q', b"select 1\0").await;
+        let messages = client.messages_until_ready().await;
+        assert!(messages.iter().all(|(tag, _)| *tag != b'N'), "{messages:?}");
+    }
+}

@@ -12,6 +12,7 @@ mod confirm;
 mod effects;
 mod farewells;
 mod fragments;
+mod logins;
 mod outcomes;
 mod pooled_servers;
 mod pooling;

@@ -70,9 +70,9 @@ async fn texts_within_texts_are_read_to_a_depth() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_client_has_started_with_outlives_a_reset_in_the_same_breath() {
     let postgres = Postgres::start().await;
-    let cluster = sharing(&postgres, 2).await;
     let tables = "create schema two; create table two.t (a int, b text); grant all on schema two to demo; grant all on two.t to demo";
     postgres.admin().await.batch_execute(tables).await.unwrap();
+    let cluster = sharing(&postgres, 2).await;
     for entry in [1, 2] {
         let path = [("search_path", "two"), ("TimeZone", "Asia/Tokyo"), ("options", "-c app.me=7")];
         let mut raw = logged_in(&cluster, entry, &path).await;

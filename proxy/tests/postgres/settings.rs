@@ -6,19 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+async fn sharing_a_sequence(postgres: &Postgres) -> Cluster {
+    let counted = "create table counted (id serial, a int); grant all on counted, counted_id_seq to demo";
+    postgres.admin().await.batch_execute(counted).await.unwrap();
+    sharing(postgres, 1).await
+}
+
 /// With a name of its own each server is told something in the same write as the client's first request.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_set_in_the_first_request_stays_with_its_client() {
     let postgres = Postgres::start().await;
-    let cluster = sharing(&postgres, 1).await;
-    postgres
-        .admin()
-        .await
-        .batch_execute(
-            "create table counted (id serial, a int); grant all on counted, counted_id_seq to demo",
-        )
-        .await
-        .unwrap();
+    let cluster = sharing_a_sequence(&postgres).await;
     for entry in [1, 2] {
         let client =
             async |name: &str| soon(connect(cluster.config(entry).application_name(name))).await.unwrap();
@@ -37,9 +35,7 @@ async fn what_is_set_in_the_first_request_stays_with_its_client() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_last_value_is_nobody_elses() {
     let postgres = Postgres::start().await;
-    let cluster = sharing(&postgres, 1).await;
-    let counted = "create table counted (id serial, a int); grant all on counted, counted_id_seq to demo";
-    postgres.admin().await.batch_execute(counted).await.unwrap();
+    let cluster = sharing_a_sequence(&postgres).await;
     for entry in [1, 2] {
         let (moves, asks) = (cluster.connect(entry).await, cluster.connect(entry).await);
         soon(moves.batch_execute("insert into counted (a) values (1)")).await.unwrap();
@@ -82,9 +78,9 @@ async fn a_reset_and_what_is_set_behind_it_are_told_apart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_role_is_not_the_role_that_others_start_with() {
     let postgres = Postgres::start().await;
-    let cluster = sharing(&postgres, 1).await;
     let roles = "create role owner; grant owner to demo; alter role demo set role = 'owner'";
     postgres.admin().await.batch_execute(roles).await.unwrap();
+    let cluster = sharing(&postgres, 1).await;
     for entry in [1, 2] {
         let (itself, owner) = (cluster.connect(entry).await, cluster.connect(entry).await);
         soon(itself.batch_execute("set role none")).await.unwrap();

@@ -160,7 +160,8 @@ impl Postgres {
         Ok(client)
     }
 
-    /// A superuser's connection around the proxy.
+    /// A superuser's connection around the proxy. Define objects with it before a gate opens: an open gate notices
+    /// definitions that bypass it only at its next periodic reading of the catalog.
     pub async fn admin(&self) -> Client {
         self.try_admin().await.unwrap()
     }
@@ -178,6 +179,12 @@ impl Postgres {
     fn signal(&self, signal: rustix::process::Signal) {
         let pid = rustix::process::Pid::from_child(&self.child);
         let _ = rustix::process::kill_process(pid, signal);
+    }
+
+    /// An immediate shutdown.
+    pub fn stop_immediately(&mut self) {
+        self.signal(rustix::process::Signal::QUIT);
+        let _ = self.child.wait();
     }
 
     /// `kill -9` of the postmaster.
@@ -249,8 +256,7 @@ impl Drop for Receiver {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        self.signal(rustix::process::Signal::QUIT);
-        let _ = self.child.wait();
+        self.stop_immediately();
     }
 }
 
