@@ -1,13 +1,11 @@
-//! Which crate may know which. The drawing is a table here, so that a new edge is a decision somebody makes in a
-//! commit and not something that happened: `node` on top, pure words at the bottom, and only `partition-map`
-//! between the daemon and Raft.
+//! Which crate may depend on which. A new dependency between crates needs a change of this table, and so a reason.
 
+use crate::workspace::cargo;
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use std::process::Command;
 
 /// Crates of the workspace, each with those it may depend on. Names without the `quorate-` prefix.
-const DRAWN: &[(&str, &[&str])] = &[
+const LAYERS: &[(&str, &[&str])] = &[
     ("model", &[]),
     ("transport", &["model"]),
     ("ring", &["model"]),
@@ -16,7 +14,7 @@ const DRAWN: &[(&str, &[&str])] = &[
     ("reconfig-agent", &["model", "transport"]),
     ("proxy", &["model", "transport", "throttle"]),
     ("node", &["model", "transport", "ring", "throttle", "partition-map", "reconfig-agent", "proxy"]),
-    // Runs the daemon's control plane in one process, on a ground of its own.
+    // Runs the daemon's control plane in one process, on a simulated platform.
     ("sim", &["model", "transport", "ring", "partition-map", "reconfig-agent", "proxy", "node"]),
     // Looks at the daemon from outside, as its users do.
     ("integration", &["model"]),
@@ -26,7 +24,7 @@ const DRAWN: &[(&str, &[&str])] = &[
 ];
 
 /// Foreign crates that only one crate may name, so that replacing one stays a change of one crate.
-const KEPT: &[(&str, &[&str])] = &[
+const CONFINED: &[(&str, &[&str])] = &[
     ("openraft", &["partition-map"]),
     ("redb", &["partition-map"]),
     ("foca", &["ring"]),
@@ -42,18 +40,12 @@ pub struct Edge {
     pub from: String,
     pub to: String,
     /// Whether `to` is a crate of this workspace.
-    pub ours: bool,
+    pub is_member: bool,
 }
 
 /// The edges that Cargo sees, dev- and build-dependencies included.
 pub fn of_workspace() -> anyhow::Result<Vec<Edge>> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    // Clones share what is compiled: the one that compiled it may be gone.
-    let directory =
-        std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| env!("CARGO_MANIFEST_DIR").to_owned());
-    let manifest = format!("{directory}/Cargo.toml");
-    let output = Command::new(cargo)
-        .args(["metadata", "--no-deps", "--offline", "--format-version=1", "--manifest-path", &manifest])
+    let output = cargo("metadata --no-deps --offline --format-version=1")
         .output()
         .context("running cargo metadata")?;
     ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
@@ -73,9 +65,9 @@ fn parse(metadata: &Value) -> anyhow::Result<Vec<Edge>> {
         let from = name(package)?;
         for dependency in package["dependencies"].as_array().context("a package without dependencies")? {
             let to = name(dependency)?;
-            // Rooms of this house are found by path; a foreign crate of the same short name is not one of them.
-            let ours = dependency["path"].is_string() && members.contains(&to);
-            edges.push(Edge { from: from.clone(), to, ours });
+            // Workspace members are found by path; a foreign crate of the same short name is not one of them.
+            let is_member = dependency["path"].is_string() && members.contains(&to);
+            edges.push(Edge { from: from.clone(), to, is_member });
         }
     }
     edges.sort();
@@ -83,37 +75,37 @@ fn parse(metadata: &Value) -> anyhow::Result<Vec<Edge>> {
     Ok(edges)
 }
 
-/// Says what is wrong with each edge that is not drawn.
+/// Says what is wrong with each edge that is not allowed.
 pub fn wrong(edges: &[Edge]) -> Vec<String> {
     edges.iter().filter_map(fault).collect()
 }
 
 fn fault(edge: &Edge) -> Option<String> {
-    let Edge { from, to, ours } = edge;
-    if *ours {
-        return match DRAWN.iter().find(|(name, _)| name == from) {
-            None => Some(format!("{from} is not in the drawing: add it to xtask/src/edges.rs")),
+    let Edge { from, to, is_member } = edge;
+    if *is_member {
+        return match LAYERS.iter().find(|(name, _)| name == from) {
+            None => Some(format!("{from} has no layer: add it to xtask/src/check/crates.rs")),
             Some((_, allowed)) if !allowed.contains(&to.as_str()) => {
                 Some(format!("{from} -> {to} (allowed: {})", allowed.join(", ")))
             }
             Some(_) => None,
         };
     }
-    let (_, keepers) = KEPT.iter().find(|(name, _)| name == to)?;
-    (!keepers.contains(&from.as_str()))
-        .then(|| format!("{from} -> {to} (only {} may name it)", keepers.join(", ")))
+    let (_, owners) = CONFINED.iter().find(|(name, _)| name == to)?;
+    (!owners.contains(&from.as_str()))
+        .then(|| format!("{from} -> {to} (only {} may name it)", owners.join(", ")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn edge(from: &str, to: &str, ours: bool) -> Edge {
-        Edge { from: from.to_owned(), to: to.to_owned(), ours }
+    fn edge(from: &str, to: &str, is_member: bool) -> Edge {
+        Edge { from: from.to_owned(), to: to.to_owned(), is_member }
     }
 
     #[test]
-    fn the_workspace_is_as_drawn() -> anyhow::Result<()> {
+    fn the_workspace_follows_the_layers() -> anyhow::Result<()> {
         let found = of_workspace()?;
         assert!(
             found.iter().any(|e| e.from == "node" && e.to == "model"),
@@ -124,10 +116,10 @@ mod tests {
     }
 
     #[test]
-    fn every_member_is_drawn() -> anyhow::Result<()> {
+    fn every_member_has_a_layer() -> anyhow::Result<()> {
         let found = of_workspace()?;
         for edge in &found {
-            assert!(DRAWN.iter().any(|(name, _)| *name == edge.from), "{} is not drawn", edge.from);
+            assert!(LAYERS.iter().any(|(name, _)| *name == edge.from), "{} has no layer", edge.from);
         }
         Ok(())
     }
@@ -146,13 +138,13 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_crate_outside_its_room_is_caught() {
+    fn a_foreign_crate_outside_its_owner_is_caught() {
         assert_eq!(wrong(&[edge("node", "openraft", false)]).len(), 1);
         assert_eq!(wrong(&[edge("partition-map", "openraft", false)]), Vec::<String>::new());
     }
 
     #[test]
-    fn a_crate_nobody_drew_is_caught() {
+    fn an_unlisted_crate_is_caught() {
         assert_eq!(wrong(&[edge("sidecar", "model", true)]).len(), 1);
     }
 

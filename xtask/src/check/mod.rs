@@ -1,0 +1,26 @@
+//! Checks of the repository's structure. Each is a pure function from sources to a list of problems.
+
+mod crates;
+mod links;
+mod modules;
+mod names;
+mod rules;
+mod sources;
+
+use crate::workspace;
+
+pub fn run() -> anyhow::Result<()> {
+    let root = workspace::root();
+    let sources = sources::read(&root)?;
+    let problems = [
+        crates::wrong(&crates::of_workspace()?),
+        modules::cycles(&sources),
+        names::duplicates(&sources),
+        rules::problems(&sources),
+        links::dead(&sources, |path| root.join(path).exists()),
+    ]
+    .concat();
+    anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    println!("{} files checked", sources.len());
+    Ok(())
+}

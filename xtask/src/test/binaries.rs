@@ -1,0 +1,58 @@
+//! Builds the workspace and finds its test binaries.
+
+use crate::workspace::{cargo, command};
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+pub struct TestBinary {
+    pub name: String,
+    executable: PathBuf,
+    package: PathBuf,
+}
+
+impl TestBinary {
+    pub fn starts_clusters(&self) -> bool {
+        self.name == "promises"
+    }
+
+    /// Started as Cargo starts it.
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = command(&self.executable, arguments);
+        command.current_dir(&self.package).env("CARGO_MANIFEST_DIR", &self.package);
+        command
+    }
+
+    /// The tests whose names contain `filter`.
+    pub fn list(&self, filter: &str) -> anyhow::Result<Vec<String>> {
+        let output = self.command(&["--list", filter]).output()?;
+        ensure!(output.status.success(), "{} cannot list its tests", self.name);
+        let text = String::from_utf8_lossy(&output.stdout);
+        Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+    }
+}
+
+/// Always the whole workspace: Cargo unifies features over the selection, so a smaller one would compile dependencies
+/// a second time.
+pub fn build() -> anyhow::Result<Vec<TestBinary>> {
+    let mut build = cargo("build --workspace --lib --bins --tests --message-format=json-render-diagnostics");
+    let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
+    ensure!(output.status.success(), "the build failed");
+    let mut binaries: Vec<TestBinary> =
+        String::from_utf8_lossy(&output.stdout).lines().filter_map(parse).collect();
+    // The two that start PostgreSQL take longest and go first.
+    binaries
+        .sort_by_key(|b| (!matches!(b.name.as_str(), "postgres" | "quorate_reconfig_agent"), b.name.clone()));
+    Ok(binaries)
+}
+
+fn parse(line: &str) -> Option<TestBinary> {
+    let message =
+        serde_json::from_str::<Value>(line).ok().filter(|message| message["profile"]["test"] == true)?;
+    Some(TestBinary {
+        name: message["target"]["name"].as_str()?.to_owned(),
+        executable: message["executable"].as_str()?.into(),
+        package: Path::new(message["manifest_path"].as_str()?).parent()?.to_owned(),
+    })
+}

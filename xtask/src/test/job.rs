@@ -1,0 +1,126 @@
+//! Runs one program of the test suite and counts its results.
+
+use crate::workspace::target;
+use std::fs::File;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// A job that hangs is killed, so that the others still report.
+const JOB_LIMIT: Duration = Duration::from_secs(45 * 60);
+const POLL: Duration = Duration::from_millis(50);
+
+pub struct Job {
+    name: String,
+    command: Command,
+    /// It prints libtest's `test result:` lines. Otherwise it counts as one test, by its exit status.
+    prints_results: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TestCounts {
+    pub passed: u32,
+    pub failed: u32,
+    pub skipped: u32,
+}
+
+pub struct JobResult {
+    pub name: String,
+    pub counts: TestCounts,
+    pub seconds: u64,
+    pub output: String,
+}
+
+pub fn log_directory() -> PathBuf {
+    target().join("test-logs")
+}
+
+impl Job {
+    pub fn tests(name: impl Into<String>, command: Command) -> Job {
+        Job { name: name.into(), command, prints_results: true }
+    }
+
+    pub fn step(name: impl Into<String>, command: Command) -> Job {
+        Job { name: name.into(), command, prints_results: false }
+    }
+
+    /// Uses only the processor time that other jobs leave (`SCHED_IDLE`).
+    pub fn when_idle(mut self) -> Job {
+        // SAFETY: the closure makes one system call, with a zeroed plain struct.
+        unsafe {
+            self.command.pre_exec(|| {
+                libc::sched_setscheduler(0, libc::SCHED_IDLE, &std::mem::zeroed());
+                Ok(())
+            });
+        }
+        self
+    }
+
+    pub fn run(mut self) -> JobResult {
+        let began = Instant::now();
+        let log = log_directory().join(self.name.replace([' ', ':'], "-")).with_extension("log");
+        let ended = self.wait(&log);
+        let mut output = String::from_utf8_lossy(&std::fs::read(&log).unwrap_or_default()).into_owned();
+        if let Err(error) = &ended {
+            output += &format!("\n{error:#}\n");
+        }
+        let counts = count(self.prints_results.then_some(&output), ended.is_ok());
+        let seconds = began.elapsed().as_secs();
+        let verdict = if counts.failed == 0 { "ok" } else { "FAILED" };
+        println!(
+            "{verdict:>6} {seconds:>4} s  {} ({} of {})",
+            self.name,
+            counts.passed,
+            counts.passed + counts.failed
+        );
+        JobResult { name: self.name, counts, seconds, output }
+    }
+
+    fn wait(&mut self, log: &Path) -> anyhow::Result<()> {
+        std::fs::create_dir_all(log_directory())?;
+        let log = File::create(log)?;
+        let mut child = self.command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
+        let began = Instant::now();
+        while began.elapsed() < JOB_LIMIT {
+            if let Some(status) = child.try_wait()? {
+                anyhow::ensure!(status.success(), "{status}");
+                return Ok(());
+            }
+            std::thread::sleep(POLL);
+        }
+        child.kill()?;
+        child.wait()?;
+        anyhow::bail!("killed after {JOB_LIMIT:?}")
+    }
+}
+
+/// A job that tested nothing has failed, and so has one that exited with an error whatever it printed.
+fn count(output: Option<&str>, succeeded: bool) -> TestCounts {
+    let mut counts = TestCounts { passed: u32::from(output.is_none() && succeeded), ..TestCounts::default() };
+    for line in output.unwrap_or_default().lines().filter(|line| line.starts_with("test result:")) {
+        let mut numbers = line.split_whitespace().filter_map(|word| word.parse::<u32>().ok());
+        for sum in [&mut counts.passed, &mut counts.failed, &mut counts.skipped] {
+            *sum += numbers.next().unwrap_or(0);
+        }
+    }
+    if !succeeded || counts.passed == 0 {
+        counts.failed = counts.failed.max(1);
+    }
+    counts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_job_that_passed_a_test_and_exited_cleanly_is_good() {
+        let good = Some("test result: ok. 3 passed; 0 failed; 1 ignored; 0 measured");
+        assert_eq!(count(good, true), TestCounts { passed: 3, failed: 0, skipped: 1 });
+        assert_eq!(count(good, false).failed, 1);
+        assert_eq!(count(Some("test result: FAILED. 3 passed; 2 failed; 0 ignored"), true).failed, 2);
+        assert_eq!(count(Some("test result: ok. 0 passed; 0 failed; 0 ignored"), true).failed, 1);
+        assert_eq!((count(None, true).failed, count(None, false).failed), (0, 1));
+    }
+}
