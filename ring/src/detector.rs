@@ -7,7 +7,7 @@
 //! cluster does not start everywhere at once; and after a gap in which this process did not run, everybody gets
 //! a fresh window.
 
-use crate::clock::{BootTime, millis_between};
+use quorate_clock::{BootTime, millis_between};
 use quorate_model::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 

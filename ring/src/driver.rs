@@ -5,7 +5,6 @@
 //! process did not run, and what waited is thrown away; else first read everything that came in, and only then
 //! look who was silent.
 
-use crate::clock::{BootTime, boot_now, nanos};
 use crate::event::{RingEvent, RingMember};
 use crate::freshness::{Freshness, Session};
 use crate::gossip::{Gossip, GossipOutput};
@@ -15,6 +14,7 @@ use crate::packet::{Body, Codec, Envelope, LeaseAnswer, LeaseRequest, MAX_DATAGR
 use crate::ring::{RingConfig, Shared};
 use crate::udp::Datagrams;
 use crate::watch::{Output, Watch};
+use quorate_clock::{BootTime, boot_now, nanos};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

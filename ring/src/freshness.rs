@@ -8,7 +8,7 @@
 //! costs one round trip, an old recording costs nothing, and a peer whose wall clock was set back is no special
 //! case.
 
-use crate::clock::BootTime;
+use quorate_clock::BootTime;
 use std::time::Duration;
 
 /// How far a datagram may be behind the newest of its run.
@@ -110,7 +110,7 @@ impl Run {
 }
 
 fn is_over(since: BootTime, now: BootTime, limit: Duration) -> bool {
-    now.saturating_sub(since) >= crate::clock::nanos(limit)
+    now.saturating_sub(since) >= quorate_clock::nanos(limit)
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! is a member at all, also to nodes that are not neighbours, and it carries verdicts around broken links. No
 //! socket and no clock here: bytes and times come in, bytes and verdicts go out.
 
-use crate::clock::{BootTime, nanos};
 use crate::packet::MAX_GOSSIP;
 use crate::verdict::Verdict;
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use foca::{
     AccumulatingRuntime, BroadcastHandler, Config, Foca, Identity, Invalidates, OwnedNotification,
     PeriodicParams, PostcardCodec, Timer,
 };
+use quorate_clock::{BootTime, nanos};
 use quorate_model::NodeId;
 use rand_for_foca::SeedableRng;
 use rand_for_foca::rngs::StdRng;

@@ -11,8 +11,8 @@
 //! An answer counts only for the open request whose nonce it carries. Requests are forgotten when a lease could
 //! no longer follow from them, and all at once when the process did not run for a while.
 
-use crate::clock::{BootTime, nanos};
 use crate::packet::{LeaseAnswer, LeaseRequest, MAX_BODY};
+use quorate_clock::{BootTime, nanos};
 use quorate_model::{Configuration, DatabaseId, Epoch, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

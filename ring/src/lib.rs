@@ -9,7 +9,6 @@
 //! Shell: `udp`, `driver` and `ring`, on an operating system thread of their own, so that a busy runtime delays
 //! no heartbeat.
 
-mod clock;
 mod detector;
 mod driver;
 mod event;
@@ -24,10 +23,10 @@ mod udp;
 mod verdict;
 mod watch;
 
-pub use clock::{BootTime, boot_now};
 pub use event::{RingEvent, RingMember};
 pub use lease::{LeaseWant, Leases, holds_until};
 pub use packet::{LeaseAnswer, LeaseRequest, MAX_DATAGRAM};
+pub use quorate_clock::{BootTime, boot_now};
 pub use ring::{Ring, RingConfig};
 pub use udp::Datagrams;
 

@@ -1,10 +1,10 @@
 //! The handle by which the daemon holds its ring, and the thread behind it.
 
-use crate::clock::{boot_now, millis_between};
 use crate::driver::{Driver, Snapshot};
 use crate::event::{RingEvent, RingMember};
 use crate::lease::Leases;
 use crate::udp::{self, Datagrams, Udp};
+use quorate_clock::{boot_now, millis_between};
 use quorate_model::NodeId;
 use std::collections::BTreeMap;
 use std::io;

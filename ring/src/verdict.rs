@@ -9,8 +9,8 @@
 //! everybody else silent, and must not be able to accuse them in the moment in which it comes back. What it says
 //! again after that counts.
 
-use crate::clock::{BootTime, nanos};
 use crate::event::RingEvent;
+use quorate_clock::{BootTime, nanos};
 use quorate_model::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,12 +6,12 @@
 //! asks for a reply, and is answered at once by whoever does not watch its sender anyway: so watching needs no
 //! agreement.
 
-use crate::clock::{BootTime, millis_between, nanos};
 use crate::detector::Detector;
 use crate::event::{RingEvent, RingMember};
 use crate::order::{Neighbours, neighbours};
 use crate::packet::Body;
 use crate::verdict::{Book, REPEAT_EVERY, Source, VERDICT_LIFETIME, Verdict, Word};
+use quorate_clock::{BootTime, millis_between, nanos};
 use quorate_model::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

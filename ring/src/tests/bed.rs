@@ -1,9 +1,9 @@
 //! What the tests stand on: rings in this process, and a replica agent that does what it is told.
 
-use crate::clock::BootTime;
 use crate::lease::{LeaseWant, Leases};
 use crate::ring::{Ring, RingConfig};
 use crate::{RingEvent, udp};
+use quorate_clock::BootTime;
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};

@@ -1,8 +1,8 @@
 //! Leases between real rings.
 
 use super::bed::{Bed, Grant, Node, config, socket};
-use crate::clock::boot_now;
 use crate::lease::LeaseWant;
+use quorate_clock::boot_now;
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -6,20 +6,24 @@ use serde_json::Value;
 
 /// Crates of the workspace, each with those it may depend on. Names without the `quorate-` prefix.
 const LAYERS: &[(&str, &[&str])] = &[
+    ("clock", &[]),
     ("model", &[]),
     ("transport", &["model"]),
-    ("ring", &["model"]),
+    ("ring", &["clock", "model"]),
     ("throttle", &["model"]),
     ("partition-map", &["model", "transport"]),
-    ("reconfig-agent", &["model", "transport"]),
-    ("proxy", &["model", "transport", "throttle"]),
-    ("node", &["model", "transport", "ring", "throttle", "partition-map", "reconfig-agent", "proxy"]),
+    ("reconfig-agent", &["clock", "model", "transport"]),
+    ("proxy", &["clock", "model", "transport", "throttle"]),
+    (
+        "node",
+        &["clock", "model", "transport", "ring", "throttle", "partition-map", "reconfig-agent", "proxy"],
+    ),
     // Runs the daemon's control plane in one process, on a simulated platform.
-    ("sim", &["model", "transport", "ring", "partition-map", "reconfig-agent", "proxy", "node"]),
+    ("sim", &["clock", "model", "transport", "ring", "partition-map", "reconfig-agent", "proxy", "node"]),
     // Looks at the daemon from outside, as its users do.
     ("integration", &["model"]),
     // Runs the daemon's decisions inside models.
-    ("checker", &["model", "ring", "reconfig-agent"]),
+    ("checker", &["clock", "model", "ring", "reconfig-agent"]),
     ("xtask", &[]),
 ];
 

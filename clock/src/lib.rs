@@ -1,5 +1,5 @@
-//! The one clock of the ring: CLOCK_BOOTTIME, which goes on while the machine sleeps, so that a lease cannot
-//! outlive its promise by being slept through. Only differences are ever compared between machines.
+//! The clock of leases and failure detection: `CLOCK_BOOTTIME`. It keeps running while the machine is
+//! suspended, so a suspension cannot extend a lease. Machines compare only differences, never readings.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
@@ -7,7 +7,6 @@ use std::time::Duration;
 /// Nanoseconds of this machine's CLOCK_BOOTTIME.
 pub type BootTime = u64;
 
-/// Now, on this machine.
 pub fn boot_now() -> BootTime {
     let now = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
@@ -21,7 +20,7 @@ pub const fn nanos(duration: Duration) -> u64 {
     if nanos > u64::MAX as u128 { u64::MAX } else { nanos as u64 }
 }
 
-/// Milliseconds between two readings, zero when they are in the wrong order.
+/// Milliseconds between two readings, or zero if they are out of order.
 pub const fn millis_between(earlier: BootTime, later: BootTime) -> u64 {
     later.saturating_sub(earlier) / 1_000_000
 }
