@@ -30,7 +30,7 @@ help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: ## find or install what the demo and the tests need: PostgreSQL, a C compiler, drivers of several languages
-	@scripts/setup --drivers
+	@scripts/setup --drivers --majors
 
 build: ## compile the daemon
 	@scripts/setup --build-only

@@ -55,6 +55,19 @@ pub fn postgres(program: &str) -> anyhow::Result<PathBuf> {
         .with_context(|| format!("no {program} found: run scripts/setup, or set QUORATE_PG_BIN"))
 }
 
+/// The programs of a major that `scripts/setup --majors` installs.
+pub fn postgres_major(major: u32) -> anyhow::Result<PathBuf> {
+    let variable = |name| std::env::var_os(name).map(PathBuf::from);
+    let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    let roots = [Some("/opt/quorate-postgres".into()), cache.map(|cache| cache.join("quorate/postgres"))];
+    roots
+        .into_iter()
+        .flatten()
+        .map(|root| root.join(format!("{major}/bin")))
+        .find(|bin| bin.join("postgres").is_file())
+        .with_context(|| format!("no PostgreSQL {major}: run scripts/setup --majors"))
+}
+
 /// `/usr/lib/postgresql/*/bin`, newest first.
 fn installed() -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir("/usr/lib/postgresql") else { return Vec::new() };

@@ -38,11 +38,21 @@ pub struct Options {
     pub first: Option<PathBuf>,
     /// Whether each node's data lies on a disk of its own, which can be filled: where this may be mounted.
     pub disks: bool,
+    /// The nodes' PostgreSQL, where it is not the one that they find.
+    pub pg_bin: Option<PathBuf>,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { nodes: 4, links: false, failpoints: false, ordinary: false, first: None, disks: false }
+        Options {
+            nodes: 4,
+            links: false,
+            failpoints: false,
+            ordinary: false,
+            first: None,
+            disks: false,
+            pg_bin: None,
+        }
     }
 }
 
@@ -214,6 +224,7 @@ impl Cluster {
         command.args(["demo", "--nodes", &self.options.nodes.to_string()]);
         command.args(["--base-port", &self.base_port.to_string()]);
         command.arg("--dir").arg(directory);
+        command.envs(self.options.pg_bin.iter().map(|bin| ("QUORATE_PG_BIN", bin)));
         Ok(command)
     }
 

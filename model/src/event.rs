@@ -38,6 +38,8 @@ pub enum EventKind {
     /// An operation was cancelled or given up, and what it had made is gone.
     TakenBack,
     Dropped,
+    /// A copy is placed on a node whose collation libraries are not the database's. Since 0.3.
+    CollationsDiffer,
 }
 
 impl EventKind {
@@ -55,6 +57,7 @@ impl EventKind {
             EventKind::ForcedRecovery => "forced recovery",
             EventKind::TakenBack => "taken back",
             EventKind::Dropped => "dropped",
+            EventKind::CollationsDiffer => "collations differ",
         }
     }
 }

@@ -21,6 +21,7 @@ pub mod operation;
 mod operations;
 pub mod placement;
 pub mod position;
+pub mod postgres;
 pub mod release;
 pub mod report;
 pub mod server;

@@ -1,6 +1,9 @@
-//! Where new replicas go: as far apart as fault domains allow, then where there is room, then where there is least.
+//! Where new replicas go: on nodes that have the database's PostgreSQL major, in different fault domains; preferably
+//! where the collations are the database's, then where there is room, then where there is least.
 
+use crate::postgres::TESTED_MAJORS;
 use crate::{Database, NodeId, PartitionMap};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why no place was found.
@@ -33,6 +36,46 @@ pub fn place_database(
     scarce: &BTreeSet<NodeId>,
     copies: usize,
 ) -> Result<Vec<NodeId>, NoPlace> {
+    spread(map, usable, copies, |node| scarce.contains(&node))
+}
+
+/// Chooses a tested major for a new database, and nodes as [`place_database`] does among those that offer it. The major
+/// that most nodes prefer wins, then the newest. As many copies as possible get the primary's collations.
+pub fn place_on_tested_major(
+    map: &PartitionMap,
+    usable: &BTreeSet<NodeId>,
+    scarce: &BTreeSet<NodeId>,
+    copies: usize,
+) -> Option<(u32, Vec<NodeId>)> {
+    let loads = loads(map);
+    let offered = |node: &NodeId| map.offered_majors(*node).unwrap_or_default();
+    let mut choices = Vec::new();
+    for major in TESTED_MAJORS {
+        let able: BTreeSet<NodeId> = usable.iter().copied().filter(|n| offered(n).contains(&major)).collect();
+        let preferring = able.iter().filter(|n| offered(n).first() == Some(&major)).count();
+        for collations in able.iter().map(|n| map.node_collations(*n, major)).collect::<BTreeSet<_>>() {
+            let differs = |node| map.node_collations(node, major) != collations;
+            let Ok(nodes) = spread(map, &able, copies, |n| (differs(n), scarce.contains(&n))) else {
+                continue;
+            };
+            let cost = (
+                nodes.iter().filter(|n| differs(**n)).count(),
+                nodes.iter().filter(|n| scarce.contains(n)).count(),
+                nodes.iter().map(|n| loads[n].0).sum::<usize>(),
+            );
+            choices.push((Reverse((preferring, major)), cost, nodes));
+        }
+    }
+    choices.into_iter().min().map(|(Reverse((_, major)), _, nodes)| (major, nodes))
+}
+
+/// One node of each fault domain, by least `penalty` and then by least load.
+fn spread<P: Ord>(
+    map: &PartitionMap,
+    usable: &BTreeSet<NodeId>,
+    copies: usize,
+    penalty: impl Fn(NodeId) -> P,
+) -> Result<Vec<NodeId>, NoPlace> {
     let loads = loads(map);
     let candidates: Vec<NodeId> = map.nodes.keys().copied().filter(|n| usable.contains(n)).collect();
     let mut chosen = Vec::new();
@@ -45,7 +88,7 @@ pub fn place_database(
             .min_by_key(|n| {
                 let (replicas, primaries) = loads[n];
                 let load = if chosen.is_empty() { (primaries, replicas) } else { (replicas, primaries) };
-                (scarce.contains(n), load, *n)
+                (penalty(*n), load, *n)
             });
         match next {
             Some(node) => {
@@ -75,7 +118,8 @@ pub fn place_replica(
         .filter(|n| usable.contains(&n.id) && !domains.contains(n.fault_domain.as_str()))
         .filter(|n| database.replicas_on(n.id).next().is_none())
         .map(|n| n.id)
-        .min_by_key(|n| (scarce.contains(n), loads[n], *n))
+        .filter(|n| map.missing_major(database.id, *n).is_none())
+        .min_by_key(|n| (map.collation_mismatch(database, *n).is_some(), scarce.contains(n), loads[n], *n))
 }
 
 #[cfg(test)]

@@ -25,7 +25,8 @@ pub struct Config {
     pub tls_dir: PathBuf,
     /// 64 hexadecimal digits that all nodes share: they authenticate the ring's datagrams.
     pub cluster_key_file: PathBuf,
-    /// Directory of PostgreSQL's programs; found by itself when absent.
+    /// Directory of PostgreSQL's programs; found by itself when absent. New databases get this major only; existing ones
+    /// of another major still use the installation that is found for it.
     #[serde(default)]
     pub pg_bin: Option<PathBuf>,
     pub listen: Listen,

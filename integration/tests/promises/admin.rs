@@ -13,11 +13,11 @@ const OPERATION_LIMIT: Duration = Duration::from_secs(60);
 const COLUMNS: &[(&str, &str)] = &[
     (
         "SHOW NODES",
-        "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk",
+        "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations",
     ),
     (
         "SHOW DATABASES",
-        "server, database, phase, epoch, primary, secondaries, k, open, sessions, size_bytes, reads, commits, outcomes, pool_mode, pool_size",
+        "server, database, phase, epoch, primary, secondaries, k, open, sessions, size_bytes, reads, commits, outcomes, pool_mode, pool_size, postgres, collations, warning",
     ),
     (
         "SHOW REPLICAS",

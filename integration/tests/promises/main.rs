@@ -19,6 +19,7 @@ mod ledger;
 mod lose_disk;
 mod lose_node;
 mod lose_postmaster;
+mod majors;
 mod moves;
 mod operations;
 mod ordinary_user;

@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::Plan;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, binaries, copies, executor, with_cluster,
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, binaries, copies, executor, wait, with_cluster,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,6 +39,11 @@ fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
         }
         let now = versions(cluster).await?;
         ensure!(now.len() == 1 && now != former, "only the new release runs: {now:?} after {former:?}");
+        wait::until("the database's major is recorded", HEAL_LIMIT, async || {
+            let row = cluster.admin().await?.rows("SHOW DATABASES").await?.remove(0);
+            Ok(row.number::<u32>("postgres")?.ok_or(row))
+        })
+        .await?;
 
         ledger.progress(100, GAP_LIMIT).await?;
         let verdict = ledger.end(&ports[0]).await?;

@@ -5,6 +5,7 @@ use super::answer::{Answer, Column};
 use super::context::AdminContext;
 use super::error::AdminError;
 use quorate_model::disk::of_copies;
+use quorate_model::postgres::CollationMismatch;
 use quorate_model::{Applied, Command, DiskState, NodeId, OperationId, PartitionMap};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -99,6 +100,13 @@ impl Session {
 
     pub async fn notice(&self, message: String) {
         self.tell(Notice { severity: "NOTICE", code: "00000", message, hint: None }).await;
+    }
+
+    pub async fn warn_of(&self, mismatches: impl IntoIterator<Item = CollationMismatch>) {
+        for mismatch in mismatches {
+            let (message, hint) = (mismatch.to_string(), Some(mismatch.hint()));
+            self.tell(Notice { severity: "WARNING", code: "01000", message, hint }).await;
+        }
     }
 
     async fn tell(&self, notice: Notice) {

@@ -3,14 +3,15 @@
 use super::Plan;
 use quorate_model::{Command, Facts, NodeId, Release};
 use quorate_partition_map::{MapError, MapHandle};
+use quorate_reconfig_agent::instance::Postgres;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// All facts of this node. Collected once, when the daemon starts.
-pub(super) fn collect(plan: &Plan) -> Facts {
-    let mut facts = Facts::new();
+pub(super) fn collect(plan: &Plan, postgres: &Postgres) -> Facts {
+    let mut facts = postgres.facts();
     facts.insert("file.max_connections".to_owned(), plan.limits.max_connections.to_string());
     facts
 }

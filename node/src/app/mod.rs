@@ -7,6 +7,7 @@ mod bridges;
 pub mod control;
 mod disks;
 mod facts;
+mod majors;
 mod operator;
 mod run;
 mod streams;
@@ -81,7 +82,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
     let node = plan.record.id;
     let postgres = Postgres::locate(plan.pg_bin.as_deref())?;
     let user = OsUser::for_instances()?;
-    let facts = facts::collect(&plan);
+    let facts = facts::collect(&plan, &postgres);
     let identity = Identity::load(node, &plan.tls_dir)?;
     let replicas_dir = plan.data_dir.join("replicas");
     std::fs::create_dir_all(&replicas_dir)?;
@@ -125,6 +126,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
         user,
         limits: plan.limits,
         disks: plan.disks,
+        map: map.watch(),
     };
     let ground = Ground {
         record: plan.record.clone(),
@@ -139,6 +141,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
     };
     let agent = control::start(ground, stop.clone()).await?;
     facts::register(&map, node, facts, &stop).await;
+    tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(map.clone(), node, agent.clone())));
 
     let admission = Admission::new(plan.max_sessions_node, plan.max_sessions_server);
     let proxy = Proxy::start(

@@ -119,6 +119,10 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn is_log_gone(&self) -> bool {
         false
     }
+    /// See [`Instance::has_lost_slot`].
+    async fn has_lost_slot(&self) -> bool {
+        false
+    }
     /// See [`Instance::trouble`].
     fn trouble(&self, _leads: bool) -> Option<String> {
         None
@@ -277,6 +281,10 @@ impl ReplicaInstance for Instance {
 
     async fn is_log_gone(&self) -> bool {
         Instance::is_log_gone(self)
+    }
+
+    async fn has_lost_slot(&self) -> bool {
+        Instance::has_lost_slot(self).await
     }
 
     fn trouble(&self, leads: bool) -> Option<String> {

@@ -13,6 +13,7 @@ mod gate;
 pub mod host;
 mod keeper;
 mod lease;
+mod lost_slots;
 mod message;
 mod orders;
 mod place;
@@ -94,6 +95,7 @@ impl Agent {
         tokio::spawn(agent.clone().keep());
         tokio::spawn(agent.clone().sample());
         tokio::spawn(agent.clone().push());
+        tokio::spawn(agent.clone().watch_slots());
         agent
     }
 

@@ -4,13 +4,15 @@ use super::disk::Disks;
 use super::host::{Failed, Host, Parts, PrimaryTunnels, PromiseStore};
 use super::place::{self, replica_of};
 use super::promise::PromiseFile;
-use crate::instance::{Instance, Limits, OsUser, Paths, Postgres};
+use crate::instance::{Instance, Limits, OsUser, Paths, Postgres, data_major};
 use crate::tunnel::{Downstream, Upstreams};
-use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, ReplicaId};
+use quorate_model::postgres::untested;
+use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, PartitionMap, ReplicaId};
 use quorate_transport::{Peers, StreamKind};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 pub struct HostConfig {
     /// Where replicas' directories are.
@@ -22,6 +24,7 @@ pub struct HostConfig {
     pub limits: Limits,
     /// Those of this node.
     pub disks: Arc<Disks>,
+    pub map: watch::Receiver<Arc<PartitionMap>>,
 }
 
 pub struct PostgresHost {
@@ -33,7 +36,10 @@ pub struct PostgresHost {
 impl PostgresHost {
     /// Takes the tunnels' streams at the peer port; none is admitted yet. Must be called on a runtime.
     pub fn new(config: HostConfig, peers: Arc<Peers>) -> Arc<PostgresHost> {
-        let upstreams = Upstreams::new();
+        let map = config.map.clone();
+        let upstreams = Upstreams::with_residence(move |replica| {
+            map.borrow().databases.values().find_map(|database| database.node_of(replica))
+        });
         peers.register_stream(StreamKind::Tunnel, upstreams.clone());
         Arc::new(PostgresHost { config, peers, upstreams })
     }
@@ -55,6 +61,12 @@ impl Host for PostgresHost {
             paths,
             config.limits.clone(),
         );
+        if let Some(major) = config.map.borrow().database_major(database) {
+            instance.expect_major(major);
+        }
+        if let Some(warning) = data_major(&instance.paths().data).and_then(untested) {
+            tracing::warn!(%database, replica = %id, "{warning}");
+        }
         instance.follow_through(downstream.ledger());
         Ok(Parts {
             instance: Arc::new(instance),

@@ -40,7 +40,7 @@ pub struct State {
     /// When its instance ended or was retired as a primary, until it is started again.
     pub led_until: Option<Instant>,
     /// The slots that were last arranged, and in which postmaster's time.
-    slots: Option<(u32, BTreeSet<String>)>,
+    pub slots: Option<(u32, BTreeSet<String>)>,
     /// Where its log ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
 }

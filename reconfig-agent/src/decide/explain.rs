@@ -115,6 +115,8 @@ pub fn explain(question: &Question<'_>) -> Explanation {
         .iter()
         .map(|(id, replica)| {
             let why = why(question, *id, primary, covers, best, &missing);
+            let mismatch = question.map.collation_mismatch(database, replica.node);
+            let mismatch = mismatch.map(|mismatch| format!("; {mismatch}")).unwrap_or_default();
             Row {
                 replica: *id,
                 node: replica.node,
@@ -124,7 +126,7 @@ pub fn explain(question: &Question<'_>) -> Explanation {
                 counts_in: counts_in(database, *id),
                 would_cover: covers_of.iter().filter(|set| set.contains(id)).cloned().collect(),
                 could_lead: why.is_ok(),
-                why: why.unwrap_or_else(|reason| reason),
+                why: why.unwrap_or_else(|reason| reason) + &mismatch,
             }
         })
         .collect();

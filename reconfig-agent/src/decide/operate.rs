@@ -312,7 +312,7 @@ fn switchover(
     }
     let target = match to {
         Some(node) => database.replicas_on(node).find(|r| database.current.voters.contains(r)),
-        None => database.current.voters.iter().copied().find(|r| view.is_ready(database, *r)),
+        None => view.successor(database),
     };
     let Some(target) = target.filter(|r| view.is_ready(database, *r)) else {
         // Whoever has just begun to coordinate has not heard of everybody yet; and whoever takes it over may find a target

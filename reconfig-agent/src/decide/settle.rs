@@ -9,7 +9,7 @@ use quorate_model::{
     Change, Configuration, Database, DiskState, EventKind, InstanceRole, NodeId, OperationKind, ReplicaId,
     ReplicaState, RunState, placement,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The first thing that is wrong with the primary, if anything is.
 fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Trigger> {
@@ -119,9 +119,8 @@ fn hand_over(view: &View<'_>, database: &Database, progress: &Progress) -> Optio
     let Some(RunState::Impaired(why)) = view.report(primary).map(|r| &r.run).filter(|_| !rests) else {
         return None;
     };
-    let ready: Vec<ReplicaId> =
-        database.current.voters.iter().copied().filter(|r| view.is_ready(database, *r)).collect();
-    let to = *ready.first().filter(|_| ready.len() > database.current.k as usize)?;
+    let ready = database.current.voters.iter().filter(|r| view.is_ready(database, **r)).count();
+    let to = view.successor(database).filter(|_| ready > database.current.k as usize)?;
     Some(Act::Propose {
         change: Change::Switch { coordinator: view.me, to: Some(to) },
         note: Note::Event {
@@ -316,6 +315,9 @@ fn forget_lost(view: &View<'_>, database: &Database) -> Option<Act> {
     let node_is_down = database.node_of(gone).is_some_and(|n| view.down.contains_key(&n));
     // Its data is in order, and a new copy would find the same disk.
     let is_impaired = matches!(view.report(gone).map(|r| &r.run), Some(RunState::Impaired(_)));
+    // Its data is in order too, and it runs again once its major is installed.
+    let lacks_major = !view.is_no_copy(gone)
+        && database.node_of(gone).is_some_and(|n| view.map.missing_major(database.id, n).is_some());
     let successor_elsewhere = place(view, database, Some(gone)).is_some();
     let enough = database.copies().count() > database.copies as usize;
     if node_is_down && !successor_elsewhere && !enough {
@@ -323,7 +325,7 @@ fn forget_lost(view: &View<'_>, database: &Database) -> Option<Act> {
     }
     // It may be the only other copy that can be reached, until its successor works.
     let works = |r: &ReplicaId| *r == database.current.primary || view.is_ready(database, *r);
-    if is_impaired && database.copies().filter(works).count() < database.copies as usize {
+    if (is_impaired || lacks_major) && database.copies().filter(works).count() < database.copies as usize {
         return None;
     }
     Some(Act::Propose {
@@ -379,13 +381,15 @@ fn place(view: &View<'_>, database: &Database, without: Option<ReplicaId>) -> Op
     let usable: BTreeSet<NodeId> =
         view.usable_nodes().into_iter().filter(|node| !is_impaired(view, *node)).collect();
     let scarce = view.disks.keys().copied().collect();
-    let failures = |node: &NodeId| view.failed_copies(database, *node);
-    // Elsewhere, if there is another place.
-    let others = usable.iter().copied().filter(|node| failures(node).is_none()).collect();
-    placement::place_replica(view.map, &others, &scarce, database, &kept).or_else(|| {
-        let rested = usable.into_iter().filter(|node| failures(node).is_none_or(|f| f.is_over(view.now_ms)));
-        placement::place_replica(view.map, &rested.collect(), &scarce, database, &kept)
-    })
+    // Nodes take turns: those on which the fewest copies failed go first.
+    let mut by_failures: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
+    for node in usable {
+        let failed = view.failed_copies(database, node);
+        if failed.is_none_or(|f| f.is_over(view.now_ms)) {
+            by_failures.entry(failed.map_or(0, |f| f.count)).or_default().insert(node);
+        }
+    }
+    by_failures.values().find_map(|nodes| placement::place_replica(view.map, nodes, &scarce, database, &kept))
 }
 
 /// Whether copies on that node, of whatever database, cannot go on: its disk is full, and one more would find it so.
@@ -400,5 +404,11 @@ fn is_impaired(view: &View<'_>, node: NodeId) -> bool {
 /// A new learner on the best node, if there is one.
 pub fn allocate(view: &View<'_>, database: &Database) -> Option<Act> {
     let node = place(view, database, None)?;
-    Some(Act::Propose { change: Change::AllocateReplica { node }, note: Note::Nothing })
+    let note = view.map.collation_mismatch(database, node).map_or(Note::Nothing, |mismatch| Note::Event {
+        kind: EventKind::CollationsDiffer,
+        reason: format!("{mismatch}; a new copy goes there for lack of a better node. {}", mismatch.hint()),
+        from: None,
+        to: None,
+    });
+    Some(Act::Propose { change: Change::AllocateReplica { node }, note })
 }

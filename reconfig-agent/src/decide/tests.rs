@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 mod disks;
 mod explanations;
+mod majors;
 mod operations;
 mod promotions;
 mod recovery;

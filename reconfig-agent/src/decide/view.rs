@@ -128,18 +128,29 @@ impl View<'_> {
             })
     }
 
+    /// The voter that a switchover without a target goes to: a ready one, with the database's collations if possible.
+    pub fn successor(&self, database: &Database) -> Option<ReplicaId> {
+        let ready = database.current.voters.iter().copied().filter(|r| self.is_ready(database, *r));
+        ready.min_by_key(|r| {
+            database.node_of(*r).and_then(|n| self.map.collation_mismatch(database, n)).is_some()
+        })
+    }
+
     pub fn is_gate_open(&self, database: &Database) -> bool {
         self.report(database.current.primary)
             .is_some_and(|r| matches!(r.gate, GateReport::Open(e) if e.same_reign(database.epoch)))
     }
 
-    /// The copies of a database that failed or were impaired on a node of late and were given up, as their last reports
-    /// tell. Another one there may fail for the same reason: a setting, a package, a full disk.
+    /// The copies of a database that failed, stayed stopped or were impaired on a node of late and were given up, as their
+    /// last reports tell. Another one there may fail for the same reason: a setting, a package, a full disk.
     pub fn failed_copies(&self, database: &Database, node: NodeId) -> Option<FailedCopies> {
         let failed = self.reports.iter().filter(|(id, heard)| {
             heard.report.database == database.id
                 && heard.report.node == node
-                && matches!(heard.report.run, RunState::Failed(_) | RunState::Impaired(_))
+                && matches!(
+                    heard.report.run,
+                    RunState::Failed(_) | RunState::Impaired(_) | RunState::Stopped(_)
+                )
                 && !database.replicas.contains_key(id)
                 && self.now_ms.saturating_sub(heard.at_ms) < FailedCopies::REMEMBERED_MS
         });
@@ -156,7 +167,7 @@ impl View<'_> {
 /// What became of copies on a node where they do not work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailedCopies {
-    count: u32,
+    pub count: u32,
     last_ms: u64,
 }
 

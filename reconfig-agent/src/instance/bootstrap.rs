@@ -76,6 +76,10 @@ impl Instance {
         }
         process::stop(&self.inner, StopMode::Immediate, STOP_DEADLINE).await?;
         let disk = self.inner.wipe().await?;
+        self.inner.pg.select()?;
+        if let Some(warning) = quorate_model::postgres::untested(self.inner.pg.version().major) {
+            return Err(InstanceError::UntestedMajor(warning));
+        }
         self.inner.initdb().await?;
         *lock(&self.inner.sync_names) = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(Role::FirstPrimary).await?;

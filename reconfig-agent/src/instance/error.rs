@@ -22,6 +22,14 @@ pub enum InstanceError {
     #[error("{program} failed ({status}): {message}")]
     Tool { program: &'static str, status: String, message: String },
 
+    #[error(
+        "this copy needs PostgreSQL {0}, which is not installed on its node; hint: install it, or set pg_bin to the directory of its programs, and restart the daemon"
+    )]
+    MajorMissing(u32),
+
+    #[error("no database is created: {0}; hint: install a tested major, or set pg_bin to one")]
+    UntestedMajor(String),
+
     #[error("the data directory is not complete: it was never bootstrapped or seeded to its end")]
     Incomplete,
 

@@ -94,6 +94,7 @@ impl Inner {
     pub async fn prepare(self: &Arc<Self>, role: Role) -> Result<(), InstanceError> {
         let inner = self.clone();
         blocking("preparing the data directory", move || {
+            inner.pg.select()?;
             inner.paths.prepare(&inner.user)?;
             orphan::clear(&inner.paths)?;
             // PostgreSQL says itself what is wrong with a log that cannot be read.

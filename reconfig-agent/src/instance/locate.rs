@@ -1,6 +1,10 @@
-//! Finding PostgreSQL: a directory that holds all the programs an instance needs, of a supported version.
+//! Finding PostgreSQL: for each supported major, a directory that holds all the programs an instance needs.
 
+use super::collations;
 use super::version::{OLDEST_MAJOR, Version};
+use quorate_model::Facts;
+use quorate_model::postgres::{TESTED_MAJORS, node_facts};
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -11,11 +15,20 @@ const PROGRAMS: [&str; 5] = ["postgres", "initdb", "pg_basebackup", "pg_controld
 /// Names the directory to use when no other was given.
 const VARIABLE: &str = "QUORATE_PG_BIN";
 
-/// One PostgreSQL installation.
+/// The PostgreSQL installations of this machine, one for each major.
 #[derive(Debug)]
 pub struct Postgres {
-    bin: PathBuf,
-    version: Version,
+    /// Never empty; the preferred one first.
+    installations: Vec<Installation>,
+    /// The operator named the first one: new databases get no other.
+    pinned: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Installation {
+    pub bin: PathBuf,
+    pub version: Version,
+    libraries: Vec<PathBuf>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -29,35 +42,53 @@ pub enum LocateError {
 }
 
 impl Postgres {
-    /// `explicit`, else `QUORATE_PG_BIN`, else the first usable directory of PATH, else the newest installed one.
+    /// In order of preference: `explicit` or else `QUORATE_PG_BIN`, the directories of PATH, packages from the newest.
     /// A directory that was named and cannot be used is an error, never passed over.
     pub fn locate(explicit: Option<&Path>) -> Result<Arc<Postgres>, LocateError> {
         let named = explicit
             .map(Path::to_owned)
             .or_else(|| std::env::var_os(VARIABLE).filter(|value| !value.is_empty()).map(PathBuf::from));
-        if let Some(directory) = named {
-            return inspect(&directory)
-                .map(Arc::new)
-                .map_err(|reason| LocateError::Unusable { directory, reason });
-        }
+        let named = named
+            .map(|directory| {
+                inspect(&directory).map_err(|reason| LocateError::Unusable { directory, reason })
+            })
+            .transpose()?;
+        let mut packaged: Vec<_> = installed().iter().filter_map(|dir| inspect(dir).ok()).collect();
+        packaged.sort_by_key(|found| Reverse(found.version));
         let path = std::env::var_os("PATH").unwrap_or_default();
-        if let Some(found) = std::env::split_paths(&path).find_map(|dir| inspect(&dir).ok()) {
-            return Ok(Arc::new(found));
+        let mut others: Vec<_> =
+            std::env::split_paths(&path).filter_map(|dir| inspect(&dir).ok()).chain(packaged).collect();
+        others.sort_by_key(|found| !TESTED_MAJORS.contains(&found.version.major));
+
+        let mut postgres = Postgres { pinned: named.is_some(), installations: named.into_iter().collect() };
+        for found in others {
+            if postgres.of_major(found.version.major).is_none() {
+                postgres.installations.push(found);
+            }
         }
-        installed()
-            .into_iter()
-            .filter_map(|dir| inspect(&dir).ok())
-            .max_by_key(|found| found.version)
-            .map(Arc::new)
-            .ok_or(LocateError::NotFound)
+        if postgres.installations.is_empty() { Err(LocateError::NotFound) } else { Ok(Arc::new(postgres)) }
     }
 
+    /// The version of the preferred installation.
     pub fn version(&self) -> Version {
-        self.version
+        self.installations[0].version
     }
 
+    /// A program of the preferred installation.
     pub fn bin(&self, name: &str) -> PathBuf {
-        self.bin.join(name)
+        self.installations[0].bin.join(name)
+    }
+
+    pub(super) fn of_major(&self, major: u32) -> Option<&Installation> {
+        self.installations.iter().find(|found| found.version.major == major)
+    }
+
+    /// What the node registers in the map. Blocking.
+    pub fn facts(&self) -> Facts {
+        let describe = |found: &Installation| (found.version.major, collations::describe(&found.libraries));
+        let installed: Vec<_> = self.installations.iter().map(describe).collect();
+        let majors: Vec<u32> = installed.iter().map(|(major, _)| *major).collect();
+        node_facts(&installed, if self.pinned { &majors[..1] } else { &majors })
     }
 }
 
@@ -77,7 +108,7 @@ fn installed() -> Vec<PathBuf> {
     with_bin.chain(in_directory("/usr/libexec", "postgresql")).collect()
 }
 
-fn inspect(directory: &Path) -> Result<Postgres, String> {
+fn inspect(directory: &Path) -> Result<Installation, String> {
     for program in PROGRAMS {
         if !directory.join(program).is_file() {
             return Err(format!("the program {program} is missing"));
@@ -87,6 +118,7 @@ fn inspect(directory: &Path) -> Result<Postgres, String> {
     let output = Command::new(bin.join("postgres"))
         .arg("--version")
         .env("LC_ALL", "C")
+        .envs([collations::TRACE])
         .output()
         .map_err(|e| format!("postgres --version: {e}"))?;
     let text = String::from_utf8_lossy(&output.stdout);
@@ -94,7 +126,8 @@ fn inspect(directory: &Path) -> Result<Postgres, String> {
     if version.major < OLDEST_MAJOR {
         return Err(format!("PostgreSQL {version} is too old, {OLDEST_MAJOR} or newer is needed"));
     }
-    Ok(Postgres { bin, version })
+    let libraries = collations::loaded_libraries(&String::from_utf8_lossy(&output.stderr));
+    Ok(Installation { bin, version, libraries })
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@
 //! password: only its verifier, once.
 
 mod bootstrap;
+mod collations;
 mod commit;
 mod control;
 mod error;
@@ -23,11 +24,13 @@ mod identify;
 mod lifecycle;
 mod limits;
 mod locate;
+mod lost_slots;
 mod observe;
 mod orphan;
 mod paths;
 mod position;
 mod process;
+mod programs;
 mod promote;
 mod rewind;
 mod room;
@@ -59,6 +62,7 @@ pub use locate::{LocateError, Postgres};
 pub use observe::{Progress, StandbyRow};
 pub use paths::{PathError, Paths, SOCKET_NAME, SOCKET_PATH_LIMIT_BYTES};
 pub use process::Process;
+pub use programs::data_major;
 pub use promote::Promoted;
 pub use room::Room;
 pub use seed::SeedProgress;
@@ -89,7 +93,7 @@ pub struct Instance {
 }
 
 struct Inner {
-    pg: Arc<Postgres>,
+    pg: programs::InstancePrograms,
     user: OsUser,
     database: DatabaseId,
     replica: ReplicaId,
@@ -131,7 +135,7 @@ impl Instance {
         limits: Limits,
     ) -> Instance {
         let inner = Inner {
-            pg,
+            pg: programs::InstancePrograms::new(pg, &paths.data),
             user,
             database,
             replica,

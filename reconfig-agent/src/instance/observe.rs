@@ -94,7 +94,7 @@ impl Instance {
             .collect()
     }
 
-    /// Makes the slots that are missing and drops those of replicas that are not named and not streaming. A slot
+    /// Makes the slots that are missing or lost and drops those of replicas that are not named and not streaming. A slot
     /// made on a primary holds the log from now on; one on a standby, which may become primary any time, holds nothing
     /// before it is used. False: one that is not named is still in use (a walsender whose tunnel was cut ends a moment
     /// later), and is to be dropped another time.
@@ -182,7 +182,7 @@ impl Inner {
 
     async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
         const WHAT: &str = "arranging the slots";
-        const SLOTS: &str = "SELECT slot_name, active, restart_lsn IS NOT NULL \
+        const SLOTS: &str = "SELECT slot_name, active, restart_lsn IS NOT NULL, (wal_status = 'lost') IS TRUE \
             FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
         let found = self.sessions.rows(WHAT, SLOTS, SLOTS_DEADLINE).await?;
         let reserve = !self.is_in_recovery(SLOTS_DEADLINE).await?;
@@ -194,7 +194,8 @@ impl Inner {
             let ours = ReplicaId::from_standby_name(name).is_some();
             // A former primary's would hold the log for ever: nobody streams from a standby.
             let holds_in_vain = !reserve && row.is_true(2)?;
-            let is_spare = ours && (!names.contains(name) || holds_in_vain);
+            let is_lost = row.is_true(3)?;
+            let is_spare = ours && (!names.contains(name) || holds_in_vain || is_lost);
             let in_use = row.is_true(1)?;
             all_gone &= !(is_spare && in_use);
             if is_spare && !in_use {

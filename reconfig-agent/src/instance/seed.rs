@@ -38,6 +38,12 @@ impl Instance {
         let from = tunnel_dir.to_owned();
         blocking("checking the tunnel's directory", move || user.check_reaches(&from)).await?;
 
+        // Counts as a failed copy, so that another node is tried.
+        self.inner.pg.select().map_err(|missing| InstanceError::Tool {
+            program: "pg_basebackup",
+            status: "not started".to_owned(),
+            message: missing.to_string(),
+        })?;
         let command = self.base_backup(tunnel_dir);
         let mut line = String::new();
         tool::run("pg_basebackup", command, SEED_DEADLINE, |text| {

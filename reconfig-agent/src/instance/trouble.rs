@@ -21,8 +21,11 @@ impl Instance {
         self.inner.tunnel.get().is_some_and(|tunnel| tunnel.is_log_gone())
     }
 
-    /// Why it is not to be relied on although it runs.
+    /// Why it is not to be relied on although it runs, or cannot be started.
     pub fn trouble(&self, leads: bool) -> Option<String> {
+        if let Some(missing) = self.inner.pg.missing() {
+            return Some(missing.to_string());
+        }
         if let Some(refusal) = &*lock(&self.inner.refusal) {
             return Some(format!("it takes no new sessions: {refusal}"));
         }

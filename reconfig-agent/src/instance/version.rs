@@ -5,7 +5,7 @@ use std::fmt;
 
 /// The oldest major that is supported: what an incomplete record at the end of the log does to a promotion was
 /// settled in 15's minor releases.
-pub const OLDEST_MAJOR: u32 = 15;
+pub const OLDEST_MAJOR: u32 = *quorate_model::postgres::TESTED_MAJORS.start();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {

@@ -1,5 +1,6 @@
 //! `ALTER DATABASE … SET`: the options of a database.
 
+use super::refresh_collation::RefreshCollation;
 use super::{Spec, lookup, option};
 use crate::admin::answer::{Answer, Column};
 use crate::admin::error::AdminError;
@@ -11,14 +12,21 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["ALTER", "DATABASE"],
     syntax: "ALTER DATABASE s.d SET reads = 'lease' | 'confirm', or commits = 'guarded' | 'strict', \
-        or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20",
+        or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20; \
+        ALTER DATABASE s.d REFRESH COLLATION VERSION",
     help: "reads: results leave the primary under a lease, or after a voter confirmed; \
         commits: acknowledged on Postgres's word, or on what the quorum has; \
         outcomes: whether a commit whose answer was lost with its primary is asked for at the next one; \
         pool_mode: clients that connect from now on have a server connection each, or share those of their node, \
-        of which there are pool_size at most",
+        of which there are pool_size at most; \
+        REFRESH, after a REINDEX: the collations of the primary's node are the database's from now on",
     parse: |phrase| {
         let name = phrase.database()?;
+        if phrase.has("REFRESH") {
+            phrase.keyword("COLLATION")?;
+            phrase.keyword("VERSION")?;
+            return Ok(Arc::new(RefreshCollation(name)));
+        }
         phrase.keyword("SET")?;
         let option = read(phrase)?;
         Ok(Arc::new(AlterDatabase { name, option }))

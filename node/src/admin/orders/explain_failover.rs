@@ -48,6 +48,7 @@ impl Order for ExplainFailover {
         for sentence in explanation.verdict {
             session.notice(sentence).await;
         }
+        session.warn_of(map.collation_mismatches(database)).await;
         let rows = explanation.rows.into_iter().map(|r| row(&map, r)).collect();
         Ok(Answer::Rows { tag: "EXPLAIN", columns: COLUMNS, rows })
     }

@@ -15,6 +15,7 @@ mod lookup;
 mod move_replica;
 mod option;
 mod reconnect;
+mod refresh_collation;
 mod select;
 pub mod settings;
 mod show_databases;

@@ -43,6 +43,13 @@ impl Order for MoveReplica {
         let to = lookup::node(&map, &self.to)?.id;
         if !lookup::is_repeated(&map, self.key.as_ref()) {
             self.check_target(session, to).await?;
+            if let Some(major) = map.missing_major(database, to) {
+                let message =
+                    format!("{} needs PostgreSQL {major}, which node \"{}\" lacks", self.name, self.to);
+                return Err(AdminError::new("55000", message)
+                    .with_hint("Install it there and restart the daemon; SHOW NODES tells who has it."));
+            }
+            session.warn_of(map.collation_mismatch(lookup::database(&map, &self.name)?, to)).await;
         }
         let command = Command::BeginMove { database, from, to, now_ms: session.context.now_ms() };
         let what = format!("move replica {}", self.name);

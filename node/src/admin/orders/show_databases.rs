@@ -4,7 +4,7 @@ use super::{Spec, lookup};
 use crate::admin::answer::{Answer, Column, Row, Value, boolean, int, text};
 use crate::admin::error::AdminError;
 use crate::admin::order::{Order, Session};
-use quorate_model::{Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport};
+use quorate_model::{Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, postgres};
 use std::sync::Arc;
 
 pub const SPEC: Spec = Spec {
@@ -30,6 +30,9 @@ const COLUMNS: &[Column] = &[
     text("outcomes"),
     text("pool_mode"),
     int("pool_size"),
+    int("postgres"),
+    text("collations"),
+    text("warning"),
 ];
 
 #[derive(Debug)]
@@ -77,7 +80,16 @@ fn row(map: &PartitionMap, database: &Database, reports: &[ReplicaReport]) -> Ro
         database.options.outcomes.name().into(),
         database.options.pool_mode.name().into(),
         u32::from(database.options.pool_size).into(),
+        map.database_major(database.id).into(),
+        map.database_collations(database.id).into(),
+        warning(map, database).into(),
     ]
+}
+
+fn warning(map: &PartitionMap, database: &Database) -> Option<String> {
+    let mut warnings = Vec::from_iter(map.database_major(database.id).and_then(postgres::untested));
+    warnings.extend(map.collation_mismatches(database).iter().map(ToString::to_string));
+    (!warnings.is_empty()).then(|| warnings.join("; "))
 }
 
 fn is_open(database: &Database, gate: GateReport) -> bool {

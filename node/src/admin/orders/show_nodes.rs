@@ -6,7 +6,7 @@ use crate::admin::context::RingRow;
 use crate::admin::error::AdminError;
 use crate::admin::order::{Order, Session};
 use quorate_model::disk::Size;
-use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap};
+use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, postgres};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -28,6 +28,8 @@ const COLUMNS: &[Column] = &[
     int("secondaries"),
     text("version"),
     text("disk"),
+    text("postgres"),
+    text("collations"),
 ];
 
 #[derive(Debug)]
@@ -70,9 +72,17 @@ fn rows(
                 node.version.as_str().into(),
                 // None of a node that does not answer, or is of a release that does not look.
                 disks.get(&node.id).map(|disks| disk(disks)).into(),
+                map.installed_majors(node.id).map(postgres::list).into(),
+                collations(map, node.id).into(),
             ]
         })
         .collect()
+}
+
+/// `15: glibc 2.36, ICU 72.1`, for each major.
+fn collations(map: &PartitionMap, node: NodeId) -> Option<String> {
+    let describe = |major| Some(format!("{major}: {}", map.node_collations(node, major)?));
+    Some(map.installed_majors(node)?.into_iter().filter_map(describe).collect::<Vec<_>>().join("; "))
 }
 
 /// `ok`, or which disks are in trouble and how much room is left there.

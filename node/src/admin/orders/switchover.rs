@@ -53,6 +53,14 @@ impl Order for Switchover {
             return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
                 .with_hint("SHOW NODES tells which nodes are."));
         }
+        if let Some(record) = map.databases.get(&database) {
+            // Without a target, any voter may become the primary.
+            for node in record.current.voters.iter().filter_map(|voter| record.node_of(*voter)) {
+                if to.is_none_or(|to| to == node) {
+                    session.warn_of(map.collation_mismatch(record, node)).await;
+                }
+            }
+        }
         let command = Command::BeginSwitchover { database, to, now_ms: session.context.now_ms() };
         let what = format!("switchover database {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;

@@ -3,5 +3,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod fake;
+mod majors;
 mod orders;
 mod protocol;

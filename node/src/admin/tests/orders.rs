@@ -1,11 +1,11 @@
 //! What orders answer, and what they change.
 
 use super::fake::{disk_report, primary_report};
-use super::protocol::{Port, admin, port};
+use super::protocol::{Port, admin, admin_with_notices, port};
 use crate::admin::AdminContext;
 use quorate_model::*;
 use std::time::Duration;
-use tokio_postgres::{AsyncMessage, Client, NoTls};
+use tokio_postgres::{Client, NoTls};
 
 async fn with_app() -> (Port, Client) {
     let port = port().await;
@@ -31,11 +31,11 @@ async fn columns_are_as_promised() {
     for (order, promised) in [
         (
             "SHOW NODES",
-            "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk",
+            "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations",
         ),
         (
             "SHOW DATABASES",
-            "server, database, phase, epoch, primary, secondaries, k, open, sessions, size_bytes, reads, commits, outcomes, pool_mode, pool_size",
+            "server, database, phase, epoch, primary, secondaries, k, open, sessions, size_bytes, reads, commits, outcomes, pool_mode, pool_size, postgres, collations, warning",
         ),
         (
             "SHOW REPLICAS",
@@ -241,23 +241,7 @@ async fn a_database_needs_three_fault_domains() {
 #[tokio::test]
 async fn waiting_tells_each_step_to_the_end() {
     let port = port().await;
-    let (client, mut connection) = tokio_postgres::Config::new()
-        .host("127.0.0.1")
-        .port(port.address.port())
-        .user("admin")
-        .password("admin")
-        .dbname("quorate")
-        .connect(NoTls)
-        .await
-        .unwrap();
-    let (notices, mut told) = tokio::sync::mpsc::channel(16);
-    tokio::spawn(async move {
-        while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
-            if let AsyncMessage::Notice(notice) = message {
-                let _ = notices.send(notice.message().to_owned()).await;
-            }
-        }
-    });
+    let (client, mut told) = admin_with_notices(&port).await;
     client.batch_execute("CREATE SERVER demo ADMIN demo PASSWORD 'demo'").await.unwrap();
     let operation: String = client.query_one("CREATE DATABASE demo.app", &[]).await.unwrap().get("operation");
     let mut next = async || tokio::time::timeout(Duration::from_secs(5), told.recv()).await.unwrap().unwrap();

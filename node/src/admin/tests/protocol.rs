@@ -137,3 +137,25 @@ async fn a_full_port_says_so() {
     assert_eq!(error.code(), Some(&SqlState::TOO_MANY_CONNECTIONS));
     drop(held);
 }
+
+/// A session, and the messages of the notices that it gets.
+pub async fn admin_with_notices(port: &Port) -> (Client, tokio::sync::mpsc::Receiver<String>) {
+    let (client, mut connection) = tokio_postgres::Config::new()
+        .host("127.0.0.1")
+        .port(port.address.port())
+        .user("admin")
+        .password("admin")
+        .dbname("quorate")
+        .connect(NoTls)
+        .await
+        .unwrap();
+    let (notices, told) = tokio::sync::mpsc::channel(16);
+    tokio::spawn(async move {
+        while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+            if let tokio_postgres::AsyncMessage::Notice(notice) = message {
+                let _ = notices.send(notice.message().to_owned()).await;
+            }
+        }
+    });
+    (client, told)
+}

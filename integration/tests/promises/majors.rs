@@ -1,0 +1,195 @@
+//! Promise: every tested PostgreSQL major works, a copy runs on the major that made its data, and a node that cannot
+//! start PostgreSQL loses its copy to one that can.
+
+use crate::coordinator_loss::{GAP_LIMIT, begin, end};
+use anyhow::{Context, ensure};
+use quorate_integration::admin::ReplicaRow;
+use quorate_integration::cluster::{HEAL_LIMIT, set_number};
+use quorate_integration::executor::OPERATION_LIMIT;
+use quorate_integration::{Cluster, DEMO_DATABASE, Options, binaries, copies, nemesis, wait, with_cluster};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+const MAJOR: &str = "SELECT (current_setting('server_version_num')::int / 10000)::text";
+
+#[test]
+fn smoke_on_16() {
+    smoke(16);
+}
+
+#[test]
+fn smoke_on_17() {
+    smoke(17);
+}
+
+#[test]
+fn smoke_on_18() {
+    smoke(18);
+}
+
+fn three_nodes_on(major: u32) -> Options {
+    Options { nodes: 3, pg_bin: Some(binaries::postgres_major(major).unwrap()), ..Options::default() }
+}
+
+/// Creation, failover, rebuild and switchover, under load.
+fn smoke(major: u32) {
+    with_cluster(three_nodes_on(major), async |cluster| {
+        let ledger = begin(cluster).await?;
+        ledger.progress(20, GAP_LIMIT).await?;
+        let created = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        nemesis::kill_node(cluster, &created.primary()?.node)?;
+        let lost = created.primary()?;
+        let after = cluster.failed_over(DEMO_DATABASE, &lost.node, HEAL_LIMIT).await?;
+        ledger.progress(20, GAP_LIMIT).await?;
+        ensure!(after.row.epoch != created.row.epoch, "the epoch did not move");
+        cluster.start_node(&lost.node).await?;
+
+        rebuild_after_lost_slot(cluster).await?;
+        cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let admin = cluster.admin().await?;
+        admin.carry_out(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+        ledger.progress(20, GAP_LIMIT).await?;
+
+        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        assert_eq!(copies::agree(&view, MAJOR).await?, major.to_string());
+        let shown = admin.rows("SHOW DATABASES").await?.remove(0);
+        assert_eq!((shown.number("postgres")?, shown.optional("warning")?), (Some(major), None));
+        is_loaded(view.primary()?, &shown.text("collations")?)?;
+        end(cluster, ledger).await
+    });
+}
+
+/// The registered libraries are those of the running server.
+fn is_loaded(replica: &ReplicaRow, collations: &str) -> anyhow::Result<()> {
+    let glibc = std::process::Command::new("getconf").arg("GNU_LIBC_VERSION").output()?.stdout;
+    let maps = std::process::Command::new("ldd").arg(program_of(replica)?).output()?.stdout;
+    let maps = String::from_utf8(maps)?;
+    let icu = maps.split_whitespace().find_map(|word| word.strip_prefix("libicui18n.so."));
+    let icu = icu.map_or("no ICU".to_owned(), |version| format!("ICU {version}"));
+    let expected = format!("{}, {icu}", String::from_utf8(glibc)?.trim());
+    ensure!(collations.starts_with(&expected), "{collations} is registered, {expected} is used");
+    Ok(())
+}
+
+fn program_of(replica: &ReplicaRow) -> anyhow::Result<String> {
+    let command = std::fs::read_to_string(replica.data_directory.join("postmaster.opts"))?;
+    Ok(command.split(" \"").next().unwrap().to_owned())
+}
+
+/// A secondary is away until its slot is lost. The primary recreates the slot, and the copy is replaced.
+async fn rebuild_after_lost_slot(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let view = cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let (primary, away) = (view.primary()?, view.secondaries().next().context("a secondary")?);
+    cluster.end_node(&away.node).await?;
+    let run = async |sql: &str| copies::order(primary, "postgres", sql).await;
+    let left_at = copies::ask(primary, "postgres", "SELECT pg_current_wal_lsn()::text").await?;
+    let overrides = primary.data_directory.join("postgresql.auto.conf");
+    std::fs::write(&overrides, "wal_keep_size = 0\nmax_slot_wal_keep_size = 8MB\n")?;
+    run("SELECT pg_reload_conf(); CREATE TABLE filler (n int)").await?;
+    for _ in 0..5 {
+        run("SELECT pg_switch_wal(); INSERT INTO filler VALUES (1)").await?;
+    }
+    run("CHECKPOINT").await?;
+    // Nobody streams from this slot: only a new one can be ahead.
+    let renewed = format!(
+        "SELECT count(*)::text FROM pg_replication_slots \
+         WHERE slot_name = '{}' AND wal_status <> 'lost' AND restart_lsn > '{left_at}'",
+        away.replica
+    );
+    wait::until("the lost slot is recreated", HEAL_LIMIT, async || {
+        let count = copies::ask(primary, "postgres", &renewed).await?;
+        Ok(if count == "1" { Ok(()) } else { Err(count) })
+    })
+    .await?;
+    std::fs::write(&overrides, "")?;
+    run("SELECT pg_reload_conf()").await?;
+    cluster.start_node(&away.node).await?;
+    replaced(cluster, away).await.map(drop)
+}
+
+/// Waits until the database is whole without this copy. Returns the copies that were seen on its node meanwhile.
+async fn replaced(cluster: &Cluster, old: &ReplicaRow) -> anyhow::Result<BTreeSet<String>> {
+    let admin = cluster.admin().await?;
+    let mut seen = BTreeSet::new();
+    wait::until("the copy is replaced", HEAL_LIMIT, async || {
+        let view = admin.database(DEMO_DATABASE).await?;
+        seen.extend(view.replicas.iter().filter(|r| r.node == old.node).map(|r| r.replica.clone()));
+        let done = view.is_whole(3) && view.replicas.iter().all(|r| r.replica != old.replica);
+        Ok(if done { Ok(()) } else { Err(view) })
+    })
+    .await?;
+    Ok(seen)
+}
+
+async fn a_secondary(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
+    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.secondaries().next().cloned().context("a secondary")
+}
+
+async fn restart_with(
+    cluster: &mut Cluster,
+    node: &str,
+    edit: impl Fn(&str) -> String,
+) -> anyhow::Result<()> {
+    cluster.end_node(node).await?;
+    let path = &cluster.node(node)?.config;
+    std::fs::write(path, edit(&std::fs::read_to_string(path)?))?;
+    cluster.start_node(node).await
+}
+
+fn with_major(config: &str, major: u32) -> String {
+    let rest: Vec<&str> = config.lines().filter(|line| !line.starts_with("pg_bin")).collect();
+    format!("pg_bin = {:?}\n{}\n", binaries::postgres_major(major).unwrap(), rest.join("\n"))
+}
+
+async fn is_back(cluster: &Cluster, copy: &ReplicaRow) -> anyhow::Result<()> {
+    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    ensure!(view.replicas.iter().any(|r| r.replica == copy.replica), "{} was copied anew", copy.replica);
+    copies::agree(&view, MAJOR).await.map(drop)
+}
+
+#[test]
+fn a_newer_major_beside_changes_nothing_for_old_or_new_copies() {
+    with_cluster(Options { nodes: 3, ..Options::default() }, async |cluster| {
+        let copy = a_secondary(cluster).await?;
+        restart_with(cluster, &copy.node, |config| with_major(config, 18)).await?;
+        is_back(cluster, &copy).await?;
+        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        nemesis::lose_disk(view.replicas.iter().find(|r| r.node == copy.node).context("the copy")?)?;
+        replaced(cluster, &copy).await.map(drop)
+    });
+}
+
+#[test]
+fn a_copy_whose_major_is_missing_says_so_and_returns_with_it() {
+    // One that the daemon does not find by itself.
+    let major = if Path::new("/usr/lib/postgresql/16").exists() { 17 } else { 16 };
+    with_cluster(three_nodes_on(major), async |cluster| {
+        let copy = a_secondary(cluster).await?;
+        restart_with(cluster, &copy.node, |config| with_major(config, 18)).await?;
+        let admin = cluster.admin().await?;
+        let expected = format!("needs PostgreSQL {major}, which is not installed on its node; hint:");
+        wait::until("SHOW REPLICAS names the missing major", HEAL_LIMIT, async || {
+            let rows = admin.rows("SHOW REPLICAS").await?;
+            let named = rows.iter().any(|row| row.text("reason").is_ok_and(|why| why.contains(&expected)));
+            Ok(if named { Ok(()) } else { Err(rows) })
+        })
+        .await?;
+        restart_with(cluster, &copy.node, |config| with_major(config, major)).await?;
+        is_back(cluster, &copy).await
+    });
+}
+
+#[test]
+fn a_node_that_cannot_start_postgres_gets_no_second_try_before_another() {
+    with_cluster(Options::default(), async |cluster| {
+        let copy = a_secondary(cluster).await?;
+        // Beyond PostgreSQL's range, so that it fails however the kernel overcommits.
+        restart_with(cluster, &copy.node, |config| {
+            set_number(config, "shared_buffers_mib", 9_000_000).unwrap()
+        })
+        .await?;
+        let tried = replaced(cluster, &copy).await?;
+        ensure!(tried.iter().all(|replica| *replica == copy.replica), "tried on {}: {tried:?}", copy.node);
+        Ok(())
+    });
+}

@@ -1,0 +1,66 @@
+//! The installation that one instance runs on: that of the major which made its data.
+
+use super::locate::Postgres;
+use super::session::lock;
+use super::{Instance, InstanceError, Version};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
+
+/// The major that made a data directory. Blocking.
+pub fn data_major(data: &Path) -> Option<u32> {
+    std::fs::read_to_string(data.join("PG_VERSION")).ok()?.trim().parse().ok()
+}
+
+pub(super) struct InstancePrograms {
+    postgres: Arc<Postgres>,
+    data: PathBuf,
+    /// Cached, so that a report does not wait for the disk.
+    of_data: Mutex<Option<u32>>,
+    of_database: OnceLock<u32>,
+}
+
+impl InstancePrograms {
+    pub fn new(postgres: Arc<Postgres>, data: &Path) -> InstancePrograms {
+        let of_data = Mutex::new(data_major(data));
+        InstancePrograms { postgres, data: data.to_owned(), of_data, of_database: OnceLock::new() }
+    }
+
+    fn major(&self) -> u32 {
+        let known = lock(&self.of_data).or(self.of_database.get().copied());
+        known.unwrap_or(self.postgres.version().major)
+    }
+
+    /// Reads the data's major again, and fails if it is not installed. Blocking.
+    pub fn select(&self) -> Result<(), InstanceError> {
+        let major = data_major(&self.data);
+        *lock(&self.of_data) = major;
+        self.missing().map_or(Ok(()), Err)
+    }
+
+    pub fn missing(&self) -> Option<InstanceError> {
+        let major = self.major();
+        self.postgres.of_major(major).is_none().then_some(InstanceError::MajorMissing(major))
+    }
+
+    pub fn version(&self) -> Version {
+        let major = self.major();
+        self.postgres.of_major(major).map_or(Version { major, minor: 0 }, |found| found.version)
+    }
+
+    /// Never another major's program: if the right one is missing, the path does not exist.
+    pub fn bin(&self, name: &str) -> PathBuf {
+        let major = self.major();
+        match self.postgres.of_major(major) {
+            Some(found) => found.bin.join(name),
+            None => format!("/nonexistent/postgresql-{major}/{name}").into(),
+        }
+    }
+}
+
+impl Instance {
+    /// The major to create or copy the data with. Existing data decides for itself.
+    pub fn expect_major(&self, major: u32) {
+        // A database's major never changes.
+        let _ = self.inner.pg.of_database.set(major);
+    }
+}
