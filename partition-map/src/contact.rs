@@ -1,6 +1,7 @@
 //! When this node last heard of a leader, and what its own Raft last said of itself.
 
 use crate::types::{Metrics, Vote};
+use crate::wire::Poll;
 use openraft::ServerState;
 use quorate_model::NodeId;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -63,6 +64,15 @@ impl Contact {
 
     pub(crate) fn heard_at(&self) -> Instant {
         self.seen().heard_at
+    }
+
+    /// The answer to a poll. `is_current`: the asker's log is at least as recent as this node's.
+    pub(crate) fn would_vote(&self, is_current: bool, lease: Duration, now: Instant) -> Poll {
+        if self.leads(now) {
+            return Poll::Leading;
+        }
+        let misses_leader = now.saturating_duration_since(self.heard_at()) >= lease;
+        if misses_leader && is_current { Poll::Yes } else { Poll::No }
     }
 
     /// Whether this node leads and is in touch. Holds while Raft waits for a slow disk, but not for long.
@@ -134,5 +144,16 @@ mod tests {
         assert_eq!(contact.heard_at(), start);
         contact.heard(&Vote::new_committed(3, 1), later);
         assert_eq!(contact.heard_at(), later);
+    }
+
+    #[test]
+    fn only_a_voter_that_misses_the_leader_agrees_to_an_election() {
+        let (start, lease) = (Instant::now(), Duration::from_millis(250));
+        let contact = Contact::new(start);
+        assert_eq!(contact.would_vote(true, lease, start + lease / 2), Poll::No);
+        assert_eq!(contact.would_vote(true, lease, start + lease), Poll::Yes);
+        assert_eq!(contact.would_vote(false, lease, start + lease), Poll::No);
+        contact.reported(&report(ServerState::Leader, Some(0)), start);
+        assert_eq!(contact.would_vote(true, lease, start + lease), Poll::Leading);
     }
 }

@@ -1,6 +1,7 @@
 //! The map as the rest of the node uses it.
 
 use crate::contact::Leadership;
+use crate::rollback::Acknowledgements;
 use crate::run::{Ground, Run};
 use crate::store::{MemoryDisk, Place, Shown, Store};
 use crate::types::{LogId, Proposal, ProposalId};
@@ -82,6 +83,7 @@ impl MapHandle {
             config,
             peers: peers.clone(),
             shown: Shown::new(),
+            acknowledged: Acknowledgements::default(),
             leadership: watch::Sender::default(),
             fault: watch::Sender::default(),
         };

@@ -25,6 +25,7 @@ mod error;
 mod handle;
 mod members;
 mod network;
+mod rollback;
 mod run;
 mod services;
 mod state;

@@ -1,11 +1,12 @@
 //! Who belongs to the Raft group: making it, adding nodes that came later, and giving votes to those who are there.
 
 use crate::answers::Answers;
+use crate::rollback::Acknowledgements;
 use crate::types::{Metrics, Proposal, ProposalId, Proposals, Raft};
 use crate::votes::{self, Change, Member};
 use crate::wire::{Answer, Question};
 use openraft::error::{InitializeError, RaftError};
-use openraft::{ChangeMembers, EmptyNode, Membership};
+use openraft::{ChangeMembers, EmptyNode};
 use quorate_model::{ClusterId, Command, NodeId, PartitionMap, Release};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,6 +133,8 @@ pub(crate) struct Tending {
     pub(crate) map: watch::Receiver<Arc<PartitionMap>>,
     pub(crate) answers: Answers,
     pub(crate) departures: Departures,
+    pub(crate) acknowledged: Acknowledgements,
+    pub(crate) peers: Arc<dyn PeerNetwork>,
     /// How many are to vote.
     pub(crate) votes: usize,
     pub(crate) replace_after: Duration,
@@ -159,7 +162,15 @@ impl Tending {
             let since = *leads_since.get_or_insert(now);
             let membership = seen.membership_config.membership();
             if let Some((node, life)) = self.departures.next() {
-                self.take_out(node, life, membership).await;
+                if self.take_out(node, &seen).await {
+                    self.departures.done(node, life);
+                }
+                continue;
+            }
+            if let Some(&node) = self.acknowledged.rolled_back(seen.vote.leader_id).first() {
+                // This keeps it from voting meanwhile. It is removed whether or not it understands the question.
+                let _ = self.peers.call(node, Service::Map, encode(&Question::Reenter), STATUS_TIMEOUT).await;
+                self.take_out(node, &seen).await;
                 continue;
             }
             let missing = self.nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
@@ -179,8 +190,9 @@ impl Tending {
         }
     }
 
-    /// A node that forgot what it promised must not be counted, nor asked to go on where it was.
-    async fn take_out(&self, node: NodeId, life: u64, membership: &Membership<u64, EmptyNode>) {
+    /// A node that forgot what it promised must not be counted, nor asked to go on where it was. True once it is out.
+    async fn take_out(&self, node: NodeId, seen: &Metrics) -> bool {
+        let membership = seen.membership_config.membership();
         let votes = membership.voter_ids().any(|id| id == node.0);
         let is_out = if membership.get_node(&node.0).is_some() {
             let ids = [node.0].into();
@@ -193,12 +205,14 @@ impl Tending {
             )
             .await
         } else {
-            // As the group has it, and not only this node.
-            self.raft.ensure_linearizable().await.is_ok()
+            // Metrics show a membership from when it is appended. The removal counts once it is committed.
+            seen.last_applied >= *seen.membership_config.log_id()
+                && self.raft.ensure_linearizable().await.is_ok()
         };
         if is_out {
-            self.departures.done(node, life);
+            self.acknowledged.forget(node);
         }
+        is_out
     }
 
     /// Whether the cluster has no id yet, and every node would understand that it gets one.
@@ -220,11 +234,12 @@ impl Tending {
     }
 
     async fn add(&self, learner: NodeId) {
-        match self.raft.add_learner(learner.0, EmptyNode {}, false).await {
-            Ok(_) => tracing::info!(node = %self.node, %learner, "added a node to the partition map"),
-            Err(error) => {
+        match timeout(CHANGE_TIMEOUT, self.raft.add_learner(learner.0, EmptyNode {}, false)).await {
+            Ok(Ok(_)) => tracing::info!(node = %self.node, %learner, "added a node to the partition map"),
+            Ok(Err(error)) => {
                 tracing::info!(node = %self.node, %learner, %error, "cannot add a node to the map yet");
             }
+            Err(_) => tracing::warn!(node = %self.node, %learner, "adding a node to the map takes long"),
         }
     }
 

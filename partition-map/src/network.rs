@@ -1,7 +1,8 @@
 //! Raft's requests to other nodes, over the transport.
 
 use crate::answers::Answers;
-use crate::types::Types;
+use crate::rollback::{Acknowledgements, DurableMark};
+use crate::types::{LeaderId, Types};
 use crate::wire::{AppendReply, RaftRequest, SnapshotReply, VoteReply};
 use openraft::EmptyNode;
 use openraft::error::{
@@ -23,13 +24,19 @@ const BACKOFF_MS: [u64; 4] = [20, 40, 80, 100];
 pub(crate) struct Network {
     pub(crate) peers: Arc<dyn PeerNetwork>,
     pub(crate) answers: Answers,
+    pub(crate) acknowledged: Acknowledgements,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Link {
-        Link { peers: self.peers.clone(), answers: self.answers.clone(), target }
+        Link {
+            peers: self.peers.clone(),
+            answers: self.answers.clone(),
+            acknowledged: self.acknowledged.clone(),
+            target,
+        }
     }
 }
 
@@ -37,12 +44,22 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct Link {
     peers: Arc<dyn PeerNetwork>,
     answers: Answers,
+    acknowledged: Acknowledgements,
     target: u64,
 }
 
 type Failure<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
 
 impl Link {
+    /// openraft must not see replies from a log that was rolled back: it panics with debug assertions, and without them
+    /// goes on counting entries that the node has lost.
+    fn check_log(&self, leader: LeaderId) -> Result<(), Unreachable> {
+        if self.acknowledged.rolled_back(leader).contains(&NodeId(self.target)) {
+            return Err(Unreachable::new(&std::io::Error::other("its log was rolled back")));
+        }
+        Ok(())
+    }
+
     async fn ask<T, E>(
         &self,
         request: &RaftRequest,
@@ -78,7 +95,19 @@ impl RaftNetwork<Types> for Link {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendReply, Failure> {
-        self.ask(&RaftRequest::Append(rpc), RPCTypes::AppendEntries, option.hard_ttl()).await
+        let (node, vote) = (NodeId(self.target), rpc.vote.leader_id);
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        // Read before sending: requests run concurrently, so a later acknowledgement proves nothing about this one.
+        let before = self.acknowledged.of(node);
+        let must_match = before.vote == vote && rpc.prev_log_id <= before.last;
+        let reply = self.ask(&RaftRequest::Append(rpc), RPCTypes::AppendEntries, option.hard_ttl()).await?;
+        match reply {
+            AppendReply::Success => self.acknowledged.record(node, DurableMark { vote, last }),
+            AppendReply::Conflict if must_match => self.acknowledged.mark_rolled_back(node, vote),
+            _ => {}
+        }
+        self.check_log(vote)?;
+        Ok(reply)
     }
 
     async fn install_snapshot(
@@ -86,8 +115,13 @@ impl RaftNetwork<Types> for Link {
         rpc: InstallSnapshotRequest<Types>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+        let (vote, last, done) = (rpc.vote.leader_id, rpc.meta.last_log_id, rpc.done);
         let request = RaftRequest::Snapshot(rpc);
         let reply: SnapshotReply = self.ask(&request, RPCTypes::InstallSnapshot, option.hard_ttl()).await?;
+        self.check_log(vote)?;
+        if done && reply.as_ref().is_ok_and(|reply| reply.vote.leader_id == vote) {
+            self.acknowledged.record(NodeId(self.target), DurableMark { vote, last });
+        }
         reply.map_err(|error| RemoteError::new(self.target, RaftError::APIError(error)).into())
     }
 

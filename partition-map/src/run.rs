@@ -10,6 +10,7 @@ use crate::election::{self, Campaign};
 use crate::entrance::{Entrance, Visitor};
 use crate::members::{self, Departures, Tending};
 use crate::network::Network;
+use crate::rollback::Acknowledgements;
 use crate::services::{MapService, RaftService};
 use crate::store::{LogStore, Machine, Shown, Store};
 use crate::types::{Metrics, Raft};
@@ -27,6 +28,8 @@ use tokio_util::sync::CancellationToken;
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// How long the others are told of a start before it is looked whether the log can still be written.
 const ANNOUNCE_ROUND: Duration = Duration::from_secs(2);
+/// The life of a copy that was found to be outdated: lower than any that another node remembers.
+const OUTDATED_LIFE: u64 = 0;
 
 /// What all runs of a node stand on.
 #[derive(Clone)]
@@ -34,6 +37,7 @@ pub(crate) struct Ground {
     pub(crate) config: MapConfig,
     pub(crate) peers: Arc<dyn PeerNetwork>,
     pub(crate) shown: Shown,
+    pub(crate) acknowledged: Acknowledgements,
     pub(crate) leadership: watch::Sender<Leadership>,
     /// Why this node's copy of the map cannot be written, while it cannot.
     pub(crate) fault: watch::Sender<Option<String>>,
@@ -44,6 +48,8 @@ pub(crate) struct Ground {
 pub(crate) struct Run {
     pub(crate) raft: Raft,
     pub(crate) metrics: watch::Receiver<Metrics>,
+    /// Cancelled when the leader has found this node's log rolled back.
+    reenter: CancellationToken,
 }
 
 /// The present run, with what ends with it.
@@ -61,12 +67,17 @@ impl Ground {
         log: LogStore,
         machine: Machine,
     ) -> BoxFuture<'static, Result<(Run, JoinSet<()>), StartError>> {
-        let Ground { config, peers, leadership, shown, .. } = self.clone();
+        let Ground { config, peers, leadership, shown, acknowledged, .. } = self.clone();
         Box::pin(async move {
             let raft_config = Arc::new(config.raft()?);
             let contact = Arc::new(Contact::new(Instant::now()));
             let (answers, departures) = (Answers::new(), Departures::default());
-            let network = Network { peers: peers.clone(), answers: answers.clone() };
+            let network = Network {
+                peers: peers.clone(),
+                answers: answers.clone(),
+                acknowledged: acknowledged.clone(),
+            };
+            let reenter = CancellationToken::new();
             let raft = Raft::new(config.node.0, raft_config, network, log.clone(), machine)
                 .await
                 .map_err(|e| StartError::Raft(e.to_string()))?;
@@ -79,6 +90,8 @@ impl Ground {
                 lease: config.lease(),
                 shown: shown.clone(),
                 departures: departures.clone(),
+                acknowledged: acknowledged.clone(),
+                reenter: reenter.clone(),
             };
             let answering = RaftService { raft: raft.clone(), contact: contact.clone() };
             peers.register(Service::Raft, Arc::new(answering));
@@ -111,12 +124,14 @@ impl Ground {
                 map: shown.map.subscribe(),
                 answers,
                 departures,
+                acknowledged,
+                peers: peers.clone(),
                 votes: config.voters.len(),
                 replace_after: config.replace_after,
             };
             tasks.spawn(tending.run());
             tasks.spawn(belong(shown.map.subscribe(), log, peers.clone()));
-            Ok((Run { metrics: raft.metrics(), raft }, tasks))
+            Ok((Run { metrics: raft.metrics(), raft, reenter }, tasks))
         })
     }
 
@@ -138,21 +153,25 @@ impl Ground {
             present.send_replace(Some(running.run.clone()));
             self.fault.send_replace(None);
             let mut metrics = running.run.metrics.clone();
+            let reenter = running.run.reenter.clone();
             let reason = tokio::select! {
                 () = stop.cancelled() => None,
+                () = reenter.cancelled() => Some("it lacks entries that it had acknowledged".to_owned()),
+                // Raft notices only at its next write, and without a leader there is none.
+                reason = running.store.log.failed() => Some(reason),
                 // An error means that Raft has gone without a word.
                 ended = metrics.wait_for(|m| m.running_state.is_err()) => Some(match ended {
                     Ok(seen) => seen.running_state.as_ref().err().map_or_else(String::new, ToString::to_string),
                     Err(_) => "it has ended".to_owned(),
                 }),
             };
-            let store = running.end(self.config.node).await;
+            let store = running.end(&self).await;
             let Some(reason) = reason else { return store.log.close().await };
             tracing::error!(node = %self.config.node, reason, "this node's copy of the map has stopped; it is opened again");
             self.fault.send_replace(Some(reason));
             running = tokio::select! {
                 () = stop.cancelled() => return store.log.close().await,
-                running = self.run_again(&store) => running,
+                running = self.run_again(&store, reenter.is_cancelled()) => running,
             };
             tracing::info!(node = %self.config.node, "this node's copy of the map works again");
         }
@@ -164,17 +183,24 @@ impl Ground {
         if let Some(cluster) = store.log.cluster() {
             self.peers.join(cluster);
         }
-        self.answer(&store, own.is_empty);
-        let known = store.voters().await;
-        let voters = if known.is_empty() { self.config.voters.clone() } else { known };
-        let others = self.config.nodes.union(&voters).copied().filter(|n| *n != self.config.node).collect();
-        let visitor =
-            Visitor { me: self.config.node, others, voters, peers: self.peers.as_ref(), fault: &self.fault };
+        self.answer(&store).await;
+        let mut voters = store.voters().await;
+        if voters.configs.is_empty() {
+            voters.configs.push(self.config.voters.iter().map(|node| node.0).collect());
+        }
+        let me = self.config.node;
+        let all = voters.configs.iter().flatten().copied().map(NodeId).chain(self.config.nodes.clone());
+        let others = all.filter(|node| *node != me).collect();
+        let mut visitor = Visitor { me, others, own, voters, peers: self.peers.as_ref(), fault: &self.fault };
         let mut life = life.max(own.life.map_or(0, |last| last + 1));
-        if !visitor.is_welcome(own).await || store.has_gap().await {
+        if own.life == Some(OUTDATED_LIFE) || !visitor.is_welcome().await || store.has_gap().await {
+            // The only node that knows may be down at the next start. If this write fails, leaving is still right.
+            if !own.is_empty {
+                let _ = store.log.begin_life(OUTDATED_LIFE).await;
+            }
             life = visitor.leave(life).await;
             (store, machine) = self.until_written(&store, true).await;
-            self.answer(&store, true);
+            self.answer(&store).await;
         }
         loop {
             // Written again now and then: a log that fails meanwhile notes nothing for others, who wait for this node as it
@@ -182,7 +208,7 @@ impl Ground {
             while let Err(error) = store.log.begin_life(life).await {
                 self.say(&error.to_string());
                 (store, machine) = self.reopen(&store).await;
-                self.answer(&store, store.own().await.is_empty);
+                self.answer(&store).await;
             }
             if timeout(ANNOUNCE_ROUND, visitor.announce(life)).await.is_ok() {
                 return self.run(store, machine).await;
@@ -191,15 +217,25 @@ impl Ground {
     }
 
     /// Answers others with this copy until Raft runs on it.
-    fn answer(&self, store: &Store, is_empty: bool) {
-        let entrance = Entrance { log: store.log.clone(), shown: self.shown.clone(), is_empty };
+    async fn answer(&self, store: &Store) {
+        let entrance = Entrance {
+            log: store.log.clone(),
+            shown: self.shown.clone(),
+            is_empty: store.own().await.is_empty,
+            acknowledged: self.acknowledged.clone(),
+            voters: store.voters().await,
+        };
         self.peers.register(Service::Map, Arc::new(entrance));
     }
 
-    async fn run_again(&self, store: &Store) -> Running {
+    async fn run_again(&self, store: &Store, reenter: bool) -> Running {
         // Whatever ended Raft may do so again at once.
         sleep(REOPEN_PAUSE).await;
         let (store, machine) = self.reopen(store).await;
+        if reenter {
+            let life = store.log.life().unwrap_or_default();
+            return self.enter(store, machine, life).await;
+        }
         self.run(store, machine).await
     }
 
@@ -214,6 +250,7 @@ impl Ground {
                 Ok((run, tasks)) => return Running { run, store, tasks },
                 Err(error) => self.say(&error.to_string()),
             }
+            sleep(REOPEN_PAUSE).await;
             (store, machine) = self.reopen(&store).await;
         }
     }
@@ -244,8 +281,13 @@ impl Ground {
 }
 
 impl Running {
-    async fn end(self, node: NodeId) -> Store {
-        drop(self.tasks);
+    async fn end(mut self, ground: &Ground) -> Store {
+        let node = ground.config.node;
+        self.tasks.shutdown().await;
+        // `observe` may have been aborted before it saw Raft stop.
+        ground
+            .leadership
+            .send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
         if let Err(error) = self.run.raft.shutdown().await {
             tracing::warn!(%node, %error, "the map did not stop cleanly");
         }

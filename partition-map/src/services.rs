@@ -2,11 +2,12 @@
 
 use crate::batch::{Batcher, Submitted};
 use crate::contact::Contact;
-use crate::entrance;
+use crate::entrance::{self, KnownVoters};
 use crate::members::Departures;
+use crate::rollback::Acknowledgements;
 use crate::store::{LogStore, Shown};
-use crate::types::{LogId, Raft};
-use crate::wire::{Answer, Poll, Question, RaftRequest, SnapshotReply};
+use crate::types::Raft;
+use crate::wire::{Answer, Question, RaftRequest, SnapshotReply};
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::error::{CheckIsLeaderError, RaftError};
@@ -15,6 +16,7 @@ use quorate_transport::{Fault, Handler, decode, encode};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) struct RaftService {
     pub(crate) raft: Raft,
@@ -61,6 +63,8 @@ pub(crate) struct MapService {
     pub(crate) lease: Duration,
     pub(crate) shown: Shown,
     pub(crate) departures: Departures,
+    pub(crate) acknowledged: Acknowledgements,
+    pub(crate) reenter: CancellationToken,
 }
 
 #[async_trait]
@@ -79,7 +83,9 @@ impl MapService {
                 Submitted::Uncertain => Answer::Uncertain,
             },
             Question::ReadIndex => self.read_index().await,
-            Question::WouldVote { last } => Answer::Poll(self.would_vote(last, Instant::now())),
+            Question::WouldVote { last } => {
+                Answer::Poll(self.contact.would_vote(last >= self.store.last(), self.lease, Instant::now()))
+            }
             Question::Status => match self.raft.is_initialized().await {
                 Ok(initialised) => Answer::Status { initialised },
                 Err(_) => Answer::Uncertain,
@@ -90,6 +96,18 @@ impl MapService {
             }
             Question::Live { life } => entrance::note(&self.store, from, life).await,
             Question::Leave { life } => self.let_out(from, life),
+            Question::Evidence => {
+                let membership = self.raft.metrics().borrow().membership_config.clone();
+                let configs = membership.membership().get_joint_config().clone();
+                // Metrics can lag behind the log.
+                let configs = self.store.voter_configs().unwrap_or(configs);
+                let voters = KnownVoters { as_of: self.store.last(), configs };
+                entrance::evidence(&self.store, &self.acknowledged, from, voters)
+            }
+            Question::Reenter => {
+                self.reenter.cancel();
+                Answer::Noted
+            }
         }
     }
 
@@ -113,13 +131,5 @@ impl MapService {
             }
             Err(_) => Answer::Uncertain,
         }
-    }
-
-    fn would_vote(&self, last: Option<LogId>, now: Instant) -> Poll {
-        if self.contact.leads(now) {
-            return Poll::Leading;
-        }
-        let misses_leader = now.saturating_duration_since(self.contact.heard_at()) >= self.lease;
-        if misses_leader && last >= self.store.last() { Poll::Yes } else { Poll::No }
     }
 }

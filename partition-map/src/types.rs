@@ -18,6 +18,7 @@ openraft::declare_raft_types!(
 );
 
 pub(crate) type LogId = openraft::LogId<u64>;
+pub(crate) type LeaderId = openraft::LeaderId<u64>;
 pub(crate) type Vote = openraft::Vote<u64>;
 pub(crate) type Entry = openraft::Entry<Types>;
 pub(crate) type Membership = openraft::StoredMembership<u64, EmptyNode>;

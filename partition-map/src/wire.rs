@@ -1,5 +1,7 @@
 //! What nodes say to each other about the map.
 
+use crate::entrance::KnownVoters;
+use crate::rollback::DurableMark;
 use crate::types::{LogId, Outcome, Proposal, Types};
 use openraft::error::InstallSnapshotError;
 use openraft::raft::{
@@ -43,6 +45,11 @@ pub(crate) enum Question {
     Leave {
         life: u64,
     },
+    // Since 0.3.
+    /// What has the asker had on disk, and who votes?
+    Evidence,
+    /// The leader has found the receiver's log rolled back: stop Raft and pass the entrance again.
+    Reenter,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,6 +75,11 @@ pub(crate) enum Answer {
     },
     Noted,
     Left,
+    // Since 0.3.
+    Evidence {
+        durable: DurableMark,
+        voters: KnownVoters,
+    },
 }
 
 /// What a voter says before an election.

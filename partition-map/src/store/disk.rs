@@ -141,7 +141,10 @@ impl Disk {
         {
             return Err(error.into());
         }
-        let is_new = !path.try_exists()?;
+        if !path.try_exists()? {
+            // Not in place: redb refuses for good a file whose creation was cut short by a crash or a full disk.
+            return Ok((Disk::write_anew(path, node, &Loaded::default())?, Loaded::default()));
+        }
         match Disk::at(path, node) {
             Err(DiskError::Older) => {
                 let loaded = legacy::read(path, node)?;
@@ -151,9 +154,8 @@ impl Disk {
             }
             Err(error) => Err(error),
             Ok(disk) => {
-                if is_new {
-                    flush_directory(path)?;
-                }
+                // The last daemon may have ended between a rename and its flush.
+                flush_directory(path)?;
                 let loaded = load(&disk.database)?;
                 Ok((disk, loaded))
             }
@@ -212,6 +214,11 @@ impl Disk {
 }
 
 impl Loaded {
+    /// The last entry, which may be in a snapshot behind which the log was not purged yet.
+    pub(super) fn last(&self) -> Option<LogId> {
+        self.log.last().max(self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id))
+    }
+
     /// Nothing that a Raft member would have to keep.
     pub(super) fn is_empty(&self) -> bool {
         self.log.last().is_none() && self.log.vote.is_none() && self.snapshot.is_none()
@@ -238,12 +245,13 @@ fn unfinished(path: &Path) -> std::path::PathBuf {
     path.with_extension("unfinished")
 }
 
-/// A new name is durable once its directory is.
+/// A new name is durable once its directory is. The map's directory may be new too, so its parent is flushed as well.
 fn flush_directory(path: &Path) -> std::io::Result<()> {
-    match path.parent() {
-        Some(directory) => File::open(directory)?.sync_all(),
-        None => Ok(()),
-    }
+    std::path::absolute(path)?
+        .ancestors()
+        .skip(1)
+        .take(2)
+        .try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
 fn make(write: &WriteTransaction, change: &Change) -> Result<(), DiskError> {
@@ -350,6 +358,25 @@ mod tests {
         drop(Disk::open(&path, NodeId(1)).unwrap());
         let refused = Disk::open(&path, NodeId(2)).err().unwrap();
         assert_eq!(refused.to_string(), "it is of node 1, not 2");
+        Disk::open(&path, NodeId(1)).unwrap();
+    }
+
+    /// Runs again in a process whose limit on file sizes ends it while it creates the file.
+    #[test]
+    fn an_interrupted_first_start_leaves_no_partial_file() {
+        const PATH: &str = "QUORATE_TEST_MAP_FILE";
+        if let Ok(path) = std::env::var(PATH) {
+            return drop(Disk::open(Path::new(&path), NodeId(1)));
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("map.redb");
+        std::process::Command::new("sh")
+            .args(["-c", r#"ulimit -c 0; ulimit -f 1; exec "$0" an_interrupted_first_start"#])
+            .arg(std::env::current_exe().unwrap())
+            .env(PATH, &path)
+            .output()
+            .unwrap();
+        assert!(unfinished(&path).exists() && !path.exists());
         Disk::open(&path, NodeId(1)).unwrap();
     }
 }

@@ -3,10 +3,12 @@
 use super::disk::{Change, Held, Log, encode};
 use super::machine::Kept;
 use super::writer::Writer;
+use crate::rollback::DurableMark;
 use crate::types::{Entry, LogId, Proposal, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use quorate_model::{ClusterId, Command, NodeId};
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
@@ -95,6 +97,29 @@ impl LogStore {
     pub(crate) async fn belong_to(&self, cluster: ClusterId) -> io::Result<()> {
         self.log().cluster = Some(cluster);
         self.writer.write(Change::Cluster(cluster)).await
+    }
+
+    /// The voters of the last membership entry that has not been purged.
+    pub(crate) fn voter_configs(&self) -> Option<Vec<BTreeSet<u64>>> {
+        self.log().entries.values().rev().find_map(|held| match &held.entry.payload {
+            EntryPayload::Membership(membership) => Some(membership.get_joint_config().clone()),
+            _ => None,
+        })
+    }
+
+    /// What this log proves another node to have had on disk. A node flushes its vote before it asks for votes, and its
+    /// entries before it replicates them.
+    pub(crate) fn written_by(&self, node: NodeId) -> DurableMark {
+        let log = self.log();
+        let ids = log.entries.values().map(|held| held.entry.log_id).chain(log.purged);
+        let entries = ids.map(|id| DurableMark { vote: id.leader_id, last: Some(id) });
+        let vote = log.vote.map(|vote| DurableMark { vote: vote.leader_id, last: None });
+        entries.chain(vote).filter(|mark| mark.vote.node_id == node.0).max().unwrap_or_default()
+    }
+
+    /// Returns the reason once a write has failed, whether or not it was one of Raft's.
+    pub(crate) async fn failed(&self) -> String {
+        self.writer.failed().await
     }
 
     pub(super) fn contents(&self) -> Log {

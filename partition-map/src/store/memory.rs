@@ -33,6 +33,14 @@ impl MemoryDisk {
         *self.0.fault.lock().unwrap_or_else(PoisonError::into_inner) = fault;
     }
 
+    /// Another disk with what this one holds now.
+    #[cfg(test)]
+    pub(crate) fn snapshot(&self) -> MemoryDisk {
+        let copy = MemoryDisk::new(|| Duration::from_millis(1));
+        *copy.kept() = self.load();
+        copy
+    }
+
     async fn flush(&self) -> Result<(), DiskError> {
         tokio::time::sleep((self.0.pace)()).await;
         match self.0.fault.lock().unwrap_or_else(PoisonError::into_inner).clone() {

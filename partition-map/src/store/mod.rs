@@ -23,13 +23,12 @@ pub(crate) use log::LogStore;
 pub(crate) use machine::{Machine, Shown};
 pub use memory::MemoryDisk;
 
-use crate::entrance::Own;
+use crate::entrance::{KnownVoters, Own};
+use crate::rollback::DurableMark;
 use crate::state::MapState;
 use disk::{Disk, Loaded, Log};
 use machine::{Current, Kept};
-use openraft::EntryPayload;
 use quorate_model::NodeId;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -78,7 +77,9 @@ impl Store {
     /// What this copy has of itself.
     pub(crate) async fn own(&self) -> Own {
         let loaded = self.loaded().await;
-        Own { life: loaded.log.life, is_empty: loaded.is_empty() }
+        let durable =
+            DurableMark { vote: loaded.log.vote.unwrap_or_default().leader_id, last: loaded.last() };
+        Own { life: loaded.log.life, is_empty: loaded.is_empty(), durable }
     }
 
     /// Whether entries are gone from the log of which no snapshot holds what came of them, as Quorate 0.1 could leave it.
@@ -89,15 +90,12 @@ impl Store {
     }
 
     /// The voters that it knows of.
-    pub(crate) async fn voters(&self) -> BTreeSet<NodeId> {
+    pub(crate) async fn voters(&self) -> KnownVoters {
         let loaded = self.loaded().await;
-        let logged = loaded.log.entries.values().rev().find_map(|held| match &held.entry.payload {
-            EntryPayload::Membership(membership) => Some(membership.clone()),
-            _ => None,
-        });
-        let membership =
-            logged.or_else(|| loaded.snapshot.map(|s| s.meta.last_membership.membership().clone()));
-        membership.iter().flat_map(openraft::Membership::voter_ids).map(NodeId).collect()
+        let as_of = loaded.last();
+        let of_snapshot =
+            loaded.snapshot.map(|s| s.meta.last_membership.membership().get_joint_config().clone());
+        KnownVoters { as_of, configs: self.log.voter_configs().or(of_snapshot).unwrap_or_default() }
     }
 
     async fn loaded(&self) -> Loaded {

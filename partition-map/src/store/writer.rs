@@ -8,7 +8,7 @@ use crate::types::{LogId, Types};
 use openraft::storage::LogFlushed;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// Jobs that may wait; Raft itself waits for each append, so there are only ever a few.
 const QUEUE_JOBS: usize = 256;
@@ -33,12 +33,13 @@ enum Done {
 pub(crate) struct Writer {
     jobs: mpsc::Sender<Job>,
     committed: Arc<Mutex<Option<LogId>>>,
+    failure: watch::Sender<Option<String>>,
 }
 
 impl Writer {
     pub(crate) fn start(disk: Disk) -> Result<Writer, DiskError> {
         let (writer, queue) = Writer::new();
-        let writing = run(Medium::File(disk), queue, writer.committed.clone());
+        let writing = run(Medium::File(disk), queue, writer.committed.clone(), writer.failure.clone());
         // On a thread of its own: a flush that takes its time holds nobody else up.
         let thread = std::thread::Builder::new().name("map-log".to_owned());
         thread.spawn(move || futures::executor::block_on(writing))?;
@@ -48,13 +49,13 @@ impl Writer {
     /// Must be called on a runtime.
     pub(crate) fn start_in_memory(disk: MemoryDisk) -> Writer {
         let (writer, queue) = Writer::new();
-        tokio::spawn(run(Medium::Memory(disk), queue, writer.committed.clone()));
+        tokio::spawn(run(Medium::Memory(disk), queue, writer.committed.clone(), writer.failure.clone()));
         writer
     }
 
     fn new() -> (Writer, mpsc::Receiver<Job>) {
         let (jobs, queue) = mpsc::channel(QUEUE_JOBS);
-        (Writer { jobs, committed: Arc::default() }, queue)
+        (Writer { jobs, committed: Arc::default(), failure: watch::Sender::default() }, queue)
     }
 
     /// Writes, and tells Raft when it is durable.
@@ -78,6 +79,12 @@ impl Writer {
     pub(crate) async fn write_later(&self, change: Change) -> io::Result<()> {
         let job = Job { change: Some(change), done: Done::Nobody };
         self.jobs.send(job).await.map_err(|_| closed())
+    }
+
+    /// Returns the reason once a write has failed.
+    pub(crate) async fn failed(&self) -> String {
+        let mut failure = self.failure.subscribe();
+        failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
     /// Goes with the next transaction. It only spares a restarted node some waiting.
@@ -124,7 +131,12 @@ fn closed() -> io::Error {
     io::Error::other("the map's log is closed")
 }
 
-async fn run(disk: Medium, mut queue: mpsc::Receiver<Job>, committed: Arc<Mutex<Option<LogId>>>) {
+async fn run(
+    disk: Medium,
+    mut queue: mpsc::Receiver<Job>,
+    committed: Arc<Mutex<Option<LogId>>>,
+    failure: watch::Sender<Option<String>>,
+) {
     let mut failed: Option<String> = None;
     while let Some(first) = queue.recv().await {
         let mut jobs = vec![first];
@@ -139,6 +151,7 @@ async fn run(disk: Medium, mut queue: mpsc::Receiver<Job>, committed: Arc<Mutex<
         {
             tracing::error!(%error, "cannot write the map's log");
             failed = Some(error.to_string());
+            failure.send_replace(failed.clone());
         }
         let mut closing = None;
         for job in jobs {

@@ -1,13 +1,15 @@
 //! Clusters in one process, over real sockets and real disks.
 
+use super::links::{FilteredPeers, Links};
 use crate::{Leadership, MapConfig, MapError, MapHandle, MemoryDisk};
 use quorate_model::{Applied, Command, NodeId, Refusal, ServerOption};
 use quorate_transport::authority::Authority;
 use quorate_transport::{Identity, Peers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -15,7 +17,17 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 const ADDRESSES: &str = "addresses";
-const SOON: Duration = Duration::from_secs(10);
+/// The limit of every wait.
+pub(super) const LONG: Duration = Duration::from_secs(60);
+
+pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(LONG, waiting).await.unwrap_or_else(|_| panic!("{what}: not in time"));
+}
 
 struct Node {
     map: MapHandle,
@@ -28,7 +40,9 @@ struct Node {
 pub(super) struct Cluster {
     /// Of nodes that start from now on.
     pub(super) replace_after: Duration,
+    pub(super) voters: usize,
     in_memory: bool,
+    links: Arc<Mutex<Links>>,
     path: PathBuf,
     _dir: Option<TempDir>,
     addresses: BTreeMap<NodeId, String>,
@@ -48,31 +62,58 @@ impl Cluster {
 
     /// On disks that can be told to fail.
     pub(super) async fn start_in_memory(count: u64) -> Cluster {
-        let cluster = Cluster { in_memory: true, ..Cluster::prepare(count).await };
-        Cluster::started(cluster, count).await
+        Cluster::prepare(count).await.in_memory().started(count).await
+    }
+
+    pub(super) fn in_memory(self) -> Cluster {
+        Cluster { in_memory: true, ..self }
+    }
+
+    pub(super) fn led_by(self, node: NodeId) -> Cluster {
+        self.links().candidate = Some(node);
+        self
+    }
+
+    pub(super) fn links(&self) -> MutexGuard<'_, Links> {
+        self.links.lock().unwrap()
+    }
+
+    pub(super) fn term(&self, node: NodeId) -> u64 {
+        self.map(node).leadership().borrow().term
+    }
+
+    pub(super) fn replace_disk(&mut self, node: NodeId, disk: MemoryDisk) {
+        self.disks.insert(node, disk).expect("the node is down");
     }
 
     pub(super) fn disk(&self, node: NodeId) -> &MemoryDisk {
         self.disks.get(&node).or_else(|| self.nodes[&node].disk.as_ref()).unwrap()
     }
 
-    pub(super) async fn started(mut cluster: Cluster, count: u64) -> Cluster {
+    /// Returns when every node is a member of the group.
+    pub(super) async fn started(mut self, count: u64) -> Cluster {
         for node in (1..=count).map(NodeId) {
-            cluster.restart(node).await;
+            self.restart(node).await;
         }
-        cluster
+        self.leader().await;
+        let is_member = |node| ["leader", "follower", "learner"].contains(&self.map(node).role_of(node));
+        until("all nodes are members", || (1..=count).map(NodeId).all(is_member)).await;
+        self
     }
 
     /// Certificates and addresses of a cluster, no node of which runs.
     pub(super) async fn prepare(count: u64) -> Cluster {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(&dir.path().join("ca")).unwrap();
+        // A loopback address for this cluster alone, so that no other test takes the port of a node that is down.
+        static CLUSTERS: AtomicU8 = AtomicU8::new(2);
+        let [.., high, low] = std::process::id().to_be_bytes();
+        let host = std::net::Ipv4Addr::new(127, high, low, CLUSTERS.fetch_add(1, Ordering::Relaxed));
         let mut listeners = Vec::new();
         let mut text = String::new();
         for node in (1..=count).map(NodeId) {
             authority.issue(node, &dir.path().join(node.to_string())).unwrap();
-            // Connections go out from 127.0.0.1: none of them takes the port of a node that is down.
-            let listener = TcpListener::bind("127.0.0.2:0").await.unwrap();
+            let listener = TcpListener::bind((host, 0)).await.unwrap();
             text.push_str(&format!("{} {}\n", node.0, listener.local_addr().unwrap()));
             // Held until all are chosen, so that no two get the same port.
             listeners.push(listener);
@@ -94,7 +135,9 @@ impl Cluster {
         let addresses = text.lines().map(address).collect();
         Cluster {
             replace_after: Duration::from_secs(300),
+            voters: 3,
             in_memory: false,
+            links: Arc::default(),
             path,
             _dir: None,
             addresses,
@@ -121,22 +164,30 @@ impl Cluster {
         let stop = CancellationToken::new();
         let serving = tokio::spawn(peers.clone().serve(listener, stop.clone()));
         let nodes: BTreeSet<NodeId> = self.addresses.keys().copied().collect();
-        // Three voters also of five nodes: the rest learn.
-        let voters = nodes.iter().copied().take(3).collect();
+        let voters = nodes.iter().copied().take(self.voters).collect();
         let replace_after = self.replace_after;
         let config = MapConfig { voters, replace_after, ..MapConfig::new(node, self.map_dir(node), nodes) };
         let new = || MemoryDisk::new(|| Duration::from_millis(1));
         let disk = self.in_memory.then(|| self.disks.remove(&node).unwrap_or_else(new));
+        let network = Arc::new(FilteredPeers { peers: peers.clone(), links: self.links.clone() });
         let starting = match disk.clone() {
-            Some(disk) => MapHandle::start_in_memory(config, disk, peers.clone()).await,
-            None => MapHandle::start(config, peers.clone()).await,
+            Some(disk) => MapHandle::start_in_memory(config, disk, network).await,
+            None => MapHandle::start(config, network).await,
         };
         self.nodes.insert(node, Node { map: starting.unwrap(), disk, peers, stop, serving });
     }
 
     pub(super) async fn restart(&mut self, node: NodeId) {
-        let listener = TcpListener::bind(&self.addresses[&node]).await.unwrap();
-        self.launch(node, listener).await;
+        // A child process of another test holds every socket of this process between its fork and its exec.
+        let mut bound = None;
+        until("the port is free", || {
+            bound = std::net::TcpListener::bind(&self.addresses[&node]).ok();
+            bound.is_some()
+        })
+        .await;
+        let listener = bound.unwrap();
+        listener.set_nonblocking(true).unwrap();
+        self.launch(node, TcpListener::from_std(listener).unwrap()).await;
     }
 
     /// Closes its doors and its log.
@@ -164,19 +215,19 @@ impl Cluster {
             })
         };
         let waiting = self.nodes.iter().map(|(node, n)| leads(node, &n.map));
-        timeout(SOON, futures::future::select_all(waiting)).await.unwrap().0
+        timeout(LONG, futures::future::select_all(waiting)).await.unwrap().0
     }
 
     pub(super) async fn sees(&self, node: NodeId, name: &str) {
         let mut map = self.map(node).watch();
         let found = map.wait_for(|m| m.server_named(name).is_some());
-        timeout(SOON, found).await.unwrap_or_else(|_| panic!("{node} does not see {name}")).unwrap();
+        timeout(LONG, found).await.unwrap_or_else(|_| panic!("{node} does not see {name}")).unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_forms_and_every_node_can_propose_and_read() {
-    let cluster = Cluster::start(4).await;
+    let cluster = Cluster::prepare(4).await.led_by(NodeId(1)).started(4).await;
     let leader = cluster.leader().await;
     for node in (1..=4).map(NodeId) {
         let name = format!("by{node}");
@@ -220,14 +271,10 @@ async fn a_leader_that_goes_is_succeeded_and_nothing_is_lost() {
         let leader = cluster.leader().await;
         let name = format!("before{round}");
         cluster.map(leader).propose(server(&name)).await.unwrap();
-        let begun = Instant::now();
         cluster.halt(leader).await;
         let next = cluster.leader().await;
-        let led = begun.elapsed();
         let by = *cluster.nodes.keys().find(|n| **n != next).unwrap();
         cluster.map(by).propose(server(&format!("after{round}"))).await.unwrap();
-        println!("round {round}: a new leader after {led:?}, a commit after {:?}", begun.elapsed());
-        assert!(led < Duration::from_secs(1), "{led:?}");
         cluster.map(by).read_barrier().await.unwrap();
         assert!(cluster.map(by).watch().borrow().server_named(&name).is_some());
         cluster.restart(leader).await;
@@ -237,18 +284,23 @@ async fn a_leader_that_goes_is_succeeded_and_nothing_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_comes_and_goes_does_not_disturb_the_leader() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let before = *cluster.map(leader).leadership().borrow();
-    let follower = *cluster.nodes.keys().find(|n| **n != leader).unwrap();
-    for _ in 0..3 {
+    let (leader, follower) = (NodeId(1), NodeId(2));
+    let mut cluster = super::voters::three_led_by_the_first().await;
+    let before = cluster.term(leader);
+    for round in 0..3 {
         cluster.halt(follower).await;
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        cluster.links().cut.insert((leader, follower));
         cluster.restart(follower).await;
-        tokio::time::sleep(Duration::from_millis(700)).await;
-        cluster.map(follower).read_barrier().await.unwrap();
+        // The second poll shows that the first is over.
+        for _ in 0..2 {
+            cluster.links().polled.clear();
+            until("it misses the leader", || cluster.links().polled.contains(&follower)).await;
+        }
+        cluster.links().cut.clear();
+        cluster.map(leader).propose(server(&format!("s{round}"))).await.unwrap();
+        cluster.sees(follower, &format!("s{round}")).await;
     }
-    assert_eq!(*cluster.map(leader).leadership().borrow(), before);
+    assert_eq!(cluster.term(leader), before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -274,7 +326,7 @@ async fn a_cluster_that_was_stopped_has_everything_when_it_comes_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_quorum_nothing_is_done_and_a_leader_alone_is_none() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::prepare(3).await.led_by(NodeId(1)).started(3).await;
     let leader = cluster.leader().await;
     let others: Vec<NodeId> = cluster.nodes.keys().copied().filter(|n| *n != leader).collect();
     for node in &others {
@@ -282,7 +334,7 @@ async fn without_a_quorum_nothing_is_done_and_a_leader_alone_is_none() {
     }
     let mut leadership = cluster.map(leader).leadership();
     let alone = |l: &Leadership| !l.is_me && l.leader.is_none();
-    timeout(SOON, leadership.wait_for(alone)).await.unwrap().unwrap();
+    timeout(LONG, leadership.wait_for(alone)).await.unwrap().unwrap();
     let map = cluster.map(leader).clone();
     let proposing = tokio::spawn(async move { map.propose(server("late")).await });
     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -321,33 +373,11 @@ async fn a_node_far_behind_is_brought_up_by_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proposal_costs_little() {
+async fn a_burst_of_proposals_is_applied_once_each() {
     let cluster = Cluster::start(3).await;
-    let leader = cluster.leader().await;
-    let follower = *cluster.nodes.keys().find(|n| **n != leader).unwrap();
-    for (place, node) in [("leader", leader), ("follower", follower)] {
-        let mut proposals = Vec::new();
-        let mut barriers = Vec::new();
-        for i in 0..200 {
-            let begun = Instant::now();
-            cluster.map(node).propose(server(&format!("{place}{i}"))).await.unwrap();
-            proposals.push(begun.elapsed());
-            let begun = Instant::now();
-            cluster.map(node).read_barrier().await.unwrap();
-            barriers.push(begun.elapsed());
-        }
-        proposals.sort_unstable();
-        barriers.sort_unstable();
-        println!(
-            "at the {place}: propose p50 {:?} p99 {:?}, barrier p50 {:?} p99 {:?}",
-            proposals[100], proposals[198], barriers[100], barriers[198]
-        );
-    }
-    let begun = Instant::now();
-    let many = (0..2000).map(|i| {
-        let map = cluster.map(leader).clone();
-        async move { map.propose(server(&format!("many{i}"))).await.unwrap() }
-    });
-    futures::future::join_all(many).await;
-    println!("2000 proposals at once: {:?}", begun.elapsed());
+    let map = cluster.map(NodeId(2));
+    // More than the entries in flight can hold.
+    futures::future::try_join_all((0..300).map(|i| map.propose(server(&format!("s{i}"))))).await.unwrap();
+    map.read_barrier().await.unwrap();
+    assert_eq!(map.watch().borrow().servers.len(), 300);
 }

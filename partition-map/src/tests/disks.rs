@@ -1,6 +1,6 @@
 //! Disks that fail for a while, and files of earlier releases.
 
-use super::cluster::{Cluster, server};
+use super::cluster::{Cluster, LONG, server, until};
 use crate::MemoryDisk;
 use crate::state::MapState;
 use crate::store::{Place, Shown, Store};
@@ -10,9 +10,26 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use quorate_model::NodeId;
 use std::io::Cursor;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-const LONG: Duration = Duration::from_secs(40);
+fn has_fault(cluster: &Cluster, node: u64) -> bool {
+    cluster.map(NodeId(node)).fault().borrow().is_some()
+}
+
+/// The write that fails notes another node's start. Raft has no quorum and writes nothing, so it does not notice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_write_outside_raft_reopens_the_copy_too() {
+    let mut cluster = super::voters::three_led_by_the_first().await;
+    cluster.halt(NodeId(2)).await;
+    cluster.halt(NodeId(3)).await;
+    cluster.disk(NodeId(1)).fail(Some("no space left on device".to_owned()));
+    cluster.restart(NodeId(2)).await;
+    until("the failure is noticed", || has_fault(&cluster, 1)).await;
+    assert_eq!(cluster.map(NodeId(1)).leadership().borrow().leader, None);
+    cluster.disk(NodeId(1)).fail(None);
+    cluster.leader().await;
+    cluster.map(NodeId(2)).propose(server("after")).await.unwrap();
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_whose_disk_failed_works_again_by_itself() {
@@ -48,7 +65,7 @@ async fn disks_that_are_full_everywhere_stop_the_map_only_until_they_are_freed()
     }
     let map = cluster.map(NodeId(1)).clone();
     let proposing = tokio::spawn(async move { map.propose(server("during")).await });
-    sleep(Duration::from_secs(2)).await;
+    until("a write fails", || (1..=3).any(|node| has_fault(&cluster, node))).await;
     for node in (1..=3).map(NodeId) {
         cluster.disk(node).fail(None);
     }
@@ -70,11 +87,12 @@ async fn nodes_that_start_while_all_disks_are_full_find_each_other_when_they_are
     for node in (1..=3).map(NodeId) {
         cluster.restart(node).await;
     }
-    sleep(Duration::from_secs(2)).await;
+    until("all writes fail", || (1..=3).all(|node| has_fault(&cluster, node))).await;
     for node in (1..=3).map(NodeId) {
         cluster.disk(node).fail(None);
     }
-    timeout(LONG, cluster.map(NodeId(1)).propose(server("after"))).await.expect("the map works").unwrap();
+    cluster.leader().await;
+    cluster.map(NodeId(1)).propose(server("after")).await.unwrap();
     cluster.sees(NodeId(2), "before").await;
 }
 

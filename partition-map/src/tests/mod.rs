@@ -2,6 +2,8 @@
 
 mod cluster;
 mod disks;
+mod links;
 mod process;
+mod restored;
 mod suite;
 mod voters;

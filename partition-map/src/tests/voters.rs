@@ -1,12 +1,9 @@
 //! Machines that are lost, and copies that come back with less than they had.
 
-use super::cluster::{Cluster, server};
+use super::cluster::{Cluster, LONG, server, until};
 use quorate_model::{NodeId, NodeRecord};
 use std::path::Path;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
-
-const LONG: Duration = Duration::from_secs(40);
 
 fn record(node: NodeId) -> NodeRecord {
     NodeRecord {
@@ -25,26 +22,27 @@ fn record(node: NodeId) -> NodeRecord {
 
 /// A cluster whose nodes have registered, as daemons do.
 async fn registered(count: u64, replace_after: Duration) -> Cluster {
-    let mut cluster = Cluster::prepare(count).await;
+    register(Cluster::prepare(count).await, count, replace_after).await
+}
+
+/// Three registered nodes on disks in memory, led by the first.
+pub(super) async fn three_led_by_the_first() -> Cluster {
+    register(Cluster::prepare(3).await.in_memory().led_by(NodeId(1)), 3, LONG * 10).await
+}
+
+async fn register(mut cluster: Cluster, count: u64, replace_after: Duration) -> Cluster {
     cluster.replace_after = replace_after;
     let cluster = Cluster::started(cluster, count).await;
     for node in (1..=count).map(NodeId) {
         let command = quorate_model::Command::RegisterNode(record(node));
         cluster.map(node).propose(command).await.unwrap();
     }
+    let knows_all = |node| cluster.map(NodeId(node)).watch().borrow().nodes.len() as u64 == count;
+    until("all nodes know each other", || (1..=count).all(knows_all)).await;
     cluster
 }
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waiting = async {
-        while !holds() {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(LONG, waiting).await.unwrap_or_else(|_| panic!("{what}: not in time"));
-}
-
-fn votes(cluster: &Cluster, by: NodeId, node: NodeId) -> bool {
+pub(super) fn votes(cluster: &Cluster, by: NodeId, node: NodeId) -> bool {
     ["leader", "follower"].contains(&cluster.map(by).role_of(node))
 }
 
@@ -79,9 +77,9 @@ async fn a_voter_that_was_emptied_takes_no_part_until_it_is_taken_in_anew() {
     cluster.restart(emptied).await;
     cluster.restart(behind).await;
     // The two are a majority of the voters, and together they have lost what was acknowledged.
-    sleep(Duration::from_secs(3)).await;
+    until("both wait", || [emptied, behind].iter().all(|node| cluster.map(*node).fault().borrow().is_some()))
+        .await;
     assert!(cluster.map(behind).leadership().borrow().leader.is_none());
-    assert!(cluster.map(emptied).fault().borrow().is_some());
     cluster.restart(leader).await;
     cluster.sees(behind, "acknowledged").await;
     cluster.sees(emptied, "acknowledged").await;
@@ -107,14 +105,12 @@ async fn an_older_copy_that_was_put_back_is_not_used() {
     copy(&cluster.map_dir(node), &backup);
     cluster.restart(node).await;
     cluster.map(node).propose(server("later")).await.unwrap();
+    cluster.sees(node, "later").await;
     cluster.halt(node).await;
     std::fs::remove_dir_all(cluster.map_dir(node)).unwrap();
     copy(&backup, &cluster.map_dir(node));
-    let mut fault = {
-        cluster.restart(node).await;
-        cluster.map(node).fault()
-    };
-    timeout(LONG, fault.wait_for(Option::is_some)).await.expect("it is noticed").unwrap();
+    cluster.restart(node).await;
+    until("it is noticed", || cluster.links().leaving.contains(&node)).await;
     // It comes in anew.
     cluster.sees(node, "later").await;
     until("it votes again", || votes(&cluster, leader, node)).await;
@@ -126,14 +122,8 @@ async fn nodes_that_were_emptied_together_do_not_mix_with_those_that_remember() 
     cluster.map(NodeId(4)).propose(server("old")).await.unwrap();
     for node in (1..=5).map(NodeId) {
         cluster.sees(node, "old").await;
-        let mut map = cluster.map(node).watch();
-        timeout(LONG, map.wait_for(|map| map.cluster.is_some()))
-            .await
-            .expect("the cluster has an id")
-            .unwrap();
     }
-    // Until each has written it down.
-    sleep(Duration::from_millis(300)).await;
+    until("each has stored the cluster's id", || cluster.links().joined.len() == 5).await;
     for node in (1..=5).map(NodeId) {
         cluster.halt(node).await;
     }
@@ -142,6 +132,7 @@ async fn nodes_that_were_emptied_together_do_not_mix_with_those_that_remember() 
         cluster.restart(node).await;
     }
     // They cannot know better, and make a map of their own.
+    cluster.leader().await;
     cluster.map(NodeId(1)).propose(server("new")).await.unwrap();
     for node in (1..=3).map(NodeId) {
         cluster.map(node).propose(quorate_model::Command::RegisterNode(record(node))).await.unwrap();
@@ -149,10 +140,26 @@ async fn nodes_that_were_emptied_together_do_not_mix_with_those_that_remember() 
     for node in (4..=5).map(NodeId) {
         cluster.restart(node).await;
     }
-    sleep(Duration::from_secs(2)).await;
     for node in (4..=5).map(NodeId) {
+        until("it says what is wrong", || cluster.map(node).fault().borrow().is_some()).await;
         let map = cluster.map(node).watch().borrow().clone();
         assert!(map.server_named("new").is_none(), "{node} follows the new map");
-        assert!(cluster.map(node).fault().borrow().is_some(), "{node} does not say what is wrong");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_long_away_counts_by_the_present_voters() {
+    let (leader, away) = (NodeId(1), NodeId(7));
+    let mut cluster = Cluster::prepare(7).await.in_memory().led_by(leader);
+    cluster.voters = 5;
+    let mut cluster = register(cluster, 7, Duration::from_secs(4)).await;
+    cluster.halt(away).await;
+    cluster.halt(NodeId(5)).await;
+    until("node 6 replaces node 5", || !votes(&cluster, leader, NodeId(5))).await;
+    // Left are three of the present voters, but only two of those that node 7 knows.
+    cluster.halt(NodeId(4)).await;
+    cluster.halt(NodeId(3)).await;
+    cluster.map(leader).propose(server("later")).await.unwrap();
+    cluster.restart(away).await;
+    cluster.sees(away, "later").await;
 }

@@ -1,0 +1,61 @@
+//! Detects a log that was rolled back, as by a restored volume snapshot.
+//!
+//! A node's vote never decreases, and under one vote its log never falls below what it has acknowledged or, as the leader,
+//! sent. So a node whose [`DurableMark`] is lower than one that another node has seen of it has lost data.
+
+use crate::types::{LeaderId, LogId};
+use quorate_model::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// What a node has had on disk. Ordered by vote first, because a later leader may truncate the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct DurableMark {
+    pub(crate) vote: LeaderId,
+    pub(crate) last: Option<LogId>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Follower {
+    acknowledged: DurableMark,
+    /// The leadership under which it rejected an entry that it had acknowledged.
+    rolled_back: Option<LeaderId>,
+}
+
+/// What each node has acknowledged to this one since the daemon started.
+#[derive(Clone, Default)]
+pub(crate) struct Acknowledgements(Arc<Mutex<BTreeMap<NodeId, Follower>>>);
+
+impl Acknowledgements {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn of(&self, node: NodeId) -> DurableMark {
+        self.all().get(&node).copied().unwrap_or_default().acknowledged
+    }
+
+    pub(crate) fn record(&self, node: NodeId, mark: DurableMark) {
+        let mut all = self.all();
+        let follower = all.entry(node).or_default();
+        follower.acknowledged = follower.acknowledged.max(mark);
+    }
+
+    pub(crate) fn mark_rolled_back(&self, node: NodeId, leader: LeaderId) {
+        // A late reply of a node that was removed since has no entry.
+        if let Some(follower) = self.all().get_mut(&node) {
+            follower.rolled_back = Some(leader);
+        }
+    }
+
+    /// The nodes that this leader must not count until it has removed them from the group.
+    pub(crate) fn rolled_back(&self, leader: LeaderId) -> Vec<NodeId> {
+        self.all().iter().filter(|(_, f)| f.rolled_back == Some(leader)).map(|(node, _)| *node).collect()
+    }
+
+    /// The node was removed from the group, so nothing depends on its acknowledgements any more.
+    pub(crate) fn forget(&self, node: NodeId) {
+        self.all().remove(&node);
+    }
+}
