@@ -128,6 +128,11 @@ impl Ring {
         members
     }
 
+    #[cfg(test)]
+    pub(crate) fn published_at(&self) -> crate::clock::BootTime {
+        self.shared.snapshot().at
+    }
+
     /// Whether anybody credible suspects that node now.
     pub fn is_suspect(&self, node: NodeId) -> bool {
         self.shared.snapshot().suspects.contains(&node)

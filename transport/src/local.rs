@@ -222,6 +222,8 @@ mod tests {
         near.write_all(b"question").await.unwrap();
         assert_eq!(asked_of(&near.stream), [READABLE]);
         let full = async { while near.write_all(&[0; 4096]).await.is_ok() {} };
+        // It must wait because the socket is full, not because its turn is over.
+        let full = tokio::task::unconstrained(full);
         assert!(tokio::time::timeout(Duration::from_millis(100), full).await.is_err(), "nobody reads");
         assert_eq!(asked_of(&near.stream), [READABLE, WRITABLE]);
         let mut taken = vec![0; 64 * 1024];

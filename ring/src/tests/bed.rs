@@ -7,7 +7,7 @@ use crate::{RingEvent, udp};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,8 @@ pub const KEY: [u8; 32] = [42; 32];
 #[derive(Default)]
 pub struct Agent {
     pub wants: Mutex<Vec<LeaseWant>>,
+    /// How often the ring has read `wants`.
+    pub rounds: AtomicUsize,
     pub unwilling: AtomicBool,
     /// Takes the others for daemons of release 0.1.
     pub asks_nodes: AtomicBool,
@@ -43,7 +45,9 @@ impl Leases for Agent {
         if let Some(stall) = self.stall.lock().unwrap().take() {
             std::thread::sleep(stall);
         }
-        self.wants.lock().unwrap().clone()
+        let wants = self.wants.lock().unwrap().clone();
+        self.rounds.fetch_add(1, Ordering::SeqCst);
+        wants
     }
 
     fn knows_replicas(&self, _: NodeId) -> bool {
@@ -67,7 +71,7 @@ impl Leases for Agent {
     }
 }
 
-pub type Events = Arc<Mutex<Vec<(Instant, RingEvent)>>>;
+pub type Events = Arc<Mutex<Vec<RingEvent>>>;
 
 /// A ring that runs.
 pub struct Node {
@@ -91,7 +95,7 @@ impl Node {
         let list = Arc::clone(&events);
         let ended = tokio::spawn(async move {
             while let Some(event) = incoming.recv().await {
-                list.lock().unwrap().push((Instant::now(), event));
+                list.lock().unwrap().push(event);
             }
         });
         Node { ring, agent, events, stop, ended }
@@ -104,11 +108,16 @@ impl Node {
     }
 
     pub fn suspicions(&self) -> Vec<(u64, u64)> {
-        let told = |(_, event): &(Instant, RingEvent)| match event {
+        let told = |event: &RingEvent| match event {
             RingEvent::Suspect { node, reporter, .. } => Some((node.0, reporter.0)),
             RingEvent::Alive { .. } => None,
         };
         self.events.lock().unwrap().iter().filter_map(told).collect()
+    }
+
+    /// How often its thread was held up. Each time it discards the datagrams that wait.
+    pub fn gaps(&self) -> usize {
+        self.agent.gaps.lock().unwrap().len()
     }
 
     pub fn state(&self, node: u64) -> &'static str {
@@ -143,8 +152,17 @@ impl Bed {
     }
 
     pub async fn restart(&mut self, id: u64) {
+        let _ports = PORTS.lock().await;
         let node = Node::start(None, config(id, &self.peers)).await;
         self.nodes.insert(id, node);
+    }
+
+    /// Nobody but `suspect` was accused, except nodes that a busy machine really did not run, by their own account.
+    pub async fn assert_only(&self, suspect: u64) {
+        for (subject, reporter) in self.nodes.values().flat_map(Node::suspicions).filter(|s| s.0 != suspect) {
+            wait(&format!("a reason why {reporter} accused {subject}"), || self.nodes[&subject].gaps() > 0)
+                .await;
+        }
     }
 
     pub async fn wait(&self, what: &str, is_so: impl Fn(&Bed) -> bool) {
@@ -152,9 +170,15 @@ impl Bed {
     }
 }
 
+/// On a loopback address of its own, so that no other test takes the port of a node that is down.
 pub fn socket() -> UdpSocket {
-    udp::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap()
+    static SOCKETS: AtomicU8 = AtomicU8::new(2);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    udp::bind((Ipv4Addr::new(127, high, low, SOCKETS.fetch_add(1, Ordering::Relaxed)), 0).into()).unwrap()
 }
+
+/// Held while a port is bound again and while a child is spawned: until its exec the child has every socket of this process.
+pub static PORTS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 pub fn config(node: u64, peers: &BTreeMap<NodeId, SocketAddr>) -> RingConfig {
     RingConfig {

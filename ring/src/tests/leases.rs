@@ -39,8 +39,9 @@ async fn leases_are_granted_refused_and_expire() {
     assert!(latest(&bed.nodes[&1], 1, 1).is_none(), "nobody grants to itself");
 
     // Every lease ends here before the promise ends there.
-    let promised = bed.nodes[&2].agent.promised.lock().unwrap().clone();
     let granted = bed.nodes[&1].agent.granted.lock().unwrap().clone();
+    // Read second: renewals go on, and each promise precedes its grant.
+    let promised = bed.nodes[&2].agent.promised.lock().unwrap().clone();
     for grant in &granted {
         assert_eq!(grant.epoch, EPOCH);
         assert!(
@@ -58,7 +59,7 @@ async fn leases_are_granted_refused_and_expire() {
     let last = latest(&bed.nodes[&1], 7, 2).unwrap();
     bed.wait("its leases to end", |bed| !holds(&bed.nodes[&1], 7, 2)).await;
     assert!(latest(&bed.nodes[&1], 7, 2).unwrap().until >= last.until);
-    assert!(holds(&bed.nodes[&1], 7, 3), "those of 3 go on");
+    bed.wait("those of 3 to go on", |bed| holds(&bed.nodes[&1], 7, 3)).await;
 }
 
 /// As in a cluster that is upgraded node by node.
@@ -85,9 +86,14 @@ async fn renew_now_asks_at_once() {
         nodes.push(Node::start(Some(socket), config).await);
     }
     super::bed::wait("a meeting", || nodes[0].state(2) == "alive" && nodes[1].state(1) == "alive").await;
+    super::bed::wait("the first round", || nodes[0].agent.rounds.load(Ordering::SeqCst) > 0).await;
     *nodes[0].agent.wants.lock().unwrap() = vec![want(1, &[2])];
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(latest(&nodes[0], 1, 2).is_none());
-    nodes[0].ring.renew_now();
-    super::bed::wait("the lease", || holds(&nodes[0], 1, 2)).await;
+    // A ring that was held up discards the request or its answer.
+    super::bed::wait("the lease", || {
+        nodes[0].ring.renew_now();
+        holds(&nodes[0], 1, 2)
+    })
+    .await;
 }

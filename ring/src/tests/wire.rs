@@ -51,30 +51,46 @@ impl Peer {
         bytes
     }
 
-    /// The first body that came in and that `pick` takes.
-    fn receive<T>(&self, pick: impl Fn(Body) -> Option<T>) -> T {
+    /// Plays `turn` with each body that comes in, and without one in between, until it returns something. Every exchange
+    /// has to be repeatable like this: a ring that was held up discards the datagrams that wait for it.
+    fn until<T>(&mut self, what: &str, mut turn: impl FnMut(&mut Peer, Option<Body>) -> Option<T>) -> T {
         let end = Instant::now() + super::bed::PATIENCE;
         let mut buffer = [0; MAX_DATAGRAM];
         loop {
-            assert!(Instant::now() < end, "nothing came");
-            let Ok((len, _)) = self.socket.recv_from(&mut buffer) else { continue };
-            let (envelope, body) = self.codec.open(&buffer[..len]).unwrap();
-            assert_eq!((envelope.from, envelope.to), (RING, ME));
-            if let Some(found) = pick(body) {
+            assert!(Instant::now() < end, "waited in vain for {what}");
+            let body = self.socket.recv_from(&mut buffer).ok().map(|(len, _)| {
+                let (envelope, body) = self.codec.open(&buffer[..len]).unwrap();
+                assert_eq!((envelope.from, envelope.to), (RING, ME));
+                body
+            });
+            if let Some(found) = turn(self, body) {
                 return found;
             }
         }
     }
 
     /// Becomes a peer that is believed.
-    async fn introduce(&mut self, node: &Node) {
-        self.send(&Body::Heartbeat { reply: false });
-        let nonce = self.receive(|body| match body {
-            Body::Challenge { nonce } => Some(nonce),
-            _ => None,
+    fn introduce(&mut self, node: &Node) {
+        self.until("the introduction", |peer, body| {
+            match body {
+                Some(Body::Challenge { nonce }) => peer.send(&Body::Answer { nonce }),
+                _ => peer.send(&Body::Heartbeat { reply: false }),
+            };
+            heard(node)
         });
-        self.send(&Body::Answer { nonce });
-        wait("the introduction", || heard(node).is_some()).await;
+    }
+
+    /// Returns when the ring has handled all that was sent before, with the last datagram that it took.
+    fn settle(&mut self) -> Vec<u8> {
+        let nonce = self.sequence;
+        let challenge = self.send(&Body::Challenge { nonce });
+        self.until("the answer", |peer, body| {
+            if body.is_none() {
+                peer.send_raw(&challenge);
+            }
+            (body == Some(Body::Answer { nonce })).then_some(())
+        });
+        challenge
     }
 }
 
@@ -84,13 +100,14 @@ fn heard(node: &Node) -> Option<u64> {
 
 /// Sends again and again, and sees that it never counts as a sign of life.
 async fn counts_for_nothing(node: &Node, send: impl Fn()) {
-    let mut before = heard(node);
+    let (before, begun) = (heard(node), Instant::now());
     for _ in 0..40 {
         send();
         tokio::time::sleep(Duration::from_millis(5)).await;
+        // The silence must grow with the clock, less the rounding to milliseconds.
+        let least = before.map(|ms| (ms + begun.elapsed().as_millis() as u64).saturating_sub(2));
         let now = heard(node);
-        assert!(now >= before, "it was heard: {before:?} {now:?}");
-        before = now;
+        assert!(now >= least, "it was heard: {least:?} {now:?}");
     }
 }
 
@@ -100,16 +117,18 @@ async fn only_who_answers_the_challenge_is_heard() {
     let recorded = peer.seal(&Body::Heartbeat { reply: false });
     counts_for_nothing(&node, || peer.send_raw(&recorded)).await;
     assert_eq!(heard(&node), None);
-    peer.introduce(&node).await;
+    peer.introduce(&node);
     assert!(heard(&node).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recordings_forgeries_and_fragments_count_for_nothing() {
     let (mut peer, node) = Peer::start().await;
-    peer.introduce(&node).await;
-    let genuine = peer.send(&Body::Heartbeat { reply: false });
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    peer.introduce(&node);
+    let genuine = peer.settle();
+    // The view is published at intervals.
+    let settled = crate::clock::boot_now();
+    wait("the view", || node.ring.published_at() > settled).await;
     counts_for_nothing(&node, || peer.send_raw(&genuine)).await;
 
     let mut forged = peer.seal(&Body::Heartbeat { reply: false });
@@ -123,55 +142,62 @@ async fn recordings_forgeries_and_fragments_count_for_nothing() {
     counts_for_nothing(&node, || peer.send_raw(&for_another)).await;
 
     wait("the suspicion", || node.suspicions().contains(&(2, 1))).await;
-    peer.send(&Body::Heartbeat { reply: false });
-    wait("the return", || !node.ring.is_suspect(ME)).await;
+    peer.until("the return", |peer, _| {
+        peer.send(&Body::Heartbeat { reply: false });
+        (!node.ring.is_suspect(ME)).then_some(())
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_heartbeat_is_answered_and_a_verdict_is_told() {
     let (mut peer, node) = Peer::start().await;
-    peer.introduce(&node).await;
-    peer.receive(|body| (body == Body::Heartbeat { reply: true }).then_some(()));
+    peer.introduce(&node);
+    peer.until("a heartbeat", |_, body| (body == Some(Body::Heartbeat { reply: true })).then_some(()));
     let word = Word::Suspect { silent_ms: 321 };
     let verdict = Verdict { subject: NodeId(3), reporter: ME, incarnation: 5, number: 1, word };
-    peer.send(&Body::Verdict(Verdict { reporter: NodeId(3), subject: ME, ..verdict }));
-    peer.send(&Body::Verdict(verdict));
     let event = RingEvent::Suspect { node: NodeId(3), reporter: ME, silent_ms: 321 };
-    wait("the verdict", || node.events.lock().unwrap().iter().any(|(_, told)| *told == event)).await;
+    let mut number = 0;
+    peer.until("the verdict", |peer, _| {
+        number += 1;
+        peer.send(&Body::Verdict(Verdict { reporter: NodeId(3), subject: ME, number, ..verdict }));
+        peer.send(&Body::Verdict(Verdict { number, ..verdict }));
+        node.events.lock().unwrap().contains(&event).then_some(())
+    });
     assert!(!node.suspicions().contains(&(2, 3)), "a word in another's name is none");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_counts_once_and_only_for_its_request() {
     let (mut peer, node) = Peer::start().await;
-    peer.introduce(&node).await;
+    peer.introduce(&node);
     let want = LeaseWant {
         database: DatabaseId(9),
         epoch: Epoch::new(0, 1, 0),
         voters: [(ReplicaId(1), ME)].into(),
     };
     *node.agent.wants.lock().unwrap() = vec![want];
-    let request = |peer: &Peer| {
-        peer.receive(|body| match body {
-            Body::LeaseRequest(request) => Some(request),
-            _ => None,
-        })
+    let request = |body| match body {
+        Some(Body::LeaseRequest(request)) => Some(request),
+        _ => None,
     };
-    let first = request(&peer);
+    let first = peer.until("a request", |_, body| request(body));
     assert_eq!((first.lease_us, first.entries[0].database), (400_000, DatabaseId(9)));
     let granted = |nonce| Body::LeaseAnswer(LeaseAnswer { nonce, granted: vec![1] });
+    let ends = || node.agent.granted.lock().unwrap().iter().map(|grant| grant.until).collect::<Vec<_>>();
     peer.send(&granted(first.nonce.wrapping_add(1_000_000)));
-    let bytes = peer.send(&granted(first.nonce));
-    wait("the grant", || !node.agent.granted.lock().unwrap().is_empty()).await;
+    peer.settle();
+    assert!(ends().is_empty());
 
-    // The same again: as a recording, and in a fresh datagram.
-    peer.send_raw(&bytes);
-    peer.send(&granted(first.nonce));
-    // What is sent after them is handled after them.
-    let (counter, next) = (node.agent.granted.lock().unwrap().len(), request(&peer));
-    assert_eq!(counter, 1);
-    assert_ne!(next.nonce, first.nonce);
-    peer.send(&granted(next.nonce));
-    wait("the next grant", || node.agent.granted.lock().unwrap().len() >= 2).await;
-    assert_eq!(node.agent.granted.lock().unwrap().len(), 2);
+    // An answer may come too late to count, so requests are answered until two have counted.
+    peer.until("two grants", |peer, body| {
+        let nonce = request(body)?.nonce;
+        assert_ne!(nonce, first.nonce);
+        let bytes = peer.send(&granted(nonce));
+        // The same again: as a recording, and in a fresh datagram.
+        peer.send_raw(&bytes);
+        peer.send(&granted(nonce));
+        (ends().len() >= 2).then_some(())
+    });
+    peer.settle();
+    assert!(ends().is_sorted_by(|a, b| a < b), "a request was granted twice: {:?}", ends());
 }

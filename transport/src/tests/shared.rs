@@ -230,10 +230,10 @@ async fn an_end_is_seen_behind_the_last_bytes_and_a_drop_is_a_reset() {
 #[tokio::test]
 async fn a_shared_stream_that_nobody_takes_is_reset() {
     let (one, _two, _dir) = pair().await;
-    let mut stream = one.peers.open_shared(N2, StreamKind::Gate, Bytes::new(), SECOND).await.unwrap();
+    let mut stream = one.peers.open_shared(N2, StreamKind::Gate, Bytes::new(), LONG).await.unwrap();
     let error = timeout(LONG, stream.read(&mut [0; 9])).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
-    let nobody = one.peers.open_shared(NodeId(9), StreamKind::Gate, Bytes::new(), SECOND).await;
+    let nobody = one.peers.open_shared(NodeId(9), StreamKind::Gate, Bytes::new(), LONG).await;
     assert!(matches!(nobody, Err(CallError::Unreachable(_))), "{nobody:?}");
 }
 
