@@ -1,4 +1,4 @@
-//! How full the disks of this node are: looked at every second, told to whoever asks.
+//! How full the disks of this node are, and whether they take writes: looked at every second, told to whoever asks.
 
 use super::Agent;
 use super::message::{Request, Response};
@@ -7,6 +7,8 @@ use crate::instance::Room;
 use quorate_model::disk::of_copies;
 use quorate_model::{DiskReport, DiskState, Kept, NodeId, PartitionMap, Release};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,6 +25,24 @@ const LOOKS: u32 = 3;
 const LASTING: Duration = Duration::from_secs(5);
 /// A disk that has not said a word for so many looks hangs.
 const SILENT_LOOKS: u32 = 10;
+/// Looks from one write probe to the next. `statvfs` is answered from memory, so only a write shows a disk that hangs.
+const LOOKS_PER_PROBE: u32 = 3;
+const PROBE_FILE: &str = ".write-probe";
+
+/// Overwrites one byte in place and flushes it.
+fn probe(directory: &Path) -> io::Result<()> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let written =
+        rustix::fs::open(directory.join(PROBE_FILE), flags, Mode::RUSR | Mode::WUSR).and_then(|file| {
+            rustix::io::pwrite(&file, b"\n", 0)?;
+            rustix::fs::fdatasync(&file)
+        });
+    match written {
+        // A full disk is reported by its free space, and a lack of descriptors is not the disk's fault.
+        Ok(()) | Err(Errno::NOSPC | Errno::MFILE | Errno::NFILE) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
 
 /// A directory to look at, for its whole disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,16 +63,31 @@ struct Watched {
     way: Way,
     /// Looks in a row that found its disk full.
     full: u32,
+    looks: u32,
+    /// Probes in a row that failed.
+    failed_probes: u32,
     total_bytes: u64,
 }
 
 impl Watched {
     fn new(place: Place, way: Way) -> Watched {
-        Watched { place, way, full: 0, total_bytes: 0 }
+        Watched { place, way, full: 0, looks: 0, failed_probes: 0, total_bytes: 0 }
+    }
+
+    /// Fails once several probes in a row have. The first look, which the daemon's start waits for, writes nothing.
+    fn check_writes(&mut self) -> io::Result<()> {
+        self.looks = self.looks.wrapping_add(1);
+        let holds_data = self.place.keeps.iter().any(|kept| matches!(kept, Kept::Copies | Kept::Map));
+        if !holds_data || (self.failed_probes == 0 && !self.looks.is_multiple_of(LOOKS_PER_PROBE)) {
+            return Ok(());
+        }
+        let written = probe(&self.place.directory);
+        self.failed_probes = if written.is_ok() { 0 } else { self.failed_probes.saturating_add(1) };
+        if self.failed_probes >= LOOKS { written } else { Ok(()) }
     }
 
     fn look(&mut self) -> DiskReport {
-        let found = (self.way.ask)(&self.place.directory);
+        let found = (self.way.ask)(&self.place.directory).and_then(|room| self.check_writes().map(|()| room));
         let is_full = found.as_ref().is_ok_and(|room| room.is_full(self.full >= LOOKS));
         self.full = if is_full { self.full.saturating_add(1) } else { 0 };
         let (free_bytes, state) = match found {
@@ -131,10 +166,12 @@ impl Disks {
     fn see(&self, at: usize, now: DiskReport) {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(known) = seen.get_mut(at) else { return };
-        if known.state != now.state {
+        let former = std::mem::replace(known, now.clone());
+        // The log may be on the disk that hangs.
+        drop(seen);
+        if former.state != now.state {
             tell(&now);
         }
-        *known = now;
     }
 
     fn miss(&self, at: usize) {
@@ -230,7 +267,7 @@ mod tests {
     const FAST: Duration = Duration::from_millis(10);
 
     fn place(directory: &Path) -> Place {
-        Place { directory: directory.to_owned(), keeps: vec![Kept::Copies] }
+        Place { directory: directory.to_owned(), keeps: vec![Kept::Sockets] }
     }
 
     /// Waits until a disk takes nothing, or takes something again.
@@ -255,7 +292,7 @@ mod tests {
         until(&disks, 1, true).await;
         let told = disks.reports()[1].to_string();
         assert!(told.contains(&gone.display().to_string()) && told.contains("fails"), "{told}");
-        assert!(!disks.reports()[0].state.takes_nothing());
+        until(&disks, 0, false).await;
     }
 
     /// Its last word was that it is well.
@@ -274,12 +311,41 @@ mod tests {
             Disks::watch_by(vec![place(Path::new("/a")), place(Path::new("/b"))], Way { ask, every: FAST });
         HANGS.store(true, Ordering::SeqCst);
         until(&disks, 0, true).await;
-        assert!(!disks.reports()[1].state.takes_nothing());
+        until(&disks, 1, false).await;
         IS_FULL.store(true, Ordering::SeqCst);
         until(&disks, 1, true).await;
         IS_FULL.store(false, Ordering::SeqCst);
         HANGS.store(false, Ordering::SeqCst);
         until(&disks, 0, false).await;
         until(&disks, 1, false).await;
+    }
+
+    fn data_place(directory: &Path) -> Place {
+        Place { keeps: vec![Kept::Copies], ..place(directory) }
+    }
+
+    /// Opening a FIFO blocks until it has a reader, while `statvfs` answers: the same as on a frozen file system.
+    #[tokio::test]
+    async fn a_disk_that_hangs_only_on_writes_is_failing_until_it_takes_them() {
+        let directory = tempfile::tempdir().unwrap();
+        let fifo = directory.path().join(PROBE_FILE);
+        rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, Mode::RUSR | Mode::WUSR).unwrap();
+        let disks = Disks::watch_by(vec![data_place(directory.path())], Way { ask: Room::of, every: FAST });
+        until(&disks, 0, true).await;
+        let _reader = rustix::fs::open(&fifo, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).unwrap();
+        std::fs::remove_file(&fifo).unwrap();
+        until(&disks, 0, false).await;
+    }
+
+    #[test]
+    fn a_disk_is_failing_after_three_failed_writes_in_a_row() {
+        let directory = tempfile::tempdir().unwrap();
+        let obstacle = directory.path().join(PROBE_FILE);
+        std::fs::create_dir(&obstacle).unwrap();
+        let mut watched = Watched::new(data_place(directory.path()), Way { ask: Room::of, every: FAST });
+        let mut fails = || matches!(watched.look().state, DiskState::Failing(_));
+        assert_eq!([(); 6].map(|()| fails()), [false, false, false, false, true, true]);
+        std::fs::remove_dir(&obstacle).unwrap();
+        assert!(!fails());
     }
 }

@@ -13,3 +13,4 @@ mod storage;
 mod timings;
 mod torn;
 mod without_sql;
+mod write_errors;
