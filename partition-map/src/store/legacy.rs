@@ -19,13 +19,13 @@ pub(super) fn read(path: &Path, node: NodeId) -> Result<Loaded, DiskError> {
 }
 
 enum Fault {
-    Redb(redb_2::Error),
+    Redb(Box<redb_2::Error>),
     Content(DiskError),
 }
 
 impl<E: Into<redb_2::Error>> From<E> for Fault {
     fn from(error: E) -> Self {
-        Fault::Redb(error.into())
+        Fault::Redb(Box::new(error.into()))
     }
 }
 
