@@ -7,13 +7,14 @@
 //! entered knows where its backend is now; it is also the one that knows whether there is anything to cancel.
 
 use crate::gate::Gates;
-use crate::gate::slot::{Backend, Slot, locked};
 use crate::neighbours::Neighbours;
 use crate::rpc::Question;
+use crate::session_handle::{Backend, Slot};
+use parking_lot::Mutex;
 use quorate_model::NodeId;
 use quorate_transport::{Service, encode};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -75,7 +76,7 @@ impl Cancels {
 
     /// A key for a session, long if its client takes long ones.
     pub fn register(self: &Arc<Self>, pid: i32, long: bool, slot: &Arc<Slot>) -> CancelKey {
-        let mut keys = locked(&self.keys);
+        let mut keys = self.keys.lock();
         let draw = || rand::random::<u32>() & !NODE_MASK | node_part(self.peers.me());
         let mut head = draw();
         for _ in 0..MAX_DRAWS {
@@ -107,7 +108,9 @@ impl Cancels {
     /// Cancels what that session is doing, wherever its backend is. False: it is not known here.
     pub async fn cancel_here(&self, pid: i32, secret: &[u8]) -> bool {
         let Some((head, tail)) = cut(secret) else { return false };
-        let known = locked(&self.keys)
+        let known = self
+            .keys
+            .lock()
             .get(&(pid, head))
             .filter(|known| same(&known.tail, tail))
             .map(|known| Arc::clone(&known.slot));
@@ -185,6 +188,6 @@ async fn has_left(slot: &Slot, backend: Backend) {
 
 impl Drop for CancelKey {
     fn drop(&mut self) {
-        locked(&self.cancels.keys).remove(&(self.pid, self.head));
+        self.cancels.keys.lock().remove(&(self.pid, self.head));
     }
 }

@@ -4,7 +4,7 @@
 //! own. So a handshake takes any certificate whose key the client shows to hold; what it is worth is decided here, when
 //! the server and the role are known.
 
-use crate::wire::reply::ErrorReply;
+use crate::codec::reply::ErrorReply;
 use quorate_model::ClientAuth;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{

@@ -3,13 +3,13 @@
 
 use crate::config::{MAX_LOGINS, ProxyConfig};
 use crate::gate::Gates;
-use crate::gate::serve::GateServer;
 use crate::listener::{look_after, share};
 use crate::neighbours::Neighbours;
 use crate::pipe::simulated::MemoryStream;
 use crate::pipe::stream::Stream;
+use crate::session::context::Shared;
 use crate::session::login::serve;
-use crate::session::shared::Shared;
+use crate::session::remote::GateServer;
 use bytes::Bytes;
 use quorate_model::{NodeId, PartitionMap};
 use quorate_throttle::Admission;

@@ -16,12 +16,14 @@
 //! Pure: [`wire`], [`guard`], [`route`], [`scram`], [`certificate`]. Around them: `relay` (moves bytes), `session` (a client's life),
 //! `gate` (who may pass), `listener` (threads and the port).
 
+mod backend;
 mod cancel;
 pub mod certificate;
+pub mod codec;
 mod config;
 mod entry;
 mod gate;
-pub mod guard;
+mod known_catalog;
 mod listener;
 mod neighbours;
 pub mod pipe;
@@ -30,21 +32,23 @@ pub mod protocol;
 mod relay;
 pub mod route;
 mod rpc;
+mod rpc_service;
 mod scheduling;
 pub mod scram;
 mod session;
+mod session_handle;
 pub mod sql;
 mod tls;
-pub mod wire;
 
 pub use config::{ProxyConfig, usual_workers};
 pub use entry::Entry;
 pub use gate::{
-    BootTime, Commits, Defining, Door, Evidence, Gate, Gates, KnownCatalog, NotOpen, Parked, Pass, Reads,
-    Slot, boot_time, read_catalog,
+    BootTime, Commits, Door, Evidence, Gate, Gates, NotOpen, Parked, Pass, Reads, boot_time, read_catalog,
 };
+pub use known_catalog::{Defining, KnownCatalog};
 pub use listener::Proxy;
 pub use neighbours::Neighbours;
 pub use pool::PoolRow;
-pub use session::outcome::LOST_ANSWERS;
+pub use session::commit_outcome::LOST_ANSWERS;
+pub use session_handle::Slot;
 pub use tls::{ALPN, ClientTls, TlsError};

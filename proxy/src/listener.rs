@@ -1,19 +1,17 @@
 //! The client port: one listener and one runtime a worker thread, so that a session's sockets stay on one core.
 
 use crate::cancel::Cancels;
+use crate::codec::reply::ErrorReply;
 use crate::config::{KEEPALIVE_AFTER, KEEPALIVE_EVERY, MAX_LOGINS, ProxyConfig, STOP_GRACE};
-use crate::gate::Gates;
-use crate::gate::audit;
-use crate::gate::serve::GateServer;
+use crate::gate::{Gates, audit};
 use crate::neighbours::Neighbours;
 use crate::pool::{PoolRow, SWEEP_EVERY, set_worker};
-use crate::rpc::ProxyService;
-use crate::scheduling::busy_poll;
-use crate::scheduling::priority;
-use crate::session::hello::end;
+use crate::rpc_service::ProxyService;
+use crate::scheduling::{busy_poll, priority};
+use crate::session::context::Shared;
 use crate::session::login::serve;
-use crate::session::shared::Shared;
-use crate::wire::reply::ErrorReply;
+use crate::session::remote::GateServer;
+use crate::session::startup::end;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::{DatabaseId, NodeId, PartitionMap};

@@ -1,6 +1,6 @@
 //! Where a session belongs: from what a client says to a database, and from a database to its primary. Pure.
 
-use crate::wire::reply::ErrorReply;
+use crate::codec::reply::ErrorReply;
 use quorate_model::{Database, DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId, ServerId};
 
 /// Logins that the daemon keeps for itself.
@@ -151,6 +151,23 @@ pub fn place(map: &PartitionMap, database: DatabaseId) -> Place {
 /// What a phase means for somebody who waits.
 pub fn phase_of(map: &PartitionMap, database: DatabaseId) -> &'static str {
     map.databases.get(&database).map_or("dropped", |d| d.phase.name())
+}
+
+/// A primary, as the map knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Primary {
+    pub node: NodeId,
+    pub replica: ReplicaId,
+    pub epoch: Epoch,
+    /// In which its gate took a session in: this one, or a later one that the map did not know yet. A transaction id of the
+    /// session is of that reign.
+    pub entered: Epoch,
+}
+
+impl Primary {
+    pub fn new(node: NodeId, replica: ReplicaId, epoch: Epoch) -> Primary {
+        Primary { node, replica, epoch, entered: epoch }
+    }
 }
 
 #[cfg(test)]

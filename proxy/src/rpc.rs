@@ -1,17 +1,11 @@
 //! What proxies ask each other (`Service::Proxy`).
 
-use crate::cancel::Cancels;
 use crate::config::FATE_BARRIER_DEADLINE;
-use crate::gate::Gates;
-use crate::gate::control::{Fate, RoleRecord};
-use crate::gate::door::{Gate, Passing};
-use crate::session::shared::Shared;
-use async_trait::async_trait;
-use bytes::Bytes;
-use quorate_model::{DatabaseId, Epoch, NodeId};
-use quorate_transport::{Fault, Handler, decode, encode};
+use crate::gate::queries::{Fate, RoleRecord};
+use crate::gate::{Gate, Gates, Passing};
+use quorate_model::{DatabaseId, Epoch};
+use quorate_transport::{Fault, decode, encode};
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,39 +36,6 @@ impl Reply {
     pub fn parse(bytes: &[u8]) -> Result<Reply, Fault> {
         // A node of a former version leaves out the settings at the end of a role's record.
         decode(bytes).or_else(|fault| decode(&[bytes, &encode(&"")].concat()).map_err(|_| fault))
-    }
-}
-
-pub struct ProxyService {
-    pub gates: Arc<Gates>,
-    pub cancels: Arc<Cancels>,
-    /// While there is a client port.
-    pub shared: Weak<Shared>,
-}
-
-#[async_trait]
-impl Handler for ProxyService {
-    async fn call(&self, _from: NodeId, body: Bytes) -> Result<Bytes, Fault> {
-        let reply = match decode(&body)? {
-            Question::Cancel { pid, secret } => {
-                self.cancels.cancel_here(pid, &secret).await;
-                Reply::Done
-            }
-            Question::CancelBackend { database, pid, secret } => {
-                if let Some(gate) = self.gates.find(database) {
-                    gate.cancel(pid, secret).await;
-                }
-                Reply::Done
-            }
-            Question::Reconnect { database } => {
-                if let Some(shared) = self.shared.upgrade() {
-                    shared.reconnect_here(database);
-                }
-                Reply::Done
-            }
-            question => answer(&self.gates, question).await,
-        };
-        Ok(encode(&reply))
     }
 }
 

@@ -4,7 +4,7 @@
 //! goes on: a renewal that goes wrong must not close the port.
 
 use crate::certificate::AnyCertificate;
-use crate::gate::slot::locked;
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -12,7 +12,7 @@ use rustls::server::NoClientAuth;
 use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::signature_algorithm::SignatureAlgorithm;
@@ -71,7 +71,7 @@ impl ClientTls {
 
     /// What a client that comes now is served with.
     pub fn current(&self) -> Arc<Served> {
-        let mut loaded = locked(&self.loaded);
+        let mut loaded = self.loaded.lock();
         if loaded.looked.elapsed() >= LOOK_EVERY {
             loaded.looked = Instant::now();
             self.look(&mut loaded);

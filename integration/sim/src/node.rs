@@ -11,7 +11,7 @@ use crate::trace;
 use quorate_model::{DatabaseId, GateReport, NodeId, NodeRecord, PartitionMap};
 use quorate_node::app::{Ground, LeaseBridge, control};
 use quorate_partition_map::{MapConfig, MapHandle, MemoryDisk};
-use quorate_proxy::wire::control::{Hello, understands};
+use quorate_proxy::codec::gate_message::{Hello, understands};
 use quorate_proxy::{Entry, Gates, ProxyConfig};
 use quorate_reconfig_agent::decide::Timers;
 use quorate_ring::{Ring, RingConfig};

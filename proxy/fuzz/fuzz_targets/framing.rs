@@ -6,7 +6,7 @@
 use libfuzzer_sys::fuzz_target;
 use quorate_proxy_fuzz::Dice;
 use quorate_proxy_fuzz::pipe::buffer::{LANE_BYTES, MAX_WHOLE_BYTES, MessageBuffer, NextMessage};
-use quorate_proxy_fuzz::wire::header::{BadLength, Header};
+use quorate_proxy_fuzz::codec::header::{BadLength, Header};
 
 /// Those whose texts are read.
 fn whole(tag: u8) -> bool {

@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_proxy_fuzz::Dice;
-use quorate_proxy_fuzz::guard::{self, Marks, StreamedText};
+use quorate_proxy_fuzz::sql::guard::{self, Marks, StreamedText};
 
 /// Words that mean something to the guard, and what stands around them.
 const WORDS: [&str; 34] = [

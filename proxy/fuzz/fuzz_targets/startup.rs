@@ -4,7 +4,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_proxy_fuzz::wire::startup::{
+use quorate_proxy_fuzz::codec::startup::{
     MAX_STARTUP_BYTES, Packet, SECRET_BYTES, body_length, cancel_request, parse, startup_message,
 };
 

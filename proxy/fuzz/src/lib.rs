@@ -5,21 +5,20 @@
 
 #[path = "../../src"]
 mod proxy {
-    pub mod guard;
     pub mod sql;
 
     pub mod pipe {
         pub mod buffer;
     }
 
-    pub mod wire {
+    pub mod codec {
         pub mod header;
         pub mod reply;
         pub mod startup;
     }
 }
 
-pub use proxy::{guard, pipe, sql, wire};
+pub use proxy::{codec, pipe, sql};
 
 /// Takes what a target decides by from the end of its input, so that the start stays what it is about.
 pub struct Dice<'a>(pub &'a [u8]);

@@ -5,8 +5,8 @@
 //! `client_min_messages` above `warning` would hide the warning by which a cancelled wait for the quorum is known.
 //! Whatever is found makes the gate strict until it is gone, and is told in the log.
 
-use super::Gates;
-use super::door::Gate;
+use super::queries::Finding;
+use super::{Gate, Gates};
 use quorate_model::PartitionMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,25 +18,6 @@ use tokio_util::sync::CancellationToken;
 const AUDIT_EVERY: u32 = 30;
 /// How often it is looked for gates that have opened since.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// Something in a database that could weaken commits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// Whose setting it is, in words.
-    pub of: String,
-    /// `name=value`, as PostgreSQL keeps it.
-    pub setting: String,
-}
-
-/// Whether a setting, as `pg_db_role_setting` and `proconfig` hold it, could weaken commits or hide that one was.
-pub fn weakens(setting: &str) -> bool {
-    let Some((name, value)) = setting.split_once('=') else { return false };
-    let is_one_of = |values: &[&str]| values.iter().any(|v| value.eq_ignore_ascii_case(v));
-    if name.eq_ignore_ascii_case("synchronous_commit") {
-        return !is_one_of(&["on", "true", "yes", "1", "remote_apply"]);
-    }
-    name.eq_ignore_ascii_case("client_min_messages") && is_one_of(&["error", "fatal", "panic"])
-}
 
 /// Looks through every open gate's database until `stop`, and through one that has just opened at once.
 pub async fn run(gates: Arc<Gates>, map: watch::Receiver<Arc<PartitionMap>>, stop: CancellationToken) {
@@ -88,33 +69,6 @@ impl Gate {
                 "a setting could weaken commits; until it is gone, commits are acknowledged by what a quorum has"
             ),
             None => tracing::info!(database = %self.database(), "no setting weakens commits any more"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::weakens;
-
-    #[test]
-    fn what_weakens_and_what_does_not() {
-        for setting in [
-            "synchronous_commit=off",
-            "synchronous_commit=local",
-            "Synchronous_Commit=remote_write",
-            "client_min_messages=error",
-            "client_min_messages=PANIC",
-        ] {
-            assert!(weakens(setting), "{setting}");
-        }
-        for setting in [
-            "synchronous_commit=on",
-            "synchronous_commit=remote_apply",
-            "client_min_messages=warning",
-            "search_path=synchronous_commit",
-            "nonsense",
-        ] {
-            assert!(!weakens(setting), "{setting}");
         }
     }
 }

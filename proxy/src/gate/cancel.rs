@@ -6,11 +6,11 @@
 //! A cancel that is late cannot hit what the session does next: from the last look at what it does until Postgres has
 //! passed the signal on, the session begins nothing.
 
-use super::door::{Gate, Passing};
-use super::slot::Slot;
+use super::{Gate, Passing};
+use crate::codec::startup::cancel_request;
 use crate::pipe::simulated::instances;
 use crate::pipe::stream::Stream;
-use crate::wire::startup::cancel_request;
+use crate::session_handle::Slot;
 use quorate_transport::LocalStream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -3,7 +3,7 @@
 //! Rows of tables that lead nowhere are left out by the server: expressions count only where they call a function of the
 //! database's own or one of PostgreSQL's that does something.
 
-use super::control::{NoAnswer, connect};
+use super::queries::{NoAnswer, connect};
 use crate::sql::{Catalog, Definitions, Effects, Object, Source, When};
 use std::path::Path;
 use std::time::Duration;

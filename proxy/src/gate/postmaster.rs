@@ -8,15 +8,15 @@
 //! before its files (`do_exit`), and tells whoever waits for it only after both: neither a signal that could still be sent
 //! nor a pidfd that is silent shows that the pipe was open. That the process has memory does.
 
-use super::slot::locked;
 use crate::pipe::simulated::{Lives, instances};
 use crate::pipe::stream::Stream;
+use parking_lot::Mutex;
 use quorate_transport::LocalStream;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::net::UnixStream;
 
 pub struct Postmaster(Process);
@@ -79,7 +79,7 @@ impl Met {
             return Ok((stream.into(), Arc::new(Postmaster(Process::Simulated(lives)))));
         }
         for _ in 0..ATTEMPTS {
-            let met = locked(&self.0).clone();
+            let met = self.0.lock().clone();
             let stream = UnixStream::connect(path).await?;
             // The kernel names the process that called listen().
             let pid = stream.peer_cred()?.pid().filter(|pid| *pid > 0).ok_or_else(|| {
@@ -90,7 +90,7 @@ impl Met {
                 return Ok((LocalStream::try_from(stream)?.into(), postmaster));
             }
             let opened = Arc::new(Postmaster::open(pid)?);
-            *locked(&self.0) = Some(opened);
+            *self.0.lock() = Some(opened);
         }
         Err(io::Error::new(
             io::ErrorKind::NotConnected,

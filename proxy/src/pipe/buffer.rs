@@ -13,7 +13,7 @@
 //!
 //! A lane owns a buffer only while it holds bytes: idle sessions hold none. Buffers come from a pool of the thread.
 
-use crate::wire::header::{BadLength, Header, peek};
+use crate::codec::header::{BadLength, Header, peek};
 use std::cell::RefCell;
 
 /// Capacity of a pooled buffer: several reads of what Postgres flushes at a time (8 KiB).

@@ -1,7 +1,7 @@
 //! The kinds of byte streams that a session is made of.
 
-use crate::pipe::simulated::MemoryStream;
-use crate::pipe::waker::SocketWaker;
+use super::simulated::MemoryStream;
+use super::waker::SocketWaker;
 use quorate_transport::{LocalStream, PeerStream};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};

@@ -4,7 +4,7 @@
 //! Here each side has a waker of its own: one that had nothing, and has not called since, is not asked again
 //! ([`Stream::hear`](crate::pipe::stream::Stream::hear)).
 
-use crate::gate::slot::Slot;
+use crate::session_handle::Slot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};

@@ -4,22 +4,23 @@
 //! ([`SessionState::holds`](crate::protocol::session_state::SessionState::holds)): it is *pinned*. What can be, settings and prepared statements, follows it
 //! to whatever server it gets next.
 
-pub mod places;
-pub mod server;
+pub mod idle_server;
+pub mod scheduler;
 
-use crate::gate::slot::{Slot, locked};
 use crate::protocol::params::Params;
 use crate::protocol::settings::Settings;
 use crate::protocol::statement_cache::StatementCache;
-use crate::route::{Place as Where, Target, place};
-use crate::session::follow::Primary;
-use places::{Asked, Asker, Grant, Places, Row};
+use crate::route::{Place as Where, Primary, Target, place};
+use crate::session_handle::Slot;
+use idle_server::Idle;
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, PoolMode, ServerId};
-use server::Idle;
+pub use scheduler::PoolRow;
+use scheduler::{Asked, Asker, Grant, Places};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -64,7 +65,7 @@ impl Key {
     /// What a client is told that starts with these settings, if another has done so before.
     pub fn welcome(&self, start: &Settings) -> Option<Params> {
         let nameless = start.nameless();
-        let welcomes = locked(&self.welcomes);
+        let welcomes = self.welcomes.lock();
         let (_, params) = welcomes.iter().find(|(known, _)| *known == nameless)?;
         let mut params = params.clone();
         drop(welcomes);
@@ -77,7 +78,7 @@ impl Key {
     /// A server has said this to a client that started with these settings.
     pub fn welcomes(&self, start: &Settings, params: &Params) {
         let nameless = start.nameless();
-        let mut welcomes = locked(&self.welcomes);
+        let mut welcomes = self.welcomes.lock();
         if welcomes.len() < MAX_WELCOMES && !welcomes.iter().any(|(known, _)| *known == nameless) {
             welcomes.push((nameless, params.clone()));
         }
@@ -153,7 +154,7 @@ impl Turn {
 
     /// The place that was waited for with that ticket.
     fn comes(&self, ticket: u64, place: Place) {
-        let mut wait = locked(&self.wait);
+        let mut wait = self.wait.lock();
         if matches!(*wait, Wait::Waits(its) if its == ticket) {
             *wait = Wait::Granted(place);
             drop(wait);
@@ -165,9 +166,6 @@ impl Turn {
         }
     }
 }
-
-/// One database's pool on this node, for reports.
-pub type PoolRow = Row;
 
 impl Pools {
     /// At most `limit` places on this node; at most `max_waiting` clients of one tenant wait.
@@ -185,7 +183,7 @@ impl Pools {
 
     /// The key of that user's sessions with these parameters, and with these settings of the role and the database.
     pub fn key(&self, target: &Target, parameters: &[(String, String)], defaults: &str) -> Arc<Key> {
-        let mut keys = locked(&self.keys);
+        let mut keys = self.keys.lock();
         if keys.values().map(Vec::len).sum::<usize>() >= MAX_KEYS {
             keys.retain(|_, keys| {
                 keys.retain(|key| Arc::strong_count(key) > 1);
@@ -223,11 +221,11 @@ impl Pools {
             worker: WORKER.get(),
             now: self.began.elapsed(),
         };
-        let mut places = locked(&self.places);
+        let mut places = self.places.lock();
         let asked = places.ask(asker, turn);
         if let Asked::Wait(ticket) = asked {
             // Before anybody else can give it a place.
-            *locked(&turn.wait) = Wait::Waits(ticket);
+            *turn.wait.lock() = Wait::Waits(ticket);
         }
         // There may be more places than when those who wait have asked.
         let grants = if matches!(asked, Asked::Wait(_)) { places.grants() } else { Vec::new() };
@@ -253,14 +251,14 @@ impl Pools {
 
     /// From now on no server is used for another transaction that the database had before.
     pub fn replace_servers(&self, database: DatabaseId) {
-        locked(&self.replaced).insert(database, Instant::now());
-        let swept = locked(&self.places).sweep(Duration::ZERO, |id, _| id == database);
+        self.replaced.lock().insert(database, Instant::now());
+        let swept = self.places.lock().sweep(Duration::ZERO, |id, _| id == database);
         drop(swept);
     }
 
     /// Whether a server that was connected to then is to be replaced.
     pub fn is_replaced(&self, database: DatabaseId, since: Instant) -> bool {
-        locked(&self.replaced).get(&database).is_some_and(|replaced| since <= *replaced)
+        self.replaced.lock().get(&database).is_some_and(|replaced| since <= *replaced)
     }
 
     fn is_old(&self, database: DatabaseId, server: &Idle) -> bool {
@@ -269,7 +267,7 @@ impl Pools {
 
     fn give_back(self: &Arc<Self>, place: &Place, server: Option<Idle>) {
         let now = self.began.elapsed();
-        let mut places = locked(&self.places);
+        let mut places = self.places.lock();
         // Asked under the lock: one that is not old yet is found by who has it replaced.
         let (server, old) = match server {
             Some(idle) if self.is_old(place.database, &idle) => (None, Some(idle)),
@@ -306,18 +304,18 @@ impl Pools {
         let over = |database, (_, idle): &Server| {
             !shares(database) || idle.is_over(self.node, primary(database)) || self.is_old(database, idle)
         };
-        let mut places = locked(&self.places);
+        let mut places = self.places.lock();
         let swept = places.sweep(before, over);
         places.resize(|database| map.databases.get(&database).map(|d| usize::from(d.options.pool_size)));
         let grants = places.grants();
         drop(places);
         drop(swept);
         self.deliver(grants);
-        locked(&self.replaced).retain(|database, _| map.databases.contains_key(database));
+        self.replaced.lock().retain(|database, _| map.databases.contains_key(database));
     }
 
     pub fn rows(&self) -> Vec<PoolRow> {
-        locked(&self.places).rows(self.began.elapsed())
+        self.places.lock().rows(self.began.elapsed())
     }
 }
 
@@ -353,7 +351,7 @@ impl Waiting {
     /// Ready when a place is there.
     pub fn poll_granted(&mut self, cx: &Context<'_>) -> Poll<Place> {
         self.turn.slot.register(cx.waker());
-        let mut wait = locked(&self.turn.wait);
+        let mut wait = self.turn.wait.lock();
         match std::mem::replace(&mut *wait, Wait::Not) {
             Wait::Granted(place) => Poll::Ready(place),
             other => {
@@ -371,9 +369,9 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        let wait = std::mem::replace(&mut *locked(&self.turn.wait), Wait::Not);
+        let wait = std::mem::replace(&mut *self.turn.wait.lock(), Wait::Not);
         if matches!(wait, Wait::Waits(_)) {
-            locked(&self.pools.places).give_up(self.database, self.ticket);
+            self.pools.places.lock().give_up(self.database, self.ticket);
         }
     }
 }
@@ -413,7 +411,7 @@ mod tests {
         let late = first.ticket;
         drop(first);
         let Line::Wait(mut second) = ask() else { panic!("there was another one") };
-        let waiting = || locked(&pools.places).rows(Duration::ZERO)[0].waiting;
+        let waiting = || pools.places.lock().rows(Duration::ZERO)[0].waiting;
         assert_eq!(waiting(), 1);
         // Given back, and so it goes to who is the next in the line.
         turn.comes(late, only);

@@ -3,11 +3,12 @@
 //! A statement has its effects when it is executed, however long ago it was prepared: with Query, or with Bind.
 
 use super::prepared::PreparedStatements;
-use crate::gate::catalog::{Defining, KnownCatalog};
+use crate::codec::frontend::bound_value;
+use crate::codec::gate_message::Report;
+use crate::codec::header::{HEADER_BYTES, c_string};
+use crate::known_catalog::{Defining, KnownCatalog};
 use crate::sql::named::{self, Named, Verb};
 use crate::sql::{self, ANY_VARIABLE, Effects, Reading, TextReader};
-use crate::wire::header::{HEADER_BYTES, c_string};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -114,17 +115,6 @@ impl Reader {
 /// Variables that are remembered of a large text, and in how many bytes one is mentioned.
 const MAX_MENTIONS: usize = 256;
 const MENTION_BYTES: usize = 300;
-
-/// What was executed, for whoever keeps the session's state: on this node, or at the node where it entered.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
-    /// Bits of [`Effects`].
-    pub effects: u32,
-    pub settings: Vec<Box<[u8]>>,
-    pub placeholders: Vec<Box<[u8]>>,
-    /// The catalog was not known: there may be more than is told here.
-    pub unread: bool,
-}
 
 impl Report {
     pub fn is_nothing(&self) -> bool {
@@ -507,38 +497,6 @@ fn number_of(catalog: Option<&Arc<KnownCatalog>>) -> u64 {
     catalog.map_or(0, |catalog| catalog.current().0)
 }
 
-/// How many parameters a Bind message has.
-pub fn bound_count(values: &[u8]) -> u16 {
-    let formats = values.first_chunk::<2>().map_or(0, |bytes| usize::from(u16::from_be_bytes(*bytes)));
-    let count = values.get(2 + 2 * formats..).and_then(|rest| rest.first_chunk::<2>());
-    count.map_or(0, |count| u16::from_be_bytes(*count))
-}
-
-/// The value of a parameter in a Bind message, of which this is what stands behind the statement's name. None: NULL, or cut
-/// off.
-pub fn bound_value(mut rest: &[u8], wanted: u16) -> Option<&[u8]> {
-    let mut number = || {
-        let (bytes, tail) = rest.split_first_chunk::<2>()?;
-        rest = tail;
-        Some(usize::from(u16::from_be_bytes(*bytes)))
-    };
-    let formats = number()?;
-    rest = rest.get(2 * formats..)?;
-    let (count, mut rest) = rest.split_first_chunk::<2>()?;
-    if wanted >= u16::from_be_bytes(*count) {
-        return None;
-    }
-    for at in 0..=wanted {
-        let (length, tail) = rest.split_first_chunk::<4>()?;
-        let length = usize::try_from(i32::from_be_bytes(*length));
-        if at == wanted {
-            return tail.get(..length.ok()?);
-        }
-        rest = tail.get(length.unwrap_or(0)..)?;
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -566,17 +524,5 @@ mod tests {
         assert!([177, 955, 5060].into_iter().all(is_harmless_call));
         assert!(![2078, 2880, 9999].into_iter().any(is_harmless_call));
         assert!(VOLATILE_CALLS.is_sorted());
-    }
-
-    #[test]
-    fn a_value_is_found_among_the_others() {
-        // Two formats; three values, the first NULL.
-        let body =
-            [&[0, 2, 0, 0, 0, 1, 0, 3][..], &[255; 4], &[0, 0, 0, 2], b"ab", &[0, 0, 0, 1], b"c"].concat();
-        assert_eq!(bound_value(&body, 0), None);
-        assert_eq!(bound_value(&body, 1), Some(&b"ab"[..]));
-        assert_eq!(bound_value(&body, 2), Some(&b"c"[..]));
-        assert_eq!(bound_value(&body, 3), None);
-        assert_eq!(bound_value(&body[..12], 1), None);
     }
 }

@@ -3,12 +3,12 @@
 //! In place of a refused message goes one that the server answers with a syntax error: in the right place of its answers, and
 //! with the transaction failed as it must be. That error is then replaced by ours.
 
-use super::executed::{bound_count, bound_value};
 use super::prepared::PreparedStatements;
-use crate::guard::{self, Marks};
+use crate::codec::frontend::{bound_count, bound_value};
+use crate::codec::header::c_string;
+use crate::codec::reply::{ErrorReply, begin, end, put_c_string};
+use crate::sql::guard::{self, Marks};
 use crate::sql::{self, Catalog};
-use crate::wire::header::c_string;
-use crate::wire::reply::{ErrorReply, begin, end, put_c_string};
 use std::sync::LazyLock;
 
 /// What is sent in place of a refused statement, and named by the server's error.

@@ -1,5 +1,6 @@
 //! The server's parameters that a client was told of: when a session moves, only what is different is told again.
 
+use crate::codec::reply::parameter_status;
 use std::sync::Arc;
 
 /// Shared by all who know the same: sessions and servers of one kind mostly do.
@@ -41,6 +42,37 @@ impl Params {
     /// Whether both are the same memory.
     pub fn is(&self, other: &Params) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+/// The parameters as one client knows them.
+#[derive(Debug, Default)]
+pub struct ClientParams {
+    /// What the client was told of the server's parameters.
+    pub current: Params,
+    /// The same before the transaction that is open, or the request, changed some: a loss takes that back.
+    pub before_transaction: Option<Params>,
+    /// As what the server's parameters were last known, for how literals are read.
+    pub styled: Params,
+}
+
+impl ClientParams {
+    /// Adopts `params` and returns ParameterStatus messages for the differences.
+    pub fn replace(&mut self, params: Params) -> Option<Vec<u8>> {
+        if self.current.is(&params) {
+            return None;
+        }
+        let mut changes = Vec::new();
+        for (name, value) in params.iter() {
+            if self.current.set(name, value) {
+                parameter_status(&mut changes, name, value);
+            }
+        }
+        if self.current == params {
+            // One copy for all who know the same.
+            self.current = params;
+        }
+        Some(changes)
     }
 }
 

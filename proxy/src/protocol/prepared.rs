@@ -1,10 +1,10 @@
 //! The statements that a client prepared by the protocol: remembered as they came, once the server has answered them, to be
 //! prepared again at another server.
 
+use super::commit_outcome::Kind;
 use super::settings::ReadingStyle;
+use crate::codec::header::c_string;
 use crate::sql::{self, Catalog, Effects};
-use crate::wire::header::c_string;
-use crate::wire::outcome::Kind;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::LazyLock;
 

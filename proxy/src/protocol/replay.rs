@@ -1,7 +1,7 @@
 //! A copy of the request in flight to a gate at another node: sent again if provably not a byte of it reached PostgreSQL.
 
+use crate::codec::header::peek;
 use crate::pipe::buffer::MAX_WHOLE_BYTES;
-use crate::wire::header::peek;
 
 /// Bytes of a request that are kept.
 const MAX_BYTES: usize = MAX_WHOLE_BYTES + 64 * 1024;

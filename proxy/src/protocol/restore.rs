@@ -3,11 +3,10 @@
 use super::prepared::{Prepared, Statements};
 use super::session_state::SessionState;
 use super::settings::{Missing, ReadingStyle, Settings};
-use super::state_query::{literal, message, put_statement};
+use super::state_query::{literal, put_statement};
 use super::statement_cache::PrepareSerial;
+use crate::codec::reply::{message, put_c_string};
 use crate::sql;
-use crate::wire::header::c_string;
-use crate::wire::reply::put_c_string;
 
 /// The name of the statements of [`prelude`].
 const PRELUDE: &[u8] = b"\x01quorate_prelude";
@@ -208,11 +207,6 @@ pub fn closing(statements: &[PrepareSerial]) -> Option<RestoreStep> {
     }
     message(&mut bytes, b'S', |_| {});
     Some(RestoreStep { what: "the end of statements".to_owned(), statement: None, fails: false, bytes })
-}
-
-/// The statement's name in the body of a Parse message.
-pub fn statement_name(body: &[u8]) -> &[u8] {
-    c_string(body).map_or(body, |(name, _)| name)
 }
 
 #[cfg(test)]

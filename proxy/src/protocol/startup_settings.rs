@@ -5,9 +5,10 @@
 //! Within one text of several commands nothing can be put in between.
 
 use super::settings::{Settings, is_own};
-use super::state_query::{literal, message, put_statement};
-use crate::guard::may_begin_statement;
-use crate::wire::header::c_string;
+use super::state_query::{literal, put_statement};
+use crate::codec::header::c_string;
+use crate::codec::reply::message;
+use crate::sql::guard::may_begin_statement;
 
 const NAME: &[u8] = b"\x01quorate_start";
 

@@ -5,9 +5,9 @@
 //! statement stays.
 
 use super::settings::{Settings, is_own};
+use crate::codec::header::{HEADER_BYTES, peek};
+use crate::codec::reply::{is_fatal, message, put_c_string};
 use crate::sql::Effects;
-use crate::wire::header::{HEADER_BYTES, peek};
-use crate::wire::reply::{begin, end, field, put_c_string};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The name of our statement; no driver makes such a one.
@@ -213,7 +213,7 @@ impl StateQuery {
             }
             b'1' | b'2' | b'3' | b'C' | b'n' | b't' | b'T' => {}
             // One that ends the session is the client's too.
-            b'E' if !matches!(field(body, b'V'), Some(b"FATAL" | b"PANIC")) => self.failed = true,
+            b'E' if !is_fatal(body) => self.failed = true,
             _ => return ReplyOwner::Others,
         }
         ReplyOwner::Ours
@@ -272,12 +272,6 @@ pub fn put_statement(out: &mut Vec<u8>, name: &[u8], sql: &[u8]) {
         body.push(b'S');
         put_c_string(body, name);
     });
-}
-
-pub fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
-    let start = begin(out, tag);
-    body(out);
-    end(out, start);
 }
 
 /// Literals with commas between them.

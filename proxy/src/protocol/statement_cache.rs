@@ -7,10 +7,10 @@
 //! other columns in between).
 
 use super::settings::{ReadingStyle, Settings};
-use crate::gate::slot::locked;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 /// Statements that a server may have for its clients; with more, those used longest ago are closed.
 const MAX_ON_SERVER: usize = 1024;
@@ -39,7 +39,7 @@ impl CachedStatement {
 impl Drop for CachedStatement {
     fn drop(&mut self) {
         if let Some(all) = self.all.upgrade() {
-            let mut texts = locked(&all.texts);
+            let mut texts = all.texts.lock();
             // Somebody may have made another one of the same text since the last user of this one went.
             if texts.get(&self.body).is_some_and(|known| known.strong_count() == 0) {
                 texts.remove(&self.body);
@@ -104,7 +104,7 @@ pub struct StatementCache {
 impl StatementCache {
     /// The statement of that body, the same for all who have it.
     pub fn statement(self: &Arc<Self>, body: &[u8]) -> Arc<CachedStatement> {
-        let mut texts = locked(&self.texts);
+        let mut texts = self.texts.lock();
         if let Some(known) = texts.get(body).and_then(Weak::upgrade) {
             return known;
         }
@@ -118,7 +118,7 @@ impl StatementCache {
     pub fn world(self: &Arc<Self>, settings: &Settings, style: &ReadingStyle) -> Arc<World> {
         let mut settings = settings.clone();
         settings.retain(|name, _| bears_on_plans(name));
-        let mut worlds = locked(&self.worlds);
+        let mut worlds = self.worlds.lock();
         let key = (settings, style.clone());
         if let Some(known) = worlds.get(&key).and_then(Weak::upgrade) {
             return known;
@@ -262,9 +262,9 @@ mod tests {
         let one = all.statement(b"select 1\0\0\0");
         assert!(Arc::ptr_eq(&one, &all.statement(b"select 1\0\0\0")));
         assert!(!Arc::ptr_eq(&one, &all.statement(b"select 2\0\0\0")));
-        assert_eq!(locked(&all.texts).len(), 1, "nobody has the second any more");
+        assert_eq!(all.texts.lock().len(), 1, "nobody has the second any more");
         drop(one);
-        assert!(locked(&all.texts).is_empty());
+        assert!(all.texts.lock().is_empty());
     }
 
     #[test]

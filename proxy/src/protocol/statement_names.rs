@@ -12,13 +12,12 @@ mod sql_texts;
 use super::prepared::PreparedStatements;
 use super::restore::{begin_aside, end_aside, read_as};
 use super::settings::{ReadingStyle, Settings};
-use super::state_query::message as put_message;
 use super::statement_cache::{
     CachedStatement, NAME_BYTES, NOBODYS_NAME, Named, NamedStatement, PrepareSerial, ServerStatements,
     StatementCache, World,
 };
-use crate::wire::header::{HEADER_BYTES, c_string};
-use crate::wire::reply::{begin, end, put_c_string};
+use crate::codec::header::{HEADER_BYTES, c_string};
+use crate::codec::reply::{begin, end, message as put_message, put_c_string};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 

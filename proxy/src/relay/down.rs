@@ -1,16 +1,17 @@
 //! From the server to the client.
 
-use super::{Event, Relay, Role, Server, Step, poll_fill};
-use crate::gate::Commits;
+use super::sockets::poll_fill;
+use super::{Event, Relay, Role, Step};
+use crate::codec::gate_message::{CONTROL, Control};
+use crate::codec::header::{HEADER_BYTES, Header, c_string};
+use crate::codec::reply::{amended, field, is_fatal};
 use crate::pipe::buffer::NextMessage;
+use crate::protocol::backend_exit::{ends_backend, ends_only_backend};
+use crate::protocol::cancelled_commit::Verdict;
 use crate::protocol::guard::refusal;
 use crate::protocol::state_query::Asks;
 use crate::protocol::statement_cache::names_a_statement;
 use crate::sql::Effects;
-use crate::wire::control::{CONTROL, Control};
-use crate::wire::egress::{COPY_FAIL, Verdict};
-use crate::wire::header::{HEADER_BYTES, Header, c_string, peek};
-use crate::wire::reply::{amended, field};
 use std::task::{Context, Poll};
 
 /// Messages that decide something are seen whole if that is possible.
@@ -18,7 +19,7 @@ fn is_read_whole(tag: u8) -> bool {
     matches!(tag, b'Z' | b'C' | b'S' | b'E' | b'N' | b'K' | CONTROL)
 }
 
-enum Judged {
+pub(super) enum Judged {
     Pass,
     Drop,
     Replace(Vec<u8>),
@@ -38,13 +39,13 @@ impl Relay {
             if sending {
                 step = Step::Moved;
             }
-            if self.parking && self.may_leave() && self.stop_down.is_none() {
+            if self.parking && self.may_leave() && self.from_server.stop.is_none() {
                 return Step::Event(Event::Parked);
             }
-            if self.stop_down.is_none() && self.may_release() {
+            if self.from_server.stop.is_none() && self.may_release() {
                 return Step::Event(Event::Idle);
             }
-            if let Some(event) = self.stop_down.take() {
+            if let Some(event) = self.from_server.stop.take() {
                 return Step::Event(event);
             }
             let Some(server) = &mut self.server else { return step };
@@ -57,7 +58,7 @@ impl Relay {
                     self.judge_down();
                 }
                 // When all was for us, the session may be free to go now.
-                if self.down.has_unsent() || self.stop_down.is_some() || !self.down.has_unjudged() {
+                if self.down.has_unsent() || self.from_server.stop.is_some() || !self.down.has_unjudged() {
                     continue;
                 }
             }
@@ -65,7 +66,7 @@ impl Relay {
                 return step;
             }
             let Some(server) = &mut self.server else { return step };
-            match poll_fill(&mut server.stream, &mut self.down, &self.server_ear) {
+            match poll_fill(&mut server.stream, &mut self.down, &self.from_server.waker) {
                 Poll::Ready(Ok(n)) if n > 0 => step = Step::Moved,
                 Poll::Ready(_) => {
                     // Results that may not leave yet are waited for, then the end is told. With their postmaster gone they
@@ -73,12 +74,13 @@ impl Relay {
                     let received = self.down.received();
                     if self.down.has_unjudged()
                         && server.postmaster.as_ref().is_none_or(|postmaster| postmaster.lives())
-                        && (self.holds_end || server.pass.as_ref().is_some_and(|p| p.holds_back(received)))
+                        && (self.evidence.holds_reply
+                            || server.pass.as_ref().is_some_and(|p| p.holds_back(received)))
                     {
                         return step;
                     }
                     let why = "the server closed the connection".to_owned();
-                    return Step::Event(if self.client_ended {
+                    return Step::Event(if self.client_state.ended {
                         Event::ClientClosed
                     } else if server.pass.is_some() {
                         Event::ServerEnded(why)
@@ -98,26 +100,26 @@ impl Relay {
             let front = match self.down.front(is_read_whole) {
                 Ok(front) => front,
                 Err(_) => {
-                    self.stop_down =
+                    self.from_server.stop =
                         Some(Event::ServerLost("the server sent a malformed message".to_owned()));
                     return;
                 }
             };
             match front {
                 NextMessage::Nothing => return,
-                NextMessage::Part(bytes) if self.dropping_down => {
+                NextMessage::Part(bytes) if self.from_server.dropping => {
                     self.down.remove(bytes);
-                    self.dropping_down &= !self.down.at_boundary();
+                    self.from_server.dropping &= !self.down.at_boundary();
                 }
                 NextMessage::Part(bytes) => self.down.pass(bytes),
                 NextMessage::Whole(header) if self.is_for_us(header, header.total) => {
                     self.down.remove(header.total)
                 }
                 NextMessage::Large(header) if self.is_for_us(header, self.down.unjudged().len()) => {
-                    self.dropping_down = true;
+                    self.from_server.dropping = true;
                     self.down.begin_large(header);
                 }
-                NextMessage::Whole(header) if self.overheard.is_some() => {
+                NextMessage::Whole(header) if self.entry_reports.observed_query.is_some() => {
                     self.overhear(header);
                     if !self.settle_down(header) {
                         return;
@@ -145,13 +147,13 @@ impl Relay {
                     let judged = self.judge_message_down(header, self.down.unjudged().len());
                     match judged {
                         Judged::Pass => {}
-                        Judged::Drop => self.dropping_down = true,
+                        Judged::Drop => self.from_server.dropping = true,
                         Judged::Replace(other) => {
                             self.down.insert(&other);
-                            self.dropping_down = true;
+                            self.from_server.dropping = true;
                         }
                         Judged::Stop(event) => {
-                            self.stop_down = Some(event);
+                            self.from_server.stop = Some(event);
                             return;
                         }
                     }
@@ -164,39 +166,16 @@ impl Relay {
     /// False: it answers a Parse of ours.
     #[inline]
     fn parse_complete(&mut self) -> bool {
-        if let Some(naming) = &mut self.naming {
+        if let Some(naming) = &mut self.pooling.names {
             naming.parse_complete(self.tracker.prepared().parses_answered());
         }
         self.tracker.parse_complete()
     }
 
-    /// The rest of an answer is not told: its commit's wait for the quorum was cancelled.
-    #[inline]
-    pub fn is_dropping(&self) -> bool {
-        self.server.as_ref().is_some_and(|s| s.egress.is_dropping())
-    }
-
-    /// Whether the message at the front may tell of a commit that is not known to be on a quorum. The session is
-    /// woken when it is worth looking again.
-    fn waits_for_evidence(&mut self, header: Header) -> bool {
-        let Some(Server { pass: Some(pass), egress, .. }) = &mut self.server else { return false };
-        let asks = self.unguarded || pass.gate().commits() == Commits::Strict;
-        // What is dropped tells nothing.
-        if !asks || egress.is_dropping() {
-            return false;
-        }
-        let body = &self.down.unjudged()[HEADER_BYTES..header.total];
-        if !self.tracker.may_tell_of_commit(header.tag, body) {
-            return false;
-        }
-        let position = self.down.judged() + header.total as u64;
-        !pass.is_on_quorum(position, self.down.received())
-    }
-
     /// Judges a whole message that decides something. False: judge no more for now.
     fn settle_down(&mut self, header: Header) -> bool {
-        self.holds_end = matches!(header.tag, b'C' | b'Z') && self.waits_for_evidence(header);
-        if self.holds_end {
+        self.evidence.holds_reply = matches!(header.tag, b'C' | b'Z') && self.waits_for_evidence(header);
+        if self.evidence.holds_reply {
             return false;
         }
         match self.judge_message_down(header, header.total) {
@@ -204,7 +183,7 @@ impl Relay {
             Judged::Drop => self.down.remove(header.total),
             Judged::Replace(other) => self.down.replace(header.total, &other),
             Judged::Stop(event) => {
-                self.stop_down = Some(event);
+                self.from_server.stop = Some(event);
                 return false;
             }
         }
@@ -237,9 +216,9 @@ impl Relay {
             self.tracker.request_failed();
         }
         match header.tag {
-            b'Z' if self.reports && !self.report.is_nothing() => {
+            b'Z' if self.entry_reports.is_due() => {
                 // In front of it; then it is its turn again.
-                let report = Control::Executed(std::mem::take(&mut self.report)).bytes();
+                let report = Control::Executed(std::mem::take(&mut self.entry_reports.pending)).bytes();
                 self.down.insert(&report);
                 return self.judge_message_down(header, seen);
             }
@@ -251,16 +230,17 @@ impl Relay {
                     self.replay.on_quiet();
                     self.guard.on_quiet();
                 }
-                if status == b'I' && (self.params_before.is_some() || self.lost_block) {
-                    (self.params_before, self.lost_block) = (None, false);
+                if status == b'I' && (self.params.before_transaction.is_some() || self.failed_block.restored)
+                {
+                    (self.params.before_transaction, self.failed_block.restored) = (None, false);
                 }
-                if let Some(naming) = &mut self.naming {
+                if let Some(naming) = &mut self.pooling.names {
                     naming.synced(self.tracker.prepared().parses_answered());
                 }
             }
             b'C' => {
                 self.tracker.complete(body);
-                if let Some(naming) = &mut self.naming {
+                if let Some(naming) = &mut self.pooling.names {
                     naming.complete(body.strip_suffix(b"\0").unwrap_or(body));
                 }
             }
@@ -281,7 +261,7 @@ impl Relay {
             }
             b'E' => return self.judge_error(header, seen, judged),
             b'N' if header.total == seen && matches!(judged, Judged::Pass) && ends_backend(body) => {
-                self.last_words = self.down.unjudged()[..seen].to_vec();
+                self.backend_exit.withheld = self.down.unjudged()[..seen].to_vec();
                 return Judged::Drop;
             }
             CONTROL => {
@@ -312,36 +292,24 @@ impl Relay {
         judged
     }
 
-    /// Nobody will send the data that the server asks for: the client was told of an error already.
-    fn fail_copy(&mut self) -> Judged {
-        if !self.up.at_boundary() || !self.tracker.answers_simple() {
-            return Judged::Stop(Event::ServerLost(
-                "a COPY followed a commit whose wait was cancelled".to_owned(),
-            ));
-        }
-        // Not counted: it is not the client's.
-        self.up.insert(&COPY_FAIL);
-        Judged::Drop
-    }
-
     fn judge_error(&mut self, header: Header, seen: usize, judged: Judged) -> Judged {
         let body = &self.down.unjudged()[HEADER_BYTES..seen];
-        if matches!(field(body, b'V'), Some(b"FATAL" | b"PANIC")) {
+        if is_fatal(body) {
             if ends_only_backend(body) {
                 if header.total == seen && matches!(judged, Judged::Pass) {
-                    self.last_words = self.down.unjudged()[..seen].to_vec();
+                    self.backend_exit.withheld = self.down.unjudged()[..seen].to_vec();
                 }
                 let why = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
                 return Judged::Stop(Event::ServerEnded(why));
             }
-            self.fatal_sent = true;
+            self.backend_exit.fatal_sent = true;
         } else if self.tracker.is_opening() {
             // Nothing of what was sent behind it has been carried out.
             let why = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
             return Judged::Stop(Event::ServerLost(format!("the transaction could not be opened: {why}")));
         }
         if header.total == seen
-            && let Some(naming) = &self.naming
+            && let Some(naming) = &self.pooling.names
             && let Some(message) = naming.in_names_of_client(field(body, b'M').unwrap_or_default())
         {
             return Judged::Replace(amended(body, &[(b'M', &message)]));
@@ -351,7 +319,7 @@ impl Relay {
             let why = &b"current transaction is aborted, commands ignored until end of transaction block"[..];
             return Judged::Replace(amended(body, &[(b'C', b"25P02"), (b'M', why)]));
         }
-        if header.total == seen && self.lost_block && field(body, b'C') == Some(b"3B001") {
+        if header.total == seen && self.failed_block.restored && field(body, b'C') == Some(b"3B001") {
             let why = &b"The transaction was lost with its server. Nothing of it has been committed."[..];
             return Judged::Replace(amended(
                 body,
@@ -365,38 +333,9 @@ impl Relay {
     }
 }
 
-/// Whether a NoticeResponse is what PostgreSQL says when all its backends have to end at once: after the crash of one, or at
-/// an immediate shutdown (`tcop/postgres.c`). Its function is named because a statement can raise any SQLSTATE.
-fn ends_backend(body: &[u8]) -> bool {
-    field(body, b'V') == Some(b"WARNING") && field(body, b'R') == Some(b"quickdie")
-}
-
 /// Whether an error says that a statement is missing which was to be prepared for a client.
 fn is_of_ours(body: &[u8]) -> bool {
     field(body, b'C') == Some(b"26000") && field(body, b'M').is_some_and(names_a_statement)
-}
-
-/// An error after which the backend ends, although the session need not: PostgreSQL is going down, or this backend was told
-/// to go.
-fn ends_only_backend(body: &[u8]) -> bool {
-    matches!(field(body, b'V'), Some(b"FATAL" | b"PANIC"))
-        && matches!(field(body, b'C'), Some(b"57P01" | b"57P02" | b"57P03"))
-}
-
-/// Why its backend ended, among what the client was not told. It may be told at any time: the words are PostgreSQL's own, and
-/// say nothing of what is in the database.
-pub fn farewell(mut rest: &[u8]) -> Option<&[u8]> {
-    while let Ok(Some(header)) = peek(rest)
-        && header.total <= rest.len()
-    {
-        let (message, more) = rest.split_at(header.total);
-        let body = &message[HEADER_BYTES..];
-        if header.tag == b'N' && ends_backend(body) || header.tag == b'E' && ends_only_backend(body) {
-            return Some(message);
-        }
-        rest = more;
-    }
-    None
 }
 
 fn backend_key(body: &[u8]) -> Option<(i32, u32)> {

@@ -1,11 +1,12 @@
 #![allow(clippy::unwrap_used)]
 
+use super::sockets::look_once;
 use super::*;
+use crate::codec::gate_message::{Control, End};
+use crate::codec::reply::ErrorReply;
+use crate::protocol::begin;
+use crate::protocol::requests::Loss;
 use crate::protocol::restore::prelude;
-use crate::wire::control::{Control, End};
-use crate::wire::open_block;
-use crate::wire::reply::ErrorReply;
-use crate::wire::tracker::Loss;
 use quorate_transport::LocalStream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -80,13 +81,13 @@ async fn gets_nothing(stream: &mut (impl AsyncReadExt + Unpin)) {
 #[tokio::test]
 async fn a_block_is_opened_in_front_of_its_first_statement() {
     let (mut relay, mut client, mut server) = relay().await;
-    relay.opens_alone = false;
+    relay.begin.opens_alone = false;
     let running = tokio::spawn(async move { relay.event().await });
     for _ in 0..2 {
         client.write_all(BEGIN).await.unwrap();
         gets(&mut client, OPENED).await;
         client.write_all(QUERY).await.unwrap();
-        gets(&mut server, &[&open_block::AHEAD[..], QUERY].concat()).await;
+        gets(&mut server, &[&begin::AHEAD[..], QUERY].concat()).await;
         server
             .write_all(&[b"1\0\0\0\x042\0\0\0\x04C\0\0\0\x0aBEGIN\x003\0\0\0\x04", ROW].concat())
             .await
@@ -110,7 +111,7 @@ async fn a_block_that_is_opened_alone_is_waited_for() {
     let running = tokio::spawn(async move { relay.event().await });
     client.write_all(BEGIN).await.unwrap();
     gets(&mut client, OPENED).await;
-    gets(&mut server, &open_block::ALONE).await;
+    gets(&mut server, &begin::ALONE).await;
     client.write_all(QUERY).await.unwrap();
     gets_nothing(&mut server).await;
     server.write_all(OPENED).await.unwrap();
@@ -126,7 +127,7 @@ async fn a_block_that_its_server_refuses_is_lost_with_what_followed() {
     for waits in [false, true] {
         let (mut relay, mut client, mut server) = relay().await;
         if !waits {
-            relay.opens_alone = false;
+            relay.begin.opens_alone = false;
         }
         let running = tokio::spawn(async move {
             let event = relay.event().await;
@@ -135,11 +136,11 @@ async fn a_block_that_its_server_refuses_is_lost_with_what_followed() {
         client.write_all(BEGIN).await.unwrap();
         gets(&mut client, OPENED).await;
         if waits {
-            gets(&mut server, &open_block::ALONE).await;
+            gets(&mut server, &begin::ALONE).await;
         }
         client.write_all(QUERY).await.unwrap();
         if !waits {
-            gets(&mut server, &[&open_block::AHEAD[..], QUERY].concat()).await;
+            gets(&mut server, &[&begin::AHEAD[..], QUERY].concat()).await;
         }
         let why = ErrorReply::error("57014", "canceling statement due to user request").bytes();
         server.write_all(&why).await.unwrap();
@@ -151,7 +152,7 @@ async fn a_block_that_its_server_refuses_is_lost_with_what_followed() {
         let failed = [&b"lost"[..], b"Z\0\0\0\x05E"].concat();
         let told = if waits { Vec::new() } else { failed };
         assert_eq!(relay.down.unsent(), told, "in a block that has failed");
-        assert_eq!(relay.abort.is_some(), waits, "its statement waits, and is told");
+        assert_eq!(relay.failed_block.pending.is_some(), waits, "its statement waits, and is told");
     }
 }
 
@@ -185,12 +186,12 @@ async fn a_block_whose_opening_its_gate_never_took_is_opened_at_the_next_one() {
     // With shared servers settings may go before it, which are answered by themselves.
     let prelude = prelude(Some(b"app"), false).unwrap();
     for (waits, before) in [(false, QUERY), (true, QUERY), (false, &prelude[..]), (true, &prelude[..])] {
-        for taken in [0, 1, open_block::AHEAD.len()] {
+        for taken in [0, 1, begin::AHEAD.len()] {
             let (mut relay, mut client, mut server) = relay().await;
             let has_prelude = before != QUERY;
-            relay.prelude = has_prelude.then(|| prelude.clone());
+            relay.pooling.prelude = has_prelude.then(|| prelude.clone());
             if !waits {
-                relay.opens_alone = false;
+                relay.begin.opens_alone = false;
             }
             let running = tokio::spawn(async move {
                 let event = relay.event().await;
@@ -205,7 +206,7 @@ async fn a_block_whose_opening_its_gate_never_took_is_opened_at_the_next_one() {
             }
             client.write_all(BEGIN).await.unwrap();
             gets(&mut client, OPENED).await;
-            let opening: &[u8] = if waits { &open_block::ALONE } else { &open_block::AHEAD };
+            let opening: &[u8] = if waits { &begin::ALONE } else { &begin::AHEAD };
             if !waits {
                 client.write_all(QUERY).await.unwrap();
             }
@@ -253,7 +254,7 @@ async fn a_block_whose_opening_its_gate_never_took_is_opened_at_the_next_one() {
 #[tokio::test]
 async fn a_statement_in_a_block_that_is_open_is_never_taken_back() {
     let (mut relay, mut client, mut server) = relay().await;
-    relay.opens_alone = false;
+    relay.begin.opens_alone = false;
     let running = tokio::spawn(async move {
         let event = relay.event().await;
         (relay, event)
@@ -261,7 +262,7 @@ async fn a_statement_in_a_block_that_is_open_is_never_taken_back() {
     client.write_all(BEGIN).await.unwrap();
     gets(&mut client, OPENED).await;
     client.write_all(QUERY).await.unwrap();
-    let opening = [&open_block::AHEAD[..], QUERY].concat();
+    let opening = [&begin::AHEAD[..], QUERY].concat();
     gets(&mut server, &opening).await;
     let opened = b"1\0\0\0\x042\0\0\0\x04C\0\0\0\x0aBEGIN\x003\0\0\0\x04";
     server.write_all(&[&opened[..], ROW].concat()).await.unwrap();

@@ -5,8 +5,8 @@
 //! One that said Terminate is not asked: what it sent before is carried out.
 
 use super::{Relay, Role};
-use crate::gate::abandoned::Abandoned;
-use crate::wire::reply::parameter_status;
+use crate::backend::abandoned::Abandoned;
+use crate::codec::reply::parameter_status;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Relay {
     /// Takes the server from a session that ends.
     pub fn abandon(&mut self) -> Option<Box<Abandoned>> {
         self.note_activity();
-        let cancels = !self.tracker.is_quiet() && !self.said_goodbye;
+        let cancels = !self.tracker.is_quiet() && !self.client_state.terminated;
         let backend = self.slot.backend();
         let server = self.detach()?;
         // For the cancel requests.
@@ -39,12 +39,12 @@ impl Relay {
     /// True: nobody listens any more. Asked while a client that has ended its stream waits for something.
     #[cold]
     pub(super) fn poll_vanished(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.said_goodbye || self.up.unjudged().ends_with(&TERMINATE) {
+        if self.client_state.terminated || self.up.unjudged().ends_with(&TERMINATE) {
             return false;
         }
         loop {
             let new = || Look { at: Box::pin(sleep(FIRST_PAUSE)), pause: FIRST_PAUSE };
-            let look = self.look_again.get_or_insert_with(new);
+            let look = self.client_state.next_probe.get_or_insert_with(new);
             if look.at.as_mut().poll(cx).is_pending() {
                 return false;
             }
@@ -64,10 +64,16 @@ impl Relay {
             return true;
         }
         let mut known = Vec::new();
-        if let Some((name, value)) = self.params.iter().next() {
+        if let Some((name, value)) = self.params.current.iter().next() {
             parameter_status(&mut known, name, value);
         }
         self.down.insert(&known);
         self.poll_flush_client(cx) != Poll::Ready(false)
+    }
+
+    /// Whether the server works for a client that is gone.
+    #[inline]
+    pub(super) fn is_left_by_client(&mut self, cx: &mut Context<'_>) -> bool {
+        self.client_state.ended && self.server.is_some() && !self.tracker.is_quiet() && self.poll_vanished(cx)
     }
 }

@@ -5,9 +5,10 @@
 //! because all wait for the same time, and one timer looks at it, at most once in [`GRAIN`].
 
 use crate::config::OPEN_AFTER;
-use crate::gate::slot::{Slot, locked};
+use crate::session_handle::Slot;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -36,7 +37,7 @@ thread_local! {
 pub fn wake_soon(slot: &Arc<Slot>) -> Instant {
     let until = Instant::now() + OPEN_AFTER;
     HERE.with(|here| {
-        let mut line = locked(here);
+        let mut line = here.lock();
         line.waits.push_back(Wait { until, slot: Arc::clone(slot), moment: slot.moment() });
         if !std::mem::replace(&mut line.is_watched, true) {
             tokio::spawn(watch(Arc::clone(here)));
@@ -53,7 +54,7 @@ async fn watch(line: Arc<Mutex<Line>>) {
 
 /// When to look again.
 fn wake_due(line: &Mutex<Line>, now: Instant) -> Option<Instant> {
-    let mut line = locked(line);
+    let mut line = line.lock();
     while let Some(first) = line.waits.front()
         && (first.until <= now || first.moment != first.slot.moment())
     {

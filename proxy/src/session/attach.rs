@@ -1,18 +1,17 @@
 //! Getting a server for a session: on this node or at the gate of another one.
 
-use super::follow::{Attempt, Denied, Follow, Primary};
-use super::shared::Shared;
+use super::context::Shared;
+use super::primary_watcher::{Attempt, Denied, Follow};
+use crate::backend::{Server, connect};
+use crate::codec::gate_message::{CONTROL, Control, Hello, understands};
+use crate::codec::header::{HEADER_BYTES, c_string};
+use crate::codec::reply::{ErrorReply, field};
 use crate::config::{ATTACH_DEADLINE, GATE_WAIT, MAX_ANSWER_BYTES};
-use crate::gate::pass::Pass;
-use crate::gate::serve::connect;
-use crate::gate::slot::{Backend, Slot};
+use crate::gate::Pass;
 use crate::pipe::buffer::{MessageBuffer, NextMessage};
 use crate::pipe::stream::Stream;
-use crate::relay::Server;
-use crate::route::Target;
-use crate::wire::control::{CONTROL, Control, Hello, understands};
-use crate::wire::header::{HEADER_BYTES, c_string};
-use crate::wire::reply::{ErrorReply, field};
+use crate::route::{Primary, Target};
+use crate::session_handle::{Backend, Slot};
 use quorate_model::Epoch;
 use quorate_transport::encode;
 use std::sync::Arc;

@@ -2,16 +2,21 @@
 
 use super::Session;
 use super::attach::Attached;
-use super::follow::{Denied, Follow};
-use super::hello::{self, Greeting, end, greet};
+use super::context::Shared;
 use super::pooling::Member;
-use super::rebuild::{Failure, rebuild};
-use super::shared::Shared;
+use super::primary_watcher::{Denied, Follow};
+use super::restore::{Failure, rebuild};
+use super::startup::{self, Greeting, end, greet};
 use crate::certificate::needs_password;
+use crate::codec::header::{HEADER_BYTES, c_string};
+use crate::codec::reply::{
+    AUTHENTICATION_OK, ErrorReply, authentication, backend_key, negotiate_version, parameter_status,
+    ready_for_query,
+};
+use crate::codec::startup::{NEWEST_MINOR, Startup};
 use crate::config::{ATTACH_DEADLINE, LOGIN_DEADLINE, MAX_SASL_BYTES};
 use crate::gate::boot_time;
-use crate::gate::control::RoleRecord;
-use crate::gate::slot::Slot;
+use crate::gate::queries::RoleRecord;
 use crate::pipe::stream::Stream;
 use crate::pool::Line;
 use crate::protocol::guard::refusal;
@@ -22,12 +27,7 @@ use crate::relay::{Relay, Role};
 use crate::route::{Target, place, route, server_of_host};
 use crate::rpc::{Question, Reply};
 use crate::scram::{Channel, Exchange, MECHANISM, MECHANISM_PLUS, ScramError, Verifier};
-use crate::wire::header::{HEADER_BYTES, c_string};
-use crate::wire::reply::{
-    AUTHENTICATION_OK, ErrorReply, authentication, backend_key, negotiate_version, parameter_status,
-    ready_for_query,
-};
-use crate::wire::startup::{NEWEST_MINOR, Startup};
+use crate::session_handle::Slot;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::UnixTime;
@@ -116,7 +116,7 @@ async fn log_in(
     relay: &mut Relay,
     address: Option<IpAddr>,
     startup: Startup,
-    channel: &hello::Channel,
+    channel: &startup::Channel,
 ) -> Result<super::Made, Refusal> {
     if startup.needs_negotiation() {
         let mut out = Vec::new();
@@ -168,7 +168,7 @@ async fn log_in(
     let welcome = member.as_ref().and_then(|member| member.key.welcome(&start));
     let (pid, primary, attached) = if let Some(params) = welcome {
         // It gets a server when it needs one; which process that will be nobody knows.
-        relay.params = params;
+        relay.params.current = params;
         let primary = Follow::new(shared, &target, until).primary().await?;
         ((rand::random::<u32>() >> 1) as i32, primary, None)
     } else {
@@ -186,15 +186,15 @@ async fn log_in(
         };
         start_with(&mut attached, &start).await?;
         for (name, value) in &attached.answer.params {
-            relay.params.set(name, value);
+            relay.params.current.set(name, value);
         }
         if let Some(member) = &member {
-            member.key.welcomes(&start, &relay.params);
+            member.key.welcomes(&start, &relay.params.current);
         }
         out.extend_from_slice(&attached.answer.notices);
         (attached.answer.pid, attached.primary, Some(attached))
     };
-    for (name, value) in relay.params.iter() {
+    for (name, value) in relay.params.current.iter() {
         parameter_status(&mut out, name, value);
     }
     let key = shared.cancels.register(pid, startup.takes_long_secrets(), &slot);
@@ -202,7 +202,7 @@ async fn log_in(
     out.extend_from_slice(&ready_for_query(b'I'));
     relay.down.insert(&out);
     if member.is_some() {
-        relay.naming = Some(Box::new(StatementNames::new(Arc::clone(&shared.pools.statements))));
+        relay.pooling.names = Some(Box::new(StatementNames::new(Arc::clone(&shared.pools.statements))));
         relay.tracker.share_servers();
         relay.tracker.state_mut().start_with(start);
     }
@@ -211,8 +211,7 @@ async fn log_in(
         relay.attach(attached.server);
     }
     relay.outcomes = shared.tracks_outcomes(target.database);
-    relay.unguarded = crate::guard::hides_warnings(&startup.parameters);
-    relay.unguarded_from_start = relay.unguarded;
+    relay.evidence.on_startup(crate::sql::guard::hides_warnings(&startup.parameters));
     Ok(super::Made { target, parameters, primary, key, entry, permit, member })
 }
 
@@ -277,14 +276,14 @@ fn admissible(
     shared: &Shared,
     address: Option<IpAddr>,
     startup: &Startup,
-    channel: &hello::Channel,
+    channel: &startup::Channel,
 ) -> Result<Target, ErrorReply> {
     if startup.replication {
         return Err(ErrorReply::fatal("0A000", "replication connections are not available to clients")
             .detail("Copies of a database are made and fed by the cluster itself.")
             .hint("Connect without the replication parameter."));
     }
-    if startup.parameters.iter().any(|(n, v)| crate::guard::refuses_parameter(n, v)) {
+    if startup.parameters.iter().any(|(n, v)| crate::sql::guard::refuses_parameter(n, v)) {
         return Err(refusal("FATAL"));
     }
     let map = shared.map.borrow();
@@ -300,7 +299,7 @@ fn admissible(
 }
 
 /// Whether the client has to know the password too, by the certificate that it has shown.
-fn shows_who_it_is(shared: &Shared, target: &Target, channel: &hello::Channel) -> Result<bool, ErrorReply> {
+fn shows_who_it_is(shared: &Shared, target: &Target, channel: &startup::Channel) -> Result<bool, ErrorReply> {
     let map = shared.map.borrow();
     let Some(server) = map.servers.get(&target.server) else { return Ok(true) };
     let (auth, ca) = (server.client_auth, &server.client_ca);

@@ -1,39 +1,43 @@
 //! A client's session: it lives as long as the client's connection, and outlives its servers.
 //!
-//! What happens when a server is lost follows from the [`Tracker`](crate::wire::tracker::Tracker) alone: between
+//! What happens when a server is lost follows from the [`Tracker`](crate::protocol::requests::Tracker) alone: between
 //! transactions and without state the client is told nothing and its next request waits for another server; a
 //! transaction that cannot have committed ends with 40001; a commit in flight is asked for at the next primary; what cannot
 //! be rebuilt ends the session, with a reason.
 
-pub mod attach;
-pub mod follow;
-pub mod hello;
+mod attach;
+pub mod commit_outcome;
+pub mod context;
 pub mod login;
-pub mod outcome;
-pub mod pooling;
-pub mod rebuild;
-pub mod shared;
+mod pooling;
+mod primary_watcher;
+mod registry;
+pub mod remote;
+mod restore;
+pub mod startup;
 
+use crate::backend::Server;
+use crate::backend::abandoned::Abandoned;
 use crate::cancel::CancelKey;
+use crate::codec::gate_message::{Control, End};
+use crate::codec::header::HEADER_BYTES;
+use crate::codec::reply::{ErrorReply, amended, command_complete, field, ready_for_query};
 use crate::config::{FAREWELL_DEADLINE, LAST_WORD, LISTEN_PAUSE, RETRY_PAUSE};
-use crate::gate::abandoned::Abandoned;
-use crate::gate::door::Door;
-use crate::gate::serve::barrier;
-use crate::gate::slot::Slot;
+use crate::gate::Door;
+use crate::protocol::backend_exit::farewell;
 use crate::protocol::params::Params;
+use crate::protocol::requests::Loss;
 use crate::protocol::restore::{failing, steps};
-use crate::relay::{Event, Relay, Server, down};
-use crate::route::{Place, Target, place};
-use crate::wire::control::{Control, End};
-use crate::wire::header::HEADER_BYTES;
-use crate::wire::reply::{ErrorReply, amended, command_complete, field, ready_for_query};
-use crate::wire::tracker::Loss;
+use crate::relay::{Event, Relay};
+use crate::route::{Place, Primary, Target, place};
+use crate::session_handle::Slot;
 use attach::Attached;
-use follow::{Denied, Primary};
+use context::Shared;
 use pooling::Member;
+use primary_watcher::Denied;
 use quorate_throttle::Permit;
-use rebuild::{Failure, rebuild};
-use shared::{RouteEntry, Shared};
+use registry::RouteEntry;
+use restore::{Failure, rebuild};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -203,7 +207,7 @@ impl Session {
     }
 
     async fn barrier(&mut self) -> Next {
-        if barrier(&self.relay).await {
+        if self.relay.barrier().await {
             self.relay.barrier_passed();
             return Next::GoOn;
         }
@@ -227,11 +231,11 @@ impl Session {
             self.relay.take_back(delivered, released);
         }
         // Behind a cancelled wait for the quorum they would say that the commit has failed.
-        if self.relay.last_words.is_empty()
+        if self.relay.backend_exit.withheld.is_empty()
             && !self.relay.is_dropping()
-            && let Some(said) = rest.as_deref().and_then(down::farewell)
+            && let Some(said) = rest.as_deref().and_then(farewell)
         {
-            self.relay.last_words = said.to_vec();
+            self.relay.backend_exit.withheld = said.to_vec();
         }
         let said_all = end == End::Over && rest.is_some();
         let loss = match self.relay.tracker.loss(rest.as_deref().unwrap_or_default(), said_all) {
@@ -246,7 +250,7 @@ impl Session {
         if released && let Some(pass) = pass {
             pass.release();
         }
-        if self.relay.fatal_sent || !at_boundary {
+        if self.relay.backend_exit.fatal_sent || !at_boundary {
             self.say_rest().await;
             return Next::End;
         }
@@ -370,7 +374,7 @@ impl Session {
 
     /// The session ends because its server has ended. What PostgreSQL has said of that goes before what we know.
     async fn ends_with_server(&mut self, error: ErrorReply) {
-        let said = std::mem::take(&mut self.relay.last_words);
+        let said = std::mem::take(&mut self.relay.backend_exit.withheld);
         let last = match said.split_at_checked(HEADER_BYTES) {
             None => error.bytes(),
             // What it does not know is why the session does not go on at another server.
@@ -391,7 +395,7 @@ impl Session {
     }
 
     async fn end_with(&mut self, last: &[u8]) {
-        if self.relay.down.at_boundary() && !self.relay.fatal_sent {
+        if self.relay.down.at_boundary() && !self.relay.backend_exit.fatal_sent {
             self.abandoned = self.relay.abandon();
             self.relay.down.insert(last);
         }
@@ -411,7 +415,7 @@ impl Session {
             }
             drop((member, _key, _entry, _permit));
         };
-        tokio::join!(hello::end(client, &[]), server);
+        tokio::join!(startup::end(client, &[]), server);
     }
 
     async fn say_rest(&mut self) {

@@ -1,13 +1,14 @@
 //! The servers of a session that shares them: one for each transaction.
 
 use super::attach::{Answer, Attached};
-use super::follow::{Denied, Follow, Primary};
-use super::rebuild::{Failure, rebuild};
-use super::shared::Shared;
+use super::context::Shared;
+use super::primary_watcher::{Denied, Follow};
+use super::restore::{Failure, rebuild};
 use super::{Next, Session, cancelled, not_rebuilt, stopping, wait_cancelled};
+use crate::backend::Server;
+use crate::codec::reply::ErrorReply;
 use crate::config::{ATTACH_DEADLINE, RETRY_PAUSE, TELL_WAIT_AFTER};
-use crate::gate::slot::Slot;
-use crate::pool::server::{Idle, State};
+use crate::pool::idle_server::{Idle, State};
 use crate::pool::{Key, Line, Place, Turn, Waiting};
 use crate::protocol::params::Params;
 use crate::protocol::restore::{
@@ -15,10 +16,9 @@ use crate::protocol::restore::{
 };
 use crate::protocol::settings::Settings;
 use crate::protocol::statement_cache::ServerStatements;
-use crate::relay::Server;
-use crate::route::Target;
+use crate::route::{Primary, Target};
+use crate::session_handle::Slot;
 use crate::sql::Reading;
-use crate::wire::reply::ErrorReply;
 use quorate_model::PoolMode;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -221,7 +221,7 @@ impl Session {
         let rest = Vec::new();
         let taken = Taken { server, primary, pid, secret, params, statements, has_sequences, rest };
         self.go_on_with(taken, place);
-        self.relay.prelude = prelude;
+        self.relay.pooling.prelude = prelude;
         None
     }
 
@@ -264,7 +264,7 @@ impl Session {
         let Taken { server, primary, pid, secret, params, statements, has_sequences, rest } = taken;
         self.go_on_at(server, primary, params, &rest);
         self.relay.tracker.state_mut().sequences.moved = has_sequences;
-        if let Some(naming) = &mut self.relay.naming {
+        if let Some(naming) = &mut self.relay.pooling.names {
             naming.attach(statements);
         }
         if let Some(member) = &mut self.member {
@@ -402,7 +402,7 @@ impl Session {
     pub(super) fn release(&mut self) -> Next {
         // That of the server that it had.
         self.last_word = None;
-        let statements = self.relay.naming.as_mut().map(|naming| naming.detach()).unwrap_or_default();
+        let statements = self.relay.pooling.names.as_mut().map(|naming| naming.detach()).unwrap_or_default();
         let (server, member) = (self.relay.detach(), self.member.as_mut());
         if let Some(server) = server
             && let Some(member) = member
@@ -413,7 +413,7 @@ impl Session {
                 primary: self.primary,
                 pid: member.pid,
                 secret: member.secret,
-                params: self.relay.params.clone(),
+                params: self.relay.params.current.clone(),
                 settings: kept.settings_on_server().clone(),
                 is_unclean: kept.is_unclean(),
                 reports: server.reports,

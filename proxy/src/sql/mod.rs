@@ -12,6 +12,7 @@ mod closure;
 mod commands;
 mod composed;
 mod effects;
+pub mod guard;
 mod harmless;
 mod lexer;
 pub mod named;

@@ -1,6 +1,6 @@
 //! Statements of SQL that name prepared ones: PREPARE, EXECUTE and DEALLOCATE.
 
-use crate::guard::{Token, Tokens};
+use super::guard::{Token, Tokens};
 use std::ops::Range;
 
 /// Words that name nothing unless they are quoted (`pg_get_keywords()`, `R` and `T`).

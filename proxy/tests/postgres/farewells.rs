@@ -150,7 +150,7 @@ async fn a_client_that_says_goodbye_and_reads_on_sees_the_end_of_tls() {
         assert!(last_words(&mut closes).await.windows(2).any(|w| w == b"42"));
         // Who cancels waits for the end, too.
         let mut cancels = secure.connect(node).await;
-        let request = quorate_proxy::wire::startup::cancel_request(1, &[0; 4]);
+        let request = quorate_proxy::codec::startup::cancel_request(1, &[0; 4]);
         cancels.0.write_all(&request).await.unwrap();
         assert_eq!(last_words(&mut cancels).await, b"");
     }

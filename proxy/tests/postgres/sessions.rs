@@ -148,7 +148,7 @@ async fn a_login_waits_until_the_gate_opens_and_not_for_ever() {
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_are_negotiated_and_long_keys_cancel() {
     use crate::common::raw::{RawClient, startup};
-    use quorate_proxy::wire::startup::cancel_request;
+    use quorate_proxy::codec::startup::cancel_request;
     use tokio::io::AsyncWriteExt;
     let postgres = Postgres::start().await;
     let cluster = Cluster::start().await;

@@ -10,13 +10,13 @@ use super::sql::{Sql, Value, oid};
 use super::transactions::{Fate, TransactionId};
 use super::wal::PaymentId;
 use quorate_model::Epoch;
-use quorate_proxy::protocol::state_query::message;
-use quorate_proxy::wire::header::{HEADER_BYTES, c_string, peek};
-use quorate_proxy::wire::reply::{
+use quorate_proxy::codec::header::{HEADER_BYTES, c_string, peek};
+use quorate_proxy::codec::reply::message;
+use quorate_proxy::codec::reply::{
     AUTHENTICATION_OK, ErrorReply, backend_key, command_complete, parameter_status, put_c_string,
     ready_for_query,
 };
-use quorate_proxy::wire::startup::{Packet, body_length, parse};
+use quorate_proxy::codec::startup::{Packet, body_length, parse};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -2,7 +2,7 @@
 
 use super::{Cluster, Postgres, soon};
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
-use quorate_proxy::wire::startup::startup_message;
+use quorate_proxy::codec::startup::startup_message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 

@@ -1,0 +1,57 @@
+//! Fields of the client's Parse and Bind messages.
+
+use super::header::c_string;
+
+/// The statement's name in the body of a Parse message.
+pub fn statement_name(body: &[u8]) -> &[u8] {
+    c_string(body).map_or(body, |(name, _)| name)
+}
+
+/// How many parameters a Bind message has.
+pub fn bound_count(values: &[u8]) -> u16 {
+    let formats = values.first_chunk::<2>().map_or(0, |bytes| usize::from(u16::from_be_bytes(*bytes)));
+    let count = values.get(2 + 2 * formats..).and_then(|rest| rest.first_chunk::<2>());
+    count.map_or(0, |count| u16::from_be_bytes(*count))
+}
+
+/// The value of a parameter in a Bind message, of which this is what stands behind the statement's name. None: NULL, or cut
+/// off.
+pub fn bound_value(mut rest: &[u8], wanted: u16) -> Option<&[u8]> {
+    let mut number = || {
+        let (bytes, tail) = rest.split_first_chunk::<2>()?;
+        rest = tail;
+        Some(usize::from(u16::from_be_bytes(*bytes)))
+    };
+    let formats = number()?;
+    rest = rest.get(2 * formats..)?;
+    let (count, mut rest) = rest.split_first_chunk::<2>()?;
+    if wanted >= u16::from_be_bytes(*count) {
+        return None;
+    }
+    for at in 0..=wanted {
+        let (length, tail) = rest.split_first_chunk::<4>()?;
+        let length = usize::try_from(i32::from_be_bytes(*length));
+        if at == wanted {
+            return tail.get(..length.ok()?);
+        }
+        rest = tail.get(length.unwrap_or(0)..)?;
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_found_among_the_others() {
+        // Two formats; three values, the first NULL.
+        let body =
+            [&[0, 2, 0, 0, 0, 1, 0, 3][..], &[255; 4], &[0, 0, 0, 2], b"ab", &[0, 0, 0, 1], b"c"].concat();
+        assert_eq!(bound_value(&body, 0), None);
+        assert_eq!(bound_value(&body, 1), Some(&b"ab"[..]));
+        assert_eq!(bound_value(&body, 2), Some(&b"c"[..]));
+        assert_eq!(bound_value(&body, 3), None);
+        assert_eq!(bound_value(&body[..12], 1), None);
+    }
+}

@@ -1,0 +1,141 @@
+//! A server between two clients.
+
+use crate::backend::Server;
+use crate::gate::Gate;
+use crate::gate::postmaster::Postmaster;
+use crate::pipe::stream::{Socket, Stream};
+use crate::protocol::params::Params;
+use crate::protocol::settings::{Missing, Settings};
+use crate::protocol::statement_cache::ServerStatements;
+use crate::route::Primary;
+use crate::session_handle::Slot;
+use quorate_model::NodeId;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::time::Instant;
+
+/// What is known of a server besides its stream.
+#[derive(Debug)]
+pub struct State {
+    pub primary: Primary,
+    pub pid: i32,
+    pub secret: u32,
+    /// As it has reported them.
+    pub params: Params,
+    /// Settings that were made there.
+    pub settings: Settings,
+    /// And others perhaps, of which nobody knows.
+    pub is_unclean: bool,
+    /// Its gate, at another node, tells what requests do.
+    pub reports: bool,
+    /// Whose last values of sequences are there.
+    pub sequences_of: Option<u64>,
+    pub statements: ServerStatements,
+}
+
+impl State {
+    /// What has to be set there for a client with these settings. None: it has to have another server.
+    pub fn missing(&self, wanted: &Settings) -> Option<Missing> {
+        let missing = wanted.missing_at(&self.settings)?;
+        if !self.is_unclean {
+            return Some(missing);
+        }
+        let all = wanted.missing_at(&Settings::default())?;
+        Some(Missing { resets: true, ..all })
+    }
+
+    /// Whether a client could be told the last values of another.
+    pub fn has_sequences_of_others(&self, client: u64) -> bool {
+        self.sequences_of.is_some_and(|whose| whose != client)
+    }
+}
+
+/// Where a server on this node is.
+#[derive(Debug)]
+struct BehindGate {
+    gate: Arc<Gate>,
+    /// The run of the Postgres.
+    generation: u64,
+    postmaster: Arc<Postmaster>,
+    socket: PathBuf,
+}
+
+/// A server that nobody uses. Nothing of a client's is on it but settings and statements.
+#[derive(Debug)]
+pub struct Idle {
+    stream: Stream,
+    gate: Option<BehindGate>,
+    /// When it was connected to.
+    pub since: Instant,
+    pub state: State,
+}
+
+impl Idle {
+    /// Takes a server out of a session that has nothing in flight and no transaction open.
+    pub fn new(server: Server, state: State) -> Idle {
+        let Server { stream, pass, postmaster, socket, since, .. } = server;
+        let gate = pass.zip(postmaster).map(|(pass, postmaster)| {
+            let (gate, generation) = (Arc::clone(pass.gate()), pass.generation());
+            pass.release();
+            BehindGate { gate, generation, postmaster, socket }
+        });
+        Idle { stream, gate, since, state }
+    }
+
+    /// Gives it to a session, if it is still a server of that primary and has not ended. Another worker's is moved here.
+    pub fn take(self, slot: &Arc<Slot>, primary: Primary, is_ours: bool) -> Option<(Server, State)> {
+        let Idle { stream, gate, since, state } = self;
+        if state.primary.node != primary.node
+            || state.primary.replica != primary.replica
+            || !state.primary.epoch.same_reign(primary.epoch)
+        {
+            return None;
+        }
+        let stream = match stream.socket {
+            Socket::Unix(stream) if !is_ours => stream.moved().ok()?.into(),
+            other => other.into(),
+        };
+        let stream = silent(stream)?;
+        let mut server = match gate {
+            Some(BehindGate { gate, generation, postmaster, socket }) => {
+                Server::local(stream, gate.enter_again(slot, generation)?, postmaster, socket)
+            }
+            None => {
+                let mut server = Server::remote(stream);
+                server.reports = state.reports;
+                server
+            }
+        };
+        server.since = since;
+        Some((server, state))
+    }
+
+    /// Whether it will be refused by [`Idle::take`].
+    pub fn is_over(&self, node: NodeId, primary: Option<Primary>) -> bool {
+        let same = primary.is_some_and(|primary| {
+            self.state.primary.replica == primary.replica
+                && self.state.primary.epoch.same_reign(primary.epoch)
+        });
+        !same
+            || self.gate.as_ref().is_some_and(|behind| !behind.gate.is_generation(behind.generation))
+            || self.state.primary.node == node && self.gate.is_none()
+    }
+}
+
+/// The stream, if nothing has come from it: an idle server says something only when it ends, or when its configuration
+/// was changed.
+fn silent(mut stream: Stream) -> Option<Stream> {
+    if let Socket::Unix(stream) = &stream.socket {
+        // Asked of the kernel, because its end may not have been noticed by this thread yet.
+        if !stream.is_silent() {
+            return None;
+        }
+    }
+    let mut byte = [0; 1];
+    let mut buffer = ReadBuf::new(&mut byte);
+    let polled = Pin::new(&mut stream).poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer);
+    polled.is_pending().then_some(stream)
+}

@@ -1,0 +1,46 @@
+//! Decides whether a session's commits need evidence: a check that their WAL is on a quorum.
+//!
+//! PostgreSQL's own wait suffices unless the session may have turned `synchronous_commit` off or hidden the
+//! warning of a cancelled wait.
+
+use super::state_query::Answer;
+
+/// One session's need for evidence.
+#[derive(Debug, Default)]
+pub struct CommitEvidence {
+    /// What was sent may have turned off what the guard relies on: ends of transactions wait for evidence.
+    required: bool,
+    /// As its startup packet left that: true of every session that shares its servers.
+    required_by_startup: bool,
+    /// The message at the front of `down` waits for evidence of a commit.
+    pub holds_reply: bool,
+}
+
+impl CommitEvidence {
+    pub fn on_startup(&mut self, hides_warnings: bool) {
+        (self.required, self.required_by_startup) = (hides_warnings, hides_warnings);
+    }
+
+    #[inline]
+    pub fn require_if(&mut self, may_weaken_commits: bool) {
+        self.required |= may_weaken_commits;
+    }
+
+    /// The backend's actual settings replace the guess from statement texts.
+    pub fn on_server_state(&mut self, state: Option<&Answer>) {
+        if let Some(weakens) = state.and_then(|state| state.weakens_commits) {
+            self.required = weakens || self.required_by_startup;
+        }
+    }
+
+    #[inline]
+    pub fn is_required(&self) -> bool {
+        self.required
+    }
+
+    /// If so, the backend must not go to another client.
+    #[inline]
+    pub fn changed_since_startup(&self) -> bool {
+        self.required != self.required_by_startup
+    }
+}

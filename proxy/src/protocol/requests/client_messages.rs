@@ -1,0 +1,165 @@
+//! What the client sends, as the tracker sees it.
+
+use super::outstanding::Wait;
+use super::{Does, Tracker};
+use crate::codec::frontend::statement_name;
+use crate::codec::header::c_string;
+use crate::protocol::commit_outcome::{self, Batch, Kind};
+use crate::sql::guard::Marks;
+
+impl Tracker {
+    /// A message of the client; `marks` of its text, if it has one. False: PostgreSQL knows no such message.
+    #[inline]
+    pub fn front(&mut self, tag: u8, body: &[u8], marks: Marks) -> bool {
+        self.message(tag, body, marks, true)
+    }
+
+    /// As [`Tracker::front`], of a large message whose beginning is `body`; more of its text follows by
+    /// [`Tracker::more_text`].
+    pub fn front_of_large(&mut self, tag: u8, body: &[u8]) -> bool {
+        // What follows is not known yet.
+        self.message(tag, body, Marks::SEVERAL, false)
+    }
+
+    #[inline]
+    fn message(&mut self, tag: u8, body: &[u8], marks: Marks, whole: bool) -> bool {
+        self.outcome.behind(tag, body.first() == Some(&b'P'));
+        match tag {
+            b'Q' => {
+                // If the batch has failed, the server skips it, and what comes after it answers something else.
+                self.in_flight.mixes |= self.batch;
+                // A block that was only opened has done nothing.
+                let opens = self.remembers && Kind::of(body) == Kind::Begins;
+                let alone = opens && self.is_idle();
+                self.begin(Wait::Simple);
+                // What of a batch is before it ends with it.
+                self.batch = false;
+                self.bound = Batch::default();
+                self.opens = alone.then(|| commit_outcome::opened(body));
+                self.in_flight.executes |= !opens;
+                self.in_flight.ends |= marks.may_end_block();
+                self.in_flight.leaves = (self.in_flight.leaves || marks.leaves_block()) && !opens;
+                self.in_flight.commits |= marks.has(Marks::MAY_COMMIT);
+                self.xid_query.sent = false;
+                self.prepared.close(b"");
+            }
+            b'P' => self.parse(body, marks, whole),
+            b'B' => self.bind(body),
+            b'E' => {
+                self.extend();
+                self.in_flight.executes = true;
+                self.in_flight.commits |= self.bound_commits;
+            }
+            b'D' => self.extend(),
+            // It begins nothing: libpq sends one behind each Sync of a pipeline too.
+            b'H' => {}
+            b'C' => {
+                self.extend();
+                if let Some((b'S', rest)) = body.split_first()
+                    && let Some((name, _)) = c_string(rest)
+                {
+                    self.prepared.close(name);
+                }
+            }
+            // Within a COPY the server ignores it.
+            b'S' if self.copy_in => {}
+            b'S' => {
+                let bare = self.is_idle() || self.bare_sync;
+                self.begin(Wait::Sync(self.prepared.parses_sent()));
+                self.bare_sync = bare;
+                self.batch = false;
+                self.bound = Batch::default();
+                self.xid_query.sent = false;
+                self.prepared.end_batch();
+            }
+            b'F' => {
+                self.in_flight.mixes |= self.batch;
+                self.begin(Wait::Simple);
+                self.batch = false;
+                self.in_flight.executes = true;
+            }
+            b'd' => {}
+            b'c' | b'f' => self.end_copy(),
+            b'X' => {}
+            _ => return false,
+        }
+        true
+    }
+
+    fn begin(&mut self, wait: Wait) {
+        if self.is_quiet() {
+            self.requests += 1;
+        }
+        self.waits.push(wait);
+        self.bare_sync = false;
+        self.opens = None;
+    }
+
+    fn extend(&mut self) {
+        if self.is_quiet() {
+            self.requests += 1;
+        }
+        self.batch = true;
+        self.bare_sync = false;
+        self.opens = None;
+    }
+
+    fn parse(&mut self, body: &[u8], marks: Marks, whole: bool) {
+        self.extend();
+        let name = statement_name(body);
+        if name.is_empty() {
+            self.unnamed = Does::default();
+            self.unnamed.more(marks);
+        } else {
+            self.named.more(marks);
+        }
+        if self.remembers && name.is_empty() {
+            self.unnamed_kind = Kind::of(body.get(1..).unwrap_or_default());
+        }
+        self.prepared.prepare(name, body, whole);
+    }
+
+    fn bind(&mut self, body: &[u8]) {
+        self.extend();
+        let statement = c_string(body).and_then(|(_, rest)| c_string(rest)).map(|(name, _)| name);
+        let does =
+            statement.map_or(Does { commits: true, ends: true, leaves: false }, |name| self.does(name));
+        self.in_flight.ends |= does.ends;
+        self.in_flight.leaves |= does.leaves;
+        self.bound_commits |= match statement {
+            Some(b"") => self.unnamed.commits,
+            Some(_) => self.named.commits,
+            None => true,
+        };
+        if let Some(name) = statement {
+            self.prepared.bind(name);
+        }
+        if self.remembers {
+            let kind = statement.map_or(Kind::Other, |name| self.kind_of(name));
+            self.in_flight.leaves &= kind != Kind::Begins;
+            self.bound.add(kind);
+            if kind != Kind::Commits {
+                // What was asked before does not tell of this.
+                self.xid_query.sent = false;
+                self.outcome.spoil();
+            }
+        }
+    }
+
+    /// More of a large text was sent.
+    pub fn more_text(&mut self, marks: Marks) {
+        self.in_flight.commits |= marks.has(Marks::MAY_COMMIT);
+        self.in_flight.ends |= marks.may_end_block();
+        self.unnamed.more(marks);
+        self.named.more(marks);
+    }
+
+    fn end_copy(&mut self) {
+        if self.copy_in {
+            self.copy_in = false;
+        } else if !self.is_quiet() && self.waits.last() != Some(Wait::CopyEnd) {
+            // It may have been sent before the server says that it wants data.
+            self.waits.push(Wait::CopyEnd);
+        }
+    }
+}

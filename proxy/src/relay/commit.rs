@@ -1,0 +1,86 @@
+//! The steps of a commit in the relay: the xid query before it, and the checks before its reply leaves.
+
+use super::down::Judged;
+use super::{Event, Relay};
+use crate::backend::Server;
+use crate::codec::header::{HEADER_BYTES, Header};
+use crate::config::BARRIER_DEADLINE;
+use crate::gate::Commits;
+use crate::protocol::cancelled_commit::COPY_FAIL;
+use crate::protocol::commit_outcome;
+use crate::protocol::requests::Question;
+
+impl Relay {
+    /// Puts the question for the transaction's id in front of what commits it. True: it did.
+    #[inline]
+    pub(super) fn asks_for_outcome(&mut self, header: Header) -> bool {
+        let body = &self.up.unjudged()[HEADER_BYTES..header.total];
+        let Some(question) = self.tracker.asks_before(header.tag, body) else { return false };
+        if self.keeps_replay() {
+            self.begin_replay(self.tracker.is_quiet());
+        }
+        let sent = match question {
+            Question::Call => {
+                let call = commit_outcome::call();
+                self.up.insert(&call);
+                call.len()
+            }
+            Question::Statement => {
+                self.up.insert(&commit_outcome::STATEMENT);
+                commit_outcome::STATEMENT.len()
+            }
+        };
+        self.sent_up += sent as u64;
+        self.tracker.ask(question);
+        true
+    }
+
+    /// Whether the message at the front may tell of a commit that is not known to be on a quorum. The session is
+    /// woken when it is worth looking again.
+    pub(super) fn waits_for_evidence(&mut self, header: Header) -> bool {
+        let Some(Server { pass: Some(pass), egress, .. }) = &mut self.server else { return false };
+        let asks = self.evidence.is_required() || pass.gate().commits() == Commits::Strict;
+        // What is dropped tells nothing.
+        if !asks || egress.is_dropping() {
+            return false;
+        }
+        let body = &self.down.unjudged()[HEADER_BYTES..header.total];
+        if !self.tracker.may_tell_of_commit(header.tag, body) {
+            return false;
+        }
+        let position = self.down.judged() + header.total as u64;
+        !pass.is_on_quorum(position, self.down.received())
+    }
+
+    /// The rest of an answer is not told: its commit's wait for the quorum was cancelled.
+    #[inline]
+    pub fn is_dropping(&self) -> bool {
+        self.server.as_ref().is_some_and(|s| s.egress.is_dropping())
+    }
+
+    /// Nobody will send the data that the server asks for: the client was told of an error already.
+    pub(super) fn fail_copy(&mut self) -> Judged {
+        if !self.up.at_boundary() || !self.tracker.answers_simple() {
+            return Judged::Stop(Event::ServerLost(
+                "a COPY followed a commit whose wait was cancelled".to_owned(),
+            ));
+        }
+        // Not counted: it is not the client's.
+        self.up.insert(&COPY_FAIL);
+        Judged::Drop
+    }
+
+    /// Waits until everything the session wrote is on a quorum.
+    pub async fn barrier(&self) -> bool {
+        match self.server.as_ref().and_then(|s| Some((s.pass.as_ref()?, &s.socket))) {
+            Some((pass, socket)) => pass.barrier(BARRIER_DEADLINE, socket).await,
+            None => false,
+        }
+    }
+
+    pub fn barrier_passed(&mut self) {
+        if let Some(server) = &mut self.server {
+            server.egress.barrier_passed();
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Answers the client while the session has no backend. [`crate::protocol::failed_block`] decides how.
+
+use super::{Event, Relay};
+use crate::codec::header::{HEADER_BYTES, Header, c_string};
+use crate::codec::reply::ready_for_query;
+use crate::pipe::buffer::NextMessage;
+use crate::protocol::failed_block::{Abort, LocalReply};
+use crate::sql::guard;
+
+const CLOSE_COMPLETE: [u8; 5] = [b'3', 0, 0, 0, 4];
+
+/// As ReadyForQuery says it.
+fn status(in_block: bool) -> u8 {
+    if in_block { b'E' } else { b'I' }
+}
+
+impl Relay {
+    /// The transaction is gone: answers what is in flight with `error`, or keeps it for the next request.
+    pub fn abort_with(&mut self, error: Vec<u8>) {
+        if let Some(before) = self.params.before_transaction.take() {
+            self.tell_parameters(before);
+        }
+        let (answers, batch) = self.tracker.outstanding();
+        let told = std::mem::take(&mut self.begin.pending);
+        let in_block = told || self.tracker.in_transaction() && !self.tracker.leaves_block();
+        for _ in 0..answers {
+            self.down.insert(&error);
+            self.down.insert(&ready_for_query(status(in_block)));
+        }
+        self.failed_block.pending = if batch {
+            self.down.insert(&error);
+            Some(Abort::SkipToSync { in_block })
+        } else {
+            (answers == 0).then_some(Abort::Next { error, in_block })
+        };
+        self.tracker.reset();
+        // As literals will be read at the next server.
+        self.note_style();
+        if self.failed_block.pending.is_none() {
+            self.tracker.is_told(status(in_block));
+        }
+    }
+
+    /// The commit in flight has succeeded, and this is what the client waits for.
+    pub fn answer_with(&mut self, answer: &[u8]) {
+        self.down.insert(answer);
+        self.tracker.reset();
+    }
+
+    /// Judges what a client sends while there is no server.
+    pub(super) fn judge_without_server(&mut self) -> Option<Event> {
+        loop {
+            let front = match self.up.front(|tag| matches!(tag, b'Q' | b'P' | b'B')) {
+                Ok(front) => front,
+                Err(_) => return Some(Event::ClientMalformed("invalid message length")),
+            };
+            let (header, whole) = match front {
+                NextMessage::Nothing => return None,
+                NextMessage::Part(bytes) => {
+                    // Its beginning was answered, or sent to a server that is gone.
+                    self.up.remove(bytes);
+                    self.from_client.dropping &= !self.up.at_boundary();
+                    continue;
+                }
+                NextMessage::Whole(header) => (header, true),
+                NextMessage::Large(header) => (header, false),
+            };
+            if whole && self.opens_block_here(header) {
+                return None;
+            }
+            let ends = self.failed_block.pending.is_some() && self.leaves_block(header, whole);
+            match self.failed_block.on_client_message(header.tag, whole, ends) {
+                LocalReply::Drop => {}
+                LocalReply::Whole { error, in_block } => {
+                    self.down.insert(&error);
+                    self.tell_ready(in_block);
+                }
+                LocalReply::Begin { error, in_block } => {
+                    self.down.insert(&error);
+                    self.failed_block.pending = Some(Abort::SkipToSync { in_block });
+                }
+                LocalReply::Ready { in_block } => self.tell_ready(in_block),
+                LocalReply::Closed => {
+                    self.forget_closed(header);
+                    self.down.insert(&CLOSE_COMPLETE);
+                }
+                LocalReply::Synced => self.down.insert(&ready_for_query(b'T')),
+                LocalReply::NeedsBackend => return Some(Event::Request),
+                LocalReply::Terminate => return Some(Event::ClientClosed),
+                LocalReply::Invalid => return Some(Event::ClientMalformed("invalid frontend message type")),
+            }
+            if whole {
+                self.up.remove(header.total);
+            } else {
+                self.up.begin_large(header);
+                self.from_client.dropping = true;
+            }
+        }
+    }
+
+    fn tell_ready(&mut self, in_block: bool) {
+        self.down.insert(&ready_for_query(status(in_block)));
+        self.tracker.is_told(status(in_block));
+        self.failed_block.pending = None;
+    }
+
+    /// A Close that no server gets.
+    fn forget_closed(&mut self, header: Header) {
+        let message = &self.up.unjudged()[..header.total];
+        if let Some(naming) = &mut self.pooling.names {
+            naming.forget(message);
+        }
+        if let Some((name, _)) = message[HEADER_BYTES..].strip_prefix(b"S").and_then(c_string) {
+            self.tracker.forget_statement(name);
+        }
+    }
+
+    /// Whether a message of the client is there to end a transaction block. One that is not seen whole is not.
+    fn leaves_block(&self, header: Header, whole: bool) -> bool {
+        let body = self.up.unjudged().get(HEADER_BYTES..header.total).filter(|_| whole);
+        let Some(body) = body else { return false };
+        let leaves = |text: &[u8]| guard::read(text).leaves_block();
+        match header.tag {
+            b'Q' => leaves(body),
+            b'P' => c_string(body).is_some_and(|(_, text)| leaves(text)),
+            b'B' => {
+                let statement = c_string(body).and_then(|(_, rest)| c_string(rest));
+                statement.is_some_and(|(name, _)| self.tracker.leaves_block_by(name))
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! What the relay does for a session in transaction pooling mode.
+
+use super::Relay;
+use crate::codec::header::{HEADER_BYTES, Header, c_string, peek};
+use crate::protocol::restore::prelude_with;
+use crate::protocol::startup_settings::{StartupSettings, restoring};
+use crate::protocol::statement_names::{Message, Output, StatementNames};
+use crate::sql::{self, Catalog};
+use std::cell::RefCell;
+use std::sync::LazyLock;
+
+thread_local! {
+    /// The beginning of a message that is renamed.
+    static RENAMED: RefCell<Output> = RefCell::default();
+}
+
+/// State of a session that shares its backends.
+#[derive(Debug, Default)]
+pub struct PoolingState {
+    /// The session shares its servers with others: what it prepares has other names there.
+    pub names: Option<Box<StatementNames>>,
+    /// Whether what it has started with may have been reset, where its servers are shared.
+    pub startup_settings: StartupSettings,
+    /// An exchange of ours that goes before the next request: what it sets may be missing, and nobody waits for it.
+    pub prelude: Option<Vec<u8>>,
+    /// It was told why the session keeps its server.
+    pub pinned: bool,
+    /// Requests that had begun when the server was attached.
+    pub requests_before: u64,
+}
+
+impl Relay {
+    /// Sends what goes before the first request at a server that others had before.
+    #[inline]
+    pub(super) fn send_prelude(&mut self) {
+        if let Some(prelude) = self.pooling.prelude.take() {
+            self.exchange_first(&prelude);
+        }
+        if self.tracker.state().misses_settings() && self.tracker.is_idle() {
+            let prelude = prelude_with(self.tracker.state().missing_on_server());
+            self.tracker.state_mut().is_as_known();
+            self.restore_first(&prelude);
+        }
+    }
+
+    fn exchange_first(&mut self, messages: &[u8]) {
+        self.up.insert(messages);
+        self.sent_up += messages.len() as u64;
+        self.tracker.exchange();
+    }
+
+    fn restore_first(&mut self, messages: &[u8]) {
+        self.up.insert(messages);
+        self.sent_up += messages.len() as u64;
+        self.tracker.restore();
+    }
+
+    /// Gives the server again what the request before has reset of the client's startup settings. False: that has no answer
+    /// yet, and what comes now waits for it.
+    #[cold]
+    pub(super) fn restores_start(&mut self, tag: u8) -> bool {
+        let (answers, batch) = self.tracker.outstanding();
+        if batch || !matches!(tag, b'Q' | b'P' | b'B' | b'F') {
+            return true;
+        }
+        if answers > 0 {
+            return false;
+        }
+        self.pooling.startup_settings.are_restored();
+        // A block that has failed takes back what was reset in it; and between transactions it may be known what is missing.
+        let is_known = self.tracker.is_idle() && self.tracker.state().misses_settings();
+        if self.tracker.status() != b'E' && !is_known {
+            let restoring = restoring(self.tracker.state().start());
+            self.restore_first(&restoring);
+        }
+        true
+    }
+
+    /// Gives what the client has prepared its name on the server, in a message of which `seen` bytes are there. `begins`: no
+    /// other request is in flight. False: it goes as it is. The rest of a large one is still to be judged.
+    #[cold]
+    pub(super) fn rename(&mut self, header: Header, seen: usize, begins: bool) -> bool {
+        let Some(naming) = &mut self.pooling.names else { return false };
+        if !matches!(header.tag, b'Q' | b'P' | b'B' | b'D' | b'C') {
+            return false;
+        }
+        let is_parse = header.tag == b'P';
+        if is_parse && naming.is_full() {
+            self.malformed("too many prepared statements");
+            return false;
+        }
+        let prepared = self.tracker.prepared();
+        let whole = seen >= header.total;
+        let is_named = self.up.unjudged().get(HEADER_BYTES).is_some_and(|first| *first != 0);
+        let known = whole && !(is_parse && is_named && !prepared.remembers_last());
+        // The tracker has counted this one already.
+        let parses = prepared.parses_sent().wrapping_sub(u32::from(is_parse));
+        if begins {
+            naming.set_world(self.tracker.state().settings(), prepared.style());
+        }
+        RENAMED.with_borrow_mut(|out| {
+            out.clear();
+            let seen = &self.up.unjudged()[..seen.min(header.total)];
+            let (failed, in_block) = (self.tracker.status() == b'E', self.tracker.status() != b'I');
+            let message = Message { seen, whole: known, parses, begins, failed, in_block };
+            let Some(rewritten) = naming.rewrite(message, out) else { return false };
+            if !whole {
+                self.up.begin_large(header);
+            }
+            self.up.remove(rewritten.head);
+            if rewritten.exchanges > 0 {
+                self.up.insert(&out.exchanges);
+                self.sent_up += out.exchanges.len() as u64;
+                self.replay.comes_behind(out.exchanges.len());
+                self.tracker.exchange_before(rewritten.exchanges, header.tag == b'Q');
+            }
+            self.up.insert(&out.head);
+            self.sent_up += out.head.len() as u64;
+            if whole {
+                let rest = header.total - rewritten.head;
+                self.up.pass(rest);
+                self.sent_up += rest as u64;
+            }
+            if rewritten.parses {
+                self.tracker.prepare_ours(parses);
+            }
+            true
+        })
+    }
+
+    /// Between transactions, with nothing on the server that is this session's alone.
+    #[inline]
+    pub(super) fn may_release(&mut self) -> bool {
+        if self.pooling.names.is_none()
+            || self.server.is_none()
+            || !self.tracker.is_idle()
+            || self.up.has_unsent()
+            || self.down.has_unjudged()
+            || self.state_query.running.is_some()
+            // What the server was attached for is still to come.
+            || self.tracker.requests() == self.pooling.requests_before && self.up.has_unjudged()
+        {
+            return false;
+        }
+        if self.tracker.holds() || self.evidence.changed_since_startup() {
+            self.note_pinned();
+            return false;
+        }
+        // A cancel that is on its way to the server must not hit the next client there. Told first: one that is not seen
+        // here sees that there is nothing to cancel.
+        self.note_activity();
+        self.guard.is_done()
+            && self.failed_block.pending.is_none()
+            && !self.client_state.ended
+            && self.up.at_boundary()
+            && self.down.at_boundary()
+            && self
+                .server
+                .as_ref()
+                .is_some_and(|s| !s.deaf && !s.dirty && !s.told_end && !s.egress.is_dropping())
+            && !self.slot.is_cancelling()
+    }
+
+    /// Says why the session keeps its server, once that is known.
+    #[cold]
+    fn note_pinned(&mut self) {
+        if self.pooling.pinned || self.may_inquire() {
+            return;
+        }
+        self.pooling.pinned = true;
+        let why = self.tracker.describe_hold();
+        self.slot.set_pinned(Some(why.unwrap_or_else(|| "a setting that could not be judged".to_owned())));
+    }
+
+    /// Variables of the application's own that the requests at hand are about to make before anything else: what reads one
+    /// that nobody has made finds NULL, and not an empty one.
+    pub fn makes_variables(&self) -> Vec<Box<[u8]>> {
+        static NOTHING_DEFINED: LazyLock<Catalog> = LazyLock::new(Catalog::default);
+        let mut names = Vec::new();
+        let mut rest = self.up.unjudged();
+        while let Ok(Some(header)) = peek(rest)
+            && let Some((message, behind)) = rest.split_at_checked(header.total)
+        {
+            let body = &message[HEADER_BYTES..];
+            let text = match header.tag {
+                b'Q' => c_string(body),
+                b'P' => c_string(body).and_then(|(_, rest)| c_string(rest)),
+                b'B' if names.is_empty() => break,
+                _ => None,
+            };
+            if let Some((text, _)) = text {
+                let made = sql::read(text, Some(&NOTHING_DEFINED)).placeholders;
+                if made.is_empty() || reads_variables(text) {
+                    break;
+                }
+                names.extend(made);
+            }
+            rest = behind;
+        }
+        names
+    }
+}
+
+fn reads_variables(text: &[u8]) -> bool {
+    let word = b"current_setting";
+    text.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word))
+}

@@ -1,0 +1,210 @@
+//! Reads from and writes to the two sockets of a relay.
+
+use super::{Event, Relay, vanished};
+use crate::pipe::buffer::MessageBuffer;
+use crate::pipe::stream::{ReadNow, Stream};
+use crate::pipe::waker::SocketWaker;
+use crate::scheduling::busy_poll::{For, Look};
+use crate::session_handle::Slot;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncWrite, ReadBuf};
+
+/// State of the client's socket.
+#[derive(Debug, Default)]
+pub(super) struct ClientSocketState {
+    pub(super) unflushed: bool,
+    /// The client sends nothing more: it said goodbye or closed its side. It may still listen.
+    pub(super) ended: bool,
+    /// It said goodbye: what it sent before is carried out, whether it listens or not.
+    pub(super) terminated: bool,
+    /// When it is looked whether a client that sends nothing more still listens.
+    pub(super) next_probe: Option<vanished::Look>,
+}
+
+/// State of reading from one socket.
+#[derive(Debug)]
+pub(super) struct ReadSide {
+    pub(super) waker: SocketWaker,
+    /// The rest of a large message is dropped.
+    pub(super) dropping: bool,
+    /// Returned once the messages before it are written.
+    pub(super) stop: Option<Event>,
+}
+
+impl ReadSide {
+    pub(super) fn new(slot: &Arc<Slot>) -> ReadSide {
+        ReadSide { waker: SocketWaker::new(slot), dropping: false, stop: None }
+    }
+}
+
+impl Relay {
+    /// Ready: nothing is left to be written.
+    pub(super) fn poll_write_server(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.up.has_unsent() {
+            let Some(server) = &mut self.server else {
+                self.up.discard_unsent();
+                break;
+            };
+            if server.deaf {
+                self.up.discard_unsent();
+                break;
+            }
+            if server.pass.as_ref().is_some_and(|p| !p.may_enter()) {
+                // The gate wakes us when that changes.
+                return Poll::Pending;
+            }
+            match Pin::new(&mut server.stream).poll_write(cx, self.up.unsent()) {
+                Poll::Ready(Ok(n)) if n > 0 => {
+                    self.up.advance(n);
+                    server.dirty = server.stream.buffers();
+                }
+                // Its last words are still to be read.
+                Poll::Ready(_) => server.deaf = true,
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        if let Some(server) = &mut self.server
+            && server.dirty
+        {
+            match Pin::new(&mut server.stream).poll_flush(cx) {
+                Poll::Ready(Ok(())) => server.dirty = false,
+                Poll::Ready(Err(_)) => (server.dirty, server.deaf) = (false, true),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        Poll::Ready(())
+    }
+
+    /// Tells the server that nothing more comes; its last words, and its end, are waited for. False: there is none.
+    pub(super) fn is_told_end(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(server) = &mut self.server else { return false };
+        if !server.told_end && !server.deaf {
+            match Pin::new(&mut server.stream).poll_shutdown(cx) {
+                Poll::Ready(Ok(())) => server.told_end = true,
+                Poll::Ready(Err(_)) => server.deaf = true,
+                Poll::Pending => {}
+            }
+        }
+        true
+    }
+
+    /// Sends the client everything that is judged.
+    pub async fn flush_client(&mut self) -> io::Result<()> {
+        poll_fn(|cx| match self.poll_flush_client(cx) {
+            Poll::Ready(true) => Poll::Ready(Ok(())),
+            Poll::Ready(false) => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+            Poll::Pending => Poll::Pending,
+        })
+        .await
+    }
+
+    /// Ready: everything is sent, or (false) the client takes no more.
+    #[inline]
+    pub(super) fn poll_flush_client(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        while self.down.has_unsent() {
+            match Pin::new(&mut self.client).poll_write(cx, self.down.unsent()) {
+                Poll::Ready(Ok(n)) if n > 0 => {
+                    self.down.advance(n);
+                    self.client_state.unflushed = self.client.buffers();
+                }
+                Poll::Ready(_) if self.client_state.terminated => self.down.discard_unsent(),
+                Poll::Ready(_) => return Poll::Ready(false),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        if self.client_state.unflushed {
+            match Pin::new(&mut self.client).poll_flush(cx) {
+                Poll::Ready(polled) if polled.is_ok() || self.client_state.terminated => {
+                    self.client_state.unflushed = false
+                }
+                Poll::Ready(_) => return Poll::Ready(false),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        Poll::Ready(true)
+    }
+
+    /// Reads from the client while there is room, until it goes away: for the time while a session waits for a server. One
+    /// that has asked for something may have closed its sending side only.
+    pub async fn client_gone(&mut self) {
+        poll_fn(|cx| self.poll_client_gone(cx)).await;
+    }
+
+    pub fn poll_client_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.slot.register(cx.waker());
+        while !self.client_state.ended {
+            if !self.up.has_space() {
+                return Poll::Pending;
+            }
+            match poll_fill(&mut self.client, &mut self.up, &self.from_client.waker) {
+                Poll::Ready(Ok(n)) if n > 0 => {}
+                Poll::Ready(Ok(_)) => self.client_state.ended = true,
+                Poll::Ready(Err(_)) => return Poll::Ready(()),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        let waits = self.up.has_unjudged() || !self.tracker.is_quiet();
+        if waits && !self.poll_vanished(cx) { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Looks for a moment whether something comes.
+    #[inline]
+    pub(super) fn look(&mut self) -> Look {
+        let (session, signals) = (self.number(), self.seen_signals);
+        let Relay { client, server, tracker, up, down, slot, busy_poll, .. } = self;
+        let Some(server) = server else { return Look::Nothing };
+        let (waits_for, stream, other, lane) = match tracker.is_quiet() {
+            true => (For::Client, &*client, &server.stream, up),
+            false => (For::Server, &server.stream, &*client, down),
+        };
+        // Commits are long waits, and who carries them out needs the processors.
+        if !lane.has_space() || tracker.awaits_end() {
+            return Look::Nothing;
+        }
+        let interrupted = || slot.signals() != signals || !other.is_silent();
+        let seen = busy_poll.sees(session, waits_for, || look_once(stream, lane, interrupted));
+        lane.release_if_empty();
+        seen
+    }
+}
+
+/// Reads what has come, unless there is something else to be done first. What is read is in the lane.
+pub(super) fn look_once(stream: &Stream, lane: &mut MessageBuffer, interrupted: impl Fn() -> bool) -> Look {
+    // Asked before, not after: what was read must not be forgotten.
+    if interrupted() {
+        return Look::Come;
+    }
+    match stream.read_now(lane.space()) {
+        ReadNow::Nothing => Look::Nothing,
+        ReadNow::Something => Look::Come,
+        ReadNow::Read(bytes) => {
+            lane.fill(bytes);
+            Look::Read
+        }
+    }
+}
+
+/// One read into a lane; `Ok(0)` is the end of the stream.
+#[inline]
+pub(super) fn poll_fill(
+    stream: &mut Stream,
+    lane: &mut MessageBuffer,
+    ear: &SocketWaker,
+) -> Poll<io::Result<usize>> {
+    if stream.is_quiet(ear) {
+        return Poll::Pending;
+    }
+    let mut buffer = ReadBuf::new(lane.space());
+    let polled = stream.hear(ear, &mut buffer);
+    let read = buffer.filled().len();
+    if read > 0 {
+        lane.fill(read);
+    } else {
+        lane.release_if_empty();
+    }
+    polled.map_ok(|()| read)
+}

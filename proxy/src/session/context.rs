@@ -1,0 +1,181 @@
+//! What the sessions of one node share.
+
+use super::registry::Routes;
+use crate::cancel::Cancels;
+use crate::config::{CALL_DEADLINE, HOLD_PARTS, ProxyConfig};
+use crate::gate::Gates;
+use crate::neighbours::Neighbours;
+use crate::pipe::buffer::LANE_BYTES;
+use crate::pool::Pools;
+use crate::route::{Place, Primary, place};
+use crate::rpc::{Question, Reply, answer};
+use parking_lot::Mutex;
+use quorate_model::{DatabaseId, NodeId, Outcomes, PartitionMap, ServerId};
+use quorate_throttle::{Admission, Logins};
+use quorate_transport::{Service, encode};
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+pub struct Shared {
+    pub config: ProxyConfig,
+    pub map: watch::Receiver<Arc<PartitionMap>>,
+    pub peers: Arc<dyn Neighbours>,
+    pub gates: Arc<Gates>,
+    pub admission: Arc<Admission>,
+    pub cancels: Arc<Cancels>,
+    pub routes: Arc<Routes>,
+    pub stop: CancellationToken,
+    pub logins: Logins,
+    pub pools: Arc<Pools>,
+    holds: Mutex<Holds>,
+}
+
+/// Clients that wait for their databases.
+#[derive(Debug, Default)]
+struct Holds {
+    all: usize,
+    of_server: HashMap<ServerId, usize>,
+}
+
+/// Whose clients wait in too great a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Crowded {
+    Node,
+    Server,
+}
+
+impl Holds {
+    /// A place, if fewer than `limit` clients wait; of one tenant fewer than its part of them, so that the databases of one
+    /// that are closed for long do not keep the clients of others out.
+    fn take(&mut self, server: ServerId, limit: usize) -> Result<(), Crowded> {
+        let of_server = self.of_server.get(&server).copied().unwrap_or(0);
+        if self.all >= limit {
+            return Err(Crowded::Node);
+        }
+        if of_server >= (limit / HOLD_PARTS).max(1) {
+            return Err(Crowded::Server);
+        }
+        self.all += 1;
+        self.of_server.insert(server, of_server + 1);
+        Ok(())
+    }
+
+    fn leave(&mut self, server: ServerId) {
+        self.all = self.all.saturating_sub(1);
+        if let Some(count) = self.of_server.get_mut(&server) {
+            *count -= 1;
+            if *count == 0 {
+                self.of_server.remove(&server);
+            }
+        }
+    }
+}
+
+/// One client's place among those that wait.
+pub struct Held<'a> {
+    holds: &'a Mutex<Holds>,
+    server: ServerId,
+}
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.holds.lock().leave(self.server);
+    }
+}
+
+impl Shared {
+    pub fn new(
+        config: ProxyConfig,
+        map: watch::Receiver<Arc<PartitionMap>>,
+        peers: Arc<dyn Neighbours>,
+        gates: Arc<Gates>,
+        admission: Arc<Admission>,
+        cancels: Arc<Cancels>,
+        stop: CancellationToken,
+    ) -> Arc<Shared> {
+        let (routes, holds) = (Arc::default(), Mutex::default());
+        let logins = Logins::new(config.logins_per_second);
+        let max_waiting = config.max_held_bytes / LANE_BYTES / HOLD_PARTS;
+        let pools = Pools::new(config.node, config.max_pooled, max_waiting, config.server_lifetime);
+        Arc::new(Shared { config, map, peers, gates, admission, cancels, routes, stop, logins, pools, holds })
+    }
+
+    /// Asks the gate of a primary, on this node or another one. The error says why there is no answer.
+    pub async fn ask(&self, node: NodeId, question: Question) -> Result<Reply, String> {
+        if node == self.config.node {
+            return Ok(answer(&self.gates, question).await);
+        }
+        let answer = self.peers.call(node, Service::Proxy, encode(&question), CALL_DEADLINE).await;
+        let answer = answer.map_err(|_| "the primary's node cannot be reached".to_owned())?;
+        Reply::parse(&answer).map_err(|fault| fault.to_string())
+    }
+
+    /// Has every node replace the server connections of a database: idle ones at once, others when their transaction has
+    /// ended. Returns the nodes that did not say that they do.
+    pub async fn reconnect(&self, database: DatabaseId) -> Vec<NodeId> {
+        self.reconnect_here(database);
+        let others = self.peers.nodes().into_iter().filter(|node| *node != self.config.node);
+        let asking = others.map(|node| async move {
+            let question = encode(&Question::Reconnect { database });
+            let answer = self.peers.call(node, Service::Proxy, question, CALL_DEADLINE).await;
+            let done = answer.is_ok_and(|answer| matches!(Reply::parse(&answer), Ok(Reply::Done)));
+            (!done).then_some(node)
+        });
+        futures::future::join_all(asking).await.into_iter().flatten().collect()
+    }
+
+    /// The same on this node.
+    pub fn reconnect_here(&self, database: DatabaseId) {
+        self.pools.replace_servers(database);
+        self.routes.signal(database);
+    }
+
+    /// Whether the outcome of commits whose answers are lost is found out.
+    pub fn tracks_outcomes(&self, database: DatabaseId) -> bool {
+        self.map.borrow().databases.get(&database).is_some_and(|d| d.options.outcomes == Outcomes::Tracked)
+    }
+
+    /// The primary of a database, if there is one now.
+    pub fn primary(&self, database: DatabaseId) -> Option<Primary> {
+        match place(&self.map.borrow(), database) {
+            Place::At { node, replica, epoch } => Some(Primary::new(node, replica, epoch)),
+            Place::Nowhere(_) | Place::Gone => None,
+        }
+    }
+
+    /// A place among the clients that wait, if there is memory for one more of this tenant.
+    pub fn hold(&self, server: ServerId) -> Result<Held<'_>, Crowded> {
+        self.holds.lock().take(server, self.config.max_held_bytes / LANE_BYTES)?;
+        Ok(Held { holds: &self.holds, server })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clients_of_one_tenant_leave_room_for_those_of_others() {
+        let mut holds = Holds::default();
+        let (one, other) = (ServerId(1), ServerId(2));
+        let limit = 2 * HOLD_PARTS;
+        assert_eq!([holds.take(one, limit), holds.take(one, limit)], [Ok(()); 2]);
+        assert_eq!(holds.take(one, limit), Err(Crowded::Server));
+        assert_eq!(holds.take(other, limit), Ok(()));
+        holds.leave(one);
+        assert_eq!(holds.take(one, limit), Ok(()));
+        for server in 3.. {
+            if holds.all == limit {
+                break;
+            }
+            assert_eq!(holds.take(ServerId(server), limit), Ok(()));
+        }
+        assert_eq!(holds.take(other, limit), Err(Crowded::Node));
+        for _ in 0..2 {
+            holds.leave(one);
+        }
+        assert!(!holds.of_server.contains_key(&one));
+    }
+}

@@ -1,0 +1,107 @@
+//! The sessions of this node by database, so that they can be woken when a primary moves.
+
+use crate::route::{Place, place};
+use crate::session_handle::Slot;
+use parking_lot::Mutex;
+use quorate_model::{DatabaseId, Outcomes, PartitionMap};
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// The sessions of each database, to be woken when its primary moves.
+#[derive(Default)]
+pub struct Routes {
+    databases: Mutex<HashMap<DatabaseId, Route>>,
+}
+
+struct Route {
+    place: Place,
+    outcomes: Option<Outcomes>,
+    next: u64,
+    sessions: HashMap<u64, Arc<Slot>>,
+}
+
+/// A session's registration; it ends with it.
+pub struct RouteEntry {
+    routes: Arc<Routes>,
+    database: DatabaseId,
+    number: u64,
+}
+
+impl Routes {
+    pub fn register(self: &Arc<Self>, database: DatabaseId, slot: &Arc<Slot>, now: Place) -> RouteEntry {
+        let mut databases = self.databases.lock();
+        let route = databases.entry(database).or_insert_with(|| Route {
+            place: now,
+            outcomes: None,
+            next: 0,
+            sessions: HashMap::new(),
+        });
+        let number = route.next;
+        route.next += 1;
+        route.sessions.insert(number, Arc::clone(slot));
+        drop(databases);
+        RouteEntry { routes: Arc::clone(self), database, number }
+    }
+
+    /// Wakes the sessions of every database whose primary is elsewhere than before, or whose options have changed.
+    fn follow(&self, map: &PartitionMap) {
+        for (id, route) in self.databases.lock().iter_mut() {
+            let now = (place(map, *id), map.databases.get(id).map(|d| d.options.outcomes));
+            if now != (route.place, route.outcomes) {
+                (route.place, route.outcomes) = now;
+                route.sessions.values().for_each(|slot| slot.signal());
+            }
+        }
+    }
+
+    /// Has the sessions of a database look around.
+    pub(super) fn signal(&self, database: DatabaseId) {
+        if let Some(route) = self.databases.lock().get(&database) {
+            route.sessions.values().for_each(|slot| slot.signal());
+        }
+    }
+
+    fn signal_all(&self) {
+        self.databases.lock().values().flat_map(|r| r.sessions.values()).for_each(|slot| slot.signal());
+    }
+
+    /// Why sessions of each database that share their servers keep one.
+    pub fn pinned(&self) -> Vec<(DatabaseId, Box<str>)> {
+        let databases = self.databases.lock();
+        let slots =
+            databases.iter().flat_map(|(id, route)| route.sessions.values().map(move |slot| (*id, slot)));
+        slots.filter_map(|(id, slot)| Some((id, slot.pinned()?))).collect()
+    }
+
+    pub fn sessions(&self) -> usize {
+        self.databases.lock().values().map(|r| r.sessions.len()).sum()
+    }
+
+    /// Runs until `stop`, and then wakes everybody once more.
+    pub async fn run(&self, mut map: watch::Receiver<Arc<PartitionMap>>, stop: CancellationToken) {
+        loop {
+            let now = Arc::clone(&map.borrow_and_update());
+            self.follow(&now);
+            tokio::select! {
+                changed = map.changed() => if changed.is_err() { break },
+                () = stop.cancelled() => break,
+            }
+        }
+        stop.cancelled().await;
+        self.signal_all();
+    }
+}
+
+impl Drop for RouteEntry {
+    fn drop(&mut self) {
+        let mut databases = self.routes.databases.lock();
+        if let Some(route) = databases.get_mut(&self.database) {
+            route.sessions.remove(&self.number);
+            if route.sessions.is_empty() {
+                databases.remove(&self.database);
+            }
+        }
+    }
+}

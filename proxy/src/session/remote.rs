@@ -1,0 +1,168 @@
+//! The gate's side of a session that entered at another node.
+//!
+//! The other node has authenticated its client and is trusted to name the user: it proved to be a node of this cluster.
+
+use crate::backend::connect;
+use crate::codec::gate_message::{Control, End, Hello, Report, understands};
+use crate::config::{FAREWELL_DEADLINE, GATE_WAIT};
+use crate::gate::{Door, Gate, Gates};
+use crate::pipe::stream::Stream;
+use crate::relay::{Event, Relay, Role};
+use crate::session_handle::Slot;
+use crate::sql::guard::hides_warnings;
+use async_trait::async_trait;
+use bytes::Bytes;
+use quorate_model::NodeId;
+use quorate_transport::{PeerStream, StreamHandler};
+use std::sync::Arc;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout};
+
+/// Takes the gate streams of other nodes.
+pub struct GateServer {
+    pub node: NodeId,
+    pub gates: Arc<Gates>,
+}
+
+#[async_trait]
+impl StreamHandler for GateServer {
+    async fn accept(&self, from: NodeId, hello: Bytes, stream: PeerStream) {
+        self.serve(from, hello, stream.into()).await;
+    }
+}
+
+impl GateServer {
+    /// Serves a session of another node to its end.
+    pub async fn serve(&self, from: NodeId, hello: Bytes, mut stream: Stream) {
+        let hello: Hello = match Hello::parse(&hello) {
+            Ok(hello) => hello,
+            Err(error) => return tracing::warn!(%from, %error, "a gate stream with a malformed hello"),
+        };
+        let relay = match self.gates.find(hello.database) {
+            Some(gate) => start(self.node, &gate, hello, stream).await,
+            None => {
+                not_open(&mut stream, "there is no replica of this database here").await;
+                return;
+            }
+        };
+        if let Some(relay) = relay {
+            run(relay).await;
+        }
+    }
+}
+
+async fn not_open(stream: &mut (impl AsyncWriteExt + Unpin), why: &str) {
+    let last = Control::NotOpen { why: why.to_owned() }.bytes();
+    // If it cannot be told, it sees the end of the stream.
+    let _ = timeout(FAREWELL_DEADLINE, async {
+        stream.write_all(&last).await?;
+        stream.flush().await?;
+        stream.shutdown().await
+    })
+    .await;
+}
+
+async fn start(node: NodeId, gate: &Arc<Gate>, hello: Hello, stream: Stream) -> Option<Relay> {
+    let slot = Arc::new(Slot::default());
+    let role = Role::Gate { node, database: hello.database };
+    let mut relay = Relay::new(role, stream, Arc::clone(&slot));
+    relay.evidence.require_if(hides_warnings(&hello.parameters));
+    let entering = gate.enter(&slot, hello.epoch, Instant::now() + GATE_WAIT);
+    let entered = tokio::select! {
+        entered = entering => entered,
+        () = relay.client_gone() => return None,
+    };
+    let (pass, socket) = match entered {
+        Ok(entered) => entered,
+        Err(why) => {
+            not_open(&mut relay.client, &why.to_string()).await;
+            return None;
+        }
+    };
+    let epoch = pass.epoch();
+    match connect(pass, socket, &hello.user, &hello.name, &hello.parameters).await {
+        Ok(server) => {
+            if hello.understands & understands::ENTERED != 0 {
+                relay.down.insert(&Control::Entered { epoch }.bytes());
+            }
+            relay.entry_reports.enabled = hello.understands & understands::EXECUTED != 0;
+            let tells_state = relay.entry_reports.enabled && hello.understands & understands::HOLDS != 0;
+            relay.entry_reports.unasked = tells_state.then(Box::default);
+            if relay.entry_reports.enabled {
+                relay.down.insert(&Control::Executed(Report::default()).bytes());
+            }
+            relay.attach(server);
+        }
+        Err(error) => {
+            tracing::info!(database = %hello.database, %error, "a backend could not be reached");
+            not_open(&mut relay.client, "the server does not answer").await;
+            return None;
+        }
+    }
+    Some(relay)
+}
+
+async fn run(mut relay: Relay) {
+    let (end, why) = loop {
+        match relay.event().await {
+            Event::Signal => match relay.server.as_ref().and_then(|s| s.pass.as_ref()).map(|p| p.door()) {
+                Some(Door::Parking) => relay.parking = true,
+                Some(Door::Ended { end, why }) => break (end, why),
+                Some(Door::Open | Door::Held) | None => relay.parking = false,
+            },
+            Event::Parked => break (End::Released, "the primary is being moved to another node".to_owned()),
+            Event::ServerLost(why) => break (End::Lost, why),
+            Event::ServerEnded(why) => break (End::Over, why),
+            Event::Barrier => {
+                if !relay.barrier().await {
+                    break (End::Lost, "a barrier after a cancelled commit did not pass".to_owned());
+                }
+                relay.barrier_passed();
+            }
+            Event::ClientClosed => return end_at_gate(relay).await,
+            event => return tracing::warn!(?event, "a gate stream broke the protocol"),
+        }
+    };
+    finish(relay, end, why).await;
+}
+
+/// Tells the other node why the stream ends, if that can be put between two messages.
+async fn finish(mut relay: Relay, end: End, why: String) {
+    let (end, rest) = match (end, relay.rest()) {
+        (End::Over, None) => (End::Lost, Vec::new()),
+        (end, rest) => (end, rest.unwrap_or_default()),
+    };
+    let delivered = relay.taken();
+    let at_boundary = relay.down.at_boundary();
+    let server = relay.detach();
+    if end == End::Released
+        && let Some(pass) = server.and_then(|s| s.pass)
+    {
+        pass.release();
+    }
+    if !at_boundary {
+        return;
+    }
+    relay.down.insert(&Control::Ended { why, end, delivered, rest }.bytes());
+    let last = async {
+        relay.flush_client().await?;
+        relay.client.shutdown().await
+    };
+    // If it cannot be told, it sees the end of the stream.
+    let _ = timeout(FAREWELL_DEADLINE, last).await;
+}
+
+/// The same for a session that entered at another node, which is gone or has given the stream up.
+async fn end_at_gate(mut relay: Relay) {
+    let Some(abandoned) = relay.abandon() else { return };
+    let Some(gate) = abandoned.server.pass.as_ref().map(|pass| Arc::clone(pass.gate())) else { return };
+    let slot: Arc<Slot> = Arc::clone(&relay.slot);
+    drop(relay);
+    abandoned
+        .end(|| async {
+            if let Some(backend) = slot.backend() {
+                gate.cancel(backend.pid, backend.secret).await;
+            }
+        })
+        .await;
+}

@@ -1,0 +1,104 @@
+//! RestoreStep anew, at another server, what the former one held for the session.
+
+use super::attach::Answer;
+use crate::codec::gate_message::{CONTROL, Control};
+use crate::codec::header::{HEADER_BYTES, c_string};
+use crate::codec::reply::{field, is_fatal};
+use crate::config::{ATTACH_DEADLINE, MAX_REBUILD_ANSWER_BYTES};
+use crate::pipe::buffer::{MessageBuffer, NextMessage};
+use crate::pipe::stream::Stream;
+use crate::protocol::restore::RestoreStep;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// Why it did not succeed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The server is gone, or says nothing.
+    Lost,
+    /// It would not: what, and its reason.
+    Refused { what: String, why: String },
+}
+
+/// Makes everything in order. What the server says of its parameters, and what came behind the last answer, is added to
+/// `answer`. Returns the statements that could not be prepared any more.
+pub async fn rebuild(
+    stream: &mut Stream,
+    answer: &mut Answer,
+    all: &[RestoreStep],
+) -> Result<Vec<Box<[u8]>>, Failure> {
+    if all.is_empty() {
+        return Ok(Vec::new());
+    }
+    timeout(ATTACH_DEADLINE, make(stream, answer, all)).await.unwrap_or(Err(Failure::Lost))
+}
+
+async fn make(
+    stream: &mut Stream,
+    answer: &mut Answer,
+    all: &[RestoreStep],
+) -> Result<Vec<Box<[u8]>>, Failure> {
+    // At once, so that it takes one round trip: what is answered is less than the kernel holds for us.
+    let bytes: Vec<u8> = all.iter().flat_map(|making| making.bytes.iter().copied()).collect();
+    stream.write_all(&bytes).await.map_err(|_| Failure::Lost)?;
+    stream.flush().await.map_err(|_| Failure::Lost)?;
+    let mut lane = MessageBuffer::default();
+    let mut taken = std::mem::take(&mut answer.rest);
+    let mut makings = all.iter();
+    let mut making = makings.next();
+    let (mut failed, mut read) = (Vec::new(), 0);
+    loop {
+        while !taken.is_empty() {
+            let space = lane.space();
+            let n = space.len().min(taken.len());
+            space[..n].copy_from_slice(&taken[..n]);
+            lane.fill(n);
+            taken.drain(..n);
+        }
+        let Some(current) = making else {
+            answer.rest.extend_from_slice(lane.unjudged());
+            return Ok(failed);
+        };
+        let header = match lane.front(|_| true).map_err(|_| Failure::Lost)? {
+            NextMessage::Whole(header) => header,
+            NextMessage::Nothing => {
+                let n = stream.read(lane.space()).await.map_err(|_| Failure::Lost)?;
+                read += n;
+                if n == 0 || read > MAX_REBUILD_ANSWER_BYTES {
+                    return Err(Failure::Lost);
+                }
+                lane.fill(n);
+                continue;
+            }
+            NextMessage::Large(_) | NextMessage::Part(_) => return Err(Failure::Lost),
+        };
+        let message = &lane.unjudged()[..header.total];
+        let body = &message[HEADER_BYTES..];
+        match header.tag {
+            b'Z' if current.fails && body != b"E" => return Err(Failure::Lost),
+            b'Z' => making = makings.next(),
+            b'S' => {
+                if let Some((name, rest)) = c_string(body)
+                    && let Some((value, _)) = c_string(rest)
+                {
+                    answer.params.push((name.to_vec(), value.to_vec()));
+                }
+            }
+            // It listens already.
+            b'A' => answer.rest.extend_from_slice(message),
+            b'E' if is_fatal(body) => return Err(Failure::Lost),
+            b'E' if current.fails => {}
+            b'E' if current.statement.is_some() => failed.extend(current.statement.clone()),
+            b'E' => {
+                let why = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
+                return Err(Failure::Refused { what: current.what.clone(), why });
+            }
+            // What makes the session's state anew changes it.
+            CONTROL if matches!(Control::parse(body), Some(Control::Executed(_) | Control::Holds { .. })) => {
+            }
+            CONTROL => return Err(Failure::Lost),
+            _ => {}
+        }
+        lane.remove(header.total);
+    }
+}

@@ -1,0 +1,295 @@
+//! What the text of a statement may do to its transaction, and whether it plainly turns the wait for the quorum off.
+//!
+//! Read in one pass. It errs towards caution: a request that might have committed something counts as one that did. What
+//! else a statement does is known from the catalog too ([`sql`](crate::sql)).
+
+mod prefilter;
+mod quorum;
+mod tokens;
+pub(crate) use tokens::{Token, Tokens, may_begin_statement};
+
+use aho_corasick::{AhoCorasick, AhoCorasickKind};
+use std::sync::LazyLock;
+
+/// What a text mentions. Bits of [`Marks`], by the index of the pattern.
+const PATTERNS: [&str; 7] =
+    ["synchronous_commit", "commit", "rollback", "abort", "prepare", "end", "set_config"];
+/// Longest pattern but one byte: what must be joined where a text is cut.
+const OVERLAP_BYTES: usize = 17;
+
+/// Longer texts are not cut into tokens to find out whether the word `end` in them ends a transaction.
+const MAX_EXAMINED_BYTES: usize = 16 * 1024;
+
+static SCANNER: LazyLock<Option<AhoCorasick>> = LazyLock::new(|| {
+    AhoCorasick::builder()
+        .ascii_case_insensitive(true)
+        .kind(Some(AhoCorasickKind::DFA))
+        .match_kind(aho_corasick::MatchKind::LeftmostLongest)
+        .build(PATTERNS)
+        .ok()
+});
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Marks(u32);
+
+impl Marks {
+    pub const SYNCHRONOUS_COMMIT: Marks = Marks(1);
+    const COMMIT: Marks = Marks(1 << 1);
+    const ROLLBACK: Marks = Marks(1 << 2);
+    const ABORT: Marks = Marks(1 << 3);
+    const PREPARE: Marks = Marks(1 << 4);
+    const END: Marks = Marks(1 << 5);
+    pub const SET_CONFIG: Marks = Marks(1 << 6);
+    /// Not of a pattern: the text may end a transaction by committing it.
+    pub const MAY_COMMIT: Marks = Marks(1 << 8);
+    /// Not of a pattern, and nothing to be careful about by itself: something stands behind a semicolon.
+    pub const SEVERAL: Marks = Marks(1 << 7);
+    /// Not of a pattern: who sent the text means to be in no transaction block behind it.
+    const LEAVES_BLOCK: Marks = Marks(1 << 9);
+
+    pub fn has(self, mark: Marks) -> bool {
+        self.0 & mark.0 != 0
+    }
+
+    /// Whether there is anything to be careful about.
+    pub fn any(self) -> bool {
+        self.0 & !Marks::SEVERAL.0 != 0
+    }
+
+    /// The text may end a transaction block, one way or the other.
+    pub fn may_end_block(self) -> bool {
+        [Marks::MAY_COMMIT, Marks::ROLLBACK, Marks::ABORT].iter().any(|mark| self.has(*mark))
+    }
+
+    /// The text is there to end a transaction block. Told apart from [`Marks::may_end_block`], which errs to the other side:
+    /// who is wrongly told that a block has ended has the rest of it committed piece by piece.
+    pub fn leaves_block(self) -> bool {
+        self.has(Marks::LEAVES_BLOCK)
+    }
+
+    fn add(&mut self, mark: Marks) {
+        self.0 |= mark.0;
+    }
+}
+
+/// Everything but the marks that are not of a pattern.
+#[inline]
+fn mentions(text: &[u8]) -> Marks {
+    let left = prefilter::sift(text);
+    let mut marks = if left.patterns { scan(text) } else { Marks::default() };
+    if left.several {
+        marks.add(Marks::SEVERAL);
+    }
+    marks
+}
+
+#[cold]
+fn scan(text: &[u8]) -> Marks {
+    let Some(scanner) = SCANNER.as_ref() else { return Marks(u32::MAX) };
+    let mut marks = Marks::default();
+    for found in scanner.find_iter(text) {
+        marks.0 |= 1 << found.pattern().as_u32();
+    }
+    marks
+}
+
+/// Reads the text of a Query or Parse message.
+#[inline]
+pub fn read(text: &[u8]) -> Marks {
+    let mut marks = mentions(text);
+    if marks.any() {
+        conclude(text, &mut marks);
+    }
+    marks
+}
+
+#[cold]
+fn conclude(text: &[u8], marks: &mut Marks) {
+    if may_commit(text, *marks) {
+        marks.add(Marks::MAY_COMMIT);
+    }
+    if marks.may_end_block() && text.len() <= MAX_EXAMINED_BYTES && tokens::leaves_block(text) {
+        marks.add(Marks::LEAVES_BLOCK);
+    }
+}
+
+/// Whether the text, sent inside a transaction block, may commit it, or end it and commit something after it.
+fn may_commit(text: &[u8], marks: Marks) -> bool {
+    marks.has(Marks::COMMIT)
+        || (marks.has(Marks::ROLLBACK) || marks.has(Marks::ABORT)) && tokens::has_several_statements(text)
+        || marks.has(Marks::PREPARE) && tokens::mentions_word(text, b"transaction")
+        || marks.has(Marks::END)
+            && (text.len() > MAX_EXAMINED_BYTES || tokens::may_begin_statement(text, b"end"))
+}
+
+/// Whether a statement is refused because it could set `synchronous_commit`.
+pub fn refuses(text: &[u8]) -> bool {
+    refuses_marked(text, read(text))
+}
+
+/// As [`refuses`], for a text already read.
+pub fn refuses_marked(text: &[u8], marks: Marks) -> bool {
+    marks.has(Marks::SYNCHRONOUS_COMMIT) && quorum::turns_off(text)
+}
+
+/// Whether the values of a Bind turn it off, where the first ones name settings and the others are whatever else is bound.
+pub fn refuses_values<'a>(names: &[&[u8]], others: impl IntoIterator<Item = &'a [u8]>) -> bool {
+    let mut others = others.into_iter().peekable();
+    names.iter().any(|name| name.eq_ignore_ascii_case(b"synchronous_commit"))
+        && (others.peek().is_none() || !others.all(quorum::is_safe))
+}
+
+/// Whether a startup parameter turns it off: by its name, or within `options`.
+pub fn refuses_parameter(name: &str, value: &str) -> bool {
+    const NAME: &str = "synchronous_commit";
+    if name.eq_ignore_ascii_case(NAME) {
+        return !quorum::is_safe(value.as_bytes());
+    }
+    let options = value.replace('\\', "").replace('-', "_").to_ascii_lowercase();
+    let weak = |behind: &str| {
+        let value = behind.trim_start_matches('=').split_ascii_whitespace().next().unwrap_or_default();
+        !quorum::is_safe(value.as_bytes())
+    };
+    name.eq_ignore_ascii_case("options") && options.split(NAME).skip(1).any(weak)
+}
+
+/// Whether startup parameters hide warnings from the client, and with them that of a cancelled commit.
+pub fn hides_warnings(parameters: &[(String, String)]) -> bool {
+    const NAME: &str = "client_min_messages";
+    let names_it = |text: &str| text.replace('-', "_").to_ascii_lowercase().contains(NAME);
+    parameters.iter().any(|(name, value)| {
+        name.eq_ignore_ascii_case(NAME) && tokens::hides_warnings(value.as_bytes())
+            || name.eq_ignore_ascii_case("options") && names_it(&value.replace('\\', ""))
+    })
+}
+
+/// Reads a text too large to be held, in the parts in which it arrives.
+#[derive(Debug, Default)]
+pub struct StreamedText {
+    tail: Vec<u8>,
+}
+
+impl StreamedText {
+    pub fn read(&mut self, part: &[u8]) -> Marks {
+        let mut marks = mentions(part);
+        self.tail.extend_from_slice(&part[..part.len().min(OVERLAP_BYTES)]);
+        marks.add(mentions(&self.tail));
+        if part.len() >= OVERLAP_BYTES {
+            self.tail.clear();
+            self.tail.extend_from_slice(&part[part.len() - OVERLAP_BYTES..]);
+        } else {
+            let excess = self.tail.len().saturating_sub(OVERLAP_BYTES);
+            self.tail.drain(..excess);
+        }
+        // What cannot be looked at whole is taken for what it might be.
+        if marks.has(Marks::COMMIT)
+            || marks.has(Marks::END)
+            || marks.has(Marks::ROLLBACK)
+            || marks.has(Marks::ABORT)
+            || marks.has(Marks::PREPARE)
+        {
+            marks.add(Marks::MAY_COMMIT);
+        }
+        marks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_guarded() {
+        assert!(refuses_parameter("synchronous_commit", "off"));
+        assert!(refuses_parameter("options", "-c synchronous_commit=off"));
+        assert!(refuses_parameter("options", "--synchronous-commit=off"));
+        assert!(refuses_parameter("options", "-c synchronous\\_commit=off"));
+        assert!(refuses_parameter("options", "-c synchronous_commit=on -c synchronous_commit=off"));
+        assert!(!refuses_parameter("synchronous_commit", "on"));
+        assert!(!refuses_parameter("options", "-c synchronous_commit=remote_apply"));
+        assert!(!refuses_parameter("application_name", "synchronous_commit"));
+        assert!(!refuses_parameter("options", "-c work_mem=1MB"));
+    }
+
+    #[test]
+    fn a_block_is_left_by_what_is_there_for_it() {
+        for text in [
+            "commit",
+            " /* x */ END;",
+            "ROLLBACK work",
+            "abort transaction and no chain",
+            "prepare transaction 'x'",
+            "update t set a = 1; commit; select 1",
+        ] {
+            assert!(read(text.as_bytes()).leaves_block(), "{text}");
+        }
+        for text in [
+            "update jobs set aborted = true, committed_at = now()",
+            "select 1 as commit",
+            "rollback to savepoint s",
+            "rollback work to s",
+            "commit and chain",
+            "commit; begin; insert into t values (1)",
+            "rollback prepared 'x'",
+            "prepare p as select 'commit'",
+            "create function f() returns int begin atomic select 1 as aborted; end",
+            r"select 'C:\'; commit --'",
+        ] {
+            assert!(!read(text.as_bytes()).leaves_block(), "{text}");
+        }
+    }
+
+    #[test]
+    fn commits_are_suspected() {
+        for text in [
+            "commit",
+            "COMMIT;",
+            "end",
+            " END work",
+            "select 1; end",
+            "/* x */ end",
+            "rollback; insert into t values (1)",
+            "prepare  transaction 'x'",
+            "commit and chain",
+        ] {
+            assert!(read(text.as_bytes()).has(Marks::MAY_COMMIT), "{text}");
+        }
+        for text in [
+            "select 1",
+            "rollback",
+            "ROLLBACK;",
+            "rollback to s",
+            "abort",
+            "select pending from calendar",
+            "select case when a then b end",
+            "prepare p as select 1",
+        ] {
+            assert!(!read(text.as_bytes()).has(Marks::MAY_COMMIT), "{text}");
+        }
+    }
+
+    #[test]
+    fn parameters_that_hide_warnings_are_found() {
+        let startup = |name: &str, value: &str| hides_warnings(&[(name.to_owned(), value.to_owned())]);
+        assert!(startup("client_min_messages", "error"));
+        assert!(startup("options", "-c client_min_messages=error"));
+        assert!(startup("options", "--client-min-messages=error"));
+        assert!(!startup("client_min_messages", "warning"));
+        assert!(!startup("application_name", "client_min_messages"));
+    }
+
+    #[test]
+    fn a_streamed_text_is_read_across_its_cuts() {
+        let text = b"select 1; set synchronous_commit = off";
+        for cut in 0..text.len() {
+            let mut streamed = StreamedText::default();
+            let first = streamed.read(&text[..cut]);
+            let second = streamed.read(&text[cut..]);
+            assert!(first.has(Marks::SYNCHRONOUS_COMMIT) || second.has(Marks::SYNCHRONOUS_COMMIT), "{cut}");
+        }
+        // A text of which only the parts are seen may be a PREPARE TRANSACTION.
+        assert!(StreamedText::default().read(b"prepare\ntransaction 'x'").has(Marks::MAY_COMMIT));
+        let mut streamed = StreamedText::default();
+        assert!(text.iter().any(|b| streamed.read(&[*b]).has(Marks::SYNCHRONOUS_COMMIT)));
+    }
+}
