@@ -1,10 +1,10 @@
-//! Cancel keys: a client may send its cancel request to any node.
+//! Cancel keys. A client may send its cancel request to any node.
 //!
 //! ```text
-//! secret := random (22 bits), node id modulo 1024 (10 bits), and from protocol 3.2 on: random (28 bytes)
+//! secret := random (22 bits), node id modulo 1024 (10 bits), since protocol 3.2: random (28 bytes)
 //! ```
-//! The process id is that of the real backend at login, so what `pg_backend_pid()` says fits. The node where the session
-//! entered knows where its backend is now; it is also the one that knows whether there is anything to cancel.
+//! The process id is that of the backend at login, so it matches `pg_backend_pid()`. The session's entry node
+//! knows where its backend is now and whether a request is in flight.
 
 use crate::gate::Gates;
 use crate::neighbours::Neighbours;
@@ -20,47 +20,44 @@ use tokio::time::Instant;
 
 const NODE_BITS: u32 = 10;
 const NODE_MASK: u32 = (1 << NODE_BITS) - 1;
-/// How long the one who asks for a cancel is kept waiting; a cancel that is held goes on without him.
+/// How long the cancelling client waits. A held cancel continues afterwards.
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
-/// How often it is looked at whether the session has another server.
+/// Interval between checks for a change of the session's backend.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A session that has none for longer, and does not wait for one either, has ended.
+/// A session that neither has nor awaits a backend for this many polls has ended.
 const MAX_LOOKS: u32 = 5;
 /// Random bytes that follow in a long secret.
 const LONG_TAIL_BYTES: usize = 28;
-/// A secret is drawn again when it is taken.
+/// Attempts to draw an unused secret.
 const MAX_DRAWS: usize = 16;
 
-/// The sessions that entered here, by their cancel keys. As many as are admitted.
+/// This node's sessions by cancel key. Admission control bounds its size.
 pub struct Cancels {
     peers: Arc<dyn Neighbours>,
     gates: Arc<Gates>,
     keys: Mutex<HashMap<(i32, u32), Registered>>,
 }
 
-/// A session whose key begins with that secret.
 struct Registered {
-    /// What a long secret has behind it.
+    /// The rest of a long secret.
     tail: Vec<u8>,
     slot: Arc<Slot>,
 }
 
-/// A session's key; it is forgotten with it.
+/// A session's key, unregistered on drop.
 pub struct CancelKey {
     cancels: Arc<Cancels>,
     pub pid: i32,
     head: u32,
-    /// As the client is told it.
+    /// As sent to the client.
     pub secret: Vec<u8>,
 }
 
-/// Cuts a secret into its head and what follows.
 fn cut(secret: &[u8]) -> Option<(u32, &[u8])> {
     let (head, tail) = secret.split_first_chunk::<4>()?;
     Some((u32::from_be_bytes(*head), tail))
 }
 
-/// Equality in a time that does not depend on where they differ.
 fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0u8, |differ, (a, b)| differ | (a ^ b)) == 0
 }
@@ -74,7 +71,7 @@ impl Cancels {
         Arc::new(Cancels { peers, gates, keys: Mutex::default() })
     }
 
-    /// A key for a session, long if its client takes long ones.
+    /// Creates a key; `long` if the client's protocol version allows it.
     pub fn register(self: &Arc<Self>, pid: i32, long: bool, slot: &Arc<Slot>) -> CancelKey {
         let mut keys = self.keys.lock();
         let draw = || rand::random::<u32>() & !NODE_MASK | node_part(self.peers.me());
@@ -92,7 +89,7 @@ impl Cancels {
         CancelKey { cancels: Arc::clone(self), pid, head, secret }
     }
 
-    /// A client of this node asks for a cancel. Nobody is told whether there was something to cancel.
+    /// Handles a client's CancelRequest. The client never learns whether it had an effect.
     pub async fn cancel(&self, pid: i32, secret: &[u8]) {
         let Some((head, _)) = cut(secret) else { return };
         if node_part(self.peers.me()) == head & NODE_MASK && self.cancel_here(pid, secret).await {
@@ -105,7 +102,7 @@ impl Cancels {
         }
     }
 
-    /// Cancels what that session is doing, wherever its backend is. False: it is not known here.
+    /// Cancels the session's request, wherever its backend is. Returns false for an unknown key.
     pub async fn cancel_here(&self, pid: i32, secret: &[u8]) -> bool {
         let Some((head, tail)) = cut(secret) else { return false };
         let known = self
@@ -119,13 +116,13 @@ impl Cancels {
         true
     }
 
-    /// Cancels what a session that entered here is doing.
+    /// Cancels the request of a session that entered at this node.
     pub async fn cancel_session(&self, slot: &Slot) {
         if slot.cancel_waiting() {
             return;
         }
-        // Looked at before the session is held up: cancels that come all the time must not keep it from going on. One at a
-        // time is enough, because the session begins nothing new meanwhile.
+        // Checked before blocking the session, so that a stream of cancels cannot starve it. One cancel at a
+        // time suffices, because the session starts no request meanwhile.
         let asked_for = slot.activity();
         if !asked_for.is_busy() || slot.is_cancelling() {
             return;
@@ -134,7 +131,7 @@ impl Cancels {
         let mut looks = 0;
         while slot.activity() == asked_for && Instant::now() < until {
             let Some(backend) = slot.backend() else {
-                // Between two servers, or at its end.
+                // The session is changing backends or ending.
                 looks += 1;
                 if slot.cancel_waiting() || looks > MAX_LOOKS {
                     return;
@@ -142,11 +139,11 @@ impl Cancels {
                 tokio::time::sleep(LOOK_EVERY).await;
                 continue;
             };
-            // A session that shares its servers keeps this one until the cancel has found out what it is for.
+            // A pooled session keeps this backend until the cancel completes.
             let keeps_server = slot.cancelling();
             tokio::select! {
                 () = self.cancel_backend(backend) => return,
-                // A node that stops may not answer, and there is nothing there to cancel any more.
+                // A stopping node may not answer, and has nothing left to cancel.
                 () = has_left(slot, backend) => {}
             }
             drop(keeps_server);
@@ -158,7 +155,7 @@ impl Cancels {
         if backend.node == self.peers.me() {
             if let Some(gate) = self.gates.find(backend.database) {
                 let cancelling = tokio::spawn(async move { gate.cancel(backend.pid, backend.secret).await });
-                // It goes on when we have stopped waiting.
+                // The task continues after the timeout.
                 let _ = tokio::time::timeout(CALL_DEADLINE, cancelling).await;
             }
         } else {
@@ -179,7 +176,6 @@ impl Cancels {
     }
 }
 
-/// Returns when the session is not at that backend any more.
 async fn has_left(slot: &Slot, backend: Backend) {
     while slot.backend() == Some(backend) {
         tokio::time::sleep(LOOK_EVERY).await;

@@ -1,8 +1,8 @@
-//! Certificates of clients: who signed them, and for which role they are.
+//! Verifies client certificates.
 //!
-//! A handshake ends before the client has said which logical server it wants, and each server has authorities of its
-//! own. So a handshake takes any certificate whose key the client shows to hold; what it is worth is decided here, when
-//! the server and the role are known.
+//! The TLS handshake ends before the client names its logical server, and each server has its own CAs. The
+//! handshake therefore accepts any certificate whose key the client holds; chain and role are verified here
+//! later.
 
 use crate::codec::reply::ErrorReply;
 use quorate_model::ClientAuth;
@@ -18,7 +18,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureS
 use std::sync::Arc;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Certificates that are no authorities for clients. Safe to show.
+/// Why a `client_ca` value is unusable. Safe to show.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadAuthorities {
     #[error("there is no certificate in it")]
@@ -29,10 +29,10 @@ pub enum BadAuthorities {
     Unusable { number: usize, reason: String },
 }
 
-/// Why a client's certificate does not let it in.
+/// Why a client's certificate is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadCertificate {
-    #[error("it has shown none")]
+    #[error("the client presented none")]
     None,
     #[error("{0}")]
     NotTrusted(String),
@@ -42,7 +42,7 @@ pub enum BadCertificate {
     OtherRole(String),
 }
 
-/// Who signs the certificates of a server's clients.
+/// The CAs that sign a logical server's client certificates.
 #[derive(Debug)]
 pub struct ClientAuthorities {
     verifier: Arc<dyn ClientCertVerifier>,
@@ -54,7 +54,7 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 impl ClientAuthorities {
-    /// Reads PEM; everything in it must be a certificate that can sign.
+    /// Parses PEM, which must contain only CA certificates.
     pub fn parse(pem: &str) -> Result<ClientAuthorities, BadAuthorities> {
         let certificates: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(pem.as_bytes())
             .collect::<Result<_, _>>()
@@ -77,12 +77,12 @@ impl ClientAuthorities {
         Ok(ClientAuthorities { verifier, names })
     }
 
-    /// The authorities' names, and until when they are valid.
+    /// Subject and expiry date of each CA.
     pub fn names(&self) -> &[String] {
         &self.names
     }
 
-    /// Whether one of them has signed for that role, as PostgreSQL's `verify-full`: the common name is the role.
+    /// Like PostgreSQL's `verify-full`: the chain is trusted and the common name is the role.
     fn vouch_for(
         &self,
         role: &str,
@@ -103,8 +103,8 @@ impl ClientAuthorities {
     }
 }
 
-/// Whether a client that wants to be `role` has to know the password, by what its server asks of clients and by the
-/// certificates that it has shown. An error: it may not come, whatever it knows.
+/// Whether the client must also give a password, given the server's `client_auth` and the client's chain. An
+/// error rejects the login regardless of the password.
 pub fn needs_password(
     auth: ClientAuth,
     client_ca: &str,
@@ -119,7 +119,7 @@ pub fn needs_password(
     };
     match auth {
         ClientAuth::Password => Ok(true),
-        // A client may show one that it has for somebody else.
+        // The client may present a certificate meant for another role or server.
         ClientAuth::Either => Ok(chain.is_empty() || shown().is_err()),
         ClientAuth::Certificate => shown().map(|()| false),
         ClientAuth::Both => shown().map(|()| true),
@@ -127,9 +127,9 @@ pub fn needs_password(
 }
 
 impl BadCertificate {
-    /// What the client is told; in PostgreSQL's words.
+    /// The error for the client, in PostgreSQL's wording.
     pub fn reply(&self, role: &str) -> ErrorReply {
-        let hint = "Connect with TLS and with a certificate whose common name is the role (sslcert, sslkey), signed by who the server's client_ca names.";
+        let hint = "Connect with TLS and with a certificate whose common name is the role (sslcert, sslkey), signed by a CA in the server's client_ca.";
         match self {
             BadCertificate::None => {
                 ErrorReply::fatal("28000", "connection requires a valid client certificate").hint(hint)
@@ -143,7 +143,7 @@ impl BadCertificate {
     }
 }
 
-/// Takes any certificate in a handshake, and sees that the client holds its key.
+/// Accepts any certificate during the handshake, but verifies that the client holds its key.
 #[derive(Debug)]
 pub struct AnyCertificate(WebPkiSupportedAlgorithms);
 
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_server_asks_of_its_clients() {
+    fn client_auth_decides_whether_a_password_is_needed() {
         let ours = ca("ours");
         let (good, other) = ([ours.signs(&["app"], |_| ())], [ours.signs(&["else"], |_| ())]);
         let needs = |auth, chain: &[CertificateDer<'_>]| needs_password(auth, &ours.pem, chain, "app", now());
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_authority_is_told() {
+    fn unusable_authorities_are_reported() {
         let ours = ca("ours");
         assert_eq!(ClientAuthorities::parse("").unwrap_err(), BadAuthorities::Empty);
         assert!(matches!(

@@ -1,4 +1,4 @@
-//! What the proxy is told at its start, and the limits it keeps.
+//! Configuration and limits of the proxy.
 
 use crate::tls::ClientTls;
 use quorate_model::NodeId;
@@ -11,26 +11,26 @@ pub struct ProxyConfig {
     pub node: NodeId,
     /// The client port.
     pub listen: SocketAddr,
-    /// Threads, each with sessions of its own; at least one.
+    /// Worker threads, each with its own sessions; at least one.
     pub workers: usize,
     /// How long a client waits for its database to have an open primary.
     pub hold: Duration,
-    /// Bytes set aside for requests of clients that wait, on this node.
+    /// Memory for the requests of waiting clients on this node.
     pub max_held_bytes: usize,
-    /// How many sessions of one logical server may begin in a second on this node.
+    /// Per logical server, on this node.
     pub logins_per_second: u32,
-    /// Server connections that clients of databases in transaction mode share, on this node.
+    /// Limit of pooled server connections on this node.
     pub max_pooled: usize,
-    /// One of these that was connected to longer ago is closed when no client uses it.
+    /// Age at which an idle pooled connection is closed.
     pub server_lifetime: Duration,
-    /// How long the relay of a session that works alone looks for the next message before it sleeps.
+    /// How long the relay of the only active session polls for a message before it sleeps.
     pub busy_poll: Duration,
     /// Without it, TLS is not offered.
     pub tls: Option<Arc<ClientTls>>,
 }
 
 impl ProxyConfig {
-    /// The usual values.
+    /// The defaults.
     pub fn new(node: NodeId, listen: SocketAddr) -> Self {
         ProxyConfig {
             node,
@@ -47,42 +47,41 @@ impl ProxyConfig {
     }
 }
 
-/// Threads that relay sessions on this machine: one for two processors. What backends do for a message takes at least twice
-/// as long as passing it on, and the fewer threads have it to do, the more messages each finds when it is woken.
+/// One worker per two processors. A backend needs at least twice as long for a message as the relay, and
+/// fewer threads handle more messages per wake-up.
 pub fn usual_workers() -> usize {
     (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1)
 }
 
-/// Longest time for a client to say who it is, each step of it.
+/// Limit for each step of a login.
 pub const LOGIN_DEADLINE: Duration = Duration::from_secs(60);
 /// Connections of one worker that have not logged in yet.
 pub const MAX_LOGINS: usize = 2048;
-/// How long a client may be silent before the kernel asks whether it is still there, and how often it asks.
+/// TCP keepalive for clients: idle time and probe interval.
 pub const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
 pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-/// Packets before the startup message: one refused encryption after the other.
+/// Bounds repeated SSL and GSS requests before the startup message.
 pub const MAX_STARTUP_PACKETS: usize = 4;
 /// Largest SASL message.
 pub const MAX_SASL_BYTES: usize = 4 * 1024;
-/// How long a gate that is not open is waited for before the map is looked at again.
+/// How long a session waits for a gate to open before it rereads the map.
 pub const GATE_WAIT: Duration = Duration::from_secs(2);
-/// How long a gate at another node, whose replica is no longer the primary, may take to say how far it delivered what is
-/// in flight. Usually it does within milliseconds; a node that is cut off never does.
+/// How long a former primary's gate may take to report how much it delivered. It usually takes milliseconds;
+/// a partitioned node never reports.
 pub const LAST_WORD: Duration = Duration::from_millis(500);
-/// How long a session is quiet before its server is asked what it holds: drivers that set several things one after the
-/// other are asked for once.
+/// Idle time before the session's state is queried, so that consecutive SETs need only one query.
 pub const INQUIRE_AFTER: Duration = Duration::from_millis(20);
-/// How long a session that enters a gate which has just opened waits until it is known what the database defines.
+/// How long a session waits for the first catalog read after its gate opened.
 pub const CATALOG_WAIT: Duration = Duration::from_millis(500);
-/// How long a client that has opened a transaction block may send nothing before the block is opened at its server.
+/// How long a deferred BEGIN waits for a statement before it is sent alone.
 pub const OPEN_AFTER: Duration = Duration::from_millis(2);
-/// How long a client waits for a server connection before it is told that it does.
+/// Wait for a pooled connection after which the client gets a notice.
 pub const TELL_WAIT_AFTER: Duration = Duration::from_secs(5);
-/// One tenant may have this part of the clients that wait on a node.
+/// One tenant may use 1/n of a node's places for waiting clients.
 pub const HOLD_PARTS: usize = 4;
 /// Between attempts to find a server for a client that only listens.
 pub const LISTEN_PAUSE: Duration = Duration::from_millis(250);
-/// Pause before the same place is tried again.
+/// Pause before the same primary is tried again.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Longest time to connect to a server and to start a session there.
 pub const ATTACH_DEADLINE: Duration = Duration::from_secs(10);
@@ -90,17 +89,17 @@ pub const ATTACH_DEADLINE: Duration = Duration::from_secs(10);
 pub const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// Longest wait for a barrier after a cancelled commit.
 pub const BARRIER_DEADLINE: Duration = Duration::from_secs(30);
-/// The same, behind a transaction whose outcome is asked for. Shorter than a call between proxies.
+/// The same for an outcome query. Shorter than [`CALL_DEADLINE`].
 pub const FATE_BARRIER_DEADLINE: Duration = Duration::from_secs(3);
-/// Bytes that a lost server had said and that may not leave, which are looked through for answers to our questions.
+/// Limit of a lost backend's withheld output that is searched for replies to the proxy's queries.
 pub const MAX_REST_BYTES: usize = 16 * 1024;
-/// Longest time for a client to take our last words.
+/// Limit for the last write before a connection closes.
 pub const FAREWELL_DEADLINE: Duration = Duration::from_secs(5);
-/// How long a client that we have closed may go on sending.
+/// How long a client's input is discarded after the proxy closed its side.
 pub const LINGER: Duration = Duration::from_secs(1);
 /// Largest answer of a server to a startup message.
 pub const MAX_ANSWER_BYTES: usize = 64 * 1024;
-/// Largest answer of a server to everything that is made anew for a session.
+/// Largest total reply to the statements that restore a session.
 pub const MAX_REBUILD_ANSWER_BYTES: usize = 4 * 1024 * 1024;
 /// How long sessions have to end when the node stops.
 pub const STOP_GRACE: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
-//! The proxy of a node without threads and ports of its own: clients and other nodes are brought to it. For simulations;
-//! everything behind the first byte is the same.
+//! A proxy without threads and ports, for simulations. The caller supplies streams; the rest is production
+//! code.
 
 use crate::config::{MAX_LOGINS, ProxyConfig};
 use crate::gate::Gates;
@@ -24,7 +24,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Works on the runtime that this is called in.
+    /// Runs on the current runtime.
     pub fn start(
         config: ProxyConfig,
         map: watch::Receiver<Arc<PartitionMap>>,
@@ -33,7 +33,7 @@ impl Entry {
         stop: CancellationToken,
     ) -> Entry {
         let node = config.node;
-        // Everybody is admitted.
+        // No session limit.
         let admission = Admission::new(u32::MAX, u32::MAX);
         let shared = share(config, map, peers, Arc::clone(&gates), admission, stop);
         look_after(&shared);

@@ -1,7 +1,7 @@
-//! What is known of the database behind a gate: read when it opens, and again when something may have been defined.
+//! The cached catalog of a gate's database, invalidated by DDL.
 //!
-//! No statement waits for that. While something is being defined, and until a reading that began afterwards has ended,
-//! nothing is known for certain. [`Presumed`] is what there is then.
+//! Statements never wait for it. It is unknown from the start of DDL until a read that began afterwards
+//! completes; sessions use [`PresumedCatalog`] meanwhile.
 
 use crate::sql::Catalog;
 use arc_swap::ArcSwap;
@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What the database may define: as it was read last, and what has been mentioned since.
+/// The last catalog read, plus the variables that DDL has mentioned since.
 #[derive(Debug, Default)]
 pub struct Presumed {
     pub catalog: Arc<Catalog>,
-    /// Variables of an application's own that something may make. PostgreSQL lists them nowhere.
+    /// Custom variables that database objects may set. PostgreSQL does not list them.
     pub variables: Vec<Box<[u8]>>,
 }
 
@@ -28,13 +28,12 @@ struct Known {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// How many are defining something.
+    /// Live [`DdlGuard`]s.
     defining: u32,
-    /// Counts what makes a reading that has begun worthless.
+    /// Counts the events that invalidate a read in progress.
     changes: u64,
     /// The generation of the gate whose database is read.
     generation: u64,
-    /// What is presumed while nothing is known.
     presumed: Arc<Presumed>,
 }
 
@@ -43,13 +42,13 @@ struct Inner {
 pub struct KnownCatalog {
     known: ArcSwap<Known>,
     inner: Mutex<Inner>,
-    /// Counts what those who read have to look at.
+    /// Wakes the task that reads the catalog.
     pub(crate) wake: watch::Sender<u64>,
     /// The generation whose database was read at least once.
     pub(crate) begun: watch::Sender<u64>,
 }
 
-/// Something is being defined. While this exists, and until the catalog was read again, nothing is known.
+/// Marks DDL in progress. The catalog is unknown until this is dropped and it was read again.
 #[derive(Debug)]
 pub struct Defining(Arc<KnownCatalog>);
 
@@ -64,28 +63,26 @@ impl Drop for Defining {
 }
 
 impl KnownCatalog {
-    /// A number that is another one as soon as the catalog may have changed, and what is known. Cheap: asked for every
-    /// statement.
+    /// The catalog, if known, and a version that changes whenever it may have. Called for every statement.
     pub fn current(&self) -> (u64, Option<Arc<Catalog>>) {
         let known = self.known.load();
         (known.number, known.catalog.clone())
     }
 
-    /// As [`KnownCatalog::current`], and what goes beyond it while that is nothing.
+    /// The best guess while [`KnownCatalog::current`] has no catalog.
     pub fn presumed(&self) -> Arc<Presumed> {
         Arc::clone(&self.known.load().presumed)
     }
 
-    /// Waits until the database of that generation was read for the first time: what a session does there before is known
-    /// by half.
+    /// Waits for the generation's first read. Effects of earlier statements are only partly known.
     pub async fn until_read(&self, generation: u64, limit: Duration) {
         let mut begun = self.begun.subscribe();
-        // The sender is a part of this. Whoever waits in vain goes on with what is presumed.
+        // After a timeout the session continues with the presumed catalog.
         let _ = tokio::time::timeout(limit, begun.wait_for(|read| *read >= generation)).await;
     }
 
-    /// A statement that may define something goes to the server, or the end of a transaction in which one did. `mentions`:
-    /// the variables in what it defines.
+    /// Called when possible DDL, or the end of its transaction, is sent. `mentions`: the variables in its
+    /// text.
     pub fn define(self: &Arc<Self>, mentions: &[Box<[u8]>]) -> Defining {
         let mut inner = self.inner.lock();
         inner.defining += 1;
@@ -99,7 +96,7 @@ impl KnownCatalog {
         Defining(Arc::clone(self))
     }
 
-    /// The server is not the one that was read.
+    /// Discards the catalog, because the instance changed.
     pub(crate) fn end_generation(&self) {
         let mut inner = self.inner.lock();
         inner.generation = 0;
@@ -115,13 +112,13 @@ impl KnownCatalog {
     }
 
     fn publish(&self, inner: &Inner, catalog: Option<Arc<Catalog>>) {
-        // Of no other gate's either: sessions remember by it what their statements do.
+        // Unique across gates, because sessions cache statement effects under it.
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         self.known.store(Arc::new(Known { number, catalog, presumed: Arc::clone(&inner.presumed) }));
     }
 
-    /// Whether nobody reads for that generation yet; from now on somebody does.
+    /// Returns true if the caller must start the reader for this generation.
     pub(crate) fn begin_generation(&self, generation: u64) -> bool {
         let mut inner = self.inner.lock();
         let begins = inner.generation != generation;
@@ -129,13 +126,13 @@ impl KnownCatalog {
         begins
     }
 
-    /// The changes that a reading which begins now knows of. None: somebody is defining something.
+    /// The change count at the start of a read. None while DDL is in progress.
     pub(crate) fn begin_reading(&self) -> Option<u64> {
         let inner = self.inner.lock();
         (inner.defining == 0).then_some(inner.changes)
     }
 
-    /// Whether what was read since then holds.
+    /// Stores a read and returns whether it is still valid.
     pub(crate) fn end_reading(&self, since: u64, generation: u64, catalog: Catalog) -> bool {
         let mut inner = self.inner.lock();
         if inner.generation != generation {
@@ -145,7 +142,7 @@ impl KnownCatalog {
         let mut variables = catalog.variables();
         let catalog = Arc::new(catalog);
         if !holds {
-            // What was mentioned since may not be in it.
+            // The read may lack variables that were mentioned since it began.
             variables.extend(inner.presumed.variables.iter().cloned());
             variables.sort_unstable();
             variables.dedup();
@@ -181,7 +178,7 @@ mod tests {
         assert!(!catalog.end_reading(since, 1, Catalog::default()), "it began before");
 
         let since = catalog.begin_reading().unwrap();
-        // Defined and done while it was read.
+        // DDL starts and ends during the read.
         drop(catalog.define(&[]));
         assert!(!catalog.end_reading(since, 1, Catalog::default()));
         assert!(!catalog.presumed().variables.is_empty());

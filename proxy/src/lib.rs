@@ -1,20 +1,20 @@
-//! The way of clients to their databases: the client port of each node, and the gates in front of its Postgres instances.
+//! The path from clients to their databases: each node's client port, and the gates in front of its
+//! PostgreSQL instances.
 //!
-//! An application connects to any node and cannot tell it from Postgres, except that its session outlives the server
-//! it talks to. The proxy relays bytes as they came and looks at message headers only; what it knows of a session (what is
-//! in flight, what the server keeps for it) decides what the client is told when the primary is lost.
+//! An application connects to any node as it would to PostgreSQL, but its session outlives its backend. The
+//! proxy forwards bytes unchanged where it can. It tracks requests and session state to decide what the
+//! client sees when the primary is lost.
 //!
 //! ```text
-//! client -> session (entry node) -> gate (primary's node) -> Postgres
-//!             scram, route,           lease at the way out,
-//!             guard, survive          commit safety, park
+//! client -> session (entry node) -> gate (primary's node) -> PostgreSQL
 //! ```
 //!
-//! **Never**: a success that is not on a quorum; a byte of Postgres after the lease lapsed or the gate closed; a
-//! connection closed without an ErrorResponse where one can be put; an unbounded buffer, wait or queue.
+//! The proxy never reports a commit that is not on a quorum, never releases output after the lease expired or
+//! the gate closed, sends an ErrorResponse before closing wherever possible, and bounds every buffer, wait
+//! and queue.
 //!
-//! Pure: [`wire`], [`guard`], [`route`], [`scram`], [`certificate`]. Around them: `relay` (moves bytes), `session` (a client's life),
-//! `gate` (who may pass), `listener` (threads and the port).
+//! Each module uses only later ones: `listener` (threads and port), `session` (login and failover), `pool`,
+//! `relay` (the message loop), `backend`, `gate`, [`protocol`] (pure features), [`sql`], [`pipe`], [`codec`].
 
 mod backend;
 mod cancel;

@@ -1,4 +1,5 @@
-//! The client port: one listener and one runtime a worker thread, so that a session's sockets stay on one core.
+//! The client port. Each worker thread has its own listener and runtime, so a session's sockets stay on one
+//! thread.
 
 use crate::cancel::Cancels;
 use crate::codec::reply::ErrorReply;
@@ -29,11 +30,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Connections that the kernel keeps for a worker.
 const BACKLOG: i32 = 1024;
-/// Pause after the kernel could not hand over a connection (out of descriptors).
+/// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How often ending sessions are counted when the node stops.
 const STOP_LOOK: Duration = Duration::from_millis(20);
 
 /// The proxy of a node: it serves until its token is cancelled.
@@ -44,7 +43,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Listens at once; also takes gate streams and questions of other nodes from here on.
+    /// Starts serving clients, and gate streams and requests from other nodes.
     pub fn start(
         config: ProxyConfig,
         map: watch::Receiver<Arc<PartitionMap>>,
@@ -81,7 +80,7 @@ impl Proxy {
         Ok(Proxy { address, shared, threads })
     }
 
-    /// Where it listens: with the port that was chosen, if the configuration left that open.
+    /// The bound address, with the actual port if port 0 was configured.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -91,12 +90,12 @@ impl Proxy {
         self.shared.routes.sessions()
     }
 
-    /// The pools of databases in transaction mode, on this node; and why sessions of each keep a server.
+    /// This node's pools, and the reason of each pinned session.
     pub fn pools(&self) -> (Vec<PoolRow>, Vec<(DatabaseId, Box<str>)>) {
         self.pools_teller()()
     }
 
-    /// What tells [`Proxy::pools`] at any time.
+    /// [`Proxy::pools`] as a closure.
     pub fn pools_teller(
         &self,
     ) -> impl Fn() -> (Vec<PoolRow>, Vec<(DatabaseId, Box<str>)>) + Send + Sync + use<> {
@@ -104,8 +103,8 @@ impl Proxy {
         move || (shared.pools.rows(), shared.routes.pinned())
     }
 
-    /// Has all nodes replace the server connections of a database, without a client noticing. Returns the nodes that have
-    /// not answered.
+    /// A closure that makes all nodes transparently replace a database's server connections. It returns the
+    /// nodes that did not answer.
     pub fn reconnecter(
         &self,
     ) -> impl Fn(DatabaseId) -> BoxFuture<'static, Vec<NodeId>> + Send + Sync + use<> {
@@ -116,7 +115,7 @@ impl Proxy {
         }
     }
 
-    /// Waits for the workers; only after the token was cancelled does that end. Blocks.
+    /// Blocks until the workers exit, which requires cancelling the token.
     pub fn join(self) {
         for thread in self.threads {
             if thread.join().is_err() {
@@ -126,7 +125,7 @@ impl Proxy {
     }
 }
 
-/// What sessions share, which also answers the questions of other nodes from here on.
+/// Also registers the service for other nodes' requests.
 pub fn share(
     config: ProxyConfig,
     map: watch::Receiver<Arc<PartitionMap>>,
@@ -150,7 +149,7 @@ pub fn share(
     shared
 }
 
-/// Begins what is done once a node: sessions follow the map, gates are audited, pools are swept.
+/// Starts the per-node tasks: following the map, auditing gates and sweeping pools.
 pub fn look_after(shared: &Arc<Shared>) {
     let (routes, map, stop) = (Arc::clone(&shared.routes), shared.map.clone(), shared.stop.clone());
     tokio::spawn(audit::run(Arc::clone(&shared.gates), map.clone(), stop.clone()));
@@ -175,7 +174,7 @@ fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-/// One worker's life. The first also follows the map for all of them.
+/// A worker's accept loop. The first worker also runs the background tasks.
 async fn work(shared: Arc<Shared>, listener: std::net::TcpListener, is_first: bool) {
     if is_first {
         look_after(&shared);
@@ -206,7 +205,7 @@ async fn work(shared: Arc<Shared>, listener: std::net::TcpListener, is_first: bo
 
 fn accept(shared: &Arc<Shared>, logins: &Arc<Semaphore>, tcp: TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
-    // Without it, answers would wait for acknowledgements.
+    // Nagle's algorithm would delay replies.
     let set = tcp.set_nodelay(true).and_then(|()| SockRef::from(&tcp).set_tcp_keepalive(&keepalive));
     match (set, Arc::clone(logins).try_acquire_owned()) {
         (Ok(()), Ok(login)) => {

@@ -1,4 +1,4 @@
-//! What sessions need of the other nodes: calls, and streams to the gates there. A simulation has its own.
+//! Calls and gate streams to other nodes. The simulator has its own implementation.
 
 use crate::pipe::stream::Stream;
 use async_trait::async_trait;

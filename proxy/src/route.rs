@@ -1,4 +1,4 @@
-//! Where a session belongs: from what a client says to a database, and from a database to its primary. Pure.
+//! Resolves a client's names to a database, and a database to its primary. Pure.
 
 use crate::codec::reply::ErrorReply;
 use quorate_model::{Database, DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId, ServerId};
@@ -15,7 +15,7 @@ pub struct Target {
     pub user: String,
     /// The database's name inside the instance.
     pub name: String,
-    /// From this the salts of roles that do not exist are made; clients never see it.
+    /// Seeds the salts of nonexistent roles. Never sent to clients.
     pub mock_secret: Vec<u8>,
 }
 
@@ -66,7 +66,7 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
         Some((user, server)) => (user, Some(server)),
         None => (user, None),
     };
-    // A database that was not named is named after the user.
+    // The database name defaults to the user name, including its `@server`.
     let asked_name =
         asked.strip_suffix(&by_user.map(|s| format!("@{s}")).unwrap_or_default()).unwrap_or(asked);
     let (name, by_name) = match asked_name.split_once('.') {
@@ -131,9 +131,9 @@ pub enum Place {
         replica: ReplicaId,
         epoch: Epoch,
     },
-    /// Nowhere yet: the phase says why.
+    /// No primary; holds the name of the phase.
     Nowhere(&'static str),
-    /// The database is no more.
+    /// The database was dropped.
     Gone,
 }
 
@@ -148,7 +148,7 @@ pub fn place(map: &PartitionMap, database: DatabaseId) -> Place {
     }
 }
 
-/// What a phase means for somebody who waits.
+/// The name of the database's phase, for errors.
 pub fn phase_of(map: &PartitionMap, database: DatabaseId) -> &'static str {
     map.databases.get(&database).map_or("dropped", |d| d.phase.name())
 }
@@ -159,8 +159,8 @@ pub struct Primary {
     pub node: NodeId,
     pub replica: ReplicaId,
     pub epoch: Epoch,
-    /// In which its gate took a session in: this one, or a later one that the map did not know yet. A transaction id of the
-    /// session is of that reign.
+    /// The epoch in which the gate admitted the session, possibly newer than `epoch`. The session's
+    /// transaction ids belong to its term.
     pub entered: Epoch,
 }
 

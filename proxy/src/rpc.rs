@@ -1,4 +1,4 @@
-//! What proxies ask each other (`Service::Proxy`).
+//! Requests between proxies (`Service::Proxy`), and a gate's answers to them.
 
 use crate::config::FATE_BARRIER_DEADLINE;
 use crate::gate::queries::{Fate, RoleRecord};
@@ -10,16 +10,16 @@ use tokio::time::Instant;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Question {
-    /// What a login role of that database, which has this name in its instance, is checked against.
+    /// Reads a login role. `name` is the database's name inside its instance.
     Role { database: DatabaseId, role: String, name: String },
     /// A client asked another node to cancel a session that entered here.
     Cancel { pid: i32, secret: Vec<u8> },
     /// Cancel what a backend here is doing.
     CancelBackend { database: DatabaseId, pid: i32, secret: u32 },
-    /// What became of a transaction that a primary of the reign of `since` was committing, asked of the primary of the
-    /// reign of `epoch` or a later one.
+    /// The outcome of a transaction from the term of `since`. The primary must be in the term of `epoch` or
+    /// later.
     Fate { database: DatabaseId, epoch: Epoch, since: Epoch, id: u64 },
-    /// Replace the server connections of that database which this node has for its clients.
+    /// Replaces this node's server connections to the database.
     Reconnect { database: DatabaseId },
 }
 
@@ -34,13 +34,12 @@ pub enum Reply {
 
 impl Reply {
     pub fn parse(bytes: &[u8]) -> Result<Reply, Fault> {
-        // A node of a former version leaves out the settings at the end of a role's record.
+        // Older nodes omit the settings at the end of a role record.
         decode(bytes).or_else(|fault| decode(&[bytes, &encode(&"")].concat()).map_err(|_| fault))
     }
 }
 
-/// What the primary of a database here says. The answer is a result as any other: it leaves under a lease or a
-/// confirmation only.
+/// Answers from the local primary. Like any result, the answer needs a lease or confirmation.
 pub async fn answer(gates: &Gates, question: Question) -> Reply {
     let database = match &question {
         Question::Role { database, .. } | Question::Fate { database, .. } => *database,
@@ -58,7 +57,9 @@ pub async fn answer(gates: &Gates, question: Question) -> Reply {
     let generation = passing.generation;
     match ask(&gate, passing, question).await {
         Ok(reply) if gate.vouches(generation, Instant::now()).await => reply,
-        Ok(_) => Reply::NotOpen("nobody vouches for what the gate lets out".to_owned()),
+        Ok(_) => {
+            Reply::NotOpen("the primary has neither a lease nor a confirmation from its voters".to_owned())
+        }
         Err(why) => Reply::NotOpen(why),
     }
 }
@@ -78,8 +79,8 @@ async fn ask(gate: &Gate, passing: Passing, question: Question) -> Result<Reply,
         }
         Question::Fate { since, id, .. } => {
             let fate = gate.control.fate(generation, &socket, since, id).await.map_err(silent)?;
-            // Not after a promotion: what it found was on a quorum before the gate opened, and a barrier for each of
-            // the many who ask then would have them wait for one another.
+            // Commits from before a promotion were on a quorum when the gate opened. Barriers for them would
+            // serialise the many sessions that ask after a failover.
             if fate == Fate::CommittedHere
                 && !gate.control.barrier(generation, &socket, FATE_BARRIER_DEADLINE).await
             {
@@ -97,7 +98,6 @@ async fn ask(gate: &Gate, passing: Passing, question: Question) -> Result<Reply,
 mod tests {
     use super::*;
 
-    /// A node of a former version answers one of this version, and the other way round.
     #[test]
     fn a_role_is_read_by_the_version_before_and_after() {
         #[derive(Debug, PartialEq, Serialize, Deserialize)]

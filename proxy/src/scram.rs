@@ -1,9 +1,8 @@
-//! SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677; the channel binding is `tls-server-end-point` of RFC 5929),
-//! the server's side, against the verifier that the database itself holds.
+//! The server side of SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677; `tls-server-end-point` from
+//! RFC 5929). Pure.
 //!
-//! The server needs no password and no PBKDF2: the verifier holds what both can be checked with. Pure: the nonce is
-//! an argument. For a role that does not exist the exchange is the same, with a salt made from a secret that clients do
-//! not know, so that it cannot be told from a wrong password.
+//! It needs only the verifier stored in the database, so no password and no PBKDF2. A nonexistent role gets
+//! the same exchange with a salt derived from a secret, and looks like a wrong password.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -30,7 +29,7 @@ pub struct Verifier {
     salt: Vec<u8>,
     stored_key: Key,
     server_key: Key,
-    /// No password fits.
+    /// No password matches.
     mock: bool,
 }
 
@@ -46,7 +45,7 @@ pub enum ScramError {
     Malformed,
     #[error("client requires SCRAM channel binding, but it is not supported")]
     ChannelBinding,
-    /// The client thinks that this server has no channel binding, but it was offered: somebody has taken it out.
+    /// Channel binding was offered, but the client did not see the offer: it was removed in transit.
     #[error("SCRAM channel binding negotiation error")]
     Downgraded,
     #[error("SCRAM channel binding check failed")]
@@ -64,7 +63,6 @@ fn hmac(key: &[u8], parts: &[&[u8]]) -> Key {
     mac.finalize().into_bytes().into()
 }
 
-/// Equality in a time that does not depend on where they differ.
 fn same(a: &Key, b: &Key) -> bool {
     a.iter().zip(b).fold(0u8, |differ, (a, b)| differ | (a ^ b)) == 0
 }
@@ -98,14 +96,13 @@ impl Verifier {
     }
 }
 
-/// What the channel of a login can be bound to, and whether the client chose to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channel<'a> {
     /// There is nothing to bind to: PLUS was not offered.
     Unbound,
     /// PLUS was offered, the client chose the other mechanism.
     Declined,
-    /// The client chose PLUS; this is the end point that it must have seen.
+    /// The client chose PLUS and must prove this certificate hash.
     Bound(&'a [u8]),
 }
 
@@ -143,7 +140,7 @@ impl Exchange {
         if !authzid.is_empty() {
             return Err(ScramError::Malformed);
         }
-        // The name in it is ignored, as PostgreSQL does: the startup packet says who it is.
+        // Like PostgreSQL, ignore this name and use the startup packet's.
         let mut attributes = bare.split(',');
         let name = attributes.next().and_then(|a| a.strip_prefix("n="));
         let client_nonce = attributes.next().and_then(|a| a.strip_prefix("r="));
@@ -161,7 +158,7 @@ impl Exchange {
         Ok((exchange, server_first))
     }
 
-    /// Takes the client's last message; the value is the last answer, with which the server proves itself.
+    /// Verifies the client's final message and returns the server's signature.
     pub fn finish(self, client_final: &[u8]) -> Result<String, ScramError> {
         let text = std::str::from_utf8(client_final).map_err(|_| ScramError::Malformed)?;
         let (without_proof, proof) = text.rsplit_once(",p=").ok_or(ScramError::Malformed)?;
@@ -230,7 +227,7 @@ mod tests {
         assert_eq!(by(seen(), Channel::Declined), Err(ScramError::ChannelBinding));
         assert_eq!(by(ChannelBinding::unsupported(), Channel::Declined), Ok(()));
         assert_eq!(by(ChannelBinding::unsupported(), Channel::Bound(b"x")), Err(ScramError::Malformed));
-        // The client could, and was not offered it: fine without, a downgrade with.
+        // The client supports binding but saw no offer. That is a downgrade if one was made.
         assert_eq!(by(ChannelBinding::unrequested(), Channel::Unbound), Ok(()));
         assert_eq!(by(ChannelBinding::unrequested(), Channel::Declined), Err(ScramError::Downgraded));
     }

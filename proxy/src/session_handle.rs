@@ -1,4 +1,4 @@
-//! The handle by which others reach a session: gates and routes wake it, cancel requests find its backend.
+//! The handle through which other tasks wake a session and cancel requests find its backend.
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
@@ -6,7 +6,6 @@ use quorate_model::{DatabaseId, NodeId};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::task::Waker;
 
-/// Where the server process of a session is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backend {
     pub node: NodeId,
@@ -19,22 +18,22 @@ pub struct Backend {
 #[derive(Debug, Default)]
 pub struct Slot {
     waker: AtomicWaker,
-    /// Counts what a session has to look at.
+    /// Counts changes of the gate or route.
     signals: AtomicU32,
     /// The number of the request in flight, shifted by one; the lowest bit says that it is in flight.
     activity: AtomicU64,
-    /// Counts the moments for which the session waited, see `scheduling::delayed_wake`.
+    /// Identifies the current delayed wake-up; see `scheduling::delayed_wake`.
     moment: AtomicU32,
     /// Cancel requests that are on their way to the backend.
     cancelling: AtomicU32,
-    /// Whether the client waits for a server, and whether it has cancelled what it waits with.
+    /// 0, `WAITS` or `IS_CANCELLED`.
     waiting: AtomicU32,
     backend: Mutex<Option<Backend>>,
-    /// Why the session keeps its server although it shares them.
+    /// Why a pooled session is pinned to its backend.
     pinned: Mutex<Option<Box<str>>>,
 }
 
-/// A moment of a session's work.
+/// A session's request number and whether that request is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Activity(u64);
 
@@ -52,7 +51,7 @@ const WAITS: u32 = 1;
 const IS_CANCELLED: u32 = 2;
 
 impl Slot {
-    /// The client has a request and no server, as long as the value is kept.
+    /// Marks the session as waiting for a backend until the value is dropped.
     pub fn waiting(&self) -> Waiting<'_> {
         self.waiting.store(WAITS, Ordering::SeqCst);
         Waiting(self)
@@ -67,24 +66,23 @@ impl Slot {
         ends.is_ok()
     }
 
-    /// The session's task is woken when that changes.
+    /// A change wakes the session's task.
     pub fn is_wait_cancelled(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) == IS_CANCELLED
     }
 
-    /// The session's task will be woken from now on.
     #[inline]
     pub fn register(&self, waker: &Waker) {
         self.waker.register(waker);
     }
 
-    /// Something changed that the session has to look at.
+    /// Makes the session recheck its gate and route.
     pub fn signal(&self) {
         self.signals.fetch_add(1, Ordering::AcqRel);
         self.waker.wake();
     }
 
-    /// The session may try again what it could not do.
+    /// Makes the session retry a blocked step.
     pub fn wake(&self) {
         self.waker.wake();
     }
@@ -94,18 +92,18 @@ impl Slot {
         self.signals.load(Ordering::Acquire)
     }
 
-    /// The moment that the session waits for, if it does.
+    /// Identifies the current delayed wake-up.
     pub fn moment(&self) -> u32 {
         self.moment.load(Ordering::Relaxed)
     }
 
-    /// It waits for it no longer. Only the session itself says so.
+    /// Only the session's own task calls this.
     pub fn end_moment(&self) {
         self.moment.fetch_add(1, Ordering::Relaxed);
     }
 
-    // SeqCst, with `is_cancelling`: either whoever cancels sees that another request has begun, or whoever begins one
-    // sees that a cancel is on its way.
+    // SeqCst pairs with `is_cancelling`: either the canceller sees the new request, or the session sees the
+    // cancel.
     #[inline]
     pub fn set_activity(&self, activity: Activity) {
         self.activity.store(activity.0, Ordering::SeqCst);
@@ -115,7 +113,7 @@ impl Slot {
         Activity(self.activity.load(Ordering::SeqCst))
     }
 
-    /// While the value is kept, the session begins no request: a cancel that is on its way could hit it.
+    /// Blocks new requests until the value is dropped, because the cancel could hit them.
     pub fn cancelling(&self) -> Cancelling<'_> {
         self.cancelling.fetch_add(1, Ordering::SeqCst);
         Cancelling(self)
@@ -143,7 +141,6 @@ impl Slot {
     }
 }
 
-/// A wait for a server.
 pub struct Waiting<'a>(&'a Slot);
 
 impl Drop for Waiting<'_> {

@@ -1,7 +1,7 @@
-//! The certificate that clients see: read from files, and read again when they have changed, without a restart.
+//! The certificate for client connections, reloaded when its files change.
 //!
-//! Sessions that exist keep what they began with. A new pair that cannot be used is told in the log and the former one
-//! goes on: a renewal that goes wrong must not close the port.
+//! Existing sessions are unaffected. An unusable new pair is logged and the old one stays, so a failed
+//! renewal cannot close the port.
 
 use crate::certificate::AnyCertificate;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use x509_parser::signature_algorithm::SignatureAlgorithm;
 
 /// What a client that begins with TLS names (PostgreSQL documentation, "SSL Session Encryption").
 pub const ALPN: &[u8] = b"postgresql";
-/// How often the files are looked at, at most.
+/// Minimum interval between checks of the files.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Why there is no usable certificate.
@@ -31,16 +31,16 @@ pub enum TlsError {
     Unusable(#[from] rustls::Error),
 }
 
-/// What one certificate is served with.
+/// The TLS configurations for one certificate.
 pub struct Served {
     pub config: Arc<ServerConfig>,
-    /// The same, and the client is asked for its certificate.
+    /// Also requests a client certificate.
     pub asking: Arc<ServerConfig>,
     /// The channel binding `tls-server-end-point` (RFC 5929); none for signatures without a hash of their own.
     pub end_point: Option<Vec<u8>>,
 }
 
-/// When a file was written, as far as it shows.
+/// Detects changes of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stamp {
     modified: SystemTime,
@@ -51,7 +51,7 @@ struct Loaded {
     served: Arc<Served>,
     stamps: [Stamp; 2],
     looked: Instant,
-    /// The present files were found unusable, and that was told.
+    /// Avoids logging the same unusable files twice.
     told: Option<[Stamp; 2]>,
 }
 
@@ -69,7 +69,7 @@ impl ClientTls {
         Ok(Arc::new(ClientTls { chain: chain.to_owned(), key: key.to_owned(), loaded: Mutex::new(loaded) }))
     }
 
-    /// What a client that comes now is served with.
+    /// The configurations for a new connection.
     pub fn current(&self) -> Arc<Served> {
         let mut loaded = self.loaded.lock();
         if loaded.looked.elapsed() >= LOOK_EVERY {
@@ -79,7 +79,7 @@ impl ClientTls {
         Arc::clone(&loaded.served)
     }
 
-    /// As [`ClientTls::current`], for who binds nothing to the channel.
+    /// Like [`ClientTls::current`], for callers without channel binding.
     pub fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current().config)
     }
@@ -132,7 +132,7 @@ fn serve(chain: &Path, key: &Path) -> Result<Arc<Served>, TlsError> {
     Ok(Arc::new(Served { config: plain, asking: config(AnyCertificate::new())?, end_point }))
 }
 
-/// The hash of a certificate by the hash of its signature, where that is not older than SHA-256.
+/// Hashes a certificate with its signature's hash function, but at least SHA-256.
 fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let algorithm = match SignatureAlgorithm::try_from(&parsed.signature_algorithm) {

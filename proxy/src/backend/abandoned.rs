@@ -1,7 +1,7 @@
-//! A server whose client is gone: what it still does is cancelled, and its end is waited for.
+//! Cancels the work of a backend whose client is gone, and waits for it to exit.
 //!
-//! PostgreSQL notices only between two statements that nobody is there. Until then it takes up a process, and the place of the
-//! pool, or the room for a session, that it was started for stays taken: so these bound what runs, and not only who is there.
+//! PostgreSQL notices a lost client only between statements. The pool and session permits stay taken until
+//! then, so that they bound running backends and not just clients.
 
 use super::Server;
 use crate::config::FAREWELL_DEADLINE;
@@ -10,17 +10,15 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
-/// Pause behind the first cancel request; a client may have sent several statements, and a commit that waits for its quorum
-/// is not cancelled.
+/// Cancels are repeated: the client may have sent several statements, and a quorum wait is not cancelled.
 const CANCEL_AGAIN: Duration = Duration::from_millis(100);
 const CANCEL_SELDOM: Duration = Duration::from_secs(30);
-/// How often it is looked whether the gate still knows the server.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub struct Abandoned {
     pub server: Server,
-    /// It does something that nobody waits for.
+    /// A request is in flight whose result is no longer needed.
     cancels: bool,
 }
 
@@ -29,11 +27,11 @@ impl Abandoned {
         Abandoned { server, cancels }
     }
 
-    /// Until the server has ended. `cancel` asks for the end of what it does.
+    /// Returns when the backend has exited. `cancel` sends one cancel request.
     pub async fn end<F: Future<Output = ()>>(self, cancel: impl Fn() -> F) {
         let Server { mut stream, pass, .. } = self.server;
         let ended = async {
-            // It ends when it has nothing left to do. If it cannot be told, the stream is over.
+            // The backend exits when it reads EOF. An error means the stream is already closed.
             let _ = timeout(FAREWELL_DEADLINE, stream.shutdown()).await;
             let mut dropped = vec![0; 16 * 1024];
             while matches!(stream.read(&mut dropped).await, Ok(1..)) {}

@@ -14,25 +14,23 @@ use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 
-/// The side of Postgres.
 #[derive(Debug)]
 pub struct Server {
     pub stream: Stream,
-    /// Of the gate on this node; a remote one has its own.
+    /// None for a remote backend, whose gate holds the permit.
     pub pass: Option<Pass>,
-    /// Of one on this node, too.
+    /// None for a remote backend.
     pub postmaster: Option<Arc<Postmaster>>,
     pub socket: PathBuf,
-    /// When it was connected to.
+    /// Connection time.
     pub since: Instant,
     pub egress: Egress,
-    /// It takes no more bytes; what it has sent is still read.
+    /// Remaining output is still read.
     pub deaf: bool,
-    /// Bytes were written and not flushed.
     pub dirty: bool,
-    /// It was told that nothing more comes.
+    /// The write side was shut down.
     pub told_end: bool,
-    /// Its gate, at another node, tells what requests do to the session.
+    /// The remote gate reports the effects of requests.
     pub reports: bool,
 }
 
@@ -56,22 +54,21 @@ impl Server {
         }
     }
 
-    /// The position before which results may leave, of those that were received up to `received`. When not all may, the
-    /// session is woken when it is worth asking again, or when its server is over.
+    /// The stream offset up to which output may leave. If it is below `received`, a change or the backend's
+    /// exit wakes the session.
     #[inline]
     pub fn leaves_until(&mut self, received: u64) -> u64 {
         let (Some(pass), Some(postmaster)) = (&mut self.pass, &self.postmaster) else { return u64::MAX };
         let until = pass.leaves_until(received);
-        // Looked at last: it costs a system call, and a gate that is held has no use for it.
+        // Checked last, because it costs a system call.
         if until > 0 && postmaster.lives() { until } else { 0 }
     }
 }
 
-/// What every session brings along. A value of the startup packet goes before those of roles and databases, and is what
-/// RESET goes back to.
+/// Added to every startup packet, where they override role and database settings and become the RESET value.
 const OWN_PARAMETERS: [(&str, &str); 1] = [("synchronous_commit", "on")];
 
-/// Connects to the Postgres behind the gate, in `directory`, and says who it is for.
+/// Connects to the PostgreSQL whose socket is in `directory` and sends the startup message.
 pub async fn connect(
     pass: Pass,
     directory: PathBuf,
@@ -88,7 +85,7 @@ pub async fn connect(
         Ok::<_, io::Error>((stream, postmaster))
     };
     let (stream, postmaster) = timeout(ATTACH_DEADLINE, connecting).await??;
-    // While PostgreSQL starts the backend.
+    // Overlaps with the start of the backend.
     pass.gate().catalog.until_read(pass.generation(), CATALOG_WAIT).await;
     Ok(Server::local(stream, pass, postmaster, directory))
 }

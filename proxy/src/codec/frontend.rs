@@ -14,8 +14,7 @@ pub fn bound_count(values: &[u8]) -> u16 {
     count.map_or(0, |count| u16::from_be_bytes(*count))
 }
 
-/// The value of a parameter in a Bind message, of which this is what stands behind the statement's name. None: NULL, or cut
-/// off.
+/// A parameter's value; `rest` is the Bind body after the statement name. None: NULL or truncated.
 pub fn bound_value(mut rest: &[u8], wanted: u16) -> Option<&[u8]> {
     let mut number = || {
         let (bytes, tail) = rest.split_first_chunk::<2>()?;

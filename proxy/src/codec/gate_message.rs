@@ -1,10 +1,8 @@
-//! What a gate says to the node where a client entered, inside the byte stream of a session.
-//!
-//! A gate's stream carries the messages of Postgres as they come, and messages of our own: as its first (the gate is not
-//! open, or in which reign it is), and as its last (why the stream ends). Their tag is one that Postgres never sends:
+//! Messages from a gate to the entry node. They travel between PostgreSQL's messages, under a tag that it
+//! never uses:
 //!
 //! ```text
-//! control := 0x01, length u32 (counts itself), postcard(Control)
+//! message := 0x01, length u32 (counts itself), postcard(GateMessage)
 //! ```
 
 use quorate_model::{DatabaseId, Epoch};
@@ -12,61 +10,59 @@ use serde::{Deserialize, Serialize};
 
 pub const CONTROL: u8 = 0x01;
 
-/// What the sender of a [`Hello`] understands: a gate says to it only what it has asked for, because a daemon of a former
-/// version takes another message for a fault.
+/// Capability bits of a [`GateHandshake`]. A gate sends only announced messages, because older nodes reject
+/// others.
 pub mod understands {
-    /// [`Control::Entered`](super::Control::Entered)
+    /// [`GateMessage::Entered`](super::GateMessage::Entered)
     pub const ENTERED: u32 = 1;
-    /// [`Control::Executed`](super::Control::Executed)
+    /// [`GateMessage::Executed`](super::GateMessage::Executed)
     pub const EXECUTED: u32 = 2;
-    /// [`Control::Holds`](super::Control::Holds)
+    /// [`GateMessage::Holds`](super::GateMessage::Holds)
     pub const HOLDS: u32 = 4;
-    /// All that this version does.
+    /// The capabilities of this version.
     pub const ALL: u32 = ENTERED | EXECUTED | HOLDS;
 }
 
-/// The hello of a gate stream: whose session it is. The node that sends it has authenticated the client.
+/// Opens a gate stream for a client that the sender has authenticated.
 ///
-/// A field that is added comes last: a former version reads what is before it, and [`Hello::parse`] does without it.
+/// New fields go last: older nodes ignore them, and [`GateHandshake::parse`] must tolerate their absence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub database: DatabaseId,
-    /// The epoch in which the sender knows the primary: an older gate is not the one it looks for.
+    /// The sender's epoch. A gate in an older term refuses the session.
     pub epoch: Epoch,
     pub user: String,
     /// The name of the database inside the instance.
     pub name: String,
     pub parameters: Vec<(String, String)>,
-    /// Of the bits of [`understands`].
+    /// Bits from [`understands`].
     pub understands: u32,
 }
 
 impl Hello {
     pub fn parse(bytes: &[u8]) -> Result<Hello, quorate_transport::Fault> {
         quorate_transport::decode(bytes).or_else(|fault| {
-            // Of a version that says nothing of what it understands.
+            // Older nodes send no capabilities.
             let nothing = quorate_transport::encode(&0u32);
             quorate_transport::decode(&[bytes, &nothing].concat()).map_err(|_| fault)
         })
     }
 }
 
-/// One that is added comes last, and is sent to those only who understand it.
+/// New variants go last and need a capability bit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Control {
-    /// Not here, or not open in that epoch: look at the map again.
+    /// The gate is missing or not open in that epoch. The entry node rereads the map.
     NotOpen { why: String },
-    /// The stream ends. `rest`: what the server said last and may not leave, for what of it answers a question of the
-    /// node where the client is.
+    /// The stream ends. `rest`: withheld output, only for finding replies to the entry node's own queries.
     Ended { why: String, end: End, delivered: u64, rest: Vec<u8> },
-    /// The session was taken in, by the gate of that reign: the map of who asked may know only an older one.
+    /// The session was admitted in this epoch, which may be newer than the entry node's map.
     Entered { epoch: Epoch },
-    /// What the requests that end with the next ReadyForQuery may have done to the session. Where they did nothing, nothing
-    /// is said; the first is said before any request, so that it is known that there will be others.
+    /// Effects of the requests that end with the next ReadyForQuery; omitted if there are none. An empty
+    /// report at the start announces that the gate sends them.
     Executed(Report),
-    /// What the server holds for the session, in its own messages: asked by the gate, because the session is about to leave it
-    /// and the node where the client is has not asked since something may have changed.
-    /// `kinds` and `names`: what it was asked for.
+    /// The rows of a state query that the gate ran before draining the session. `kinds` and `names`: what it
+    /// covered.
     Holds { kinds: u32, names: Vec<Box<[u8]>>, messages: Vec<u8> },
 }
 
@@ -75,11 +71,11 @@ pub enum Control {
 pub enum End {
     /// Between transactions, for a switchover.
     Released,
-    /// In the middle of its work, for a switchover that waited long enough.
+    /// During a transaction, at a switchover's deadline.
     Cut,
-    /// With its Postgres, or its gate.
+    /// PostgreSQL or the gate failed or closed.
     Lost,
-    /// By itself, and nothing of what it said is missing.
+    /// The backend exited, and all its output was received.
     Over,
 }
 
@@ -99,14 +95,14 @@ impl Control {
     }
 }
 
-/// What was executed, for whoever keeps the session's state: on this node, or at the node where it entered.
+/// Effects of executed statements, for the entry node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Bits of [`Effects`].
     pub effects: u32,
     pub settings: Vec<Box<[u8]>>,
     pub placeholders: Vec<Box<[u8]>>,
-    /// The catalog was not known: there may be more than is told here.
+    /// The catalog was unknown, so there may be more effects.
     pub unread: bool,
 }
 
@@ -123,7 +119,6 @@ mod tests {
         assert_eq!(Control::parse(b""), None);
     }
 
-    /// A node of a former version asks one of this version, and the other way round.
     #[test]
     fn a_hello_is_read_by_the_version_before_and_after() {
         #[derive(Debug, PartialEq, Serialize, Deserialize)]

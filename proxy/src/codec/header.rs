@@ -17,7 +17,7 @@ pub struct Header {
     pub total: usize,
 }
 
-/// A length that no message can have: what follows cannot be understood.
+/// An impossible length. The rest of the stream cannot be framed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid message length")]
 pub struct BadLength;

@@ -1,4 +1,4 @@
-//! The PostgreSQL protocol, as far as a relay has to know it. Pure: bytes in, decisions out.
+//! Encoding and decoding of PostgreSQL's and the gate's messages. Stateless.
 
 pub mod frontend;
 pub mod gate_message;

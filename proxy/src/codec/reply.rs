@@ -1,4 +1,4 @@
-//! Messages that the proxy itself says, and the fields of those that Postgres says.
+//! Builds messages and reads the fields of PostgreSQL's errors and notices.
 
 use super::header::c_string;
 
@@ -145,7 +145,7 @@ pub fn fields(mut body: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     })
 }
 
-/// An error of the server with other texts in these fields, or with fields that it does not have.
+/// Copies an ErrorResponse with these fields replaced or added.
 pub fn amended(error: &[u8], changes: &[(u8, &[u8])]) -> Vec<u8> {
     let changed = |field: u8| changes.iter().find(|(of, _)| *of == field).map(|(_, text)| *text);
     let mut out = Vec::with_capacity(error.len() + 128);

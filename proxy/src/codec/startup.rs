@@ -42,7 +42,7 @@ pub struct Startup {
 }
 
 impl Startup {
-    /// Whether something was asked for that is not spoken here: the client is to be told what is.
+    /// Whether the client requested an unsupported version or option.
     pub fn needs_negotiation(&self) -> bool {
         self.minor > NEWEST_MINOR || !self.unknown_options.is_empty()
     }
@@ -119,7 +119,7 @@ fn parse_parameters(mut body: &[u8], minor: u16) -> Result<Startup, BadStartup> 
         let (value, rest) = c_string(rest).ok_or(BadStartup::Layout)?;
         body = rest;
         let name = std::str::from_utf8(name).map_err(|_| BadStartup::Encoding)?;
-        // Whatever its encoding: as PostgreSQL does, which shows it to others.
+        // Like PostgreSQL, accept `application_name` in any encoding.
         let value = match std::str::from_utf8(value) {
             Ok(value) => value.to_owned(),
             Err(_) if name == "application_name" => {
@@ -131,7 +131,7 @@ fn parse_parameters(mut body: &[u8], minor: u16) -> Result<Startup, BadStartup> 
         match name {
             "user" => startup.user = value.to_owned(),
             "database" => startup.database = value.to_owned(),
-            // Off is what it is without being said.
+            // Not forwarded, because off is the default.
             "replication" => startup.replication = !is_false(value),
             _ if name.starts_with("_pq_.") => startup.unknown_options.push(name.to_owned()),
             _ => startup.parameters.push((name.to_owned(), value.to_owned())),

@@ -1,9 +1,9 @@
-//! Finds settings that could weaken commits and that no text shows: of roles, of databases, of functions.
+//! Finds settings of roles, databases and functions that could weaken commits. Statement texts do not show
+//! them.
 //!
-//! A role's or a database's `synchronous_commit` has no effect on sessions behind a gate, which bring their own value
-//! (see [`super::serve::connect`]); it is found all the same, because somebody made it. A role's
-//! `client_min_messages` above `warning` would hide the warning by which a cancelled wait for the quorum is known.
-//! Whatever is found makes the gate strict until it is gone, and is told in the log.
+//! Sessions override a role's or database's `synchronous_commit` in their startup packet, but it is reported
+//! anyway. A `client_min_messages` above `warning` would hide the warning of a cancelled quorum wait. Any
+//! finding is logged and makes the gate strict until it is removed.
 
 use super::queries::Finding;
 use super::{Gate, Gates};
@@ -14,12 +14,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How often an open gate's database is looked through.
+/// Ticks between audits of a database.
 const AUDIT_EVERY: u32 = 30;
-/// How often it is looked for gates that have opened since.
+/// Interval between checks for newly opened gates.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Looks through every open gate's database until `stop`, and through one that has just opened at once.
+/// Audits each gate's database when it opens and then periodically, until `stop`.
 pub async fn run(gates: Arc<Gates>, map: watch::Receiver<Arc<PartitionMap>>, stop: CancellationToken) {
     let mut tick = tokio::time::interval(LOOK_EVERY);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -36,7 +36,7 @@ pub async fn run(gates: Arc<Gates>, map: watch::Receiver<Arc<PartitionMap>>, sto
         let name_of = |gate: &Gate| map.borrow().databases.get(&gate.database()).map(|d| d.name.clone());
         let open = all.into_iter().filter_map(|gate| Some((gate.passing().ok()?, name_of(&gate)?, gate)));
         let open: Vec<_> = open.collect();
-        // First of all: sessions wait for it.
+        // The catalog comes first, because sessions wait for it.
         open.iter().for_each(|(passing, name, gate)| gate.follow_catalog(name, passing));
         for (passing, name, gate) in open {
             let (generation, left) = audited.entry(gate.database()).or_default();
@@ -51,7 +51,7 @@ pub async fn run(gates: Arc<Gates>, map: watch::Receiver<Arc<PartitionMap>>, sto
 }
 
 impl Gate {
-    /// Looks through the database of that name inside the instance. Where it cannot be, what was known stays.
+    /// Audits the database `name`. On failure the previous result stays in force.
     pub async fn audit(&self, name: &str) {
         let Ok(passing) = self.passing() else { return };
         let findings = match self.control.weakening_settings(&passing.socket, name).await {
@@ -66,7 +66,7 @@ impl Gate {
         match findings.first() {
             Some(Finding { of, setting }) => tracing::warn!(
                 database = %self.database(), of, setting, found = findings.len(),
-                "a setting could weaken commits; until it is gone, commits are acknowledged by what a quorum has"
+                "a setting could weaken commits; until it is gone, commits are strict"
             ),
             None => tracing::info!(database = %self.database(), "no setting weakens commits any more"),
         }

@@ -1,10 +1,10 @@
-//! Cancel requests at the gate: only for a request in flight, and not while it waits for the quorum.
+//! Delivers cancel requests, but only for a request in flight that is not waiting for the quorum.
 //!
-//! In that wait a cancel would not undo anything: the transaction is committed here, and only the knowledge would be lost
-//! (DESIGN §3 *A commit*). So it is held, and dropped when the request has ended by itself.
+//! During that wait the transaction is already committed locally, so a cancel would only make its outcome
+//! unknown (docs/internals/proxy.md). The cancel is held, and dropped when the request ends.
 //!
-//! A cancel that is late cannot hit what the session does next: from the last look at what it does until Postgres has
-//! passed the signal on, the session begins nothing.
+//! A late cancel cannot hit the next request: the session starts none between the last check and the delivery
+//! of the signal.
 
 use super::{Gate, Passing};
 use crate::codec::startup::cancel_request;
@@ -19,13 +19,13 @@ use tokio::time::Instant;
 
 /// How long a cancel is held at most.
 const HOLD: Duration = Duration::from_secs(60);
-/// How often the wait is looked at.
+/// Interval between checks of the backend's wait event.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Longest time for Postgres to take the request.
 const SEND_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Gate {
-    /// Cancels what the backend `pid` is doing for its session here, if it does something.
+    /// Cancels the request in flight on backend `pid`, if any.
     pub(crate) async fn cancel(&self, pid: i32, secret: u32) {
         let is_there = |slot: &Slot| {
             slot.backend()
@@ -69,7 +69,7 @@ async fn send(socket: &std::path::Path, pid: i32, secret: u32) -> std::io::Resul
         None => LocalStream::try_from(UnixStream::connect(socket).await?)?.into(),
     };
     stream.write_all(&cancel_request(pid, &secret.to_be_bytes())).await?;
-    // Postgres closes when it has passed the signal on.
+    // PostgreSQL closes the socket after it has signalled the backend.
     stream.read_to_end(&mut Vec::new()).await?;
     Ok(())
 }

@@ -6,20 +6,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often a database is looked at for what was defined in a way that nobody announced.
+/// Interval between checks for DDL that no session reported.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 
-/// A reading may take a tenth of the time.
+/// Limits catalog reads to a tenth of the time.
 const REST_FACTOR: u32 = 9;
 
-/// The least time between two readings.
+/// Minimum pause between reads.
 const MIN_REST: Duration = Duration::from_millis(20);
 
-/// How long it is waited after a reading that failed.
+/// Pause after a failed read.
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 impl Gate {
-    /// Reads the catalog of the database of that name inside the instance, until this generation is over.
+    /// Keeps the catalog of database `name` current until this generation ends.
     pub(super) fn follow_catalog(self: &Arc<Self>, name: &str, passing: &Passing) {
         if self.catalog.begin_generation(passing.generation) {
             let socket = passing.socket.clone();
@@ -31,7 +31,7 @@ impl Gate {
 async fn follow(gate: Arc<Gate>, name: String, generation: u64, socket: PathBuf) {
     let catalog = Arc::clone(&gate.catalog);
     let mut wake = catalog.wake.subscribe();
-    // What was read, by the changes that were known of and those that the server had counted.
+    // The gate's and the server's change counts at the last valid read.
     let (mut read, mut counted) = (None, None);
     loop {
         wake.borrow_and_update();
@@ -50,7 +50,7 @@ async fn follow(gate: Arc<Gate>, name: String, generation: u64, socket: PathBuf)
             Ok((now, definitions)) => {
                 counted = Some(now);
                 if let Some(definitions) = definitions {
-                    // It takes a while where there is much, and others share the thread.
+                    // Slow for large catalogs, and sessions share this thread.
                     let Some(new) = aside(|| definitions.catalog()).await else { return };
                     if catalog.end_reading(since, generation, new) {
                         read = Some(since);
@@ -61,14 +61,14 @@ async fn follow(gate: Arc<Gate>, name: String, generation: u64, socket: PathBuf)
             }
             Err(error) => {
                 tracing::info!(database = %gate.database(), %error, "the catalog could not be read");
-                // Nobody waits for the next time.
+                // Sessions must not wait for the retry.
                 catalog.begun.send_replace(generation);
                 rest = AFTER_FAILURE;
             }
         }
         tokio::time::sleep(rest).await;
         if catalog.begin_reading() == read {
-            // Until something is defined, or it is time to look whether somebody has without a word.
+            // Waits for DDL or the next periodic check.
             let _ = tokio::time::timeout(LOOK_EVERY, wake.changed()).await;
         }
     }

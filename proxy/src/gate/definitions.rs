@@ -1,7 +1,7 @@
-//! Reads from an instance what a database defines, as far as it could lead to an effect on a session.
+//! Reads the database objects through which a statement could affect its session.
 //!
-//! Rows of tables that lead nowhere are left out by the server: expressions count only where they call a function of the
-//! database's own or one of PostgreSQL's that does something.
+//! The queries filter on the server: an expression matters only if it calls a user-defined function or a
+//! built-in one with effects.
 
 use super::queries::{NoAnswer, connect};
 use crate::sql::{Catalog, Definitions, Effects, Object, Source, When};
@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
-/// Functions from here on are not PostgreSQL's own (`FirstNormalObjectId`).
+/// User-defined functions; 16384 is `FirstNormalObjectId`.
 const FUNCTIONS: &str = "SELECT p.oid, p.proname::text, l.lanname::text, p.provolatile = 'v', \
         CASE WHEN l.lanname IN ('sql', 'plpgsql') THEN p.prosrc END, p.prosqlbody::text, p.proargdefaults::text \
     FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang WHERE p.oid >= 16384";
 
-/// The stable ones among them execute a text, or a relation that is named in a value.
+/// The `to_xml` functions are stable, but run a query or read a relation given as an argument.
 const BUILT_IN: &str = "SELECT oid, proname::text FROM pg_proc \
     WHERE oid < 16384 AND (provolatile = 'v' OR proname LIKE '%to_xml%')";
 
@@ -23,7 +23,7 @@ const AGGREGATES: &str = "SELECT aggfnoid::oid, f FROM pg_aggregate CROSS JOIN L
         aggcombinefn, aggserialfn, aggdeserialfn, aggmtransfn, aggminvtransfn, aggmfinalfn]::oid[]) f \
     WHERE aggfnoid >= 16384 AND f >= 16384";
 
-/// What is not named where it is used. Functions in C do what a type needs.
+/// Functions that run without being named. C functions are assumed to only implement their type.
 const IMPLICIT: &str = "SELECT p.oid FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang \
     WHERE (p.oid < 16384 OR l.lanname NOT IN ('c', 'internal')) AND p.oid IN ( \
         SELECT oprcode FROM pg_operator WHERE oid >= 16384 UNION ALL SELECT castfunc FROM pg_cast WHERE oid >= 16384 \
@@ -38,7 +38,7 @@ const EVENT_TRIGGERS: &str = "SELECT evtfoid FROM pg_event_trigger WHERE evtenab
 const TRIGGERS: &str = "SELECT tgrelid, tgfoid, tgtype & 4 <> 0, tgtype & 56 <> 0 OR relispartition, tgqual::text \
     FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid WHERE tgfoid >= 16384 AND tgenabled <> 'D'";
 
-/// PostgreSQL's own come first: views may lead to them.
+/// System relations come first, because views may refer to them.
 const RULES: &str = "SELECT ev_class, relkind = 'v' AND rulename = '_RETURN', ev_action::text, ev_qual::text \
     FROM pg_rewrite JOIN pg_class c ON c.oid = ev_class \
     WHERE ev_class >= 16384 OR ev_class = 'pg_settings'::regclass AND ev_type <> '1' \
@@ -51,13 +51,13 @@ const POLICIES: &str = "SELECT polrelid, polqual::text, polwithcheck::text \
 const IDENTITIES: &str = "SELECT refobjid FROM pg_depend WHERE classid = 'pg_class'::regclass AND objsubid = 0 \
     AND refclassid = 'pg_class'::regclass AND refobjsubid > 0 AND deptype = 'i'";
 
-/// Defaults and generated columns that call something. Most are a single call of a function that does nothing: a short
-/// tree has no other one in it. Patterns are dearer than sending the others.
+/// Defaults and generated columns that call a function. Most are one harmless call, recognised by a short
+/// tree. Fetching the others is cheaper than pattern matching.
 const DEFAULTS: &str = "SELECT adrelid, tree FROM (SELECT adrelid, adbin::text AS tree FROM pg_attrdef OFFSET 0) x \
     WHERE strpos(tree, 'FUNCEXPR') > 0 AND (octet_length(tree) >= 300 OR NOT starts_with(tree, '{FUNCEXPR :funcid ') \
         OR split_part(tree, ' ', 3) = ANY ($1))";
 
-/// Checks, and what indexes, partitions and statistics are computed from. PostgreSQL's own operators do nothing.
+/// Expressions of checks, indexes, partition keys and statistics. Built-in operators have no effects.
 const EXPRESSIONS: &str = "SELECT oid, tree FROM ( \
         SELECT conrelid AS oid, conbin::text AS tree FROM pg_constraint WHERE contype = 'c' AND conrelid <> 0 \
         UNION ALL SELECT indrelid, concat(indexprs::text, indpred::text) FROM pg_index \
@@ -66,7 +66,7 @@ const EXPRESSIONS: &str = "SELECT oid, tree FROM ( \
         UNION ALL SELECT stxrelid, stxexprs::text FROM pg_statistic_ext WHERE stxexprs IS NOT NULL OFFSET 0) x \
     WHERE strpos(tree, 'FUNCEXPR') > 0";
 
-/// What of a table uses functions of the database's own by operators. That is recorded; of PostgreSQL's own it is not.
+/// Table objects that reach user-defined functions through operators. `pg_depend` omits built-in functions.
 const DEPENDENTS: &str = "SELECT coalesce(adrelid, conrelid, indrelid, stxrelid, objid), refobjid FROM pg_depend \
     LEFT JOIN pg_attrdef a ON classid = 'pg_attrdef'::regclass AND a.oid = objid \
     LEFT JOIN pg_constraint c ON classid = 'pg_constraint'::regclass AND c.oid = objid \
@@ -88,17 +88,15 @@ const CASCADES: &str = "SELECT array_agg(confrelid), array_agg(conrelid), array_
 
 const NAMES: &str = "SELECT oid, relname::text FROM pg_class WHERE oid = ANY ($1)";
 
-/// What was written to the catalogs that are read here, as far as the server has counted it.
+/// Changed rows in these catalogs, according to the server's statistics.
 const COUNTED: &str = "SELECT coalesce(sum(pg_stat_get_tuples_inserted(c) + pg_stat_get_tuples_updated(c) \
         + pg_stat_get_tuples_deleted(c)), 0)::int8 \
     FROM unnest('{pg_proc,pg_trigger,pg_rewrite,pg_policy,pg_attrdef,pg_constraint,pg_inherits,pg_operator,pg_cast, \
         pg_aggregate,pg_event_trigger}'::regclass[]) c";
 
-/// The longest that a reading may take.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Looks through the database of that name, unless nothing was written to its catalogs since so much was counted. Tells
-/// what is counted now.
+/// Returns the current change count, and the definitions if it differs from `counted`.
 pub(super) async fn look(
     socket: &Path,
     name: &str,
@@ -125,10 +123,9 @@ fn expression(all: &mut Definitions, of: Object, whens: &[When], tree: Option<&s
     }
 }
 
-/// Everything of the database that the client is connected to.
 async fn read(client: &Client) -> Result<Definitions, Error> {
     let mut all = Definitions::default();
-    // Neither pays for queries over catalogs.
+    // Both slow down catalog queries.
     client.batch_execute("SET jit = off; SET max_parallel_workers_per_gather = 0").await?;
     let mut effective = Vec::new();
     for row in client.query_typed(BUILT_IN, &[]).await? {
@@ -167,7 +164,7 @@ async fn read_tables(client: &Client, all: &mut Definitions) -> Result<(), Error
         let oid = row.try_get(0)?;
         match row.try_get(2)? {
             Some(tree) if row.try_get(1)? => all.view(oid, tree),
-            // That of a materialized view is carried out when it is refreshed.
+            // A materialized view's rule runs on REFRESH.
             tree => {
                 expression(all, Object::Relation(oid), &writes, tree);
                 expression(all, Object::Relation(oid), &writes, row.try_get(3)?);
@@ -188,7 +185,7 @@ async fn read_tables(client: &Client, all: &mut Definitions) -> Result<(), Error
     for row in client.query_typed(DEPENDENTS, &[]).await? {
         let function = (Object::Function(row.try_get(1)?), When::Any);
         match row.try_get(0)? {
-            // Of a domain.
+            // A domain's constraint.
             0 => all.leads((Object::Implicit, When::Any), function),
             relation => {
                 writes.iter().for_each(|when| all.leads((Object::Relation(relation), *when), function))
@@ -228,7 +225,7 @@ async fn read_functions(client: &Client, all: &mut Definitions) -> Result<(), Er
     Ok(())
 }
 
-/// Tables that are written because others are.
+/// Partitions, child tables and foreign key actions.
 async fn read_relatives(client: &Client, all: &mut Definitions) -> Result<(), Error> {
     let children = client.query_typed_one(CHILDREN, &[]).await?;
     let lists: (Option<Vec<u32>>, Option<Vec<u32>>) = (children.try_get(0)?, children.try_get(1)?);

@@ -1,13 +1,11 @@
-//! The state of one gate: who may pass, in which reign, and until when.
+//! The gate of a replica decides which sessions reach PostgreSQL, in which term and for how long.
 //!
-//! A few atomics are all that a session looks at for each read: the *generation* that passes, how results are
-//! vouched for, and the lease. A generation is one run of one Postgres behind the gate: holding and opening again keeps
-//! it (a re-elected incumbent keeps its sessions), closing and parking end it. Everything else changes seldom and is
-//! behind a mutex.
+//! For each read a session checks only atomics: the open *generation*, the read mode and the lease. A
+//! generation is one run of PostgreSQL behind the gate. Holding and reopening keep it, so a re-elected
+//! primary keeps its sessions; closing and draining end it. All other state is behind a mutex.
 //!
-//! Invariants: a byte of Postgres leaves only for a session of the generation that passes, while now < lease or behind
-//! a confirmation that began after the byte was received (I7); a gate whose lease was never set lets nothing out by a
-//! lease; reigns never go back (I5).
+//! Output leaves only for a session of the open generation, during the lease or after a confirmation that
+//! began after the output was received (I7). A new gate has no lease. Terms never decrease (I5).
 
 pub mod audit;
 mod cancel;
@@ -44,7 +42,7 @@ use tokio::time::Instant;
 /// Nanoseconds of CLOCK_BOOTTIME.
 pub type BootTime = u64;
 
-/// How long a session that was cut may take to see it before [`Gate::park`] returns without it.
+/// How long [`Gate::drain`] waits for cut sessions to leave.
 const CUT_GRACE: Duration = Duration::from_secs(1);
 
 pub fn boot_time() -> BootTime {
@@ -57,7 +55,7 @@ enum State {
     Closed,
     Held,
     Open,
-    /// Open to those who are in the middle of something.
+    /// Open only for transactions in progress.
     Parking,
 }
 
@@ -69,32 +67,31 @@ struct Inner {
     socket: PathBuf,
     sessions: HashMap<u64, Arc<Slot>>,
     next_session: u64,
-    /// Sessions that left between transactions since the gate began to park.
+    /// Sessions that left between transactions since draining began.
     released: u32,
     /// Why the generation before this one ended.
     ended: (End, String),
 }
 
-/// What a session finds when it looks at its gate.
+/// The gate's state as one session sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Door {
     Open,
     Held,
     /// Leave at the end of the transaction.
     Parking,
-    /// Its generation is over.
+    /// The session's generation has ended.
     Ended {
         end: End,
         why: String,
     },
 }
 
-/// How parking went.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Parked {
     /// Sessions that were between transactions and go on elsewhere.
     pub kept: u32,
-    /// Sessions that were in the middle of one when the time was over.
+    /// Sessions that were still in a transaction at the deadline.
     pub cut: u32,
 }
 
@@ -103,7 +100,7 @@ pub struct Parked {
 #[error("{0}")]
 pub struct NotOpen(pub String);
 
-/// What passes now.
+/// Snapshot of an open gate.
 #[derive(Clone, Debug)]
 pub(crate) struct Passing {
     pub generation: u64,
@@ -111,17 +108,17 @@ pub(crate) struct Passing {
     pub socket: PathBuf,
 }
 
-/// The only door to a replica's Postgres for clients. Controlled by the replica agent.
+/// The only way for clients to a replica's PostgreSQL. The replica's agent controls it.
 pub struct Gate {
     database: DatabaseId,
     /// The generation whose sessions pass; 0 when none do.
     passing: AtomicU64,
     lease_until: AtomicU64,
-    /// Results are confirmed, instead of leased.
+    /// Results need a confirmation instead of a lease.
     confirms: AtomicBool,
     /// Ends of transactions wait for evidence.
     strict: AtomicBool,
-    /// What the audit found: makes the gate strict.
+    /// The audit found a weakening setting, which makes the gate strict.
     weakened: AtomicBool,
     /// Sessions that hold results back until the lease is renewed.
     waiting: AtomicU32,
@@ -129,13 +126,12 @@ pub struct Gate {
     evidence: Rounds,
     source: Arc<OnceLock<Arc<dyn Evidence>>>,
     inner: Mutex<Inner>,
-    /// Counts changes, for those who wait for one.
+    /// Signals changes of `inner`.
     changes: watch::Sender<u64>,
     pub(crate) control: Control,
     pub(crate) postmaster: Met,
-    /// What the database defines, as far as statements may lead to it.
     pub catalog: Arc<KnownCatalog>,
-    /// Told when it opens.
+    /// Notified when the gate opens.
     opened: Arc<Notify>,
 }
 
@@ -146,7 +142,7 @@ impl std::fmt::Debug for Gate {
 }
 
 impl Gate {
-    /// Without a `source`, no confirmation and no evidence is ever had.
+    /// Confirmations and evidence checks fail until `source` is set.
     fn new(database: DatabaseId, source: Arc<OnceLock<Arc<dyn Evidence>>>, opened: Arc<Notify>) -> Arc<Gate> {
         Arc::new(Gate {
             database,
@@ -181,11 +177,11 @@ impl Gate {
         self.database
     }
 
-    /// Sessions pass, to the Postgres whose socket is in that directory. Those that were held go on.
+    /// Admits sessions to the PostgreSQL whose socket is in `socket`. Held sessions resume.
     pub fn open(&self, epoch: Epoch, socket: PathBuf) {
         let mut inner = self.inner.lock();
         if epoch.reign() < inner.epoch.reign() {
-            tracing::error!(database = %self.database, %epoch, "refused to open a gate in an older reign");
+            tracing::error!(database = %self.database, %epoch, "refused to open a gate in an older term");
             return;
         }
         if inner.socket != socket && inner.state != State::Closed {
@@ -224,7 +220,7 @@ impl Gate {
         tracing::info!(database = %self.database, reason, "gate closed");
     }
 
-    /// Ends the generation: its sessions find out when they look.
+    /// Ends the generation. Its sessions notice at their next check.
     fn end(&self, inner: &mut Inner, end: End, why: &str) {
         self.passing.store(0, Ordering::SeqCst);
         inner.generation += 1;
@@ -256,7 +252,7 @@ impl Gate {
             let mut inner = self.inner.lock();
             let parked = Parked { kept: inner.released, cut: inner.sessions.len() as u32 };
             if inner.state != State::Parking {
-                // Somebody held or closed it meanwhile, and knows better.
+                // A concurrent state change takes precedence.
                 return parked;
             }
             inner.state = State::Held;
@@ -281,7 +277,7 @@ impl Gate {
                 }
             }
         };
-        // When the time is over the caller looks at who is left.
+        // After a timeout the caller counts the remaining sessions.
         let _ = tokio::time::timeout(limit, empty).await;
     }
 
@@ -315,7 +311,7 @@ impl Gate {
         boot_time() < self.lease_until.load(Ordering::SeqCst)
     }
 
-    /// What passes now; those who are in the middle of something while the gate parks, too.
+    /// Succeeds while the gate is open or draining.
     pub(crate) fn passing(&self) -> Result<Passing, NotOpen> {
         let inner = self.inner.lock();
         match inner.state {
@@ -335,7 +331,7 @@ impl Gate {
         self.inner.lock().sessions.values().cloned().collect()
     }
 
-    /// Takes a session in once the gate is open in the reign of `epoch` or a later one.
+    /// Admits a session once the gate is open in the term of `epoch` or later.
     pub async fn enter(
         self: &Arc<Self>,
         slot: &Arc<Slot>,
@@ -355,7 +351,7 @@ impl Gate {
         }
     }
 
-    /// Takes in a session whose server was made while that generation passed, if it still does.
+    /// Admits a session with a pooled backend of `generation`, if that is still open.
     pub fn enter_again(self: &Arc<Self>, slot: &Arc<Slot>, generation: u64) -> Option<Pass> {
         let mut inner = self.inner.lock();
         if inner.state != State::Open || inner.generation != generation {
@@ -371,7 +367,6 @@ impl Gate {
         Pass::new(Arc::clone(self), Arc::clone(slot), inner.generation, inner.epoch, session)
     }
 
-    /// Whether that is still the run of the Postgres behind the gate.
     pub fn is_generation(&self, generation: u64) -> bool {
         self.inner.lock().generation == generation
     }
@@ -390,7 +385,6 @@ impl Gate {
         Ok((pass, inner.socket.clone()))
     }
 
-    /// What a session of that generation finds.
     fn door(&self, generation: u64) -> Door {
         let inner = self.inner.lock();
         if inner.generation != generation {
@@ -410,8 +404,8 @@ impl Gate {
         inner.sessions.remove(&session);
         inner.released += u32::from(released);
         drop(inner);
-        // Whoever waits for this asks for changes before looking at what is behind the mutex. Mostly nobody does, and with a
-        // pool a session leaves behind every transaction.
+        // Waiters subscribe before they read `inner`, so none is missed. Usually there is none, and a pooled
+        // session leaves after every transaction.
         if self.changes.receiver_count() > 0 {
             self.changes.send_modify(|n| *n += 1);
         }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Dropping it leaves.
+/// The session leaves the gate when this is dropped.
 #[derive(Debug)]
 pub struct Pass {
     gate: Arc<Gate>,
@@ -45,12 +45,11 @@ impl Pass {
         &self.gate
     }
 
-    /// The run of the Postgres behind the gate that this is for.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// In which the gate was open when it took the session in.
+    /// The gate's epoch when it admitted the session.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -61,8 +60,8 @@ impl Pass {
         self.gate.passes(self.generation)
     }
 
-    /// Whether a request may begin: not while no result could leave, because it can still go to another primary. After
-    /// `false`, the session is woken when it is worth asking again.
+    /// Whether a request may start. While no result could leave it is held back, because it can still go to
+    /// another primary. After `false`, a change wakes the session.
     #[inline]
     pub fn may_begin(&mut self) -> bool {
         match self.gate.reads() {
@@ -71,8 +70,8 @@ impl Pass {
         }
     }
 
-    /// The position before which results may leave, of those that were received up to `received` (both in the stream
-    /// from the server). When not all may, the session is woken when it is worth asking again.
+    /// The offset in the backend's stream up to which output may leave. If it is below `received`, a change
+    /// wakes the session.
     #[inline]
     pub fn leaves_until(&mut self, received: u64) -> u64 {
         match self.gate.reads() {
@@ -96,8 +95,8 @@ impl Pass {
             }
     }
 
-    /// Whether the log is on a quorum as it was when the results before `position` were received. After `false`, the
-    /// session is woken when it is worth asking again.
+    /// Whether the WAL as of the arrival of the output before `position` is on a quorum. After `false`, a
+    /// change wakes the session.
     pub fn is_on_quorum(&mut self, position: u64, received: u64) -> bool {
         let Pass { gate, slot, session, evidenced, .. } = self;
         if evidenced.cleared() >= position {
@@ -107,8 +106,7 @@ impl Pass {
         evidenced.until(gate.rounds(Kind::Evidence), received, ask) >= position
     }
 
-    /// Whether results that are here already may leave by a lease. After `false`, the session is woken when it is worth
-    /// asking again.
+    /// Whether the lease lets received results leave. After `false`, a change wakes the session.
     #[inline]
     pub fn may_leave(&mut self) -> bool {
         if self.may_enter() && self.gate.is_leased() {
@@ -126,7 +124,7 @@ impl Pass {
             self.waiting = true;
             self.gate.waiting.fetch_add(1, Ordering::SeqCst);
         }
-        // A renewal between the first look and the count above would not have woken us.
+        // Check again: a renewal before the increment would not wake this session.
         self.may_enter() && self.gate.is_leased()
     }
 
@@ -136,7 +134,7 @@ impl Pass {
         self.gate.waiting.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Whether the last confirmation succeeded. If not, somebody has to ask for the next one.
+    /// Whether the last confirmation succeeded. If not, requests another.
     fn is_confirmable(&mut self) -> bool {
         if !self.gate.rounds(Kind::Confirmation).is_failing() {
             return true;
@@ -145,7 +143,7 @@ impl Pass {
         false
     }
 
-    /// Waits until what is here already may leave: of a session that starts.
+    /// Waits until the backend's startup messages may leave.
     pub async fn is_vouched(&self, until: Instant) -> bool {
         self.gate.vouches(self.generation, until).await
     }

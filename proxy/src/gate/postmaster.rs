@@ -1,12 +1,12 @@
-//! Whether the postmaster behind a gate lives.
+//! Checks that the postmaster behind a gate is alive.
 //!
-//! The death of the postmaster ends every wait for the quorum (`SyncRepWaitForLSN` in PostgreSQL's `syncrep.c`), and with
-//! it the rows of those commits become visible to the backends that are still at work. So what a backend has said counts
-//! only if the postmaster was alive after that had been received.
+//! The postmaster's death ends every quorum wait (`SyncRepWaitForLSN` in `syncrep.c`) and makes those commits
+//! visible to backends that still run. Output is therefore valid only if the postmaster was alive after it
+//! was received.
 //!
-//! The backends learn of the death from a pipe that closes with the postmaster. Linux takes a process's memory from it
-//! before its files (`do_exit`), and tells whoever waits for it only after both: neither a signal that could still be sent
-//! nor a pidfd that is silent shows that the pipe was open. That the process has memory does.
+//! Backends detect the death through a pipe. Linux releases a process's memory, then closes its files, then
+//! notifies waiters (`do_exit`). Neither a signal nor a pidfd proves that the pipe is open; mapped memory
+//! does.
 
 use crate::pipe::simulated::{Lives, instances};
 use crate::pipe::stream::Stream;
@@ -24,8 +24,7 @@ pub struct Postmaster(Process);
 enum Process {
     Real {
         pid: i32,
-        /// Of `/proc`, bound to this process and to no later one of its number. It says nothing, or that nothing is
-        /// mapped, once the process has no memory.
+        /// A `/proc` file, immune to pid reuse. It reads as empty or zero once the process has no memory.
         memory: File,
     },
     Simulated(Lives),
@@ -39,7 +38,7 @@ impl std::fmt::Debug for Postmaster {
 
 impl Postmaster {
     fn open(pid: i32) -> io::Result<Postmaster> {
-        // Read with each result: the first costs a fifth of the second, but kernels without core dumps do not have it.
+        // Read for every result. The first is five times cheaper, but missing in kernels without core dumps.
         let open = |name: &str| File::open(format!("/proc/{pid}/{name}"));
         let memory = open("coredump_filter").or_else(|_| open("statm"))?;
         Ok(Postmaster(Process::Real { pid, memory }))
@@ -52,7 +51,7 @@ impl Postmaster {
         }
     }
 
-    /// Whether it had not begun to end when this was called.
+    /// True if the process had not begun to exit at the time of the call.
     #[inline]
     pub fn lives(&self) -> bool {
         let mut said = [0; 2];
@@ -63,16 +62,15 @@ impl Postmaster {
     }
 }
 
-/// The postmaster behind one gate, as its sessions have met it.
+/// The probe that a gate's sessions share.
 #[derive(Debug, Default)]
 pub struct Met(Mutex<Option<Arc<Postmaster>>>);
 
-/// The first connection learns who listens, the second finds the same one. Only a postmaster that has just been replaced
-/// needs more.
+/// The first connection finds the pid and the second confirms it. A restart in between needs more.
 const ATTEMPTS: usize = 4;
 
 impl Met {
-    /// Connects to the socket, and says which postmaster listens there.
+    /// Connects and returns a probe of the postmaster that listens on the socket.
     pub async fn connect(&self, path: &Path) -> io::Result<(Stream, Arc<Postmaster>)> {
         if let Some(instances) = instances() {
             let (stream, lives) = instances.connect(path)?;
@@ -85,7 +83,8 @@ impl Met {
             let pid = stream.peer_cred()?.pid().filter(|pid| *pid > 0).ok_or_else(|| {
                 io::Error::new(io::ErrorKind::Unsupported, "the postmaster is in a PID namespace of its own")
             })?;
-            // Opened before it was connected to: so the file is of the process that listens, and not of a later one.
+            // The probe was opened before connecting, so it belongs to the listener and not to a reuse of its
+            // pid.
             if let Some(postmaster) = met.filter(|met| met.pid() == Some(pid) && met.lives()) {
                 return Ok((LocalStream::try_from(stream)?.into(), postmaster));
             }

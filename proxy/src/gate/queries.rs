@@ -1,7 +1,7 @@
-//! What the gate itself asks of its Postgres: verifiers, what a backend waits for, and barriers.
+//! The gate's own SQL: roles, wait events, transaction status and barriers.
 //!
-//! Two connections, made when they are needed and again when the gate's generation changes: a barrier waits
-//! for the quorum, and logins must not wait behind it. Each question has a deadline.
+//! Barriers have a separate connection, because logins must not queue behind a quorum wait. Both connections
+//! open on demand, once per generation. Every query has a deadline.
 
 use crate::pipe::simulated::instances;
 use crate::protocol::cancelled_commit::is_cancelled_wait_routine;
@@ -18,9 +18,8 @@ use tokio::sync::Mutex;
 use tokio_postgres::types::{PgLsn, Type};
 use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
 
-/// Where questions are asked that every database of an instance answers alike. Tenants have nothing in it.
+/// The database for instance-wide queries. It holds no tenant data.
 const MAINTENANCE_DATABASE: &str = "postgres";
-/// Longest wait for the answer to a question.
 const QUESTION_DEADLINE: Duration = Duration::from_secs(5);
 
 /// What a login is checked against.
@@ -28,13 +27,12 @@ const QUESTION_DEADLINE: Duration = Duration::from_secs(5);
 pub struct RoleRecord {
     /// `pg_authid.rolpassword`.
     pub password: Option<String>,
-    /// `rolvaliduntil` is over.
+    /// `rolvaliduntil` has passed.
     pub expired: bool,
     pub may_log_in: bool,
-    /// To the database that was asked for.
+    /// Has CONNECT on the requested database.
     pub may_connect: bool,
-    /// Settings that its sessions in that database begin with, by ALTER ROLE and ALTER DATABASE. Last, because a node of a
-    /// former version neither says nor reads it.
+    /// Defaults from ALTER ROLE and ALTER DATABASE. Must stay last: older nodes neither send nor read it.
     pub settings: String,
 }
 
@@ -61,17 +59,17 @@ impl From<tokio_postgres::Error> for NoAnswer {
     }
 }
 
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fate {
-    /// And what was there when the gate opened holds it: it is on a quorum.
+    /// Committed before the current gate opened, and therefore on a quorum.
     Committed,
-    /// By the present primary, which may not have waited for a quorum.
+    /// Committed by the current primary, possibly without waiting for a quorum.
     CommittedHere,
     Aborted,
     /// Its backend has not ended.
     InProgress,
-    /// Nobody can tell any more: too long ago, or in a reign of which the log knows nothing.
+    /// Too old, or from a term that this WAL history does not contain.
     Unknown,
 }
 
@@ -125,7 +123,7 @@ pub(super) async fn connect(generation: u64, socket: &Path, database: &str) -> R
     Ok(Line { generation, client, cut_short })
 }
 
-/// Moves what a connection says, and notes in `seen` that a commit on it did not wait for its quorum.
+/// Drives the connection and sets `seen` if one of its commits did not wait for the quorum.
 fn listen<S, T>(mut connection: Connection<S, T>, seen: Arc<AtomicBool>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -142,7 +140,7 @@ where
     });
 }
 
-/// The connection of that generation, made anew if need be.
+/// The connection for this generation; reconnects if necessary.
 async fn line<'a>(
     held: &'a mut Option<Line>,
     generation: u64,
@@ -172,7 +170,7 @@ impl Control {
         match tokio::time::timeout(QUESTION_DEADLINE, asking).await {
             Ok(answer) => answer,
             Err(_) => {
-                // Whoever comes next does not wait behind an answer that may never come.
+                // The next query must not queue behind a reply that may never come.
                 if let Ok(mut held) = self.questions.try_lock() {
                     *held = None;
                 }
@@ -189,7 +187,7 @@ impl Control {
         role: &str,
         database: &str,
     ) -> Result<Option<RoleRecord>, NoAnswer> {
-        // A database that is not there is for Postgres to tell.
+        // PostgreSQL itself reports a missing database later.
         const SQL: &str = "SELECT rolpassword, coalesce(rolvaliduntil < now(), false), rolcanlogin, \
             coalesce((SELECT has_database_privilege(r.oid, d.oid, 'CONNECT') FROM pg_database d WHERE datname = $2), true), \
             coalesce((SELECT string_agg(concat_ws(' ', setdatabase, setrole, setconfig), ' ' ORDER BY setdatabase, setrole) \
@@ -216,11 +214,12 @@ impl Control {
         .await
     }
 
-    /// What became of a transaction that had its id from the primary of the reign of `since`, or of one after it.
+    /// The outcome of a transaction whose id was assigned in the term of `since` or later.
     ///
-    /// Ids are handed out anew after a promotion: one that had never been shipped is given to somebody else, whose fate
-    /// `pg_xact_status` would tell. So each promotion records, before it begins, the first id that its log does not know
-    /// as ended (`quorate.reigns.horizon`, see `instance::promote`); at or above it, nothing was committed.
+    /// A promoted replica reuses ids that were never replicated, so `pg_xact_status` could describe another
+    /// transaction. Each promotion therefore first records the lowest id beyond all that its WAL shows as
+    /// ended (`quorate.reigns.horizon`, see `instance::promote`). No earlier transaction at or above it
+    /// committed.
     pub async fn fate(
         &self,
         generation: u64,
@@ -244,7 +243,7 @@ impl Control {
                 .await
             {
                 Ok(row) => (row.try_get(0)?, row.try_get(1)?),
-                // A database of before horizons were recorded, or an id that nobody was ever given.
+                // The database predates horizons, or the id was never assigned.
                 Err(error) if error.code().is_some_and(|code| matches!(&code.code()[..2], "42" | "22")) => {
                     (None, false)
                 }
@@ -261,7 +260,7 @@ impl Control {
         .await
     }
 
-    /// The end of the log as it is now, what is not flushed yet included.
+    /// The current end of the WAL, including unflushed records.
     pub async fn end_of_log(&self, generation: u64, socket: &Path) -> Result<Lsn, NoAnswer> {
         const SQL: &str = "SELECT pg_current_wal_insert_lsn()";
         self.ask(generation, socket, async |client| {
@@ -271,9 +270,9 @@ impl Control {
         .await
     }
 
-    /// Settings of roles, databases and functions that could weaken commits, and the right to make them by way of
-    /// `pg_settings` where it cannot be taken away. On a connection of its own: functions and views are seen from inside
-    /// their database only.
+    /// Settings of roles, databases and functions that could weaken commits, and UPDATE on `pg_settings` if
+    /// it cannot be revoked. Connects separately, because functions and views are visible only inside their
+    /// database.
     pub async fn weakening_settings(&self, socket: &Path, name: &str) -> Result<Vec<Finding>, NoAnswer> {
         const OF_ROLES: &str = "SELECT concat_ws(' in ', 'role ' || quote_ident(r.rolname), \
             'database ' || quote_ident(d.datname)), s FROM pg_db_role_setting x \
@@ -285,10 +284,10 @@ impl Control {
         let looking = async {
             let line = connect(0, socket, name).await?;
             let mut findings = Vec::new();
-            // A database of before this was done when one is made, or whose primary was lost before a copy had it.
+            // Needed for older databases, and if the primary failed before the REVOKE was replicated.
             if let Err(error) = line.client.batch_execute(CLOSE_SETTINGS_VIEW).await {
                 tracing::info!(%error, "the view pg_settings could not be closed");
-                // Somebody else may have done it at the same moment.
+                // A concurrent REVOKE may have caused the error.
                 let may_update: bool = line.client.query_typed_one(MAY_UPDATE, &[]).await?.try_get(0)?;
                 let (of, setting) = ("the role PUBLIC".to_owned(), "UPDATE on pg_settings".to_owned());
                 findings.extend(may_update.then_some(Finding { of, setting }));
@@ -306,7 +305,7 @@ impl Control {
         tokio::time::timeout(QUESTION_DEADLINE, looking).await.unwrap_or_else(|_| Err(NoAnswer::late()))
     }
 
-    /// Writes something and waits for its quorum; then all that was written before is on one too.
+    /// Commits a WAL record and waits for the quorum, which then has all earlier WAL too.
     pub async fn barrier(&self, generation: u64, socket: &Path, limit: Duration) -> bool {
         let passing = async {
             let mut held = self.barriers.lock().await;
@@ -332,10 +331,9 @@ impl Control {
     }
 }
 
-/// Something in a database that could weaken commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Whose setting it is, in words.
+    /// The role, database or function that has the setting.
     pub of: String,
     /// `name=value`, as PostgreSQL keeps it.
     pub setting: String,
@@ -356,7 +354,7 @@ mod tests {
     use super::weakens;
 
     #[test]
-    fn what_weakens_and_what_does_not() {
+    fn weakening_settings_are_recognised() {
         for setting in [
             "synchronous_commit=off",
             "synchronous_commit=local",

@@ -1,9 +1,9 @@
-//! What a gate must know of other nodes before results leave, and how it is asked: in rounds that all sessions share.
+//! Checks with other nodes that results wait for. All sessions of a gate share each round.
 //!
-//! - *Confirmation* (`reads = confirm`): a voter said, after the result was produced, that it still obeys this reign.
-//!   Then no other reign had opened when the result was produced, whatever any clock says.
-//! - *Evidence* (strict commits): the log as it was after the result was received is on a quorum. It does not ask how
-//!   the transaction was committed, so nothing that a session, a role or a function has set can weaken it.
+//! - *Confirmation* (`reads = confirm`): voters still followed this term after the result was produced. No
+//!   later term was open then, regardless of clocks.
+//! - *Evidence* (strict commits): the WAL as of the result's arrival is on a quorum. No setting of a session,
+//!   role or function can weaken this check.
 
 use super::Gate;
 use super::shared_checks::{Rounds, Ticket};
@@ -16,29 +16,27 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What other nodes say of a database whose primary is on this one.
+/// Asks the voters of a database whose primary is on this node.
 #[async_trait]
 pub trait Evidence: Send + Sync + 'static {
-    /// Whether, at a time after the call, enough voters of every configuration in force still obeyed the reign of
-    /// `epoch`: so many that no election without the primary could have been complete.
+    /// Whether, at some time after the call, enough voters of every configuration in force followed the term
+    /// of `epoch` to rule out an election without the primary.
     async fn confirm(&self, database: DatabaseId, epoch: Epoch) -> bool;
 
-    /// Waits until a quorum of every configuration in force has acknowledged the log up to `lsn`, in the reign of
-    /// `epoch`; false when `limit` is over or the reign has ended.
+    /// Waits until a quorum of every configuration in force has acknowledged `lsn` in the term of `epoch`.
+    /// Returns false after `limit` or when the term ends.
     async fn on_quorum(&self, database: DatabaseId, epoch: Epoch, lsn: Lsn, limit: Duration) -> bool;
 }
 
-/// How often a lease or a confirmation that is missing is looked for.
+/// Interval between checks for a missing lease or confirmation.
 const VOUCH_PAUSE: Duration = Duration::from_millis(5);
 /// Pause after a round that did not succeed.
 const FAILED_PAUSE: Duration = Duration::from_millis(20);
-/// How long the log is expected to reach the quorum without being pushed: what has been written by a transaction that
-/// did not wait is otherwise flushed by the WAL writer only.
+/// After this wait a barrier flushes the WAL. Otherwise only the WAL writer flushes an asynchronous commit.
 const UNPUSHED: Duration = Duration::from_millis(5);
 /// Longest wait of one round for the quorum.
 const QUORUM_LIMIT: Duration = Duration::from_secs(10);
 
-/// Which rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Confirmation,
@@ -46,11 +44,11 @@ pub(super) enum Kind {
 }
 
 impl Gate {
-    /// From now on results leave by that rule. Both are safe at any time.
+    /// Changes the read mode, which is safe at any time.
     pub fn set_reads(&self, reads: Reads) {
         let confirms = reads == Reads::Confirm;
         if self.confirms.swap(confirms, Ordering::SeqCst) != confirms {
-            tracing::info!(database = %self.database(), ?reads, "results are vouched for in another way");
+            tracing::info!(database = %self.database(), ?reads, "read guarantee changed");
             self.slots().iter().for_each(|slot| slot.wake());
         }
     }
@@ -60,11 +58,11 @@ impl Gate {
         if self.confirms.load(Ordering::SeqCst) { Reads::Confirm } else { Reads::Lease }
     }
 
-    /// From now on acknowledgements rest on that. Both may be chosen at any time; what was acknowledged before stays.
+    /// Changes the mode for future acknowledgements, which is safe at any time.
     pub fn set_commits(&self, commits: Commits) {
         let strict = commits == Commits::Strict;
         if self.strict.swap(strict, Ordering::SeqCst) != strict {
-            tracing::info!(database = %self.database(), ?commits, "commits are acknowledged in another way");
+            tracing::info!(database = %self.database(), ?commits, "commit guarantee changed");
         }
     }
 
@@ -77,7 +75,7 @@ impl Gate {
         }
     }
 
-    /// What an audit found. True when that is news.
+    /// Records an audit's result and returns whether it changed.
     pub(super) fn set_weakened(&self, weakened: bool) -> bool {
         self.weakened.swap(weakened, Ordering::SeqCst) != weakened
     }
@@ -86,7 +84,7 @@ impl Gate {
         self.source.get().cloned()
     }
 
-    /// Whether a result that is here already, of that generation, may leave: waits for a lease or a confirmation.
+    /// Waits for a lease or confirmation that lets an already received result of `generation` leave.
     pub(crate) async fn vouches(&self, generation: u64, until: Instant) -> bool {
         loop {
             let vouched = match self.reads() {
@@ -107,7 +105,7 @@ impl Gate {
         }
     }
 
-    /// Waits for the next round; it is driven on the runtime of whoever asks first.
+    /// Joins the next round. The first requester's runtime drives the rounds.
     pub(super) fn ask(self: &Arc<Self>, kind: Kind, session: u64, slot: &Arc<Slot>) -> Ticket {
         let (ticket, drive) = self.rounds(kind).ask(session, slot);
         if drive {
@@ -129,20 +127,20 @@ impl Gate {
         }
     }
 
-    /// One confirmation: what was here before it may leave.
+    /// On success, results received before the call may leave.
     pub(crate) async fn confirm(&self) -> bool {
         let (Some(evidence), Ok(passing)) = (self.evidence_source(), self.passing()) else { return false };
         evidence.confirm(self.database(), passing.epoch).await && self.passes(passing.generation)
     }
 
-    /// One round of evidence: everything in the log by now is on a quorum when it succeeds.
+    /// On success, all WAL written before the call is on a quorum.
     async fn gather(&self) -> bool {
         let (Some(evidence), Ok(passing)) = (self.evidence_source(), self.passing()) else { return false };
         let (database, epoch) = (self.database(), passing.epoch);
         let lsn = match self.control.end_of_log(passing.generation, &passing.socket).await {
             Ok(lsn) => lsn,
             Err(error) => {
-                tracing::info!(%database, %error, "the end of the log is not known; commits wait");
+                tracing::info!(%database, %error, "the WAL position is unknown; commits wait");
                 return false;
             }
         };

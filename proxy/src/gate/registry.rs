@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
-/// One gate a database that has a replica here.
+/// One gate per database with a replica on this node.
 #[derive(Default)]
 pub struct Gates {
     gates: Mutex<BTreeMap<DatabaseId, Arc<Gate>>>,
     evidence: Arc<OnceLock<Arc<dyn Evidence>>>,
-    /// A gate has opened: its database is to be looked through.
+    /// Wakes the audit when a gate opens.
     pub(super) opened: Arc<Notify>,
 }
 
@@ -21,7 +21,7 @@ impl Gates {
         Arc::default()
     }
 
-    /// Where all gates have confirmations and evidence from, once it can be asked. Only the first counts.
+    /// Sets the source of confirmations and evidence for all gates. Later calls are ignored.
     pub fn set_evidence(&self, evidence: Arc<dyn Evidence>) {
         let _ = self.evidence.set(evidence);
     }

@@ -1,8 +1,7 @@
-//! Rounds of asking that many sessions share: whoever waits is served by the first round that *begins* after it began
-//! to wait, and one round is in flight at a time.
+//! Lets one check serve many sessions. One round runs at a time, and a session is served by the first
+//! successful round that *begins* after its request.
 //!
-//! What a round asks is its owner's business; here is only who waits for which. A round that fails serves nobody, and
-//! the next one serves all.
+//! This module only tracks the waiters; the caller performs the check.
 
 use crate::session_handle::Slot;
 use parking_lot::Mutex;
@@ -27,9 +26,9 @@ pub struct Rounds {
 struct Inner {
     /// The latest round that began.
     begun: u64,
-    /// Somebody drives the rounds.
+    /// A task is driving the rounds.
     driven: bool,
-    /// Who waits, by the number of its session.
+    /// By session number.
     waiting: HashMap<u64, (Ticket, Arc<Slot>)>,
 }
 
@@ -44,8 +43,8 @@ impl Rounds {
         self.failing.load(Ordering::SeqCst)
     }
 
-    /// Waits for a round that begins after now; `slot` is woken when it has passed. True: the caller must see to it
-    /// that somebody drives the rounds, from now until [`Rounds::begin`] returns none.
+    /// Joins the next round; the session is woken when it passes. If the flag is true, the caller must drive
+    /// rounds until [`SharedChecks::begin`] returns None.
     pub fn ask(&self, session: u64, slot: &Arc<Slot>) -> (Ticket, bool) {
         let mut inner = self.inner.lock();
         let ticket = Ticket(inner.begun + 1);
@@ -53,12 +52,11 @@ impl Rounds {
         (ticket, !std::mem::replace(&mut inner.driven, true))
     }
 
-    /// A session waits no longer.
     pub fn leave(&self, session: u64) {
         self.inner.lock().waiting.remove(&session);
     }
 
-    /// Begins the next round; none when nobody waits for one, and then nobody drives any more.
+    /// Begins the next round. None: no session waits, and the driver must stop.
     pub fn begin(&self) -> Option<Ticket> {
         let mut inner = self.inner.lock();
         if inner.waiting.is_empty() {
@@ -69,7 +67,6 @@ impl Rounds {
         Some(Ticket(inner.begun))
     }
 
-    /// The round ended.
     pub fn end(&self, round: Ticket, succeeded: bool) {
         let mut inner = self.inner.lock();
         self.failing.store(!succeeded, Ordering::SeqCst);
@@ -87,17 +84,16 @@ impl Rounds {
     }
 }
 
-/// How far the results of one session have been vouched for by rounds, as positions in the stream from its server.
+/// How much of one backend's output is covered by successful rounds, as stream offsets.
 #[derive(Debug, Default)]
 pub struct Claim {
-    /// A round was asked for, which will vouch for everything before that position.
+    /// The requested round and the offset that it will cover.
     asked: Option<(Ticket, u64)>,
     cleared: u64,
 }
 
 impl Claim {
-    /// Looks whether the round has passed, and asks for another one if something up to `received` is not vouched
-    /// for. Results before the position that it returns may leave.
+    /// Returns the covered offset, and requests another round if it is below `received`.
     pub fn until(&mut self, rounds: &Rounds, received: u64, ask: impl FnOnce() -> Ticket) -> u64 {
         if let Some((ticket, upto)) = self.asked
             && rounds.has_passed(ticket)
@@ -122,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_in_flight_does_not_serve_who_came_after_it_began() {
+    fn a_round_does_not_serve_later_requests() {
         let (rounds, slot) = (Rounds::default(), Arc::new(Slot::default()));
         let (early, drives) = rounds.ask(1, &slot);
         assert!(drives);
@@ -152,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn who_left_is_not_waited_for() {
+    fn a_session_that_left_needs_no_round() {
         let (rounds, slot) = (Rounds::default(), Arc::new(Slot::default()));
         rounds.ask(1, &slot);
         rounds.leave(1);

@@ -71,7 +71,7 @@ async fn reigns_do_not_go_back() {
 }
 
 #[tokio::test]
-async fn parking_counts_who_left_and_who_was_cut() {
+async fn draining_counts_kept_and_cut_sessions() {
     let gate = open_gate();
     let (idle, _) = entered(&gate).await;
     let (busy, _) = entered(&gate).await;
@@ -92,7 +92,7 @@ async fn parking_counts_who_left_and_who_was_cut() {
     assert_eq!(gate.report(), GateReport::Held);
 }
 
-/// Voters that confirm when they are told to.
+/// Voters whose confirmations the test controls.
 #[derive(Default)]
 struct Voters {
     obey: AtomicBool,
@@ -114,7 +114,7 @@ impl Evidence for Voters {
 }
 
 #[tokio::test]
-async fn a_confirmation_vouches_for_what_was_there_when_it_began_and_needs_no_lease() {
+async fn a_confirmation_covers_earlier_output_and_needs_no_lease() {
     let (source, voters) = (Arc::<OnceLock<Arc<dyn Evidence>>>::default(), Arc::new(Voters::default()));
     let gate = Gate::new(DatabaseId(1), Arc::clone(&source), Arc::default());
     gate.open(FIRST, "/a".into());
@@ -125,7 +125,7 @@ async fn a_confirmation_vouches_for_what_was_there_when_it_began_and_needs_no_le
     gate.drop_lease();
     assert!(source.set(voters.clone()).is_ok());
     let pause = || tokio::time::sleep(Duration::from_millis(5));
-    // However long a busy machine takes for a round.
+    // A round may take any time on a busy machine.
     while voters.asked.load(Ordering::SeqCst) < 2 {
         pause().await;
     }

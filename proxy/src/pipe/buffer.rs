@@ -1,24 +1,23 @@
-//! One direction of a session: the bytes received from one side and not yet sent to the other.
+//! The buffer for one direction of a session.
 //!
 //! ```text
-//!   0 ..... sent ........ judged ......... filled ...... capacity
-//!     gone     to be sent        to be judged      free
+//! 0 .. (written) .. sent .. (to write) .. processed .. (to process) .. filled .. (free)
 //! ```
-//! A message is *judged* whole, or, when it is larger than the lane, as it streams through. What is judged has been
-//! told to the tracker and will be sent; what is not judged can still be kept, replaced or dropped. So wherever a
-//! session is cut, tracker and receiver agree.
+//! A message is *processed* whole, or in parts if it exceeds the buffer. Processed bytes are known to the
+//! tracker and will be sent; unprocessed bytes can still be held, replaced or dropped. Tracker and receiver
+//! therefore agree wherever a session is interrupted.
 //!
-//! Where bytes are in the stream that the lane receives is counted from its beginning: [`MessageBuffer::judged`] and
-//! [`MessageBuffer::received`] say how far it has come. Bytes behind [`MessageBuffer::show_until`] are kept out of judgement's sight.
+//! Offsets such as [`MessageBuffer::received`] count from the start of the input stream.
+//! [`MessageBuffer::show_until`] hides later bytes from processing.
 //!
-//! A lane owns a buffer only while it holds bytes: idle sessions hold none. Buffers come from a pool of the thread.
+//! Memory comes from a per-thread pool and returns there when empty, so idle sessions hold none.
 
 use crate::codec::header::{BadLength, Header, peek};
 use std::cell::RefCell;
 
 /// Capacity of a pooled buffer: several reads of what Postgres flushes at a time (8 KiB).
 pub const LANE_BYTES: usize = 32 * 1024;
-/// A message that must be seen whole makes its lane grow up to this.
+/// The buffer grows up to this size for a message that must be read whole.
 pub const MAX_WHOLE_BYTES: usize = 1024 * 1024;
 /// Free buffers that a thread keeps.
 const MAX_POOLED: usize = 64;
@@ -41,14 +40,14 @@ fn give_back(buffer: Box<[u8]>) {
     }
 }
 
-/// What lies at the front of the bytes to be judged.
+/// The start of the unprocessed bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextMessage {
     /// More bytes are needed.
     Nothing,
     /// A whole message.
     Whole(Header),
-    /// The beginning of a message that is too large for the lane. [`MessageBuffer::begin_large`] must follow.
+    /// The start of a message that exceeds the buffer. [`MessageBuffer::begin_large`] must follow.
     Large(Header),
     /// The next bytes of a large message: as many as there are.
     Part(usize),
@@ -60,13 +59,13 @@ pub struct MessageBuffer {
     sent: usize,
     judged: usize,
     filled: usize,
-    /// Bytes of a large message that are not judged yet.
+    /// Unprocessed bytes of the current large message.
     left: usize,
     /// Capacity that the message at the front needs.
     wanted: usize,
-    /// Position in the stream of what is to be judged next.
+    /// Stream offset of the first unprocessed byte.
     position: u64,
-    /// Position in the stream before which bytes are to be judged.
+    /// Stream offset of the first hidden byte.
     shown: u64,
 }
 
@@ -86,12 +85,10 @@ impl Default for MessageBuffer {
 }
 
 impl MessageBuffer {
-    /// Bytes to be sent.
     pub fn unsent(&self) -> &[u8] {
         &self.data[self.sent..self.judged]
     }
 
-    /// Bytes to be judged.
     pub fn unjudged(&self) -> &[u8] {
         &self.data[self.judged..self.filled]
     }
@@ -104,7 +101,7 @@ impl MessageBuffer {
         self.judged < self.filled
     }
 
-    /// How much of the stream has been judged.
+    /// Stream offset up to which input is processed.
     pub fn judged(&self) -> u64 {
         self.position
     }
@@ -114,12 +111,12 @@ impl MessageBuffer {
         self.position + (self.filled - self.judged) as u64
     }
 
-    /// Only what is before that position in the stream is to be judged.
+    /// Hides input from this stream offset on.
     pub fn show_until(&mut self, position: u64) {
         self.shown = position;
     }
 
-    /// Whether everything judged so far ends with a message.
+    /// Whether the processed bytes end at a message boundary.
     pub fn at_boundary(&self) -> bool {
         self.left == 0
     }
@@ -151,7 +148,7 @@ impl MessageBuffer {
         debug_assert!(self.filled <= self.data.len());
     }
 
-    /// Looks at what is to be judged next. `whole` says which tags must be seen whole even when they are large.
+    /// Peeks at the next message. `whole` selects the tags that must be read whole even if large.
     #[inline]
     pub fn front(&mut self, whole: impl Fn(u8) -> bool) -> Result<NextMessage, BadLength> {
         let hidden = self.received().saturating_sub(self.shown) as usize;
@@ -163,7 +160,7 @@ impl MessageBuffer {
                 NextMessage::Part(self.left.min(available))
             });
         }
-        // Of what is hidden, not even the header says anything.
+        // A hidden header must not be parsed either.
         let shown = &self.data[self.judged..self.judged + available];
         let Some(header) = peek(shown)? else { return Ok(NextMessage::Nothing) };
         if header.total <= available {
@@ -176,13 +173,13 @@ impl MessageBuffer {
         Ok(NextMessage::Nothing)
     }
 
-    /// From now on the message at the front is judged in parts.
+    /// Starts processing the next message in parts.
     pub fn begin_large(&mut self, header: Header) {
         debug_assert_eq!(self.left, 0);
         self.left = header.total;
     }
 
-    /// Judges the next `bytes`: they will be sent.
+    /// Forwards the next `bytes`.
     #[inline]
     pub fn pass(&mut self, bytes: usize) {
         self.judged += bytes;
@@ -192,7 +189,7 @@ impl MessageBuffer {
         debug_assert!(self.judged <= self.filled);
     }
 
-    /// Judges the next `bytes`: they are dropped.
+    /// Drops the next `bytes`.
     pub fn remove(&mut self, bytes: usize) {
         self.position += bytes as u64;
         self.left = self.left.saturating_sub(bytes);
@@ -202,14 +199,14 @@ impl MessageBuffer {
         self.release_if_empty();
     }
 
-    /// Judges the next `bytes`: `other` is sent in their place.
+    /// Sends `other` instead of the next `bytes`.
     pub fn replace(&mut self, bytes: usize, other: &[u8]) {
         debug_assert_eq!(self.left, 0);
         self.remove(bytes);
         self.insert(other);
     }
 
-    /// Sends `bytes` before what is to be judged.
+    /// Sends `bytes` before the unprocessed input.
     pub fn insert(&mut self, bytes: &[u8]) {
         self.reserve(bytes.len());
         self.data.copy_within(self.judged..self.filled, self.judged + bytes.len());
@@ -218,14 +215,14 @@ impl MessageBuffer {
         self.filled += bytes.len();
     }
 
-    /// Puts `bytes` in front of what is to be judged, to be judged (again).
+    /// Prepends `bytes` to the unprocessed input.
     pub fn put_back(&mut self, bytes: &[u8]) {
         debug_assert_eq!(self.left, 0);
         self.insert(bytes);
         self.judged -= bytes.len();
     }
 
-    /// Forgets what is to be judged and what was left of a large message.
+    /// Also forgets the rest of a large message.
     pub fn discard_unjudged(&mut self) {
         self.position = self.received();
         self.filled = self.judged;
@@ -234,13 +231,12 @@ impl MessageBuffer {
         self.release_if_empty();
     }
 
-    /// Forgets what was to be sent.
     pub fn discard_unsent(&mut self) {
         self.sent = self.judged;
         self.release_if_empty();
     }
 
-    /// Gives the buffer back when nothing is in it.
+    /// Returns an empty buffer to the pool.
     pub fn release_if_empty(&mut self) {
         if self.sent == self.filled && !self.data.is_empty() {
             give_back(std::mem::take(&mut self.data));
@@ -286,12 +282,12 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn push(lane: &mut MessageBuffer, mut bytes: &[u8]) {
+    fn push(buffer: &mut MessageBuffer, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let space = lane.space();
+            let space = buffer.space();
             let n = space.len().min(bytes.len());
             space[..n].copy_from_slice(&bytes[..n]);
-            lane.fill(n);
+            buffer.fill(n);
             bytes = &bytes[n..];
         }
     }
@@ -305,85 +301,85 @@ mod tests {
 
     #[test]
     fn passes_replaces_and_drops() {
-        let mut lane = MessageBuffer::default();
-        push(&mut lane, &[message(b'A', 3), message(b'B', 2), message(b'C', 1)].concat());
-        assert_eq!(lane.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 8 }));
-        lane.pass(8);
-        lane.remove(7);
-        lane.replace(6, b"hello, longer than before");
-        assert_eq!(lane.unsent(), [&message(b'A', 3)[..], b"hello, longer than before"].concat());
-        let n = lane.unsent().len();
-        lane.advance(n);
-        assert!(lane.data.is_empty(), "an empty lane holds no buffer");
+        let mut buffer = MessageBuffer::default();
+        push(&mut buffer, &[message(b'A', 3), message(b'B', 2), message(b'C', 1)].concat());
+        assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 8 }));
+        buffer.pass(8);
+        buffer.remove(7);
+        buffer.replace(6, b"hello, longer than before");
+        assert_eq!(buffer.unsent(), [&message(b'A', 3)[..], b"hello, longer than before"].concat());
+        let n = buffer.unsent().len();
+        buffer.advance(n);
+        assert!(buffer.data.is_empty(), "an empty buffer holds no buffer");
     }
 
     #[test]
     fn large_messages_stream_and_wanted_ones_grow() {
-        let mut lane = MessageBuffer::default();
-        push(&mut lane, &message(b'D', LANE_BYTES)[..100]);
-        let NextMessage::Large(header) = lane.front(|_| false).unwrap() else { panic!("large") };
-        lane.begin_large(header);
-        assert_eq!(lane.front(|_| false).unwrap(), NextMessage::Part(100));
-        lane.pass(100);
-        assert!(!lane.at_boundary());
+        let mut buffer = MessageBuffer::default();
+        push(&mut buffer, &message(b'D', LANE_BYTES)[..100]);
+        let NextMessage::Large(header) = buffer.front(|_| false).unwrap() else { panic!("large") };
+        buffer.begin_large(header);
+        assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Part(100));
+        buffer.pass(100);
+        assert!(!buffer.at_boundary());
 
-        let mut lane = MessageBuffer::default();
+        let mut buffer = MessageBuffer::default();
         let big = message(b'Q', 3 * LANE_BYTES);
-        push(&mut lane, &big[..100]);
-        assert_eq!(lane.front(|t| t == b'Q').unwrap(), NextMessage::Nothing);
-        push(&mut lane, &big[100..]);
+        push(&mut buffer, &big[..100]);
+        assert_eq!(buffer.front(|t| t == b'Q').unwrap(), NextMessage::Nothing);
+        push(&mut buffer, &big[100..]);
         assert_eq!(
-            lane.front(|t| t == b'Q').unwrap(),
+            buffer.front(|t| t == b'Q').unwrap(),
             NextMessage::Whole(Header { tag: b'Q', total: big.len() })
         );
-        lane.pass(big.len());
-        assert_eq!(lane.unsent(), big);
+        buffer.pass(big.len());
+        assert_eq!(buffer.unsent(), big);
     }
 
     #[test]
-    fn what_is_hidden_is_not_judged() {
-        let mut lane = MessageBuffer::default();
-        push(&mut lane, &[message(b'A', 0), message(b'B', 0), message(b'D', LANE_BYTES)].concat()[..200]);
-        assert_eq!((lane.judged(), lane.received()), (0, 200));
-        lane.show_until(7);
-        assert_eq!(lane.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 5 }));
-        lane.pass(5);
-        assert_eq!(lane.front(|_| false).unwrap(), NextMessage::Nothing, "half of it is hidden");
-        lane.show_until(16);
-        lane.remove(5);
-        let NextMessage::Large(header) = lane.front(|_| false).unwrap() else { panic!("large") };
-        lane.begin_large(header);
-        assert_eq!(lane.front(|_| false).unwrap(), NextMessage::Part(6));
-        lane.pass(6);
-        assert_eq!(lane.front(|_| false).unwrap(), NextMessage::Nothing);
-        assert_eq!((lane.judged(), lane.received()), (16, 200));
-        lane.discard_unjudged();
-        assert_eq!((lane.judged(), lane.received()), (200, 200));
+    fn hidden_bytes_are_not_processed() {
+        let mut buffer = MessageBuffer::default();
+        push(&mut buffer, &[message(b'A', 0), message(b'B', 0), message(b'D', LANE_BYTES)].concat()[..200]);
+        assert_eq!((buffer.judged(), buffer.received()), (0, 200));
+        buffer.show_until(7);
+        assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 5 }));
+        buffer.pass(5);
+        assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Nothing, "half of it is hidden");
+        buffer.show_until(16);
+        buffer.remove(5);
+        let NextMessage::Large(header) = buffer.front(|_| false).unwrap() else { panic!("large") };
+        buffer.begin_large(header);
+        assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Part(6));
+        buffer.pass(6);
+        assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Nothing);
+        assert_eq!((buffer.judged(), buffer.received()), (16, 200));
+        buffer.discard_unjudged();
+        assert_eq!((buffer.judged(), buffer.received()), (200, 200));
     }
 
     #[test]
     fn a_hidden_header_says_nothing() {
         for hidden in [message(b'D', LANE_BYTES), b"D\xff\xff\xff\xff".to_vec()] {
-            let mut lane = MessageBuffer::default();
-            push(&mut lane, &[&message(b'A', 0)[..], &hidden[..5]].concat());
-            lane.show_until(5);
-            assert_eq!(lane.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 5 }));
-            lane.pass(5);
+            let mut buffer = MessageBuffer::default();
+            push(&mut buffer, &[&message(b'A', 0)[..], &hidden[..5]].concat());
+            buffer.show_until(5);
+            assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 5 }));
+            buffer.pass(5);
             for shown in 5..10 {
-                lane.show_until(shown);
-                assert_eq!(lane.front(|_| false), Ok(NextMessage::Nothing), "{shown}");
-                assert!(lane.at_boundary());
+                buffer.show_until(shown);
+                assert_eq!(buffer.front(|_| false), Ok(NextMessage::Nothing), "{shown}");
+                assert!(buffer.at_boundary());
             }
-            lane.show_until(10);
-            assert_ne!(lane.front(|_| false), Ok(NextMessage::Nothing));
+            buffer.show_until(10);
+            assert_ne!(buffer.front(|_| false), Ok(NextMessage::Nothing));
         }
     }
 
     #[test]
-    fn put_back_is_judged_again() {
-        let mut lane = MessageBuffer::default();
-        push(&mut lane, &message(b'B', 2));
-        lane.put_back(&message(b'A', 0));
-        assert_eq!(lane.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 5 }));
+    fn put_back_bytes_are_processed_again() {
+        let mut buffer = MessageBuffer::default();
+        push(&mut buffer, &message(b'B', 2));
+        buffer.put_back(&message(b'A', 0));
+        assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 5 }));
     }
 }

@@ -1,6 +1,5 @@
-//! What a simulation has in place of sockets. Sessions, relays and gates do not notice.
-//!
-//! A simulation is a process of its own, so it says once where instances are, for everybody.
+//! In-memory replacements for sockets. A simulation is its own process, so it registers its instances
+//! globally.
 
 use std::io;
 use std::path::Path;
@@ -9,15 +8,15 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A stream of bytes in memory.
 pub trait MemoryStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {
-    /// Whether there is nothing to be read, not even an end.
+    /// Whether neither data nor EOF is readable.
     fn is_silent(&self) -> bool;
-    /// Whether nobody reads at the other end any more.
+    /// Whether the reader at the other end is gone.
     fn is_reset(&self) -> bool;
     /// Whether it leads to another node.
     fn leads_away(&self) -> bool;
 }
 
-/// Whether a postmaster lives.
+/// Returns whether a postmaster is alive.
 pub type Lives = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Finds simulated instances by the paths of their sockets.
@@ -27,7 +26,7 @@ pub trait MemoryInstances: Send + Sync {
 
 static INSTANCES: OnceLock<Box<dyn MemoryInstances>> = OnceLock::new();
 
-/// From now on the instances of this process are these. Only the first counts.
+/// Registers the instances of this process. Later calls are ignored.
 pub fn simulate(instances: Box<dyn MemoryInstances>) {
     let _ = INSTANCES.set(instances);
 }
@@ -36,8 +35,8 @@ pub(crate) fn instances() -> Option<&'static dyn MemoryInstances> {
     INSTANCES.get().map(AsRef::as_ref)
 }
 
-/// What would hold up others is done on a thread of its own; in a simulation, whose order is its own, at once. None: the
-/// runtime ends.
+/// Runs `work` on a blocking thread, or inline in a simulation to stay deterministic. None: the runtime is
+/// shutting down.
 pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     match instances() {
         Some(_) => Some(work()),

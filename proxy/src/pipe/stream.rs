@@ -15,7 +15,7 @@ use tokio_rustls::server::TlsStream;
 
 pub struct Stream {
     pub socket: Socket,
-    /// It was read from, had nothing, and will wake whoever listened ([`Stream::hear`]).
+    /// The last read was a [`Stream::poll_read_with`] that returned Pending.
     will_call: bool,
 }
 
@@ -32,7 +32,7 @@ pub enum Socket {
     Memory(Box<Counted<Box<dyn MemoryStream>>>),
 }
 
-/// A stream to another node, which says how far it has passed it on.
+/// Counts written bytes, for comparison with what the remote gate reports as delivered.
 pub struct Counted<S> {
     stream: S,
     written: u64,
@@ -75,16 +75,16 @@ impl From<Box<dyn MemoryStream>> for Socket {
 }
 
 impl Stream {
-    /// Whether it had nothing when it was heard last, by an ear that hears nothing else, and has not called since.
+    /// Whether a read is pointless: the last one was pending, and this stream's own waker has not fired.
     #[inline]
-    pub fn is_quiet(&self, ear: &SocketWaker) -> bool {
-        self.will_call && !ear.was_called()
+    pub fn is_quiet(&self, waker: &SocketWaker) -> bool {
+        self.will_call && !waker.was_called()
     }
 
-    /// Reads. If there is nothing, it will call.
+    /// Reads, or registers the socket's waker.
     #[inline]
-    pub fn hear(&mut self, ear: &SocketWaker, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let heard = ear.listen(|cx| Pin::new(&mut *self).poll_read(cx, buffer));
+    pub fn hear(&mut self, waker: &SocketWaker, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let heard = waker.listen(|cx| Pin::new(&mut *self).poll_read(cx, buffer));
         self.will_call = heard.is_pending();
         heard
     }
@@ -103,7 +103,7 @@ impl Stream {
         }
     }
 
-    /// Whether the kernel has nothing from the other side, not even an end.
+    /// Whether the kernel has neither data nor EOF.
     pub fn is_silent(&self) -> bool {
         match &self.socket {
             Socket::Tcp(s) => quorate_transport::is_silent(s),
@@ -114,7 +114,7 @@ impl Stream {
         }
     }
 
-    /// Whether the other side has answered what it was sent with a reset. The kernel tells it once.
+    /// Whether the peer reset the connection. The kernel reports this only once.
     pub fn is_reset(&self) -> bool {
         let has_error = |tcp: &TcpStream| !matches!(tcp.take_error(), Ok(None));
         match &self.socket {
@@ -126,8 +126,8 @@ impl Stream {
         }
     }
 
-    /// Reads what the kernel has, without asking the runtime, which hears of it later and finds nothing. What is
-    /// encrypted is not read.
+    /// Reads directly from the kernel; the runtime later sees a spurious readiness. Encrypted streams are
+    /// only probed.
     pub fn read_now(&self, buffer: &mut [u8]) -> ReadNow {
         match &self.socket {
             Socket::Tcp(s) => ReadNow::read(s, buffer),
@@ -138,13 +138,13 @@ impl Stream {
     }
 }
 
-/// What a stream has at once.
+/// The result of a read that never waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadNow {
     Nothing,
-    /// Bytes, an end or an error: to be read in the usual way.
+    /// Data, EOF or an error awaits a regular read.
     Something,
-    /// So many bytes, which were read.
+    /// The number of bytes read.
     Read(usize),
 }
 
@@ -152,10 +152,10 @@ impl ReadNow {
     fn read(socket: impl AsFd, buffer: &mut [u8]) -> ReadNow {
         match recv(socket, &mut *buffer, RecvFlags::DONTWAIT) {
             Ok((bytes, _)) if bytes > 0 => ReadNow::Read(bytes),
-            // An end is told again.
+            // The next read reports EOF again.
             Ok(_) => ReadNow::Something,
             Err(Errno::WOULDBLOCK | Errno::INTR) => ReadNow::Nothing,
-            // An error is not.
+            // The kernel does not repeat the error.
             Err(_) => ReadNow::Something,
         }
     }
@@ -185,7 +185,7 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // It calls whoever read last.
+        // This read replaces the registered waker.
         self.will_call = false;
         each!(self, s => Pin::new(s).poll_read(cx, buf))
     }

@@ -1,15 +1,12 @@
-//! Which of its streams has something to say to a session.
-//!
-//! A task is woken without a word of why, and would have to ask both sides, more than once, each time a message passes.
-//! Here each side has a waker of its own: one that had nothing, and has not called since, is not asked again
-//! ([`Stream::hear`](crate::pipe::stream::Stream::hear)).
+//! Tokio does not say which socket woke a task. Each socket has its own waker, so the relay reads only from
+//! sockets that signalled.
 
 use crate::session_handle::Slot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Wakes the session, and remembers for whom.
+/// Records the wake-up and passes it to the session.
 struct Caller {
     called: AtomicBool,
     slot: Arc<Slot>,
@@ -26,7 +23,7 @@ impl Wake for Caller {
     }
 }
 
-/// For one side of a session. Whoever listens must have registered with the session's [`Slot`].
+/// The waker of one socket. The polling task must be registered with the [`SessionHandle`].
 pub struct SocketWaker {
     caller: Arc<Caller>,
     waker: Waker,
@@ -43,10 +40,9 @@ impl SocketWaker {
         self.caller.called.load(Ordering::Acquire)
     }
 
-    /// Asks by `ask`, which will call if it has nothing.
     #[inline]
     pub fn listen<T>(&self, ask: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-        // Before it is asked: a call that comes meanwhile is not forgotten.
+        // Cleared before polling, so that a concurrent wake-up is not lost.
         self.caller.called.store(false, Ordering::Relaxed);
         ask(&mut Context::from_waker(&self.waker))
     }

@@ -1,4 +1,4 @@
-//! A server between two clients.
+//! An idle server in a pool.
 
 use crate::backend::Server;
 use crate::gate::Gate;
@@ -23,21 +23,21 @@ pub struct State {
     pub primary: Primary,
     pub pid: i32,
     pub secret: u32,
-    /// As it has reported them.
+    /// As reported by the server.
     pub params: Params,
-    /// Settings that were made there.
+    /// Session settings in force on the server.
     pub settings: Settings,
-    /// And others perhaps, of which nobody knows.
+    /// The server may have further, unknown settings.
     pub is_unclean: bool,
-    /// Its gate, at another node, tells what requests do.
+    /// Its remote gate reports the effects of requests.
     pub reports: bool,
-    /// Whose last values of sequences are there.
+    /// The client whose `currval` and `lastval` the server holds.
     pub sequences_of: Option<u64>,
     pub statements: ServerStatements,
 }
 
 impl State {
-    /// What has to be set there for a client with these settings. None: it has to have another server.
+    /// The changes needed for a client with these settings. None: the server cannot be used.
     pub fn missing(&self, wanted: &Settings) -> Option<Missing> {
         let missing = wanted.missing_at(&self.settings)?;
         if !self.is_unclean {
@@ -47,7 +47,7 @@ impl State {
         Some(Missing { resets: true, ..all })
     }
 
-    /// Whether a client could be told the last values of another.
+    /// Whether `client` could see another client's sequence values.
     pub fn has_sequences_of_others(&self, client: u64) -> bool {
         self.sequences_of.is_some_and(|whose| whose != client)
     }
@@ -57,18 +57,17 @@ impl State {
 #[derive(Debug)]
 struct BehindGate {
     gate: Arc<Gate>,
-    /// The run of the Postgres.
     generation: u64,
     postmaster: Arc<Postmaster>,
     socket: PathBuf,
 }
 
-/// A server that nobody uses. Nothing of a client's is on it but settings and statements.
+/// Holds no client state other than what [`IdleState`] records.
 #[derive(Debug)]
 pub struct Idle {
     stream: Stream,
     gate: Option<BehindGate>,
-    /// When it was connected to.
+    /// Connection time.
     pub since: Instant,
     pub state: State,
 }
@@ -85,7 +84,8 @@ impl Idle {
         Idle { stream, gate, since, state }
     }
 
-    /// Gives it to a session, if it is still a server of that primary and has not ended. Another worker's is moved here.
+    /// Hands the server to a session if it is alive and belongs to `primary`. Moves its socket to this
+    /// worker.
     pub fn take(self, slot: &Arc<Slot>, primary: Primary, is_ours: bool) -> Option<(Server, State)> {
         let Idle { stream, gate, since, state } = self;
         if state.primary.node != primary.node
@@ -113,7 +113,7 @@ impl Idle {
         Some((server, state))
     }
 
-    /// Whether it will be refused by [`Idle::take`].
+    /// Whether [`IdleServer::take`] would refuse it.
     pub fn is_over(&self, node: NodeId, primary: Option<Primary>) -> bool {
         let same = primary.is_some_and(|primary| {
             self.state.primary.replica == primary.replica
@@ -125,11 +125,11 @@ impl Idle {
     }
 }
 
-/// The stream, if nothing has come from it: an idle server says something only when it ends, or when its configuration
-/// was changed.
+/// Returns the stream if it has no input. An idle server sends only when it exits or its configuration
+/// changes.
 fn silent(mut stream: Stream) -> Option<Stream> {
     if let Socket::Unix(stream) = &stream.socket {
-        // Asked of the kernel, because its end may not have been noticed by this thread yet.
+        // Ask the kernel, because this thread's runtime may not have seen the EOF yet.
         if !stream.is_silent() {
             return None;
         }

@@ -1,8 +1,8 @@
-//! Transaction pooling: the clients of a node share server connections of their database, each for a transaction.
+//! Transaction pooling: a node's clients share the server connections of their database.
 //!
-//! A client keeps a server for longer while that holds something of the session that cannot be made elsewhere
-//! ([`SessionState::holds`](crate::protocol::session_state::SessionState::holds)): it is *pinned*. What can be, settings and prepared statements, follows it
-//! to whatever server it gets next.
+//! Settings and prepared statements follow a client to its next server. A client with other state there
+//! ([`SessionState::holds`](crate::protocol::session_state::SessionState::holds)) is *pinned* and keeps its
+//! server.
 
 pub mod idle_server;
 pub mod scheduler;
@@ -27,32 +27,31 @@ use tokio::time::Instant;
 
 /// A server that was idle for so long is closed.
 const IDLE_FOR: Duration = Duration::from_secs(600);
-/// How often idle servers are looked through.
 pub const SWEEP_EVERY: Duration = Duration::from_secs(5);
-/// Keys that are remembered before those that nobody uses are forgotten.
+/// Unused keys are pruned at this count.
 const MAX_KEYS: usize = 1024;
 
 thread_local! {
     static WORKER: Cell<usize> = const { Cell::new(0) };
 }
 
-/// This thread is that worker from now on.
+/// Records the calling thread's worker number.
 pub fn set_worker(number: usize) {
     WORKER.set(number);
 }
 
-/// Whom a server is for. Clients of equal keys share servers.
+/// Clients with equal keys share servers.
 #[derive(Debug)]
 pub struct Key {
     user: String,
     parameters: Vec<(String, String)>,
-    /// Settings of the role and the database when the client came: a server that was started with others is not for it.
+    /// Role and database settings at login. A server started with other ones does not fit.
     defaults: String,
-    /// What servers say of their parameters to clients that start with these settings, their names apart.
+    /// Cached ParameterStatus values by startup settings, ignoring `application_name`.
     welcomes: Mutex<Vec<(Settings, Params)>>,
 }
 
-/// Ways to start that are remembered for a key. With others, a login takes a server.
+/// Cached startup settings per key. A login with other settings needs a server.
 const MAX_WELCOMES: usize = 64;
 
 impl Key {
@@ -62,20 +61,20 @@ impl Key {
 }
 
 impl Key {
-    /// What a client is told that starts with these settings, if another has done so before.
+    /// The cached parameters for a client with these startup settings.
     pub fn welcome(&self, start: &Settings) -> Option<Params> {
         let nameless = start.nameless();
         let welcomes = self.welcomes.lock();
         let (_, params) = welcomes.iter().find(|(known, _)| *known == nameless)?;
         let mut params = params.clone();
         drop(welcomes);
-        // As PostgreSQL shows it to others.
+        // PostgreSQL replaces unprintable bytes the same way.
         let name = start.name().iter().map(|b| if (32..127).contains(b) { *b } else { b'?' });
         params.set(b"application_name", &name.collect::<Vec<_>>());
         Some(params)
     }
 
-    /// A server has said this to a client that started with these settings.
+    /// Caches the parameters that a server reported for these startup settings.
     pub fn welcomes(&self, start: &Settings, params: &Params) {
         let nameless = start.nameless();
         let mut welcomes = self.welcomes.lock();
@@ -91,7 +90,7 @@ impl PartialEq for Key {
     }
 }
 
-/// An idle server, and the worker in whose runtime its socket is.
+/// An idle server and the worker whose runtime owns its socket.
 type Server = (usize, Box<Idle>);
 
 pub struct Pools {
@@ -100,24 +99,24 @@ pub struct Pools {
     keys: Mutex<HashMap<DatabaseId, Vec<Arc<Key>>>>,
     pub statements: Arc<StatementCache>,
     began: Instant,
-    /// A server that was connected to longer ago is closed when nobody uses it.
+    /// Age at which an idle server is closed.
     lifetime: Duration,
-    /// When the servers of a database were last to be replaced by new ones.
+    /// Time of each database's last reconnect request.
     replaced: Mutex<HashMap<DatabaseId, Instant>>,
 }
 
-/// The right to one server connection. Dropped, it is free for somebody else.
+/// The right to one server connection, released on drop.
 pub struct Place {
     pools: Arc<Pools>,
     database: DatabaseId,
     key: Arc<Key>,
     since: Instant,
     server: Option<Server>,
-    /// It was given back.
+    /// Already released.
     over: bool,
 }
 
-/// What becomes of a client that asks for a place.
+/// The result of requesting a permit.
 pub enum Line {
     Place(Place),
     Wait(Waiting),
@@ -125,7 +124,7 @@ pub enum Line {
     Full,
 }
 
-/// A place in the line. Dropped, it is given up.
+/// A position in the queue, given up on drop.
 pub struct Waiting {
     pools: Arc<Pools>,
     database: DatabaseId,
@@ -133,9 +132,8 @@ pub struct Waiting {
     turn: Arc<Turn>,
 }
 
-/// Where a client that waits is given its place: one for all that it ever waits for.
+/// Receives permits for one session. Reused for all its waits.
 pub struct Turn {
-    /// Of its session, which is woken.
     slot: Arc<Slot>,
     wait: Mutex<Wait>,
 }
@@ -152,7 +150,6 @@ impl Turn {
         Arc::new(Turn { slot: Arc::clone(slot), wait: Mutex::new(Wait::Not) })
     }
 
-    /// The place that was waited for with that ticket.
     fn comes(&self, ticket: u64, place: Place) {
         let mut wait = self.wait.lock();
         if matches!(*wait, Wait::Waits(its) if its == ticket) {
@@ -160,7 +157,8 @@ impl Turn {
             drop(wait);
             self.slot.wake();
         } else {
-            // Who has stopped waiting meanwhile gives it back. Not while this is locked: it may be somebody's turn.
+            // The session stopped waiting. Unlock first, because dropping the permit grants it to the next
+            // waiter.
             drop(wait);
             drop(place);
         }
@@ -168,7 +166,7 @@ impl Turn {
 }
 
 impl Pools {
-    /// At most `limit` places on this node; at most `max_waiting` clients of one tenant wait.
+    /// `limit`: permits on this node. `max_waiting`: waiting clients per tenant.
     pub fn new(node: NodeId, limit: usize, max_waiting: usize, lifetime: Duration) -> Arc<Pools> {
         Arc::new(Pools {
             node,
@@ -181,7 +179,7 @@ impl Pools {
         })
     }
 
-    /// The key of that user's sessions with these parameters, and with these settings of the role and the database.
+    /// Interns the key for this user, startup parameters and role and database settings.
     pub fn key(&self, target: &Target, parameters: &[(String, String)], defaults: &str) -> Arc<Key> {
         let mut keys = self.keys.lock();
         if keys.values().map(Vec::len).sum::<usize>() >= MAX_KEYS {
@@ -204,7 +202,7 @@ impl Pools {
         key
     }
 
-    /// A place among the `size` of the database, or one in the line.
+    /// Takes one of the database's `size` permits or joins the queue.
     pub fn ask(
         self: &Arc<Self>,
         database: DatabaseId,
@@ -224,10 +222,10 @@ impl Pools {
         let mut places = self.places.lock();
         let asked = places.ask(asker, turn);
         if let Asked::Wait(ticket) = asked {
-            // Before anybody else can give it a place.
+            // Set under the scheduler's lock, before a grant can arrive.
             *turn.wait.lock() = Wait::Waits(ticket);
         }
-        // There may be more places than when those who wait have asked.
+        // The pool may have grown since earlier clients began to wait.
         let grants = if matches!(asked, Asked::Wait(_)) { places.grants() } else { Vec::new() };
         drop(places);
         self.deliver(grants);
@@ -249,14 +247,14 @@ impl Pools {
         Place { pools, database, key, since, server, over: false }
     }
 
-    /// From now on no server is used for another transaction that the database had before.
+    /// Prevents reuse of all current servers of the database.
     pub fn replace_servers(&self, database: DatabaseId) {
         self.replaced.lock().insert(database, Instant::now());
         let swept = self.places.lock().sweep(Duration::ZERO, |id, _| id == database);
         drop(swept);
     }
 
-    /// Whether a server that was connected to then is to be replaced.
+    /// Whether a server connected at `since` must be replaced.
     pub fn is_replaced(&self, database: DatabaseId, since: Instant) -> bool {
         self.replaced.lock().get(&database).is_some_and(|replaced| since <= *replaced)
     }
@@ -268,7 +266,7 @@ impl Pools {
     fn give_back(self: &Arc<Self>, place: &Place, server: Option<Idle>) {
         let now = self.began.elapsed();
         let mut places = self.places.lock();
-        // Asked under the lock: one that is not old yet is found by who has it replaced.
+        // Checked under the lock, so that a concurrent `replace_servers` cannot miss this server.
         let (server, old) = match server {
             Some(idle) if self.is_old(place.database, &idle) => (None, Some(idle)),
             server => (server, None),
@@ -290,14 +288,15 @@ impl Pools {
         }
     }
 
-    /// Closes idle servers that nobody needs or that cannot be used any more.
+    /// Closes expired and obsolete idle servers.
     pub fn sweep(self: &Arc<Self>, map: &PartitionMap) {
         let before = self.began.elapsed().saturating_sub(IDLE_FOR);
         let primary = |database| match place(map, database) {
             Where::At { node, replica, epoch } => Some(Primary::new(node, replica, epoch)),
             _ => None,
         };
-        // Of those who still share servers there only a few are left: the connections are better free for sessions.
+        // A database that left transaction mode has few pooled clients, and its sessions need the
+        // connections.
         let shares = |database| {
             map.databases.get(&database).is_some_and(|d| d.options.pool_mode == PoolMode::Transaction)
         };
@@ -320,17 +319,17 @@ impl Pools {
 }
 
 impl Place {
-    /// The idle server in it.
+    /// The idle server that came with the permit.
     pub fn server(&self) -> Option<&Idle> {
         self.server.as_ref().map(|(_, idle)| &**idle)
     }
 
-    /// The idle server in it, and whether its socket is this worker's.
+    /// Also returns whether this worker owns its socket.
     pub fn take_server(&mut self) -> Option<(Idle, bool)> {
         self.server.take().map(|(worker, idle)| (*idle, worker == WORKER.get()))
     }
 
-    /// The session needs it no longer; its server is for the next one.
+    /// Returns the permit with a reusable server.
     pub fn release(mut self, server: Idle) {
         self.over = true;
         Arc::clone(&self.pools).give_back(&self, Some(server));
@@ -348,7 +347,6 @@ impl Drop for Place {
 }
 
 impl Waiting {
-    /// Ready when a place is there.
     pub fn poll_granted(&mut self, cx: &Context<'_>) -> Poll<Place> {
         self.turn.slot.register(cx.waker());
         let mut wait = self.turn.wait.lock();
@@ -361,7 +359,6 @@ impl Waiting {
         }
     }
 
-    /// Ends when a place is there.
     pub async fn granted(&mut self) -> Place {
         poll_fn(|cx| self.poll_granted(cx)).await
     }
@@ -382,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_gets_a_place_when_there_are_more() {
+    fn growing_the_pool_serves_waiters() {
         let (database, server) = (DatabaseId(1), ServerId(1));
         let target =
             Target { database, server, user: "u".to_owned(), name: "d".to_owned(), mock_secret: Vec::new() };
@@ -413,7 +410,7 @@ mod tests {
         let Line::Wait(mut second) = ask() else { panic!("there was another one") };
         let waiting = || pools.places.lock().rows(Duration::ZERO)[0].waiting;
         assert_eq!(waiting(), 1);
-        // Given back, and so it goes to who is the next in the line.
+        // The stale grant is released and goes to the next waiter.
         turn.comes(late, only);
         let granted = second.poll_granted(&Context::from_waker(std::task::Waker::noop()));
         assert!(granted.is_ready());

@@ -1,15 +1,15 @@
-//! Who gets a server connection, who waits, and who is next. Pure.
+//! Decides which client gets a server connection. Pure.
 //!
-//! A *place* is the right to have one server connection of a database. There are so many for each database, and so many on
-//! the node. A place is in use, or holds an idle server, or is free. Nobody overtakes: within a database clients are
-//! served in the order in which they came, between tenants [`Turns`] decides.
+//! A *place* is the right to one connection; it is in use, holds an idle server, or is free. Places are
+//! limited per database and per node. Each database serves clients in order, and [`FairQueue`] chooses
+//! between tenants.
 
 use quorate_model::{DatabaseId, ServerId};
 use quorate_throttle::Turns;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// `S`: an idle server. `K`: whom a server is for; only equal ones may share. `W`: how somebody who waits is told.
+/// `K`: the key that clients must share to reuse a server. `S`: an idle server. `W`: notifies a waiter.
 #[derive(Debug)]
 pub struct Places<K, S, W> {
     /// Places of the node.
@@ -31,7 +31,7 @@ struct Database<K, S, W> {
     size: usize,
     /// Places that are not free.
     taken: usize,
-    /// The one that was used last is the last.
+    /// Most recently used last.
     idle: Vec<Idle<K, S>>,
     waiting: VecDeque<Waiting<K, W>>,
 }
@@ -40,7 +40,7 @@ struct Database<K, S, W> {
 struct Idle<K, S> {
     key: K,
     worker: usize,
-    /// A time since any fixed moment.
+    /// Measured from an arbitrary fixed origin.
     since: Duration,
     server: S,
 }
@@ -53,7 +53,6 @@ struct Waiting<K, W> {
     teller: W,
 }
 
-/// Somebody asks for a place.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker<'a, K> {
     pub database: DatabaseId,
@@ -65,24 +64,22 @@ pub struct Asker<'a, K> {
     pub now: Duration,
 }
 
-/// What somebody who asks is told.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Asked<S> {
-    /// A place, and the idle server in it if there is one. `evicted` had to make room and is to be closed.
+    /// A place and its idle server, if any. The caller must close `evicted`.
     Granted { server: Option<S>, evicted: Option<S> },
-    /// With this ticket the wait can be given up.
+    /// The ticket identifies the wait.
     Wait(u64),
     /// Too many of the tenant's clients wait already.
     Full,
 }
 
-/// Somebody who waited has a place.
+/// A place for a waiting client.
 #[derive(Debug)]
 pub struct Grant<K, S, W> {
     pub database: DatabaseId,
     pub key: K,
     pub teller: W,
-    /// With which it was waited for.
     pub ticket: u64,
     pub server: Option<S>,
     pub evicted: Option<S>,
@@ -96,7 +93,7 @@ pub struct PoolRow {
     pub used: usize,
     pub idle: usize,
     pub waiting: usize,
-    /// How long the first of them has waited.
+    /// The longest current wait.
     pub longest: Duration,
 }
 
@@ -113,7 +110,7 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
         }
     }
 
-    /// A place for `asker`, or a ticket in its line; `teller` is kept if it waits.
+    /// Grants a place or queues the request.
     pub fn ask(&mut self, asker: Asker<'_, K>, teller: &W) -> Asked<S> {
         let Asker { database: id, tenant, size, key, worker, now } = asker;
         let new = || Database { tenant, size, taken: 0, idle: Vec::new(), waiting: VecDeque::new() };
@@ -140,18 +137,18 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
         Asked::Wait(ticket)
     }
 
-    /// Takes a place of that database: with a server of that key, or a free one, or one whose idle server must go.
+    /// Prefers a place with a matching server, then a free one, then evicts an idle server.
     fn take(&mut self, id: DatabaseId, key: &K, worker: usize) -> Option<(Option<S>, Option<S>)> {
         let (limit, taken) = (self.limit, self.taken);
         let database = self.databases.get_mut(&id)?;
         let suits = |idle: &Idle<K, S>| idle.key == *key;
-        // Of the same worker's, the one used last: its caches are warm, and those that are not needed age.
+        // Prefer this worker's most recent server: its caches are warm, and surplus servers can expire.
         let same = database.idle.iter().rposition(|idle| idle.worker == worker && suits(idle));
         if let Some(at) = same.or_else(|| database.idle.iter().rposition(suits)) {
             return Some((Some(database.idle.remove(at).server), None));
         }
         if database.taken >= database.size {
-            // Only one of its own can make room.
+            // The database is at its limit, so one of its own servers must go.
             let oldest = (!database.idle.is_empty()).then(|| database.idle.remove(0))?;
             return Some((None, Some(oldest.server)));
         }
@@ -172,8 +169,8 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
         Some((None, Some(oldest.server)))
     }
 
-    /// A place was used for so long, and comes back: with its server, if that can be used again. What is returned besides
-    /// is to be closed; then [`Places::grants`] must be asked.
+    /// Returns a place, with its server if reusable. The caller must close the returned server and then call
+    /// [`PoolScheduler::grants`].
     pub fn give_back(
         &mut self,
         id: DatabaseId,
@@ -197,7 +194,7 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
         }
     }
 
-    /// The next one who waits and can be given a place.
+    /// Serves the next waiter that can get a place.
     fn next(&mut self) -> Option<Grant<K, S, W>> {
         if self.waiting == 0 {
             return None;
@@ -225,26 +222,26 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
         Some(Grant { database: id, key, teller: first.teller, ticket: first.ticket, server, evicted })
     }
 
-    /// Databases have so many places from now on; those who wait may get some of them.
+    /// Updates pool sizes, which may allow new grants.
     pub fn resize(&mut self, size: impl Fn(DatabaseId) -> Option<usize>) {
         for (id, database) in &mut self.databases {
             database.size = size(*id).unwrap_or(database.size);
         }
     }
 
-    /// All who wait and can be given a place now.
+    /// Serves all waiters that can get a place.
     pub fn grants(&mut self) -> Vec<Grant<K, S, W>> {
         std::iter::from_fn(|| self.next()).collect()
     }
 
-    /// Whether [`Places::take`] would find one.
+    /// Whether [`PoolScheduler::take`] would succeed.
     fn has_place(&self, database: &Database<K, S, W>) -> bool {
         !database.idle.is_empty()
             || database.taken < database.size
                 && (self.taken < self.limit || self.databases.values().any(|d| !d.idle.is_empty()))
     }
 
-    /// Somebody waits no longer. False: it has been given a place already.
+    /// Leaves the queue. Returns false if the place was already granted.
     pub fn give_up(&mut self, id: DatabaseId, ticket: u64) -> bool {
         let Some(database) = self.databases.get_mut(&id) else { return false };
         let Some(at) = database.waiting.iter().position(|w| w.ticket == ticket) else { return false };
@@ -268,7 +265,7 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
         }
     }
 
-    /// Idle servers that were last used before `before`, or that are `over`: to be closed.
+    /// Removes idle servers that were last used before `before` or match `over`. The caller closes them.
     pub fn sweep(&mut self, before: Duration, over: impl Fn(DatabaseId, &S) -> bool) -> Vec<S> {
         let mut swept = Vec::new();
         for (id, database) in &mut self.databases {
@@ -339,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_served_in_order_and_may_give_up() {
+    fn waiters_are_served_in_order_and_may_give_up() {
         let mut places = Of::new(10, 2);
         for _ in 0..2 {
             assert_eq!(ask(&mut places, D, T, 'a', "in use"), granted(None, None));

@@ -1,15 +1,16 @@
-//! The messages by which a transaction block is opened. Pure.
+//! The deferred BEGIN: which statements qualify, its messages and its state. Pure; `relay/begin.rs` explains
+//! the method.
 
 use crate::codec::header::c_string;
 use crate::codec::reply::message;
 use std::sync::LazyLock;
 use tokio::time::Instant;
 
-/// Longer ones are none.
+/// Longer texts are never deferred.
 const MAX_TEXT: usize = 40;
 
-/// Opens a block in front of a message of the client; nothing of that is carried out unless the block is open. The unnamed
-/// statement is used, and closed: a BEGIN of the client's own would have ended it too.
+/// BEGIN before a client message, which runs only if the BEGIN succeeds. It uses and closes the unnamed
+/// statement, which the client's BEGIN would have destroyed too.
 pub static AHEAD: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut out = Vec::with_capacity(48);
     message(&mut out, b'P', |body| body.extend_from_slice(b"\0BEGIN\0\0\0"));
@@ -19,17 +20,17 @@ pub static AHEAD: LazyLock<Vec<u8>> = LazyLock::new(|| {
     out
 });
 
-/// Opens a block, and says so.
+/// BEGIN as a request of its own.
 pub static ALONE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut out = Vec::with_capacity(16);
     message(&mut out, b'Q', |body| body.extend_from_slice(b"BEGIN\0"));
     out
 });
 
-/// Whether the text of a Query opens a transaction block as the session's settings have it, and does nothing else.
+/// Whether a Query is a single BEGIN or START TRANSACTION without options.
 #[inline]
 pub fn opens_plainly(text: &[u8]) -> bool {
-    // Asked of every Query outside a block.
+    // Runs for every Query outside a block.
     text.len() <= MAX_TEXT && is_plain(text)
 }
 
@@ -52,11 +53,11 @@ fn is_plain(text: &[u8]) -> bool {
 /// A BEGIN that the proxy answered and the backend has not received yet.
 #[derive(Debug)]
 pub struct DeferredBegin {
-    /// The client was told that it is in a transaction block, and its server has yet to open it.
+    /// The client believes that the block is open.
     pub pending: bool,
-    /// It does when no statement follows for a moment.
+    /// Send the BEGIN alone if no statement follows. Only tests turn this off.
     pub opens_alone: bool,
-    /// When it is opened, should nothing else be sent.
+    /// When to send it alone.
     pub open_at: Option<Instant>,
 }
 
@@ -81,7 +82,7 @@ mod tests {
     use crate::codec::header::peek;
 
     #[test]
-    fn only_a_plain_begin_is_one() {
+    fn only_a_plain_begin_is_deferred() {
         for text in [
             "begin",
             "BEGIN;",

@@ -1,8 +1,8 @@
-//! Commit safety at the way out of a gate (DESIGN §3 *A commit*).
+//! Keeps a cancelled quorum wait from looking like a successful commit (docs/internals/proxy.md).
 //!
-//! Postgres answers a cancelled wait for the quorum with a WARNING and then with success, although the commit is on
-//! the primary alone. The gate says error 40003 in place of the warning, drops the rest of that answer, and lets its
-//! ReadyForQuery pass only behind a barrier: after that everything the session did is on a quorum.
+//! PostgreSQL answers it with a WARNING and then success, although only the primary may have the commit. The
+//! gate replaces the warning by error 40003, drops the rest of the reply, and holds ReadyForQuery until a
+//! barrier has put the session's writes on a quorum.
 
 use crate::codec::reply::{ErrorReply, field};
 
@@ -30,9 +30,9 @@ pub enum Verdict {
     Drop,
     /// Send this in its place.
     Replace(Vec<u8>),
-    /// Keep it until [`Egress::barrier_passed`].
+    /// Hold it until [`CancelledCommitFilter::barrier_passed`].
     Barrier,
-    /// Drop it, and tell the server that no data will come: the client has been told of an error already.
+    /// Drop it and send CopyFail, because the client already received an error.
     FailCopy,
 }
 
@@ -42,7 +42,7 @@ pub struct Egress {
 }
 
 impl Egress {
-    /// Whether every message has to be looked at.
+    /// If so, every message must pass through the filter.
     pub fn is_dropping(&self) -> bool {
         self.state != State::Passing
     }
@@ -51,13 +51,12 @@ impl Egress {
         self.state = State::Passed;
     }
 
-    /// Judges one message, `body` being all of it or at least its beginning.
+    /// `body` may be only the start of the message.
     pub fn judge(&mut self, tag: u8, body: &[u8]) -> Verdict {
         if self.state == State::Passing {
             if tag == b'N' && is_cancelled_wait(body) {
                 self.state = State::Dropping;
-                // The backend was told to end, and says nothing more: what became of the commit is found out by
-                // whoever stands next to the client.
+                // The backend is terminating and sends nothing more. The entry node resolves the commit.
                 if field(body, b'C') == Some(ADMIN_SHUTDOWN) {
                     return Verdict::Drop;
                 }
@@ -71,7 +70,7 @@ impl Egress {
                 self.state = State::Passing;
                 Verdict::Pass
             }
-            // Neither belongs to the answer.
+            // Asynchronous messages are not part of the reply.
             b'S' | b'A' => Verdict::Pass,
             b'G' => Verdict::FailCopy,
             _ => Verdict::Drop,
@@ -101,7 +100,7 @@ fn unknown_completion() -> ErrorReply {
         .hint("Ask the database whether the change is there before repeating it: the next answer of this session is given only after everything before it is on a quorum.")
 }
 
-/// `CopyFail` without a reason worth reading.
+/// `CopyFail` with an empty reason.
 pub const COPY_FAIL: [u8; 6] = [b'f', 0, 0, 0, 5, 0];
 
 #[cfg(test)]

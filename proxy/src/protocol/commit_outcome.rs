@@ -1,29 +1,26 @@
-//! Learning the transaction of a COMMIT before it is sent, so that its outcome can be found when its server is lost with
-//! the answer. Pure.
+//! Obtains the transaction id before a commit, so that a lost reply can be resolved. Pure.
 //!
-//! In front of what commits goes a question of ours, in the same write: which transaction id does this session have? The
-//! server answers before it commits. Between requests that is a FunctionCall, which is neither parsed nor planned; within
-//! a batch of the extended protocol, where a FunctionCall would end the transaction, it is a statement of its own name,
-//! flushed. A session that is lost with its answer outstanding then knows what to ask its next server for
-//! ([`Outcome::at_loss`]).
+//! The xid query precedes the committing message in the same write, and the server answers it before
+//! committing. Between requests it is a FunctionCall, which needs no parsing or planning. Inside an
+//! extended-protocol batch, where that would end the transaction, it is a named statement with Flush. See
+//! [`CommitOutcome::at_loss`].
 
 use crate::codec::header::c_string;
 use crate::codec::reply::{begin, end, field, is_fatal, put_c_string, ready_for_query};
 use std::sync::LazyLock;
 
-/// `pg_current_xact_id_if_assigned()`: a number of the system catalogs (`pg_proc.dat`), the same since PostgreSQL 13.
+/// `pg_current_xact_id_if_assigned()` in `pg_proc.dat`, unchanged since PostgreSQL 13.
 const FUNCTION_OID: u32 = 5060;
-/// The name of our statement and of its portal; no driver makes such a one.
+/// The name of the statement and portal, which no driver uses.
 const NAME: &[u8] = b"\x01quorate-xid";
-/// Messages after the question that are remembered; of a longer request the outcome stays unknown.
+/// With more messages after the xid query, the outcome stays unknown.
 const MAX_TAGS: usize = 12;
-/// SQLSTATE of whatever is sent in a transaction that has failed.
 const IN_FAILED_TRANSACTION: &[u8] = b"25P02";
 
-/// What a statement does to its transaction, as far as its first word tells.
+/// A statement's effect on its transaction, by its first word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
-    /// Whatever is none of the others; it may read from the client, or commit in between.
+    /// May read COPY data or commit internally.
     #[default]
     Other,
     /// Returns rows, and writes only by what it calls.
@@ -36,13 +33,13 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Of the text of a statement, zero-terminated or not. Only where the first word asks for it is the rest looked at:
-    /// this is done for every statement.
+    /// Classifies a text, with or without terminator. It runs for every statement, so it rarely reads past
+    /// the first word.
     pub fn of(text: &[u8]) -> Kind {
         let text = text.trim_ascii_start();
         let word = text.iter().position(|b| !b.is_ascii_alphabetic()).unwrap_or(text.len());
         let (word, rest) = text.split_at(word);
-        // By its first letter there are three of them at most.
+        // The first letter leaves at most three candidates.
         let words: &[(&[u8], Kind)] = match word.first().map(u8::to_ascii_lowercase) {
             Some(b's') => &[(b"select", Kind::Reads), (b"start", Kind::Begins), (b"show", Kind::Reads)],
             Some(b'u') => &[(b"update", Kind::Writes)],
@@ -77,7 +74,7 @@ impl Kind {
     }
 }
 
-/// What the server calls a statement that opens a block.
+/// The command tag of a statement that opens a block.
 pub fn opened(text: &[u8]) -> &'static str {
     match text.trim_ascii_start().first() {
         Some(b's' | b'S') => "START TRANSACTION",
@@ -85,7 +82,7 @@ pub fn opened(text: &[u8]) -> &'static str {
     }
 }
 
-/// A text up to its end, without the space there.
+/// The text without terminator and trailing whitespace.
 fn whole(text: &[u8]) -> &[u8] {
     c_string(text).map_or(text, |(text, _)| text).trim_ascii_end()
 }
@@ -108,18 +105,18 @@ impl Batch {
         }
     }
 
-    /// A question may stand behind what the batch holds: nothing of it takes what follows for its own.
+    /// False if a statement could take the following messages for COPY data.
     pub fn takes_question(self) -> bool {
         !self.other
     }
 
-    /// Its Sync commits, outside a transaction block, what was written.
+    /// Whether, outside a block, the batch's Sync commits writes.
     pub fn commits_at_sync(self) -> bool {
         self.writes && !self.other && !self.begins
     }
 }
 
-/// The question between requests.
+/// The xid query between requests.
 pub fn call() -> [u8; 15] {
     let mut out = [0; 15];
     out[0] = b'F';
@@ -130,7 +127,7 @@ pub fn call() -> [u8; 15] {
     out
 }
 
-/// The question within a batch. What it makes is closed again.
+/// The xid query inside a batch. It closes its statement and portal.
 pub static STATEMENT: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut out = Vec::with_capacity(192);
     let mut message = |tag: u8, parts: &[&[u8]]| {
@@ -151,46 +148,44 @@ pub static STATEMENT: LazyLock<Vec<u8>> = LazyLock::new(|| {
     out
 });
 
-/// What the server said of the session's transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum XidReply {
-    /// It has written nothing.
+    /// The transaction wrote nothing.
     NoId,
     Id(u64),
 }
 
-/// What to do with a message while a question is being answered.
+/// Whom a server message belongs to during the proxy's own request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyOwner {
-    /// It is of the answer.
+    /// Part of the reply to the proxy.
     Ours,
-    /// It ends the answer.
+    /// The end of that reply.
     End,
-    /// It is for the client.
+    /// For the client.
     Others,
-    /// It is for the client, and ends the transaction: what is said of the COMMIT is dropped up to its end.
+    /// An error for the client that aborts the transaction. The COMMIT's own reply is dropped.
     Failed,
 }
 
-/// The outcome of what commits next.
+/// What is needed to answer the commit in flight if its reply is lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// A question was sent, and what it is asked for is not answered.
+    /// The xid query was sent and the commit is unanswered.
     open: bool,
     learnt: Option<XidReply>,
-    /// Tags of the client's messages behind the question.
+    /// Tags of the client's messages after the query.
     behind: Vec<u8>,
-    /// More of them, or what the question does not tell of.
+    /// Too many messages, or another statement, followed the query.
     more: bool,
-    /// So many messages of the answer to those has the client been told.
+    /// Reply messages that the client already received.
     told: usize,
-    /// CloseComplete of the question's portal has come.
+    /// The CloseComplete of the query's portal has arrived.
     closed: bool,
     failed: bool,
 }
 
 impl Outcome {
-    /// A question is sent.
     pub fn ask(&mut self) {
         self.open = true;
         self.behind.clear();
@@ -198,7 +193,7 @@ impl Outcome {
         self.told = 0;
     }
 
-    /// The client's message behind it. `portal`: of a Describe, that of a portal.
+    /// Records a client message after the query. `portal`: a Describe refers to a portal.
     #[inline]
     pub fn behind(&mut self, tag: u8, portal: bool) {
         if !self.open {
@@ -211,12 +206,12 @@ impl Outcome {
         self.behind.push(if tag == b'D' && portal { b'd' } else { tag });
     }
 
-    /// Something else than what the question was put in front of will be carried out behind it.
+    /// A statement other than the commit follows the query.
     pub fn spoil(&mut self) {
         self.more = true;
     }
 
-    /// The client's ReadyForQuery: what was learnt was of what it answers.
+    /// The commit's ReadyForQuery arrived.
     #[inline]
     pub fn answered(&mut self) {
         self.open = false;
@@ -224,31 +219,30 @@ impl Outcome {
         self.failed = false;
     }
 
-    /// The same, of a request before the question that was asked last, which has no answer yet.
+    /// An earlier request's ReadyForQuery arrived while the latest query is unanswered.
     #[inline]
     pub fn answered_before(&mut self) {
         self.learnt = None;
         self.failed = false;
     }
 
-    /// The answer is awaited to what the question was put in front of.
+    /// The xid is known and the commit's reply is outstanding.
     #[inline]
     pub fn awaits_answer(&self) -> bool {
         self.learnt.is_some()
     }
 
-    /// The client is told a message of that answer.
     #[inline]
     pub fn tell(&mut self) {
         self.told += usize::from(self.learnt.is_some());
     }
 
-    /// The COMMIT was never carried out, and the client has been told why.
+    /// The query failed, so the transaction did not commit, and the client has the error.
     pub fn has_failed(&self) -> bool {
         self.failed
     }
 
-    /// Of the answer to such a COMMIT: what the client, which has been told, does not hear.
+    /// Whether a message belongs to that COMMIT's reply and must be dropped.
     pub fn is_of_failed(&self, tag: u8, body: &[u8]) -> bool {
         match tag {
             b'Z' | b'A' | b'S' | b'N' => false,
@@ -257,7 +251,7 @@ impl Outcome {
         }
     }
 
-    /// A message of the answer to [`call`].
+    /// Handles a reply to [`call`].
     pub fn hear_call(&mut self, tag: u8, body: &[u8]) -> ReplyOwner {
         match tag {
             b'V' => {
@@ -267,7 +261,7 @@ impl Outcome {
             b'Z' => ReplyOwner::End,
             b'E' if is_fatal(body) => ReplyOwner::Others,
             b'E' if field(body, b'C') == Some(IN_FAILED_TRANSACTION) => {
-                // The COMMIT will say that it rolls back.
+                // The COMMIT will report ROLLBACK.
                 self.learnt = Some(XidReply::NoId);
                 ReplyOwner::Ours
             }
@@ -280,11 +274,11 @@ impl Outcome {
         }
     }
 
-    /// A message of the answer to [`statement`], its ParseComplete being the first.
+    /// Handles a reply to [`STATEMENT`], starting with its ParseComplete.
     pub fn hear_statement(&mut self, tag: u8, body: &[u8]) -> ReplyOwner {
         match tag {
             b'D' => {
-                // One column behind the number of columns.
+                // Skip the column count.
                 self.learnt = Some(learn(body.get(2..).unwrap_or_default()));
                 ReplyOwner::Ours
             }
@@ -297,7 +291,7 @@ impl Outcome {
         }
     }
 
-    /// The server is gone, and one answer is outstanding: what was learnt, and what the client waits for if it was
+    /// After losing the backend with one reply outstanding: the xid, and the rest of the reply to send if it
     /// committed.
     pub fn at_loss(&self) -> Option<(XidReply, Vec<u8>)> {
         let learnt = self.learnt?;
@@ -338,7 +332,7 @@ fn complete() -> Vec<u8> {
     answer
 }
 
-/// A value behind its length; -1 is none.
+/// Parses a length-prefixed value; length -1 is NULL.
 fn learn(value: &[u8]) -> XidReply {
     match value.split_first_chunk::<4>() {
         Some(([0, 0, 0, 8], id)) => {
@@ -354,7 +348,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn statements_are_told_by_their_first_words() {
+    fn statements_are_classified_by_their_first_words() {
         for (text, kind) in [
             ("commit", Kind::Commits),
             (" END Transaction ;\0", Kind::Commits),
@@ -405,7 +399,7 @@ mod tests {
         outcome.tell();
         outcome.tell();
         assert_eq!(outcome.at_loss().unwrap().1[0], b'n', "it has been told the first two");
-        // A request behind it: whose answer is outstanding is not known.
+        // With a later request in flight, the outstanding reply is ambiguous.
         outcome.behind(b'Q', false);
         assert_eq!(outcome.at_loss(), None);
     }

@@ -8,13 +8,13 @@ use crate::codec::gate_message::Report;
 /// Unused on the entry node.
 #[derive(Debug, Default)]
 pub struct EntryReports {
-    /// That node understands it.
+    /// The entry node understands reports.
     pub enabled: bool,
-    /// The same, for the node where the client is: told in front of the next ReadyForQuery.
+    /// Sent before the next ReadyForQuery.
     pub pending: Report,
-    /// And what the session holds when it is about to leave: this is what has not been asked for.
+    /// Some if the entry node accepts a state report on draining.
     pub unasked: Option<Box<Unasked>>,
-    /// The same question of the node where the client is, read along at the gate.
+    /// The entry node's state query in progress.
     pub observed_query: Option<Box<StateQuery>>,
 }
 

@@ -8,11 +8,11 @@ use super::state_query::Answer;
 /// One session's need for evidence.
 #[derive(Debug, Default)]
 pub struct CommitEvidence {
-    /// What was sent may have turned off what the guard relies on: ends of transactions wait for evidence.
+    /// The session may have weakened commits.
     required: bool,
-    /// As its startup packet left that: true of every session that shares its servers.
+    /// The startup packet alone requires evidence.
     required_by_startup: bool,
-    /// The message at the front of `down` waits for evidence of a commit.
+    /// The next server message waits for evidence.
     pub holds_reply: bool,
 }
 

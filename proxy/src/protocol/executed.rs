@@ -1,6 +1,7 @@
-//! What the requests of a session may do to it, known next to its server from their texts and the database's catalog.
+//! Derives the effects of requests on their session from statement texts and the catalog. Runs on the
+//! primary's node.
 //!
-//! A statement has its effects when it is executed, however long ago it was prepared: with Query, or with Bind.
+//! Effects count at Query or Bind, not when a statement is prepared.
 
 use super::prepared::PreparedStatements;
 use crate::codec::frontend::bound_value;
@@ -12,8 +13,9 @@ use crate::sql::{self, ANY_VARIABLE, Effects, Reading, TextReader};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The last number of a built-in function that is known here (PostgreSQL 15), and those among them that are volatile or
-/// execute a text, but for large objects, which belong to a transaction (`pg_proc.dat`). The others leave a session alone.
+/// The highest built-in function OID of PostgreSQL 15, and the functions that are volatile or run a query
+/// (`pg_proc.dat`). Large object functions are omitted, being transactional. All others leave the session
+/// unchanged.
 const LAST_KNOWN_CALL: u32 = 6272;
 #[rustfmt::skip]
 const VOLATILE_CALLS: [u32; 236] = [
@@ -36,34 +38,31 @@ fn is_harmless_call(function: u32) -> bool {
     function <= LAST_KNOWN_CALL && VOLATILE_CALLS.binary_search(&function).is_err()
 }
 
-/// How the names of statements of ours begin.
+/// Prefix of the names of the proxy's own statements.
 pub const OURS: &[u8] = b"\x01quorate";
 
-/// Statements of PREPARE whose texts are remembered, and the longest of these. What others do is not known.
+/// Limits for remembered texts of SQL PREPARE. The effects of others are unknown.
 const MAX_BY_SQL: usize = 256;
 const MAX_BY_SQL_BYTES: usize = 16 * 1024;
 
-/// Where a message stands among the others.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Place {
     /// It may end a transaction block.
     pub ends_block: bool,
-    /// ReadyForQuery comes so often until it is answered.
+    /// ReadyForQuery messages due until it is answered.
     pub answers: usize,
 }
 
-/// How texts are read.
 #[derive(Debug, Default)]
 struct Reader {
-    /// A backslash in a literal is one.
+    /// `standard_conforming_strings`
     standard_strings: bool,
-    /// The transaction has defined something, in which these variables are mentioned: what the catalog says is not all that
-    /// its statements find.
+    /// Set if the transaction ran DDL, which the cached catalog lacks: the variables that it mentioned.
     defined: Option<Vec<Box<[u8]>>>,
 }
 
 impl Reader {
-    /// What a text does, and whether the catalog was not known.
+    /// Returns the text's effects and whether the catalog was unknown.
     fn read(&self, text: &[u8], catalog: Option<&Arc<KnownCatalog>>) -> (Reading, bool) {
         let read = if self.standard_strings { sql::read_standard } else { sql::read };
         let text = c_string(text).map_or(text, |(text, _)| text);
@@ -90,13 +89,13 @@ impl Reader {
         (reading, unread)
     }
 
-    /// It may have made any variable that something of the database makes.
+    /// Assumes that the statement set every variable that a database object may set.
     #[cold]
     fn presume(&self, reading: &mut Reading, catalog: Option<&Arc<KnownCatalog>>) {
         let presumed = catalog.map(|catalog| catalog.presumed()).unwrap_or_default();
         for name in presumed.variables.iter().chain(self.defined.iter().flatten()) {
             if **name == *ANY_VARIABLE {
-                // No server tells of those: the session stays with its own.
+                // Unnamed custom variables cannot be queried, so the session stays on its backend.
                 reading.effects = reading.effects.with(Effects::ANY_SETTING);
             } else if !reading.settings.contains(name) {
                 reading.settings.push(name.clone());
@@ -112,7 +111,7 @@ impl Reader {
     }
 }
 
-/// Variables that are remembered of a large text, and in how many bytes one is mentioned.
+/// Limits for the variables that a large text mentions: their number, and the length of one mention.
 const MAX_MENTIONS: usize = 256;
 const MENTION_BYTES: usize = 300;
 
@@ -140,11 +139,11 @@ impl Report {
     }
 }
 
-/// Something is executed.
+/// The effects of one executed statement.
 #[derive(Debug)]
 pub struct Done<'a> {
     pub reading: &'a Reading,
-    /// The catalog was not known: `reading` is what the text tells with what is presumed.
+    /// The catalog was unknown, so `reading` rests on the presumed one.
     pub unread: bool,
 }
 
@@ -163,14 +162,14 @@ impl Done<'_> {
     }
 }
 
-/// The text of a message too large to be held, read in the parts in which it passes.
+/// Reads, part by part, a text that is too large to buffer.
 #[derive(Debug)]
 pub struct LargeText {
     /// Bytes of the message before its text.
     skip: usize,
     ended: bool,
     reader: TextReader,
-    /// Variables that it mentions, should it define something; and the end of what was read, in which one may begin.
+    /// Variables mentioned, in case the text is DDL. `last` keeps the tail, where a mention may begin.
     mentions: Vec<Box<[u8]>>,
     last: Vec<u8>,
 }
@@ -220,27 +219,27 @@ impl LargeText {
 #[derive(Debug, Default)]
 pub struct Executed {
     reader: Reader,
-    /// Of the message at hand.
+    /// Effects of the current message.
     now: Reading,
-    /// Of the unnamed statement, and the number of the catalog with which it was read. It outlives its server: it is prepared
-    /// again at the next one.
+    /// Catalog version and effects of the unnamed statement. Survives a change of backend, as the statement
+    /// does.
     unnamed: Option<(u64, Reading, bool)>,
-    /// Of all statements together whose texts are not remembered, because there are too many.
+    /// Combined effects of the statements that exceed the limits for remembering.
     beyond: Reading,
-    /// What PREPARE has prepared, by names.
+    /// Texts of SQL PREPARE by name.
     by_sql: BTreeMap<Box<[u8]>, Box<[u8]>>,
-    /// Something is being defined, or committed, until so many answers have come.
+    /// Held during DDL or its commit, for `defined_after` more replies.
     defining: Option<Defining>,
     defined_after: usize,
 }
 
 impl Executed {
-    /// Literals are read so from now on.
+    /// Records `standard_conforming_strings`.
     pub fn has_standard_strings(&mut self, standard: bool) {
         self.reader.standard_strings = standard;
     }
 
-    /// A message of the client goes to the server.
+    /// Returns the message's effects, if it has any.
     #[inline]
     pub fn on_client_message(
         &mut self,
@@ -256,7 +255,7 @@ impl Executed {
                 self.now = reading;
                 unread
             }
-            // Questions of the node where the client is. No client has a statement of such a name.
+            // The entry node's own queries. Clients cannot use these names.
             b'P' if body.starts_with(OURS) => return None,
             b'B' if c_string(body).is_some_and(|(_, rest)| rest.starts_with(OURS)) => return None,
             b'P' => {
@@ -292,7 +291,7 @@ impl Executed {
         (!done.is_nothing()).then_some(done)
     }
 
-    /// Others are to know that something is being defined, or committed.
+    /// Invalidates the shared catalog when DDL runs or commits.
     fn note_definitions(&mut self, place: Place, catalog: Option<&Arc<KnownCatalog>>) {
         let defines = self.now.effects.has(Effects::DEFINES);
         if defines {
@@ -306,7 +305,7 @@ impl Executed {
         }
     }
 
-    /// What a text does, and whether the catalog was not known.
+    /// Returns the text's effects and whether the catalog was unknown.
     fn read(
         &mut self,
         text: &[u8],
@@ -322,7 +321,7 @@ impl Executed {
         self.read_named(text, catalog, prepared)
     }
 
-    /// The same, of a text that may name prepared statements: to execute one does what that does.
+    /// Like `read`, but resolves EXECUTE to the effects of the prepared statement.
     #[cold]
     fn read_named(
         &mut self,
@@ -338,7 +337,7 @@ impl Executed {
                     let known = prepared.get(name).map(|statement| statement.text());
                     match self.by_sql.get(name).map(|body| &**body).or(known) {
                         Some(body) => {
-                            // Its name may have come as a parameter: what it sets is not seen here.
+                            // A setting named by a parameter of EXECUTE is unknown.
                             let (mut reading, unread) = self.reader.read(body, catalog);
                             if !std::mem::take(&mut reading.named_by).is_empty() {
                                 reading.effects = reading.effects.with(Effects::ANY_SETTING);
@@ -367,7 +366,7 @@ impl Executed {
         all
     }
 
-    /// A text too large to be held was read in parts.
+    /// Records the result of a [`LargeText`].
     pub fn on_large_text(
         &mut self,
         reading: Reading,
@@ -402,7 +401,7 @@ impl Executed {
             return false;
         };
         let unread = if name.is_empty() {
-            // Without it the server has none.
+            // The server has no unnamed statement either.
             let Some((number, reading, unread)) = self.unnamed.clone() else {
                 self.now = Reading::default();
                 return false;
@@ -432,7 +431,7 @@ impl Executed {
             self.now = reading;
             unread
         } else {
-            // One of too many, or there is none.
+            // The statement is not remembered or does not exist.
             self.now = self.beyond.clone();
             false
         };
@@ -442,7 +441,7 @@ impl Executed {
         unread
     }
 
-    /// Settings that the statement names by its parameters.
+    /// Resolves setting names that are bound as parameters.
     fn name_by(&mut self, values: &[u8]) {
         for parameter in std::mem::take(&mut self.now.named_by) {
             match bound_value(values, parameter) {
@@ -459,7 +458,7 @@ impl Executed {
         }
     }
 
-    /// The server has this statement, which was made by PREPARE in that text.
+    /// Records a statement that SQL PREPARE created in `text`.
     pub fn has(&mut self, name: &[u8], text: &[u8]) {
         let makes = |statement: &named::Statement| {
             statement.named.as_ref().is_some_and(|named| named.verb == Verb::Prepare && *named.name == *name)
@@ -485,7 +484,6 @@ impl Executed {
         }
     }
 
-    /// The server is gone.
     pub fn on_detach(&mut self) {
         let (unnamed, beyond) = (self.unnamed.take(), std::mem::take(&mut self.beyond));
         let reader = Reader { standard_strings: self.reader.standard_strings, defined: None };

@@ -1,28 +1,27 @@
-//! Answers given without a server: the error that a lost transaction, or a wait in vain, ends with.
+//! The error owed to a client whose transaction was lost or whose wait for a backend failed.
 //!
-//! A client that was in a transaction block still is in one, a failed one, until it ends it: as with any error of
-//! Postgres. Told that it is in none, one that does not look (a script, a queue of requests) would have what it sends next
-//! committed one by one. The next server is put into the same state (`wire/inquiry.rs`, `failing`). Where what was lost may
-//! have ended the block, the client is in none.
+//! As after any PostgreSQL error, a client in a transaction block stays in a failed block until it ends it.
+//! Otherwise a client that ignores errors would autocommit its remaining statements. The next backend is put
+//! into the same state ([`failing`](super::restore::failing)). If the lost request was meant to end the
+//! block, the client is outside it.
 
-/// What the client is still to be told, by either protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Abort {
-    /// This error, in answer to its next request.
+    /// The reply to the client's next request.
     Next { error: Vec<u8>, in_block: bool },
-    /// It was told; everything up to its Sync is dropped.
+    /// The error was sent; messages are dropped until Sync.
     SkipToSync { in_block: bool },
 }
 
 /// What to do with one message of the client.
 pub enum LocalReply {
     Drop,
-    /// The error and that it may go on, in a block that has failed or outside of any.
+    /// Send the error and ReadyForQuery.
     Whole {
         error: Vec<u8>,
         in_block: bool,
     },
-    /// The error; the rest of the batch is skipped.
+    /// Send the error and skip the rest of the batch.
     Begin {
         error: Vec<u8>,
         in_block: bool,
@@ -30,7 +29,7 @@ pub enum LocalReply {
     Ready {
         in_block: bool,
     },
-    /// What Postgres would say, whatever became of the transaction; the error is still to be told.
+    /// Acknowledge a Close, or with `Synced` a Sync. The error stays pending.
     Closed,
     Synced,
     /// The message needs a backend.
@@ -42,9 +41,8 @@ pub enum LocalReply {
 /// What remains of a transaction that was lost with its backend.
 #[derive(Debug, Default)]
 pub struct FailedBlock {
-    /// What the client is still to be told of a lost transaction.
     pub pending: Option<Abort>,
-    /// The server at hand was put into a block that has failed, for one that was lost with another server.
+    /// The current backend was put into a failed block in place of the lost transaction.
     pub restored: bool,
 }
 
@@ -56,8 +54,8 @@ impl FailedBlock {
             (b'd' | b'c' | b'f' | b'H', _) => LocalReply::Drop,
             (b'X', _) => LocalReply::Terminate,
             (b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'S' | b'F', None) => LocalReply::NeedsBackend,
-            // Drivers close statements on the way and do not look at the answer (tokio-postgres): the error of a lost block
-            // would be overlooked, and its COMMIT answered as that of a block whose failure is known.
+            // tokio-postgres ignores the reply to a Close. It would miss the error, and its COMMIT would then
+            // roll back without one.
             (b'C', Some(Abort::Next { in_block: true, .. })) if whole => LocalReply::Closed,
             (b'S', Some(Abort::Next { in_block: true, .. })) => LocalReply::Synced,
             (b'Q' | b'F' | b'S', Some(Abort::Next { error, in_block })) => {

@@ -1,7 +1,7 @@
-//! Refuses statements that plainly turn the wait for the quorum off, where a client's session enters.
+//! Refuses statements that explicitly disable the quorum wait. Runs on the entry node.
 //!
-//! In place of a refused message goes one that the server answers with a syntax error: in the right place of its answers, and
-//! with the transaction failed as it must be. That error is then replaced by ours.
+//! A refused message is replaced by a syntax error, so the server fails the transaction and replies in the
+//! right order. The proxy then substitutes its own error.
 
 use super::prepared::PreparedStatements;
 use crate::codec::frontend::{bound_count, bound_value};
@@ -11,20 +11,20 @@ use crate::sql::guard::{self, Marks};
 use crate::sql::{self, Catalog};
 use std::sync::LazyLock;
 
-/// What is sent in place of a refused statement, and named by the server's error.
+/// Replaces a refused statement. The server's error quotes it.
 const REFUSED_TEXT: &str = "quorate_refused";
 
 #[derive(Debug, Default)]
 pub struct Guard {
     /// Statements that were replaced and whose error has not come yet.
     refused: u32,
-    /// A statement takes the name of a setting from its parameters; of the unnamed one, from these.
+    /// Some statement takes a setting name from a parameter. `unnamed` lists those of the unnamed statement.
     names_settings: bool,
     unnamed: Vec<u16>,
 }
 
 impl Guard {
-    /// Whether a message of the client, with these marks of its text, is refused.
+    /// Whether a client message is refused.
     #[inline]
     pub fn refuses(&mut self, tag: u8, body: &[u8], marks: Marks, prepared: &PreparedStatements) -> bool {
         match tag {
@@ -69,7 +69,7 @@ impl Guard {
         self.refused += 1;
     }
 
-    /// The errors of all that was refused have come.
+    /// No error of a refused message is outstanding.
     #[inline]
     pub fn is_done(&self) -> bool {
         self.refused == 0
@@ -83,7 +83,7 @@ impl Guard {
         is_so
     }
 
-    /// Everything is answered. What was skipped behind an earlier error has none of its own.
+    /// All requests are answered. A message skipped after an earlier error never gets its own.
     #[inline]
     pub fn on_quiet(&mut self) {
         self.refused = 0;
@@ -114,7 +114,7 @@ pub fn refused_message(tag: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// What a refused statement is answered with.
+/// The error for a refused statement.
 pub fn refusal(severity: &'static str) -> ErrorReply {
     let mut reply = ErrorReply::error("0A000", "synchronous_commit cannot be changed here")
         .detail("Every commit is acknowledged only when a second copy has it; a statement that could turn this off is refused.")

@@ -1,5 +1,5 @@
-//! What the proxy does to a session besides passing bytes on: a feature a file, each with its own small state, told of
-//! every message once. Pure: messages in, decisions out.
+//! The relay's features, one per file, each with its own state. Pure: messages in, decisions out. Nothing
+//! here uses a socket or a gate.
 
 pub mod backend_exit;
 pub mod begin;

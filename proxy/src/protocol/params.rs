@@ -1,20 +1,21 @@
-//! The server's parameters that a client was told of: when a session moves, only what is different is told again.
+//! The ParameterStatus values that a client knows. After a change of backend it receives only the
+//! differences.
 
 use crate::codec::reply::parameter_status;
 use std::sync::Arc;
 
-/// Shared by all who know the same: sessions and servers of one kind mostly do.
+/// Copy on write, because most sessions and servers have the same values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Params(Arc<Vec<(Bytes, Bytes)>>);
 
-/// Never changed in place: no capacity to spare.
+/// Immutable, so it needs no spare capacity.
 type Bytes = Box<[u8]>;
 
 /// PostgreSQL 18 reports 16; extensions may add some. More are passed on and not remembered.
 const MAX_PARAMS: usize = 64;
 
 impl Params {
-    /// True when that is not the value known before.
+    /// Returns whether the value changed.
     pub fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
         match self.0.iter().position(|(known, _)| **known == *name) {
             Some(at) if *self.0[at].1 == *value => false,
@@ -48,11 +49,10 @@ impl Params {
 /// The parameters as one client knows them.
 #[derive(Debug, Default)]
 pub struct ClientParams {
-    /// What the client was told of the server's parameters.
     pub current: Params,
-    /// The same before the transaction that is open, or the request, changed some: a loss takes that back.
+    /// The values before the open transaction or request changed them. A loss restores these.
     pub before_transaction: Option<Params>,
-    /// As what the server's parameters were last known, for how literals are read.
+    /// The values from which the reading style was last derived.
     pub styled: Params,
 }
 
@@ -69,7 +69,7 @@ impl ClientParams {
             }
         }
         if self.current == params {
-            // One copy for all who know the same.
+            // Share one copy.
             self.current = params;
         }
         Some(changes)
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changes_are_told() {
+    fn only_changes_are_reported() {
         let mut params = Params::default();
         assert!(params.set(b"TimeZone", b"UTC"));
         assert!(!params.set(b"TimeZone", b"UTC"));

@@ -1,5 +1,4 @@
-//! The statements that a client prepared by the protocol: remembered as they came, once the server has answered them, to be
-//! prepared again at another server.
+//! Remembers the client's successful Parse messages, to prepare them again on another backend.
 
 use super::commit_outcome::Kind;
 use super::settings::ReadingStyle;
@@ -8,14 +7,13 @@ use crate::sql::{self, Catalog, Effects};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::LazyLock;
 
-/// Statements that are remembered, and their bytes; with more, the session counts as holding what cannot be moved until it
-/// discards them all.
+/// Limits for remembered statements. A session that exceeds them cannot move until it discards them all.
 const MAX_STATEMENTS: usize = 1024;
 const MAX_STATEMENT_BYTES: usize = 512 * 1024;
-/// At a gate there are those of all clients that share the server, and some that are about to be closed.
+/// A gate sees the statements of all clients that share the backend, and some that await closing.
 const GATE_FACTOR: usize = 8;
 
-/// What is kept of a buffer when nothing is in it.
+/// Capacity that the empty buffer keeps.
 const IDLE_UNNAMED_BYTES: usize = 2 * 1024;
 /// A longer text is not remembered for the unnamed statement.
 const MAX_UNNAMED_BYTES: usize = 32 * 1024;
@@ -23,31 +21,31 @@ const MAX_UNNAMED_BYTES: usize = 32 * 1024;
 /// What Postgres keeps of a statement's name (`NAMEDATALEN` - 1).
 const MAX_NAME_BYTES: usize = 63;
 
-/// One that the server has.
+/// A statement that exists on the backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
     /// The body of the Parse message that made it.
     pub body: Box<[u8]>,
     /// How its literals were read.
     pub style: ReadingStyle,
-    /// What it does, as it was read with the catalog of that number.
+    /// Cached effects and their catalog version.
     pub effects: Option<(u64, Effects)>,
 }
 
 impl Prepared {
-    /// The statement's text, and what is behind it.
+    /// The statement's text, followed by its parameter types.
     pub fn text(&self) -> &[u8] {
         c_string(&self.body).map_or(&[], |(_, text)| text)
     }
 }
 
-/// By the client's names. The unnamed one is there only while a Bind of it may come alone.
+/// By the client's names. Includes the unnamed statement only while a later batch may bind it.
 pub type Statements = BTreeMap<Box<[u8]>, Prepared>;
 
 /// A Parse that was sent and not answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Pending {
-    /// Counted over all of the session.
+    /// Index among the session's Parse messages.
     number: u32,
     name: Box<[u8]>,
     statement: Prepared,
@@ -57,27 +55,26 @@ struct Pending {
 pub struct PreparedStatements {
     statements: Statements,
     bytes: usize,
-    /// The body of a Parse of the unnamed statement, which nothing of its batch has bound; or empty. A buffer that is used
-    /// again: most clients send one with every statement.
+    /// The unnamed statement's Parse body until its batch binds it. Reused, because most clients send one per
+    /// statement.
     unnamed: Vec<u8>,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
     parses_sent: u32,
     parses_answered: u32,
-    /// There were more than are remembered.
+    /// The limits were exceeded.
     too_many: bool,
     /// Statements have other names on the server.
     renames: bool,
-    /// Of a gate at another node than the client's.
+    /// This is the gate's side of a remote session.
     at_gate: bool,
     /// How literals are read now.
     style: ReadingStyle,
     /// Parsed since the last ReadyForQuery, with their numbers.
     recent: Vec<(u32, Box<[u8]>)>,
-    /// How many Parse messages had been sent each time when something was executed behind one that may change how literals
-    /// are read, in batches that are not answered.
+    /// Values of `parses_sent` at which unanswered batches executed a statement that may change the style.
     restyled: Vec<u32>,
-    /// The unnamed statement may.
+    /// The unnamed statement may change the style.
     unnamed_restyles: bool,
 }
 
@@ -97,7 +94,7 @@ impl PreparedStatements {
         self.renames = true;
     }
 
-    /// They are those of all clients that have the server.
+    /// Raises the limits by `GATE_FACTOR`.
     pub fn at_gate(mut self) -> PreparedStatements {
         self.at_gate = true;
         self
@@ -107,9 +104,9 @@ impl PreparedStatements {
         self.renames
     }
 
-    /// Literals are read like that from now on.
+    /// Records a reported change in how literals are read.
     pub fn set_style(&mut self, style: ReadingStyle) {
-        // PostgreSQL reports it with the ReadyForQuery: of what was parsed in the same batch, some came before the change.
+        // PostgreSQL reports it only with ReadyForQuery, so some statements of the batch predate the change.
         let change = self.restyled.first().copied();
         let is_behind = |number: u32| change.is_none_or(|change| number.wrapping_sub(change) as i32 >= 0);
         for (_, name) in self.recent.iter().filter(|(number, _)| is_behind(*number)) {
@@ -138,7 +135,7 @@ impl PreparedStatements {
         self.too_many.then(|| "more prepared statements than are remembered".to_owned())
     }
 
-    /// The server lists these, under the client's names.
+    /// Keeps only the statements that the backend lists.
     pub fn learn(&mut self, parsed: &BTreeSet<Box<[u8]>>) {
         let bytes = &mut self.bytes;
         self.statements.retain(|name, statement| {
@@ -150,7 +147,7 @@ impl PreparedStatements {
         });
     }
 
-    /// A Parse was sent. `whole`: that is all of it.
+    /// Records a Parse. `whole`: `body` is complete.
     pub fn prepare(&mut self, name: &[u8], body: &[u8], whole: bool) {
         let number = self.parses_sent;
         self.parses_sent = number.wrapping_add(1);
@@ -159,7 +156,7 @@ impl PreparedStatements {
             self.unnamed.clear();
             self.unnamed_restyles =
                 self.has_parsed() && c_string(body).is_some_and(|(_, text)| may_restyle(text));
-            // Where statements have other names, whoever gives them these knows this one too.
+            // In a pooled session `StatementNames` remembers it instead.
             if whole && !self.renames && body.len() <= MAX_UNNAMED_BYTES {
                 self.unnamed.extend_from_slice(body);
             }
@@ -204,15 +201,15 @@ impl PreparedStatements {
         if restyles {
             self.restyled.push(self.parses_sent);
         }
-        // Nearly every client parses the unnamed one anew for the next time.
+        // Nearly every client parses the unnamed statement again before its next use.
         if name.is_empty() {
             self.unnamed.clear();
             self.unnamed.shrink_to(IDLE_UNNAMED_BYTES);
         }
     }
 
-    /// A batch has ended. One that parsed the unnamed statement and did not bind it leaves that to the next: Go's pq waits
-    /// for the answer in between, and there a session may get another server.
+    /// Keeps an unnamed statement that the batch parsed but did not bind. Go's pq waits for the reply in
+    /// between, when the backend may change.
     pub fn end_batch(&mut self) {
         if self.unnamed.is_empty() {
             return;
@@ -276,12 +273,11 @@ impl PreparedStatements {
         }
     }
 
-    /// What it does to a transaction.
     pub fn kind(&self, name: &[u8]) -> Kind {
         self.get(name).map_or(Kind::Other, |statement| Kind::of(statement.text()))
     }
 
-    /// The answer to a Sync has come, before which so many had been sent: those without an answer failed.
+    /// A Sync that followed `parses_sent` Parse messages was answered. The unanswered ones among them failed.
     #[inline]
     pub fn synced(&mut self, parses_sent: u32) {
         self.parses_answered = parses_sent;
@@ -296,14 +292,14 @@ impl PreparedStatements {
         }
     }
 
-    /// All that the server had is gone, by DISCARD ALL or DEALLOCATE ALL. What was sent behind it is not.
+    /// DISCARD ALL or DEALLOCATE ALL completed. Parse messages sent after it stay pending.
     pub fn clear(&mut self) {
         self.statements.clear();
         self.bytes = 0;
         self.too_many = false;
     }
 
-    /// What is in flight never reached a server, or was lost with it.
+    /// Forgets Parse messages that were undelivered or lost with the backend.
     pub fn forget_pending(&mut self) {
         self.pending.clear();
         self.pending_bytes = 0;
@@ -359,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_is_not_remembered_and_said() {
+    fn exceeding_the_limits_is_reported() {
         let mut prepared = PreparedStatements::default();
         for i in 0..=MAX_STATEMENTS {
             prepared.prepare(format!("s{i}").as_bytes(), b"", true);
@@ -388,7 +384,7 @@ mod tests {
         assert_eq!(prepared.get(b"a").map(|s| &s.style), Some(&style(b"UTC")));
         assert_eq!(prepared.get(b"b").map(|s| &s.style), Some(&style(b"CET")), "in the same batch");
         prepared.ready();
-        // Parse, a change, Parse: PostgreSQL tells of the change behind both.
+        // Parse, change, Parse: PostgreSQL reports the change after both.
         for change in [&b"\0set timezone = 'UTC'\0"[..], b"\0select set_config($1, $2, false)\0"] {
             prepared.set_style(style(b"CET"));
             prepared.prepare(b"before", b"before\0select '1'\0", true);

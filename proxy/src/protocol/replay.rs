@@ -1,11 +1,11 @@
-//! A copy of the request in flight to a gate at another node: sent again if provably not a byte of it reached PostgreSQL.
+//! A copy of the request in flight to a remote gate. It is sent again if provably none of it reached
+//! PostgreSQL.
 
 use crate::codec::header::peek;
 use crate::pipe::buffer::MAX_WHOLE_BYTES;
 
-/// Bytes of a request that are kept.
 const MAX_BYTES: usize = MAX_WHOLE_BYTES + 64 * 1024;
-/// What a session keeps of that when it is idle.
+/// Capacity that an idle session keeps.
 const IDLE_BYTES: usize = 2 * 1024;
 
 #[derive(Debug, Default)]
@@ -13,9 +13,9 @@ pub struct Replay {
     bytes: Vec<u8>,
     /// Nothing is missing from `bytes`.
     whole: bool,
-    /// Where in the stream to the gate it begins.
+    /// The request's offset in the stream to the gate.
     start: u64,
-    /// In front of it the block is opened that its client was told of; `bytes` are what the client sent in it.
+    /// A deferred BEGIN precedes `bytes`.
     opens_block: bool,
 }
 
@@ -33,7 +33,6 @@ impl Replay {
         self.opens_block = true;
     }
 
-    /// A message of it is sent.
     pub fn add(&mut self, message: &[u8]) {
         if self.whole && self.bytes.len() + message.len() <= MAX_BYTES {
             self.bytes.extend_from_slice(message);
@@ -42,19 +41,19 @@ impl Replay {
         }
     }
 
-    /// So many bytes of ours go before it.
+    /// The proxy inserted `bytes` before the request.
     pub fn comes_behind(&mut self, bytes: usize) {
         self.start += bytes as u64;
     }
 
-    /// Something of it is too large to be kept.
+    /// Part of the request is too large to keep.
     pub fn give_up(&mut self) {
         self.whole = false;
     }
 
-    /// What the gate has not taken, of which it took the stream up to `delivered`; and whether that opens a transaction block.
-    /// What was in front of a client's first message (settings of ours) may be missing too. `unanswered`: so many requests
-    /// are, of a gate that has answered all that it took.
+    /// Returns the messages that the gate did not deliver, and whether a deferred BEGIN precedes them. The
+    /// proxy's own prelude may be undelivered too. `unanswered`: the number of open requests, given only if
+    /// the gate answered all it delivered.
     pub fn take(
         &mut self,
         delivered: u64,
@@ -74,7 +73,7 @@ impl Replay {
         Some((bytes, opens_block))
     }
 
-    /// The length of what is answered, if so many requests at its end are not. None: that cannot be told.
+    /// The length without the last `unanswered` requests. None if it cannot be determined.
     fn answered(&self, unanswered: usize) -> Option<usize> {
         let mut ends = vec![0];
         let mut at = 0;
@@ -90,7 +89,7 @@ impl Replay {
         ends.len().checked_sub(unanswered + 1).map(|last| ends[last])
     }
 
-    /// Everything is answered: a long request is not needed again.
+    /// Frees a large buffer once all requests are answered.
     pub fn on_quiet(&mut self) {
         if self.bytes.capacity() > IDLE_BYTES {
             *self = Replay::default();

@@ -1,8 +1,8 @@
-//! What a session is in the middle of: the requests whose answers are outstanding, the transaction, and what the
-//! backend keeps for it. From this follows what can be done for the client when the backend is lost ([`loss`]).
+//! Tracks a session's unanswered requests, transaction status and backend state, which determine the
+//! [`LossEffect`].
 //!
-//! The tracker is told of every message in both directions, whole or by its beginning. It errs towards caution: a
-//! request that might have committed something counts as one that did.
+//! The tracker sees messages of both directions, whole or by their start. It is conservative: a request that
+//! might have committed counts as one that did.
 
 mod client_messages;
 mod loss;
@@ -20,16 +20,16 @@ use outstanding::{CopyIn, Outstanding, Wait};
 pub use own_queries::Question;
 use std::collections::{BTreeSet, VecDeque};
 
-/// Requests without an answer that a session may have; above this the relay stops reading from the client.
+/// At this many unanswered requests the relay stops reading from the client.
 pub const MAX_OUTSTANDING: usize = 64 * 1024;
 
 /// What a statement that was prepared may do to the transaction block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Does {
     commits: bool,
-    /// Commits it or rolls it back.
+    /// May commit or roll back.
     ends: bool,
-    /// Is there for that.
+    /// Is certainly meant to end the block.
     leaves: bool,
 }
 
@@ -50,37 +50,37 @@ struct InFlight {
     commits: bool,
     /// A request in flight may have ended the transaction block.
     ends: bool,
-    /// Who sent the requests in flight means to be in no block behind them.
+    /// The client expects to be outside a block afterwards.
     leaves: bool,
-    /// Within a batch a Query was sent: which of the answers is whose cannot be told until there is none to come.
+    /// A Query was sent inside a batch, so replies cannot be matched to requests.
     mixes: bool,
-    /// Requests were in flight behind others since nothing was.
+    /// Requests were pipelined.
     piped: bool,
 }
 
 /// What the CommandComplete messages since the last ReadyForQuery reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SinceReady {
-    /// The transaction block of the last ReadyForQuery has ended since, within a request of several statements.
+    /// A transaction block ended.
     ended_block: bool,
-    /// And what it did was committed.
+    /// A transaction block committed.
     committed_block: bool,
-    /// Or the last that was said of it is that it was taken back.
+    /// The last command was a ROLLBACK, and none committed.
     rolled_back: bool,
-    /// A command was completed since the last ReadyForQuery.
+    /// Any command completed.
     completed: bool,
-    /// A transaction block was opened since the last ReadyForQuery.
+    /// A transaction block opened.
     opened_block: bool,
 }
 
 /// Progress of the query for the transaction id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct XidQueryState {
-    /// A question stands in the batch that was begun.
+    /// The current request contains the query.
     sent: bool,
-    /// When the last question was sent, a request in flight might have ended the transaction, or there was none.
+    /// When it was sent, no block was open or a request in flight might have ended it.
     sent_too_late: bool,
-    /// The answer to a question within a batch has begun.
+    /// The reply to a query inside a batch has begun.
     reply_started: bool,
 }
 
@@ -91,9 +91,9 @@ pub struct Tracker {
     waits: Outstanding,
     /// Extended-protocol messages were sent and no Sync after them.
     batch: bool,
-    /// What was begun last is a Sync that ends nothing, and so is all before it that has no answer.
+    /// Only Syncs without a batch are in flight.
     bare_sync: bool,
-    /// All that is in flight is a Query that opens a block, and nothing of its answer has come. This is what it is.
+    /// The command tag, if only a BEGIN Query is in flight and none of its reply has arrived.
     opens: Option<&'static str>,
     /// The server waits for the client's copy data.
     copy_in: bool,
@@ -104,15 +104,15 @@ pub struct Tracker {
     bound_commits: bool,
     state: SessionState,
     prepared: PreparedStatements,
-    /// Parse messages of ours that are not answered, by their numbers among all.
+    /// Indexes of unanswered Parse messages that the proxy inserted.
     ours: VecDeque<u32>,
     outcome: Outcome,
-    /// What is bound in the batch that was begun.
+    /// The kinds of statements bound in the current batch.
     bound: Batch,
     unnamed_kind: Kind,
-    /// Whether the session will be moved by whoever keeps this: what its backend holds is remembered.
+    /// This is the entry node, which moves the session to a new backend.
     remembers: bool,
-    /// Requests begun, for those who have to tell one from the next.
+    /// Counts started requests, so that a cancel can identify one.
     requests: u64,
     in_flight: InFlight,
     since_ready: SinceReady,
@@ -147,22 +147,21 @@ impl Default for Tracker {
 }
 
 impl Tracker {
-    /// One that remembers what a backend holds for the session.
     pub fn remembering() -> Tracker {
         Tracker { remembers: true, ..Tracker::default() }
     }
 
-    /// One next to a server whose client entered at another node.
+    /// A tracker for the gate's side of a remote session.
     pub fn at_gate() -> Tracker {
         Tracker { prepared: PreparedStatements::default().at_gate(), ..Tracker::default() }
     }
 
-    /// What the client prepares has other names on its servers ([`StatementNames`](crate::protocol::statement_names::StatementNames)).
+    /// Marks the session as pooled: its statements have generated names on the server.
     pub fn share_servers(&mut self) {
         self.prepared.rename();
     }
 
-    /// A Parse of ours is sent within what the client sends, behind `before` others.
+    /// Records a Parse that the proxy inserts after `before` others.
     pub fn prepare_ours(&mut self, before: u32) {
         self.ours.push_back(before);
         self.prepared.prepare(b"", b"", false);
@@ -174,7 +173,7 @@ impl Tracker {
         self.waits.answers() == 0 && !self.batch && !self.copy_in
     }
 
-    /// What is waited for next is the end of a transaction, which a quorum has to have first.
+    /// Whether the next reply may end a transaction and so wait for the quorum.
     #[inline]
     pub fn awaits_end(&self) -> bool {
         self.in_flight.ends
@@ -198,12 +197,12 @@ impl Tracker {
         self.status != b'I'
     }
 
-    /// Whether what is in flight was to end the transaction block.
+    /// Whether the requests in flight are meant to end the block.
     pub fn leaves_block(&self) -> bool {
         self.in_flight.leaves
     }
 
-    /// What a statement that was prepared does. One of which nothing is remembered may do what any of them does.
+    /// A statement that is not remembered gets the combined effects of all named ones.
     fn does(&self, statement: &[u8]) -> Does {
         if statement.is_empty() {
             return self.unnamed;
@@ -216,22 +215,22 @@ impl Tracker {
         does
     }
 
-    /// Whether a statement that was prepared is there to end a transaction block.
+    /// Whether a prepared statement is meant to end the block.
     pub fn leaves_block_by(&self, statement: &[u8]) -> bool {
         self.does(statement).leaves
     }
 
-    /// The client has been told that it is in a block: an open one (`T`), or one that has failed (`E`).
+    /// Records the status of a ReadyForQuery that the proxy sent itself.
     pub fn is_told(&mut self, status: u8) {
         self.status = status;
     }
 
-    /// The client, which is in none, has been told that its transaction block is open; its server has not been asked for it.
+    /// The proxy answered a BEGIN, which like any Query destroys the unnamed statement.
     pub fn opens_here(&mut self) {
         self.prepared.close(b"");
     }
 
-    /// The server is asked to open that block now, in front of the client's next message or `alone`.
+    /// The deferred BEGIN is sent, before the client's next message or `alone`.
     pub fn open_block(&mut self, alone: bool) {
         self.waits.push(Wait::Open { alone });
         self.status = b'T';
@@ -239,18 +238,18 @@ impl Tracker {
         self.opens = None;
     }
 
-    /// What the server says next is about such a block.
+    /// Whether the next reply belongs to a deferred BEGIN.
     #[inline]
     pub fn is_opening(&self) -> bool {
         matches!(self.waits.next(), Some(Wait::Open { .. }))
     }
 
-    /// The server has yet to open such a block, whatever it is to answer before: the client's message belongs to it.
+    /// Whether a deferred BEGIN is among the unanswered requests.
     pub fn has_sent_opening(&self) -> bool {
         self.waits.opens()
     }
 
-    /// What the server says next is about such a block, and what the client sends meanwhile has to wait.
+    /// Whether the next reply belongs to a BEGIN sent alone. Client messages must wait for it.
     #[inline]
     pub fn is_opening_alone(&self) -> bool {
         matches!(self.waits.next(), Some(Wait::Open { alone: true }))
@@ -260,7 +259,6 @@ impl Tracker {
         self.requests
     }
 
-    /// What the server holds for the session.
     pub fn state(&self) -> &SessionState {
         &self.state
     }
@@ -269,7 +267,6 @@ impl Tracker {
         &mut self.state
     }
 
-    /// What the client has prepared by the protocol.
     pub fn prepared(&self) -> &PreparedStatements {
         &self.prepared
     }
@@ -278,28 +275,28 @@ impl Tracker {
         &mut self.prepared
     }
 
-    /// Whether the server has, or may have, what no other client of it must find, or what this one would miss at another.
+    /// Whether the session is pinned to its backend.
     #[inline]
     pub fn holds(&self) -> bool {
         self.state.holds() || self.prepared.are_too_many()
     }
 
-    /// What that is, in words.
+    /// Why the session is pinned.
     pub fn describe_hold(&self) -> Option<String> {
         self.state.describe_hold().or_else(|| self.prepared.describe())
     }
 
-    /// What the server is to be asked for.
+    /// Starts a state query.
     pub fn ask_for_state(&mut self) -> &Asks {
         self.state.ask()
     }
 
-    /// The first thing that is lost with the server, in words.
+    /// Names the first state that cannot be restored.
     pub fn describe(&self) -> Option<String> {
         self.state.describe().or_else(|| self.prepared.describe())
     }
 
-    /// As [`Tracker::describe`], when the transaction that is open is lost with it.
+    /// Like [`RequestTracker::describe`] if the open transaction is rolled back.
     pub fn describe_after_abort(&self) -> Option<String> {
         self.state.describe_after_abort().or_else(|| self.prepared.describe())
     }
@@ -308,7 +305,7 @@ impl Tracker {
         self.waits.len() >= MAX_OUTSTANDING
     }
 
-    /// Answers that are outstanding, and whether a batch was begun behind them.
+    /// The number of outstanding replies, and whether an unfinished batch follows them.
     pub fn outstanding(&self) -> (usize, bool) {
         (self.waits.answers(), self.batch)
     }
@@ -342,7 +339,7 @@ impl Tracker {
             self.state.chained();
         }
         if self.waits.answers() > 0 || self.batch {
-            // Its client knows of some of it.
+            // The client has seen some of the effects.
             self.state.answered();
             self.in_flight.piped = true;
         } else {
@@ -369,8 +366,8 @@ impl Tracker {
         self.batch |= copy == CopyIn::GoesInBatch;
     }
 
-    /// Whether a CommandComplete or ReadyForQuery, not told to the tracker yet, may tell of a commit. Outside a
-    /// transaction block every statement commits by itself, and so does the end of a batch.
+    /// Whether the next CommandComplete or ReadyForQuery may acknowledge a commit. Outside a block every
+    /// statement and every Sync commits.
     pub fn may_tell_of_commit(&self, tag: u8, body: &[u8]) -> bool {
         let command = body.strip_suffix(b"\0").unwrap_or(body);
         match tag {
@@ -406,20 +403,20 @@ impl Tracker {
         }
     }
 
-    /// In a transaction that has failed nothing is carried out before its end.
+    /// False in a failed block, unless a request in flight may end it.
     #[inline]
     pub fn carries_out(&self) -> bool {
         self.status != b'E' || self.in_flight.ends
     }
 
-    /// The server has answered with an error, or was to be heard with one.
+    /// The server sent an error, or the proxy substituted one.
     #[inline]
     pub fn request_failed(&mut self) {
         self.state.request_failed();
         self.since_ready.rolled_back = false;
     }
 
-    /// `ParseComplete`. False: of a Parse of ours.
+    /// Handles a ParseComplete. Returns false if the proxy inserted that Parse.
     #[inline]
     pub fn parse_complete(&mut self) -> bool {
         let is_ours = self.ours.front().is_some_and(|number| *number == self.prepared.parses_answered());
@@ -432,13 +429,12 @@ impl Tracker {
         !is_ours
     }
 
-    /// PostgreSQL has said how it reads literals from now on.
     pub fn set_style(&mut self, style: ReadingStyle) {
         self.prepared.set_style(style);
     }
 
-    /// The server was asked what it holds, and said this.
-    /// Returns the names of statements of the protocol that it has, if it was asked for them and they are not the client's.
+    /// Applies a state query's result. For a pooled session, returns the server's statement names if they
+    /// were queried.
     pub fn learn(&mut self, answer: Option<Answer>) -> Option<BTreeSet<Box<[u8]>>> {
         let parsed = self.state.learn(answer, self.prepared.style())?;
         if self.prepared.are_renamed() {
@@ -458,7 +454,7 @@ impl Tracker {
         self.waits.front() == Some(Wait::Simple)
     }
 
-    /// Nothing is in flight any more: it never reached a server, or the session has been told that it was lost.
+    /// Forgets all requests in flight, which were undelivered or reported as lost.
     pub fn reset(&mut self) {
         let mut state = std::mem::take(&mut self.state);
         state.forget_fresh();
@@ -469,7 +465,7 @@ impl Tracker {
             prepared,
             requests: self.requests,
             remembers: self.remembers,
-            // Of statements that are prepared again.
+            // These statements are prepared again on the next backend.
             unnamed: self.unnamed,
             named: self.named,
             ..Tracker::default()

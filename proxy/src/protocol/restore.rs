@@ -1,4 +1,4 @@
-//! Makes at another server what the former one held for a session.
+//! Builds the messages that restore a session's state on another backend.
 
 use super::prepared::{Prepared, Statements};
 use super::session_state::SessionState;
@@ -11,14 +11,13 @@ use crate::sql;
 /// The name of the statements of [`prelude`].
 const PRELUDE: &[u8] = b"\x01quorate_prelude";
 
-/// One thing to be made at a new server. Each is answered with a ReadyForQuery.
+/// One request to the new backend, answered by one ReadyForQuery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreStep {
     pub what: String,
-    /// The name, if it is a statement that the client prepared: one that cannot be prepared any more is for its next use to
-    /// find out.
+    /// Set for a client's prepared statement. If preparing fails, the client finds out at its next use.
     pub statement: Option<Box<[u8]>>,
-    /// It is to fail.
+    /// The step is meant to fail.
     pub fails: bool,
     pub bytes: Vec<u8>,
 }
@@ -31,7 +30,7 @@ impl RestoreStep {
     }
 }
 
-/// What makes the same at a new server, in order. `style`: how literals are read when the settings are made.
+/// All steps in order. `style`: how literals are read once the settings are restored.
 pub fn steps(state: &SessionState, statements: &Statements, style: &ReadingStyle) -> Vec<RestoreStep> {
     let mut all = Vec::new();
     let held = state.known();
@@ -44,7 +43,7 @@ pub fn steps(state: &SessionState, statements: &Statements, style: &ReadingStyle
     all
 }
 
-/// Puts what makes channels and statements of PREPARE anew.
+/// Appends the steps for LISTEN and SQL PREPARE.
 pub fn held_by_name(state: &SessionState, style: &ReadingStyle, all: &mut Vec<RestoreStep>) {
     let held = state.known();
     for channel in &held.channels {
@@ -55,14 +54,14 @@ pub fn held_by_name(state: &SessionState, style: &ReadingStyle, all: &mut Vec<Re
     }
     for (name, text) in &held.prepares {
         let what = format!("the statement \"{}\" of PREPARE", String::from_utf8_lossy(name));
-        // The server keeps the whole text in which it was made, and what else that did must not be done again. Where the
-        // statement cannot be found in it, the session is not moved.
+        // PostgreSQL stores the whole query string, whose other statements must not run again. A session
+        // whose PREPARE cannot be extracted is not moved.
         let Some(own) = sql::preparing(text, name) else { continue };
         in_style(own, state.style_of(name), style, all, RestoreStep::query(what, own));
     }
 }
 
-/// Puts what makes those settings.
+/// Appends the steps that apply `missing`.
 pub fn settings(missing: &Missing, all: &mut Vec<RestoreStep>) {
     if missing.resets {
         all.push(RestoreStep::query(
@@ -70,7 +69,8 @@ pub fn settings(missing: &Missing, all: &mut Vec<RestoreStep>) {
             b"RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL",
         ));
     }
-    // The encoding first, because everything else is written in it; the role last, because it may do less.
+    // The encoding comes first, because the rest is written in it; the role last, because it may lack
+    // privileges.
     let rank = |name: &[u8]| match name {
         b"client_encoding" => 0,
         b"role" => 2,
@@ -108,7 +108,7 @@ fn set_config_for<'a>(
     sql
 }
 
-/// Puts what prepares a statement under that name, its literals read as they were when the client prepared it.
+/// Appends the steps that prepare a statement in its original style.
 fn prepare(name: &[u8], statement: &Prepared, style: &ReadingStyle, all: &mut Vec<RestoreStep>) {
     let mut bytes = Vec::with_capacity(statement.body.len() + 16);
     message(&mut bytes, b'P', |out| out.extend_from_slice(&statement.body));
@@ -118,7 +118,7 @@ fn prepare(name: &[u8], statement: &Prepared, style: &ReadingStyle, all: &mut Ve
     in_style(statement.text(), &statement.style, style, all, step);
 }
 
-/// Puts the step that makes a statement of that text, between two that change how literals are read where that matters.
+/// Appends `step`, wrapped in a temporary change of style if that affects `text`.
 fn in_style(
     text: &[u8],
     wanted: &ReadingStyle,
@@ -132,15 +132,15 @@ fn in_style(
     all.extend([read_as(wanted, now), step, read_as(now, wanted)]);
 }
 
-/// Has literals read in that style from then on, where they were read in `now`.
+/// Changes the style from `now` to `style`.
 pub fn read_as(style: &ReadingStyle, now: &ReadingStyle) -> RestoreStep {
     let settings: Vec<_> =
         style.iter().zip(now.iter()).filter(|(one, other)| one != other).map(|(one, _)| one).collect();
     RestoreStep::query("the style of its literals".to_owned(), &set_config(&settings))
 }
 
-/// As [`read_as`], within the client's transaction block: until [`end_aside`], which takes back an error and what was set, and
-/// leaves what was prepared.
+/// Like [`read_as`] inside the client's transaction. [`roll_back_savepoint`] undoes settings and errors, but
+/// keeps prepared statements.
 pub fn begin_aside(style: &ReadingStyle, now: &ReadingStyle) -> Vec<u8> {
     let settings: Vec<_> =
         style.iter().zip(now.iter()).filter(|(one, other)| one != other).map(|(one, _)| one).collect();
@@ -152,30 +152,31 @@ pub fn begin_aside(style: &ReadingStyle, now: &ReadingStyle) -> Vec<u8> {
     RestoreStep::query(String::new(), &sql).bytes
 }
 
-/// See [`begin_aside`].
+/// See [`begin_savepoint`].
 pub fn end_aside() -> Vec<u8> {
     let sql = b"ROLLBACK TO SAVEPOINT quorate_aside; RELEASE SAVEPOINT quorate_aside";
     RestoreStep::query(String::new(), sql).bytes
 }
 
-/// What puts a server into a transaction block that has failed: where its client is since another server was lost.
+/// Puts the backend into a failed transaction block, where the client has been since it lost its last
+/// backend.
 pub fn failing() -> RestoreStep {
     let sql = b"BEGIN; ROLLBACK TO SAVEPOINT quorate_lost";
     RestoreStep { fails: true, ..RestoreStep::query("a lost transaction".to_owned(), sql) }
 }
 
-/// What makes a server forget the last values of sequences that it gave to others.
+/// Discards other clients' `currval` and `lastval`.
 pub fn forgetting_sequences() -> RestoreStep {
     RestoreStep::query("the end of others' sequences".to_owned(), b"DISCARD SEQUENCES")
 }
 
-/// What a server is told in the same write as the next client's first request: that client's name, and to forget the last
-/// values of sequences that it gave to others. None: nothing.
+/// Messages sent in one write with the next client's first request: they set `application_name` and discard
+/// sequence values. None if neither is needed.
 pub fn prelude(name: Option<&[u8]>, forgets: bool) -> Option<Vec<u8>> {
     let forgets = forgets.then(|| b"DISCARD SEQUENCES".to_vec());
     let named = name.map(|name| set_config(&[(&b"application_name"[..], name)]));
     let mut out = Vec::new();
-    // Under a name by which a gate knows that it is nothing of the client's.
+    // The name shows a gate that the statement is not the client's.
     for sql in forgets.into_iter().chain(named) {
         put_statement(&mut out, PRELUDE, &sql);
     }
@@ -185,7 +186,7 @@ pub fn prelude(name: Option<&[u8]>, forgets: bool) -> Option<Vec<u8>> {
     (!out.is_empty()).then_some(out)
 }
 
-/// What gives a server settings, in front of the client's next request there.
+/// Messages that apply settings before the client's next request.
 pub fn prelude_with(settings: Vec<(&[u8], &[u8])>) -> Vec<u8> {
     let mut out = Vec::new();
     put_statement(&mut out, PRELUDE, &set_config(&settings));
@@ -193,7 +194,7 @@ pub fn prelude_with(settings: Vec<(&[u8], &[u8])>) -> Vec<u8> {
     out
 }
 
-/// What closes statements of ours; none, if there are none.
+/// The step that closes these statements, if there are any.
 pub fn closing(statements: &[PrepareSerial]) -> Option<RestoreStep> {
     if statements.is_empty() {
         return None;
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_becomes_what_makes_the_same_again() {
+    fn backend_state_becomes_restore_steps() {
         let mut held = Answer::default();
         for (name, value) in
             [("role", "reader"), ("app.user", "O'Hara \\ son"), ("client_encoding", "LATIN1")]

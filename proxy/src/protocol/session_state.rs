@@ -1,32 +1,32 @@
-//! What a backend holds for a session beyond the transaction.
+//! The state that a backend holds for a session across transactions.
 //!
-//! Statements that the client prepared by the protocol are remembered as they came ([`Prepared`](super::prepared::Prepared)).
-//! Everything else (settings, LISTEN, statements of PREPARE, temporary objects, cursors, locks) is known from the server:
-//! what was executed says what may have changed ([`Reading`]), and when nothing is in flight the server is asked for that
-//! ([`Asks`]). What the server cannot tell stays with it, and with it the session.
+//! Settings, LISTEN, SQL PREPARE, temporary objects, cursors and locks are read from the backend: executed
+//! statements show what may have changed, and a [`StateRequest`] fetches it when the session is idle. State
+//! that cannot be queried ties the session to its backend. [`prepared`](super::prepared) covers
+//! protocol-level statements.
 //!
-//! A transaction that is lost takes back what it changed, except for what is not of the transaction.
+//! A lost transaction rolls back its changes, except the non-transactional ones.
 
 use super::settings::{ReadingStyle, Settings, is_own};
 use super::state_query::{ASKABLE, Answer, Asks};
 use crate::sql::{self, Effects, Reading};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names of settings that are remembered; with more, they count as not known.
+/// Beyond this many changed settings, their names count as unknown.
 const MAX_NAMES: usize = 256;
 
-/// A server that does not say what it holds is asked so often, and again when more has changed.
+/// After this many failures the query waits for the next change.
 const MAX_QUESTIONS: u8 = 3;
 
-/// No server can be asked for these: settings of an application's own are listed nowhere.
+/// PostgreSQL has no view of these; it does not list custom variables.
 const UNTOLD: Effects = Effects::LIBRARY.with(Effects::RANDOM).with(Effects::ANY_SETTING);
-/// What a transaction that is lost does not take back.
+/// Effects that survive a rollback.
 const LASTING: Effects =
     Effects::PREPARED.with(Effects::LOCK).with(Effects::LIBRARY).with(Effects::RANDOM).with(Effects::ENDS);
-/// Told apart from what a session holds: see [`SessionState::sequences`].
+/// Tracked separately in [`SessionState::sequences`].
 const OF_SEQUENCES: Effects = Effects::SEQUENCE.with(Effects::LAST_VALUE);
 
-/// Stands before what a session may have held.
+/// Prefix for state that a session only may have held.
 pub const PERHAPS: &str = "perhaps ";
 
 const WORDS: [(Effects, &str); 9] = [
@@ -41,10 +41,10 @@ const WORDS: [(Effects, &str); 9] = [
     (Effects::RANDOM, "random numbers determined by setseed"),
 ];
 
-/// What a session has to do with sequences. Their last values are of the server that gave them, and no other can be told.
+/// The session's use of `currval` and `lastval`, which cannot be restored on another backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sequences {
-    /// One was moved at the present server.
+    /// A sequence was advanced on the current backend.
     pub moved: bool,
     /// The client has asked for a last value, and may do so again.
     pub asked: bool,
@@ -52,36 +52,35 @@ pub struct Sequences {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionState {
-    /// May have changed since the server was asked, by requests that have ended.
+    /// Possible changes by finished transactions since the last query.
     stale: Effects,
-    /// The same, by what the transaction has done.
+    /// Possible changes by the open transaction.
     fresh: Effects,
-    /// The same, by requests that have no answer: where they are lost, their client knows of none of it.
+    /// Possible changes by unanswered requests, which the client cannot rely on yet.
     sent: Effects,
     /// Settings that may have changed.
     names: BTreeSet<Box<[u8]>>,
-    /// Variables of the application's own that the session has made since it was last idle, and that are there unless the
-    /// statement has failed.
+    /// Custom variables created since the session was last idle, unless the statement failed.
     made: Vec<Box<[u8]>>,
     failed: bool,
-    /// All settings may have, by RESET ALL.
+    /// RESET ALL may have run.
     resets_all: bool,
-    /// Is there, or may be, and no server can be asked for it.
+    /// State that may exist and cannot be queried.
     untold: Effects,
-    /// How often it was asked in vain.
+    /// Failed state queries.
     unanswered: u8,
-    /// Something was executed at this server while the database's catalog was not known.
+    /// A statement ran on this backend while the catalog was unknown.
     unread: bool,
-    /// And the server was not asked since. It is; but a session that is lost until then is not ended for what it might hold.
+    /// No query has followed that statement yet. Losing the backend meanwhile does not end the session.
     suspected: bool,
-    /// What the server is being asked for.
+    /// The query in progress.
     asks: Asks,
     known: Answer,
-    /// Settings of the client's startup packet, where they were not given to the server in its own: what RESET goes back to.
+    /// Startup settings that were applied to a pooled backend by SET. RESET must return to them.
     start: Settings,
-    /// Of those, what was reset and is not asked for yet, where no server tells.
+    /// Custom startup settings reset since the last query. PostgreSQL does not show their source.
     reset: BTreeSet<Box<[u8]>>,
-    /// Settings as they are on the server, where the client should have others.
+    /// The backend's settings, if they differ from what the client should have.
     on_server: Option<Settings>,
     /// How the literals of the statements of PREPARE were read.
     styles: BTreeMap<Box<[u8]>, ReadingStyle>,
@@ -89,11 +88,11 @@ pub struct SessionState {
 }
 
 impl SessionState {
-    /// That was executed, or is about to be.
+    /// Records the effects of a statement that is sent.
     pub fn executed(&mut self, reading: &Reading) {
         let mut effects = reading.effects;
         if effects == Effects::UNKNOWN {
-            // Nobody loads a library or seeds in a text that is put together; and its last values are its own.
+            // Dynamic SQL is assumed not to use LOAD or setseed, nor to read earlier sequence values.
             effects = effects.without(Effects::LIBRARY.with(Effects::RANDOM).with(Effects::LAST_VALUE));
         }
         if effects.has(ASKABLE) {
@@ -123,7 +122,7 @@ impl SessionState {
         }
     }
 
-    /// That was executed while the catalog was not known: `certain` is what its text alone tells.
+    /// Like `executed` while the catalog is unknown. `certain`: the effects that the text alone shows.
     pub fn executed_unread(&mut self, certain: &Reading) {
         self.executed(certain);
         self.sequences.moved = true;
@@ -136,12 +135,12 @@ impl SessionState {
         self.failed = true;
     }
 
-    /// Whether settings may be left on the server that nobody knows of.
+    /// Whether the backend may have unknown settings.
     pub fn is_unclean(&self) -> bool {
         self.unread
     }
 
-    /// All is answered.
+    /// All requests are answered.
     #[inline]
     pub fn answered(&mut self) {
         if !self.sent.is_none() {
@@ -149,13 +148,13 @@ impl SessionState {
         }
     }
 
-    /// All is answered, and the next transaction is open: what the last one did is not taken back with it.
+    /// A transaction committed and the next is open. Losing that one will not undo the earlier changes.
     pub fn chained(&mut self) {
         self.answered();
         self.stale = self.stale.with(std::mem::take(&mut self.fresh));
     }
 
-    /// The last request has taken back what the transaction did before it.
+    /// The last request rolled the transaction back.
     pub fn rolled_back(&mut self) {
         self.fresh = self.taken_back(self.fresh);
     }
@@ -168,18 +167,19 @@ impl SessionState {
     fn taken_back(&mut self, effects: Effects) -> Effects {
         let mut lasting = Effects::from_bits(effects.bits() & LASTING.with(Effects::SETTINGS).bits());
         if effects.has(Effects::ANY_SETTING) {
-            // Of a variable that was made an empty one is left: no other client is to find it.
+            // A created variable remains with an empty value, which other clients must not see.
             (self.unread, self.resets_all) = (true, true);
             lasting = lasting.with(Effects::SETTINGS);
         }
         lasting
     }
 
-    /// The same, and no transaction is open. `may_have_committed`: not all that failed was taken back.
+    /// All requests are answered and no transaction is open. `may_have_committed`: a failed request may have
+    /// committed in part.
     #[inline]
     pub fn settle(&mut self, may_have_committed: bool) {
         if self.failed && !may_have_committed && self.fresh.is_none() && self.sent.has(Effects::ANY_SETTING) {
-            // Then there is none that no server tells of.
+            // The rollback leaves no unqueryable setting.
             self.sent = self.sent.without(Effects::ANY_SETTING).with(Effects::SETTINGS);
             self.resets_all = true;
         }
@@ -217,25 +217,24 @@ impl SessionState {
         kinds.iter().filter(|(is_there, _)| *is_there).fold(Effects::NONE, |all, (_, kind)| all.with(*kind))
     }
 
-    /// The server should be asked what it holds now.
+    /// Whether a state query is due.
     #[inline]
     pub fn is_stale(&self) -> bool {
         self.unanswered < MAX_QUESTIONS && (self.suspected || self.stale.has(ASKABLE.with(Effects::ENDS)))
     }
 
-    /// That does not wait until the session is quiet: its commits wait for evidence until then.
+    /// If so, the query is not delayed, because commits need evidence until it is answered.
     #[inline]
     pub fn is_suspected(&self) -> bool {
         self.suspected
     }
 
-    /// All that may have changed are settings whose names are known, which it tells at once.
+    /// Only settings with known names may have changed.
     #[inline]
     pub fn is_told_quickly(&self) -> bool {
         self.stale.without(Effects::ENDS) == Effects::SETTINGS && !self.resets_all && self.held().is_none()
     }
 
-    /// What to ask it for.
     pub fn ask(&mut self) -> &Asks {
         let mut kinds = self.stale;
         if kinds.has(Effects::ENDS) {
@@ -264,13 +263,13 @@ impl SessionState {
         &self.asks
     }
 
-    /// What it is being asked for.
+    /// The query in progress.
     pub fn asks(&self) -> &Asks {
         &self.asks
     }
 
-    /// The server was asked, when nothing was in flight and literals were read in that style, and said this; none: it would
-    /// not say. Returns the names of statements of the protocol, if it was asked for them.
+    /// Applies a query's result (None: it failed). `style` was in force during the query. Returns the names
+    /// of protocol-level statements, if requested.
     pub fn learn(&mut self, answer: Option<Answer>, style: &ReadingStyle) -> Option<BTreeSet<Box<[u8]>>> {
         let asks = std::mem::take(&mut self.asks);
         let Some(answer) = answer else {
@@ -311,7 +310,7 @@ impl SessionState {
 
     fn learn_settings(&mut self, asks: &Asks, answer: &Answer) {
         let (known, mut told) = (&mut self.known.settings, answer.settings.clone());
-        // None is what most sessions start with.
+        // Most sessions start with role `none`, which need not be restored.
         let named = asks.role || known.get(b"role").is_some();
         told.retain(|name, value| name != b"role" || value != b"none" || named);
         let before = self.on_server.take().unwrap_or_else(|| known.clone());
@@ -322,7 +321,7 @@ impl SessionState {
                 on_server.set(name, value);
             }
         }
-        // What was reset is for the client what it has started with. The server gets it when it is needed there.
+        // A reset setting returns to the client's startup value. The backend gets it before its next request.
         let own = std::mem::take(&mut self.reset);
         let mut settings = on_server.clone();
         for (name, value) in self.start.iter() {
@@ -343,24 +342,22 @@ impl SessionState {
         self.on_server = (on_server != *known).then_some(on_server);
     }
 
-    /// Settings that the server at hand is to get before the client needs it again.
+    /// Settings that the backend needs before the client's next request.
     pub fn missing_on_server(&self) -> Vec<(&[u8], &[u8])> {
         let on_server = self.settings_on_server();
         self.known.settings.iter().filter(|(name, value)| on_server.get(name) != Some(value)).collect()
     }
 
-    /// There are such.
     #[inline]
     pub fn misses_settings(&self) -> bool {
         self.on_server.is_some()
     }
 
-    /// It has got them.
     pub fn is_as_known(&mut self) {
         self.on_server = None;
     }
 
-    /// DISCARD ALL has ended. What was sent behind it is not discarded: it is asked for.
+    /// DISCARD ALL completed. Effects of later requests remain to be queried.
     pub fn discarded_all(&mut self) {
         let mut settings = std::mem::take(&mut self.known.settings);
         settings.retain(|name, _| is_own(name));
@@ -386,7 +383,7 @@ impl SessionState {
         self.styles.get(name).unwrap_or(&NONE)
     }
 
-    /// What is to be made anew at another server.
+    /// The state to restore on another backend.
     pub fn known(&self) -> &Answer {
         &self.known
     }
@@ -396,24 +393,23 @@ impl SessionState {
         &self.known.settings
     }
 
-    /// What of them the server has.
     pub fn settings_on_server(&self) -> &Settings {
         self.on_server.as_ref().unwrap_or(&self.known.settings)
     }
 
-    /// The settings with which the client has started, where its servers were given them later.
+    /// The startup settings of a pooled client.
     pub fn start(&self) -> &Settings {
         &self.start
     }
 
-    /// The client has started with these settings, which its server was given behind its start.
+    /// Records startup settings that were applied by SET.
     pub fn start_with(&mut self, settings: Settings) {
         self.known.settings = settings.clone();
         self.start = settings;
     }
 
-    /// Whether the server holds, or may hold, what the next client of the same server must not find, or what this one
-    /// would miss at another.
+    /// Whether the backend may hold state that other clients must not see or this client would miss
+    /// elsewhere.
     #[inline]
     pub fn holds(&self) -> bool {
         !self.stale.with(self.fresh).with(self.sent).with(self.untold).is_none()
@@ -423,7 +419,7 @@ impl SessionState {
             || !self.held().is_none()
     }
 
-    /// What that is, in words.
+    /// Why the session is pinned.
     pub fn describe_hold(&self) -> Option<String> {
         let named = |what: &str, name: &[u8]| format!("{what} \"{}\"", String::from_utf8_lossy(name));
         let channel = || self.known.channels.first().map(|channel| named("LISTEN", channel));
@@ -433,7 +429,7 @@ impl SessionState {
         described.or_else(channel).or_else(prepare).or_else(last)
     }
 
-    /// The first thing that is lost with the server, in words; after [`PERHAPS`], if it may not have been there.
+    /// Names the first state that cannot be restored, prefixed by [`PERHAPS`] if uncertain.
     pub fn describe(&self) -> Option<String> {
         self.describe_kinds(self.stale.with(self.fresh))
     }
@@ -453,7 +449,7 @@ impl SessionState {
             return Some(format!("{PERHAPS}{word}"));
         }
         if self.unanswered > 0 {
-            return Some("what its server did not tell when it was asked".to_owned());
+            return Some("state that could not be queried".to_owned());
         }
         let Answer { settings, prepares, temporary, lock, cursor, .. } = &self.known;
         let held = [("the temporary object", temporary), ("the advisory lock", lock), ("the cursor", cursor)];
@@ -471,8 +467,8 @@ impl SessionState {
         })
     }
 
-    /// What is in flight has changed nothing: it never reached a server, or was lost with it, and what of it may have
-    /// lasted was described.
+    /// Forgets the effects of undelivered or lost requests. The caller has already described the lasting
+    /// ones.
     pub fn forget_fresh(&mut self) {
         (self.fresh, self.sent) = (Effects::NONE, Effects::NONE);
     }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 /// A name or a value, in the client's encoding.
 pub type Text = Box<[u8]>;
 
-/// Settings that were made for a session, by their names in small letters.
+/// A session's settings by lower-case name.
 ///
-/// PostgreSQL keeps the variable of a name with a dot once it was set, even by a SET LOCAL that is over: such a one is here
-/// with an empty value, and can be taken off no server.
+/// PostgreSQL never removes a custom variable (a name with a dot), even after SET LOCAL. Such a variable
+/// stays here with an empty value.
 #[derive(Clone, Debug, Default, Eq, Hash)]
-#[allow(clippy::derived_hash_with_manual_eq)] // equal values have equal hashes: pointers only spare a look
+#[allow(clippy::derived_hash_with_manual_eq)] // equal values have equal hashes: comparing pointers is only a shortcut
 pub struct Settings(Option<Arc<BTreeMap<Text, Text>>>);
 
 impl PartialEq for Settings {
@@ -27,7 +27,7 @@ impl PartialEq for Settings {
 
 const NAME: &[u8] = b"application_name";
 
-/// Whether a setting is the application's own: PostgreSQL lists it nowhere.
+/// Whether this is a custom variable, which `pg_settings` does not list.
 pub fn is_own(name: &[u8]) -> bool {
     name.contains(&b'.')
 }
@@ -69,38 +69,37 @@ impl Settings {
         self.0.iter().flat_map(|all| all.iter()).map(|(name, value)| (&**name, &**value))
     }
 
-    /// What the client calls itself.
+    /// `application_name`
     pub fn name(&self) -> &[u8] {
         self.get(NAME).unwrap_or_default()
     }
 
-    /// All but that.
+    /// The settings without `application_name`.
     pub fn nameless(&self) -> Settings {
         let mut others = self.clone();
         others.remove(NAME);
         others
     }
 
-    /// Variables of an application's own that a server with those settings has and that are not here.
+    /// Custom variables that `there` has and `self` lacks.
     pub fn foreign_to<'a>(&self, there: &'a Settings) -> impl Iterator<Item = &'a [u8]> {
         there.iter().map(|(name, _)| name).filter(|name| is_own(name) && self.get(name).is_none())
     }
 
-    /// Whether a server with those settings needs nothing but the client's name: who else is there sees it, and nothing rests
-    /// on it.
+    /// Whether only `application_name` differs, which does not affect statements.
     pub fn differ_in_name_only(&self, there: &Settings) -> bool {
         let others = |all: &Settings| all.iter().filter(|(name, _)| *name != NAME).count();
         others(self) == others(there)
             && self.iter().all(|(name, value)| name == NAME || there.get(name) == Some(value))
     }
 
-    /// What has to be set on a server with the settings `there`, to be as here. None: it has a variable of an application's
-    /// own that is not here, and keeps it.
+    /// The changes that turn `there` into `self`. None: `there` has an extra custom variable, which cannot be
+    /// removed.
     pub fn missing_at(&self, there: &Settings) -> Option<Missing> {
         if self.foreign_to(there).next().is_some() {
             return None;
         }
-        // The role may forbid what comes behind it, and `RESET ALL` leaves it alone.
+        // The role may forbid later settings, and `RESET ALL` does not reset it.
         let resets = there.iter().any(|(name, _)| self.get(name).is_none());
         let set = self
             .iter()
@@ -114,7 +113,8 @@ impl Settings {
 /// Parameters of a startup packet that a running server cannot be given, or that act when it starts.
 const OF_THE_START: [&str; 11] = [
     "replication",
-    // Who resets it gets this one again, and who sets none has none: no server tells one from the other.
+    // RESET ROLE returns to the startup role and SET ROLE NONE does not. A pooled backend cannot distinguish
+    // them.
     "role",
     "synchronous_commit",
     "ignore_system_indexes",
@@ -127,7 +127,7 @@ const OF_THE_START: [&str; 11] = [
     "session_preload_libraries",
 ];
 
-/// Parts a client's startup parameters: those that its servers need when they start, and settings that can be made on any.
+/// Splits startup parameters into those a backend needs at its start and those that can be set later.
 pub fn of_startup(parameters: &[(String, String)]) -> (Vec<(String, String)>, Settings) {
     let (mut fixed, mut settings) = (Vec::new(), Settings::default());
     for (name, value) in parameters {
@@ -174,10 +174,9 @@ fn options(text: &str) -> Option<Vec<(String, String)>> {
     Some(all)
 }
 
-/// How a server is brought from its settings to those of a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Missing {
-    /// All of its settings are taken back first.
+    /// Reset all settings first.
     pub resets: bool,
     pub set: Vec<(Text, Text)>,
 }
@@ -188,8 +187,8 @@ impl Missing {
     }
 }
 
-/// Settings by which PostgreSQL reads the literals of a statement when it prepares it: they stay in the statement when the
-/// session changes them. PostgreSQL reports all of them.
+/// Settings that fix the meaning of literals when a statement is prepared. All are reported by
+/// ParameterStatus.
 const STYLE: [&[u8]; 5] =
     [b"client_encoding", b"DateStyle", b"IntervalStyle", b"TimeZone", b"standard_conforming_strings"];
 
@@ -207,17 +206,17 @@ impl ReadingStyle {
         ReadingStyle(Some(Arc::new(STYLE.map(value))))
     }
 
-    /// Whether a backslash in a literal is one.
+    /// `standard_conforming_strings`
     pub fn has_standard_strings(&self) -> bool {
         self.0.as_ref().is_some_and(|values| *values[4] != *b"off")
     }
 
-    /// Whether a parameter that PostgreSQL reports is one of them.
+    /// Whether this parameter is part of the style.
     pub fn has(name: &[u8]) -> bool {
         STYLE.iter().any(|known| known.eq_ignore_ascii_case(name))
     }
 
-    /// Whether nothing in a text is read by them.
+    /// Whether the text means the same in every style.
     pub fn is_without_effect_on(text: &[u8]) -> bool {
         !text.iter().any(|b| matches!(b, b'\'' | b'$') || *b >= 0x80)
     }
@@ -274,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_name_is_no_reason_to_wait() {
+    fn a_difference_in_application_name_alone_is_recognised() {
         let named = |name: &str, zone: &str| settings(&[("application_name", name), ("timezone", zone)]);
         assert!(named("a", "UTC").differ_in_name_only(&named("b", "UTC")));
         assert!(named("a", "UTC").differ_in_name_only(&settings(&[("timezone", "UTC")])));

@@ -1,8 +1,7 @@
-//! Settings of the client's startup packet at a server that other clients have too. It was given them behind its start, so what
-//! RESET goes back to there are its own defaults: behind a request that may reset something, and before anything else, it is
-//! given again what has been reset.
+//! Makes RESET return to a pooled client's startup settings.
 //!
-//! Within one text of several commands nothing can be put in between.
+//! A pooled backend receives them by SET, so RESET yields its own defaults. The proxy sets them again after
+//! any request that may reset. It cannot do so between the statements of one query string.
 
 use super::settings::{Settings, is_own};
 use super::state_query::{literal, put_statement};
@@ -14,14 +13,14 @@ const NAME: &[u8] = b"\x01quorate_start";
 
 #[derive(Debug, Default)]
 pub struct StartupSettings {
-    /// A statement that was prepared resets something when it is executed.
+    /// A prepared statement may reset settings.
     is_prepared: bool,
-    /// What was sent last may have.
+    /// A request may have reset settings since they were last restored.
     may_be_reset: bool,
 }
 
 impl StartupSettings {
-    /// A message of a client whose startup packet had settings goes to the server.
+    /// Called only for clients with startup settings.
     pub fn on_client_message(&mut self, tag: u8, body: &[u8]) {
         match tag {
             b'Q' => self.may_be_reset |= may_reset(body),
@@ -37,13 +36,13 @@ impl StartupSettings {
         self.may_be_reset
     }
 
-    /// They are as they were, or the server is another one.
+    /// The settings were restored, or the backend changed.
     pub fn are_restored(&mut self) {
         self.may_be_reset = false;
     }
 }
 
-/// Whether a text has a word by which settings are reset: RESET, DISCARD, or DEFAULT behind a SET. Rows have defaults too.
+/// Looks for RESET, DISCARD, or DEFAULT with a SET statement. DEFAULT alone is common in DML.
 fn may_reset(text: &[u8]) -> bool {
     let mut has_default = false;
     for word in text.split(|byte| !byte.is_ascii_alphabetic()).filter(|word| matches!(word.len(), 5 | 7)) {

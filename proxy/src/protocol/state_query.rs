@@ -1,8 +1,7 @@
-//! Asks a backend what it holds for its session, between the client's requests.
+//! Queries a backend for its session state between the client's requests.
 //!
-//! Only what may have changed is asked for, each by what PostgreSQL finds without reading a catalog as a whole: named
-//! settings take 0.1 ms, all of them 1 ms. The question is a statement under a name of its own, so that the client's unnamed
-//! statement stays.
+//! The query covers only what may have changed and scans no catalog: named settings take 0.1 ms, all settings
+//! 1 ms. It is a named statement, to preserve the client's unnamed one.
 
 use super::settings::{Settings, is_own};
 use crate::codec::header::{HEADER_BYTES, peek};
@@ -10,13 +9,12 @@ use crate::codec::reply::{is_fatal, message, put_c_string};
 use crate::sql::Effects;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The name of our statement; no driver makes such a one.
+/// The statement's name, which no driver uses.
 pub const NAME: &[u8] = b"\x01quorate";
 
-/// Bytes of an answer that are taken; a session that holds more is not moved.
+/// A session with a larger reply is not moved.
 const MAX_ANSWER_BYTES: usize = 256 * 1024;
 
-/// What can be asked for.
 pub const ASKABLE: Effects = Effects::SETTINGS
     .with(Effects::ANY_SETTING)
     .with(Effects::LISTEN)
@@ -25,66 +23,66 @@ pub const ASKABLE: Effects = Effects::SETTINGS
     .with(Effects::LOCK)
     .with(Effects::CURSOR);
 
-/// What is asked for.
+/// What a state query covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Asks {
-    /// Kinds of state, among [`ASKABLE`].
+    /// A subset of [`QUERYABLE`].
     pub kinds: Effects,
-    /// Settings by their names: with `SETTINGS` only these, with `ANY_SETTING` besides those that PostgreSQL lists.
+    /// With `SETTINGS` only these are read; with `ANY_SETTING` also those in `pg_settings`.
     pub names: Vec<Box<[u8]>>,
     /// The role may have been set to none, which is not what every session starts with.
     pub role: bool,
-    /// Of which settings it is to be told whether the session has them for itself.
+    /// Settings to check for having been reset.
     pub resets: Vec<Box<[u8]>>,
 }
 
-/// What a server said that it holds for a session. All in the session's client encoding.
+/// The result of a state query, in the client's encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
     pub settings: Settings,
-    /// Of those in [`Asks::resets`], the settings that are as on any other server.
+    /// Those of [`StateRequest::resets`] that have their default.
     pub reset: BTreeSet<Box<[u8]>>,
-    /// Whether commits may not wait for the quorum, or their warnings be hidden; told with settings.
+    /// Whether commits may skip the quorum wait or hide its warning. Present if settings were queried.
     pub weakens_commits: Option<bool>,
     pub channels: BTreeSet<Box<[u8]>>,
     /// Statements of PREPARE, and the texts in which they were made.
     pub prepares: BTreeMap<Box<[u8]>, Box<[u8]>>,
     /// Names of statements that were prepared by the protocol.
     pub parsed: BTreeSet<Box<[u8]>>,
-    /// One each, by its name.
+    /// The name of one example of each kind.
     pub temporary: Option<Box<[u8]>>,
     pub lock: Option<Box<[u8]>>,
     pub cursor: Option<Box<[u8]>>,
 }
 
-/// A question whose answer is being read.
+/// Reads the reply to a state query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StateQuery {
     answer: Answer,
     bytes: usize,
     failed: bool,
-    /// The messages of the answer, if they are for another node too.
+    /// The raw rows, if the entry node needs them.
     messages: Option<Vec<u8>>,
 }
 
-/// What a message of the server means to the question.
+/// Whom a server message belongs to during a state query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyOwner {
-    /// It is of the answer.
+    /// Part of the reply to the proxy.
     Ours,
-    /// It ends the answer.
+    /// The end of that reply.
     End,
-    /// It is for the client.
+    /// For the client.
     Others,
 }
 
 impl Asks {
-    /// Whether a setting is asked for by its name. The others are asked for by themselves, and not to be made anywhere.
+    /// Whether a setting is queried by name. The exceptions are read separately or never restored.
     pub fn may_name(name: &[u8]) -> bool {
         !matches!(name, b"*" | b"role" | b"synchronous_commit" | b"session_authorization")
     }
 
-    /// Whether the answer to these holds that to `others`.
+    /// Whether this request includes all of `others`.
     pub fn cover(&self, others: &Asks) -> bool {
         let kinds = |asks: &Asks| match asks.kinds.has(Effects::ANY_SETTING) {
             true => asks.kinds.with(Effects::SETTINGS).bits() & ASKABLE.bits(),
@@ -95,7 +93,6 @@ impl Asks {
             && others.names.iter().all(|name| all && !is_own(name) || self.names.contains(name))
     }
 
-    /// The messages of the question.
     pub fn question(&self) -> Vec<u8> {
         let sql = self.sql();
         let mut out = Vec::with_capacity(sql.len() + 128);
@@ -136,7 +133,7 @@ impl Asks {
                 b"]::pg_catalog.text[])",
             ],
         );
-        // Listed nowhere, and 'none' where it was not set.
+        // The role is not in `pg_settings`, and is 'none' if unset.
         part(settings, &[b"SELECT 'r', 'role', pg_catalog.current_setting('role')"]);
         part(
             settings,
@@ -152,8 +149,7 @@ impl Asks {
             has(Effects::PREPARED),
             &[b"SELECT 'n', name, '' FROM pg_catalog.pg_prepared_statements WHERE NOT from_sql"],
         );
-        // By the dependencies of the session's own schema, which are found by an index; there is none before the first
-        // temporary object.
+        // An index lookup of the dependents of the temporary schema, which exists only after its first use.
         part(
             has(Effects::TEMPORARY),
             &[b"(SELECT 't', coalesce((pg_catalog.pg_identify_object(classid, objid, objsubid)).name, \
@@ -176,17 +172,17 @@ impl Asks {
 }
 
 impl StateQuery {
-    /// One whose answer is for another node too.
+    /// A query whose rows are also sent to the entry node.
     pub fn for_another() -> StateQuery {
         StateQuery { messages: Some(Vec::new()), ..StateQuery::default() }
     }
 
-    /// The messages that were heard, if they are for another node and an answer.
+    /// The rows for the entry node, if the query succeeded.
     pub fn messages(&mut self) -> Option<Vec<u8>> {
         self.messages.take().filter(|_| !self.failed)
     }
 
-    /// What such messages say.
+    /// Parses rows forwarded by a gate.
     pub fn read(mut messages: &[u8]) -> Option<Answer> {
         let mut query = StateQuery::default();
         while let Ok(Some(header)) = peek(messages) {
@@ -197,7 +193,7 @@ impl StateQuery {
         query.conclude()
     }
 
-    /// A message of the server: all of it, or (`whole` is false) its beginning.
+    /// `whole` is false if `body` is only the start of the message.
     pub fn hear(&mut self, tag: u8, body: &[u8], whole: bool) -> ReplyOwner {
         if tag == b'D'
             && let Some(messages) = self.messages.as_mut().filter(|_| !self.failed && whole)
@@ -212,14 +208,14 @@ impl StateQuery {
                 self.failed |= !fits || self.row(body).is_none();
             }
             b'1' | b'2' | b'3' | b'C' | b'n' | b't' | b'T' => {}
-            // One that ends the session is the client's too.
+            // A fatal error belongs to the client.
             b'E' if !is_fatal(body) => self.failed = true,
             _ => return ReplyOwner::Others,
         }
         ReplyOwner::Ours
     }
 
-    /// What is known at the end; none: the server did not say.
+    /// None if the query failed.
     pub fn conclude(self) -> Option<Answer> {
         (!self.failed).then_some(self.answer)
     }
@@ -255,7 +251,7 @@ fn weakens(synchronous_commit: &[u8], client_min_messages: &[u8]) -> bool {
         || matches!(client_min_messages, b"error" | b"fatal" | b"panic")
 }
 
-/// Puts what executes a statement under a name of its own, without the Sync behind it.
+/// Appends messages that run `sql` as a named statement, without a Sync.
 pub fn put_statement(out: &mut Vec<u8>, name: &[u8], sql: &[u8]) {
     message(out, b'P', |body| {
         put_c_string(body, name);
@@ -362,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_told_to_another_node() {
+    fn a_reply_can_be_forwarded_to_the_entry_node() {
         let mut query = StateQuery::for_another();
         for (tag, body) in [(b'1', vec![]), (b'D', row(["s", "a", "1"])), (b'D', row(["l", "jobs", ""]))] {
             assert_eq!(query.hear(tag, &body, true), ReplyOwner::Ours);

@@ -1,10 +1,8 @@
-//! Prepared statements of clients that share servers.
+//! Prepared statements of pooled clients.
 //!
-//! Each client has its own names for its statements, and each server its own statements. A text that clients prepare is
-//! known once for all of them ([`Statement`]); on a server it has a name of ours, which is never used twice, so that nothing
-//! has to be closed before something is prepared. A client's statement is as old as its last Parse: on a server that
-//! prepared the text before, it is prepared anew, as the client would find it on a server of its own (a table may have got
-//! other columns in between).
+//! Each text is stored once per node ([`CachedStatement`]). On a server it gets a name that is never reused,
+//! so no Close has to precede a Parse. A server's copy that is older than the client's last Parse is prepared
+//! again, because a table's columns may have changed in between.
 
 use super::settings::{ReadingStyle, Settings};
 use parking_lot::Mutex;
@@ -12,17 +10,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-/// Statements that a server may have for its clients; with more, those used longest ago are closed.
+/// Statements per server. The least recently used ones are closed.
 const MAX_ON_SERVER: usize = 1024;
-/// And bytes of their texts.
+/// Bytes of statement text per server.
 const MAX_BYTES_ON_SERVER: usize = 4 * 1024 * 1024;
-/// Statements that are to be closed are closed together, so many at a time.
+/// Statements are closed in batches of this size.
 const CLOSE_AT_ONCE: usize = 64;
 
-/// Worlds that are remembered before those that nobody uses are forgotten.
 const FORGET_WORLDS: usize = 64;
 
-/// What a Parse message has behind its name: the text, and the types of its parameters.
+/// A Parse body without the name: text and parameter types.
 #[derive(Debug)]
 pub struct CachedStatement {
     id: u64,
@@ -40,7 +37,7 @@ impl Drop for CachedStatement {
     fn drop(&mut self) {
         if let Some(all) = self.all.upgrade() {
             let mut texts = all.texts.lock();
-            // Somebody may have made another one of the same text since the last user of this one went.
+            // Another client may have cached the same text since the last reference was dropped.
             if texts.get(&self.body).is_some_and(|known| known.strong_count() == 0) {
                 texts.remove(&self.body);
             }
@@ -53,7 +50,7 @@ impl Drop for CachedStatement {
 pub struct PrepareSerial(u64);
 
 impl PrepareSerial {
-    /// The statement's name on a server; no driver makes such a one.
+    /// The statement's name on a server, which no driver uses.
     pub fn name(self) -> [u8; NAME_BYTES] {
         let mut name = [0; NAME_BYTES];
         name[..2].copy_from_slice(NOBODYS_NAME);
@@ -65,13 +62,13 @@ impl PrepareSerial {
     }
 }
 
-/// Length of the names of ours.
+/// Length of generated names.
 pub const NAME_BYTES: usize = 18;
 
-/// A name that no server has a statement of.
+/// The prefix of generated names. No statement has exactly this name.
 pub const NOBODYS_NAME: &[u8] = b"\x01q";
 
-/// Whether a message of the server has the name of a statement that was prepared for a client, or was to be.
+/// Whether a server's message contains a generated name.
 pub fn names_a_statement(text: &[u8]) -> bool {
     let at = text.windows(NOBODYS_NAME.len()).position(|part| part == NOBODYS_NAME);
     at.and_then(|at| text.get(at + NOBODYS_NAME.len()..))
@@ -79,7 +76,7 @@ pub fn names_a_statement(text: &[u8]) -> bool {
         .is_some_and(u8::is_ascii_hexdigit)
 }
 
-/// Settings under which a statement was prepared: PostgreSQL may have put into it what they said.
+/// The settings under which a statement was prepared. Its plan may depend on them.
 #[derive(Debug)]
 pub struct World {
     number: u64,
@@ -87,7 +84,7 @@ pub struct World {
     pub style: ReadingStyle,
 }
 
-/// Whether a setting may be part of a plan. Of the others each client may have its own without having its own statements.
+/// Clients that differ only in other settings share statements.
 fn bears_on_plans(name: &[u8]) -> bool {
     !name.ends_with(b"_timeout") && !matches!(name, b"application_name" | b"client_min_messages")
 }
@@ -102,7 +99,7 @@ pub struct StatementCache {
 }
 
 impl StatementCache {
-    /// The statement of that body, the same for all who have it.
+    /// Interns a statement.
     pub fn statement(self: &Arc<Self>, body: &[u8]) -> Arc<CachedStatement> {
         let mut texts = self.texts.lock();
         if let Some(known) = texts.get(body).and_then(Weak::upgrade) {
@@ -114,7 +111,7 @@ impl StatementCache {
         statement
     }
 
-    /// The world of these settings, the same for all who have them.
+    /// Interns the settings that affect plans.
     pub fn world(self: &Arc<Self>, settings: &Settings, style: &ReadingStyle) -> Arc<World> {
         let mut settings = settings.clone();
         settings.retain(|name, _| bears_on_plans(name));
@@ -132,13 +129,12 @@ impl StatementCache {
         world
     }
 
-    /// One that is nobody else's, because not all of its body is known.
+    /// An unshared statement whose body is not fully known.
     pub fn partial(self: &Arc<Self>) -> Arc<CachedStatement> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
         Arc::new(CachedStatement { id, body: Arc::default(), all: Weak::new() })
     }
 
-    /// The next one to be prepared.
     pub fn serial(&self) -> PrepareSerial {
         PrepareSerial(self.serials.fetch_add(1, Ordering::Relaxed))
     }
@@ -148,25 +144,25 @@ impl StatementCache {
 struct Prepared {
     serial: PrepareSerial,
     used: u64,
-    /// Its id is not given to another text while a server has it; nor is its world's to another one.
+    /// Keeps both interned, so that their ids stay valid while a server has the statement.
     statement: Arc<CachedStatement>,
     _world: Arc<World>,
 }
 
-/// What one server has.
+/// The statements prepared on one server.
 #[derive(Debug, Default)]
 pub struct ServerStatements {
-    /// By statement and world.
+    /// By statement id and number of the plan settings.
     prepared: HashMap<(u64, u64), Prepared>,
-    /// Of their texts.
+    /// Total size of their texts.
     bytes: usize,
     uses: u64,
-    /// Nobody will use them again.
+    /// Statements to close.
     left: Vec<PrepareSerial>,
 }
 
 impl ServerStatements {
-    /// As what that server has the statement of that world, if it was prepared at `since` or later.
+    /// The server's copy for these settings, if it was prepared at `since` or later.
     pub fn find(
         &mut self,
         statement: &CachedStatement,
@@ -192,7 +188,7 @@ impl ServerStatements {
         }
     }
 
-    /// One of them is not used any more, and is to be closed.
+    /// Queues a statement for closing.
     fn leave(&mut self, id: (u64, u64)) {
         if let Some(former) = self.prepared.remove(&id) {
             self.bytes -= former.statement.body.len();
@@ -200,12 +196,12 @@ impl ServerStatements {
         }
     }
 
-    /// The server may have forgotten one of them: to close what is not there is no error.
+    /// For a statement that may not exist on the server. Closing a missing one is no error.
     pub fn leave_to_close(&mut self, statement: &CachedStatement, world: &World) {
         self.leave((statement.id, world.number));
     }
 
-    /// The server has forgotten one of them.
+    /// The statement was deallocated.
     pub fn forget(&mut self, serial: PrepareSerial) {
         let id = self.prepared.iter().find(|(_, prepared)| prepared.serial == serial).map(|(id, _)| *id);
         if let Some(former) = id.and_then(|id| self.prepared.remove(&id)) {
@@ -213,7 +209,7 @@ impl ServerStatements {
         }
     }
 
-    /// The server lists these and no others.
+    /// Keeps only the statements that the server lists.
     pub fn learn(&mut self, listed: &BTreeSet<Box<[u8]>>) {
         let bytes = &mut self.bytes;
         self.prepared.retain(|_, prepared| {
@@ -223,17 +219,16 @@ impl ServerStatements {
         });
     }
 
-    /// The server has forgotten all of them.
     pub fn clear(&mut self) {
         *self = ServerStatements::default();
     }
 
-    /// Whether there are enough that are to be closed.
+    /// Whether a full batch awaits closing.
     pub fn has_to_close(&self) -> bool {
         self.left.len() >= CLOSE_AT_ONCE
     }
 
-    /// Those to be closed, when there are enough of them.
+    /// Takes the batch if it is full.
     pub fn to_close(&mut self) -> Vec<PrepareSerial> {
         if self.has_to_close() { std::mem::take(&mut self.left) } else { Vec::new() }
     }
@@ -257,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_one_statement_for_all_while_somebody_has_it() {
+    fn equal_texts_share_a_statement_while_it_is_in_use() {
         let all = Arc::new(StatementCache::default());
         let one = all.statement(b"select 1\0\0\0");
         assert!(Arc::ptr_eq(&one, &all.statement(b"select 1\0\0\0")));
@@ -289,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_used_longest_ago_makes_room() {
+    fn the_least_recently_used_statement_is_evicted() {
         let all = Arc::new(StatementCache::default());
         let mut server = ServerStatements::default();
         let world = all.world(&Settings::default(), &ReadingStyle::default());
@@ -313,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_of_one_world_is_not_that_of_another() {
+    fn different_plan_settings_share_no_statement() {
         let all = Arc::new(StatementCache::default());
         let statement = all.statement(b"select current_setting('app.tenant')\0\0\0");
         let world = |name: &[u8], value: &[u8]| {

@@ -1,11 +1,10 @@
-//! The prepared statements of a client that shares its servers with others: under its own names here, under names of ours
-//! on whatever server it has. Pure.
+//! Maps a pooled client's statement names to generated names on its current server. Pure.
 //!
-//! A message that names a statement is rewritten on its way to the server. If the server at hand does not have the
-//! statement, a Parse of ours goes before it, in the same batch, and its ParseComplete stays here; if it fails, the client
-//! gets the error in answer to its own message. Texts of SQL that name a statement are rewritten too (`sql_texts.rs`).
+//! Messages and SQL texts (`sql_texts.rs`) that name a statement are rewritten. If the server lacks the
+//! statement, the proxy inserts a Parse into the same batch and drops its ParseComplete. If that Parse fails,
+//! the client gets the error as the reply to its own message.
 //!
-//! Statements are shared by clients whose settings are alike only ([`World`]): what a setting said may be part of a plan.
+//! Only clients with equal [`PlanSettings`] share statements.
 
 mod sql_texts;
 
@@ -21,16 +20,16 @@ use crate::codec::reply::{begin, end, message as put_message, put_c_string};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// The longest unnamed statement that is remembered behind the batch in which it was prepared.
+/// Size limit for keeping the unnamed statement beyond its batch.
 const MAX_UNNAMED_BYTES: usize = 64 * 1024;
 
-/// Names in errors are translated for so many statements of one pipeline.
+/// Statements per pipeline whose names are translated in errors.
 const MAX_AWAITED: usize = 64;
 
-/// Statements that one client may have; beyond what is remembered of them, their names alone.
+/// Statements per client, including those whose text is not remembered.
 const MAX_NAMED: usize = 16 * 1024;
 
-/// A Parse that was sent and not answered, by its number among all of the session.
+/// An unanswered Parse and its index in the session.
 #[derive(Debug)]
 struct Sent {
     number: u32,
@@ -39,42 +38,41 @@ struct Sent {
 
 #[derive(Debug)]
 enum Parse {
-    /// Of the client, under a name.
+    /// The client's named statement.
     Named(Box<[u8]>, Arc<CachedStatement>, PrepareSerial),
-    /// Of the client, without a name.
+    /// The client's unnamed statement.
     Unnamed,
-    /// Of ours; none: of the unnamed statement.
+    /// Inserted by the proxy. None: the unnamed statement.
     Ours(Option<(Arc<CachedStatement>, PrepareSerial)>),
 }
 
-/// What a DEALLOCATE ends: the client's name for it, and the server's. None: it is not one that the protocol has prepared.
+/// The client's and the server's name of a DEALLOCATE's target. None: not a protocol-level statement.
 type Deallocated = Option<(Box<[u8]>, PrepareSerial)>;
 
-/// A message of the client.
 #[derive(Clone, Copy, Debug)]
 pub struct Message<'a> {
-    /// As much of it as is there.
+    /// The buffered part of the message.
     pub seen: &'a [u8],
-    /// That is all of it, and if it is a Parse with a name, it is remembered; otherwise the session stays at this server.
+    /// The message is complete and, if a named Parse, remembered. Otherwise the session stays on this server.
     pub whole: bool,
     /// Parse messages that were sent before it.
     pub parses: u32,
-    /// No request is in flight: exchanges of ours may go before it.
+    /// No request is in flight, so the proxy's own requests may precede it.
     pub begins: bool,
     /// The transaction has failed.
     pub failed: bool,
-    /// One is open.
+    /// A transaction block is open.
     pub in_block: bool,
 }
 
 /// What is sent in place of a message's first bytes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Rewritten {
-    /// So many bytes are replaced.
+    /// The number of bytes replaced.
     pub head: usize,
-    /// A Parse of ours goes before the message.
+    /// The proxy inserted a Parse.
     pub parses: bool,
-    /// So many exchanges of ours go before all that, each answered with a ReadyForQuery.
+    /// The number of requests inserted before that, each answered by ReadyForQuery.
     pub exchanges: u32,
 }
 
@@ -96,24 +94,23 @@ impl Output {
 pub struct StatementNames {
     all: Arc<StatementCache>,
     named: Named,
-    /// The unnamed statement: what its Parse has behind the name.
+    /// The unnamed statement's text and parameter types.
     unnamed: Option<Vec<u8>>,
-    /// The server at hand has it.
+    /// The current server has the unnamed statement.
     unnamed_here: bool,
-    /// The settings of the session.
     world: Arc<World>,
     settings: Settings,
     server: ServerStatements,
     sent: VecDeque<Sent>,
     /// The client has statements that were prepared under another style.
     has_others: bool,
-    /// What exchanges of ours have prepared in front of the request in flight.
+    /// Prepared by inserted requests before the request in flight.
     exchanged: Vec<(Arc<CachedStatement>, Arc<World>)>,
-    /// What was prepared since the last ReadyForQuery, before which a server tells how it reads literals.
+    /// Prepared since the last ReadyForQuery, so a reported style change may affect them.
     added: Vec<(Arc<CachedStatement>, Arc<World>)>,
     /// The DEALLOCATEs in flight, by the number of Parse messages before each.
     deallocated: VecDeque<(u32, Deallocated)>,
-    /// What was said of statements whose Parse has no answer yet, and may fail: the server tells of them by our names.
+    /// Client names of statements whose Parse may still fail, for translating errors.
     awaited: Vec<(PrepareSerial, Box<[u8]>)>,
 }
 
@@ -139,7 +136,6 @@ impl StatementNames {
         }
     }
 
-    /// The session has these settings from now on.
     #[inline]
     pub fn set_world(&mut self, settings: &Settings, style: &ReadingStyle) {
         if self.settings != *settings || self.world.style != *style {
@@ -150,8 +146,8 @@ impl StatementNames {
         }
     }
 
-    /// The server has told, behind a request, that it reads literals in another way. Which of the statements that the request
-    /// has prepared came before that is known of those of the client; none of them is left to others.
+    /// A request changed the style. The server's copies that it prepared have an uncertain style and are
+    /// closed; `prepared` knows the style of the client's statements.
     #[cold]
     pub fn restyled(&mut self, settings: &Settings, prepared: &PreparedStatements) {
         for (statement, world) in std::mem::take(&mut self.added) {
@@ -165,13 +161,13 @@ impl StatementNames {
         self.set_world(settings, prepared.style());
     }
 
-    /// The session has another server, which has these statements.
+    /// Takes over the statements of a new server.
     pub fn attach(&mut self, server: ServerStatements) {
         self.server = server;
         self.unnamed_here = false;
     }
 
-    /// It has none any more: what it had goes on with it.
+    /// Returns the server's statements, which stay with it.
     pub fn detach(&mut self) -> ServerStatements {
         self.sent.clear();
         self.exchanged.clear();
@@ -181,7 +177,6 @@ impl StatementNames {
         std::mem::take(&mut self.server)
     }
 
-    /// The client has as many statements as it may.
     pub fn is_full(&self) -> bool {
         self.named.len() + self.sent.len() >= MAX_NAMED
     }
@@ -192,7 +187,7 @@ impl StatementNames {
             self.exchanged.clear();
             self.awaited.clear();
             self.deallocated.clear();
-            // A Query says itself which ones it uses.
+            // A Query's text shows which statements it uses.
             if self.has_others && !message.failed && message.seen.first() != Some(&b'Q') {
                 self.prepare_others(message.in_block, out);
             }
@@ -204,8 +199,8 @@ impl StatementNames {
         Some(Rewritten { exchanges: ready_count(&out.exchanges), ..rewritten.unwrap_or_default() })
     }
 
-    /// Statements that are read in another style than the session's can be prepared only before a request: it may use them
-    /// behind its first message.
+    /// Prepares all statements of another style. That is possible only before a request, and any of its
+    /// messages may use them.
     #[cold]
     fn prepare_others(&mut self, in_block: bool, out: &mut Output) {
         let others: Vec<_> = self.named.values().cloned().collect();
@@ -221,7 +216,7 @@ impl StatementNames {
         let (header, body) = message.seen.split_first_chunk::<HEADER_BYTES>()?;
         match header[0] {
             b'Q' => {
-                // It ends the unnamed statement.
+                // A Query destroys the unnamed statement.
                 self.unnamed = None;
                 self.unnamed_here = false;
                 let text = message.whole.then(|| c_string(body))?.map(|(text, _)| text)?;
@@ -248,16 +243,16 @@ impl StatementNames {
                     self.unnamed = None;
                     return None;
                 }
-                // One of PREPARE, or of nobody.
+                // An unknown name may come from SQL PREPARE and passes unchanged.
                 self.named.remove(name)?;
-                // Others may use it. To close what is not there is no error.
+                // Other clients may use the server's copy. Closing a missing statement is no error.
                 Some(Reference { header, before: b"S", name }.to(NOBODYS_NAME, &mut out.head))
             }
             _ => None,
         }
     }
 
-    /// A message that no server gets: a Close, or a Query that ends the unnamed statement.
+    /// Applies a Close or Query that the proxy answers itself.
     pub fn forget(&mut self, message: &[u8]) {
         let of =
             Message { seen: message, whole: true, parses: 0, begins: false, failed: false, in_block: false };
@@ -279,12 +274,12 @@ impl StatementNames {
                 .then(|| c_string(rest))
                 .flatten()
                 .and_then(|(text, behind)| Some((self.rename_in(text, message, out)?, behind)));
-            // One of ours may go before it.
+            // `rename_in` may have inserted a Parse.
             let parses = !out.head.is_empty();
             let number = message.parses.wrapping_add(u32::from(parses));
             self.sent.push_back(Sent { number, what: Parse::Unnamed });
             if let Some((text, behind)) = renamed {
-                // Used at once, if at all: at another server it would name something else.
+                // Not kept, because the rewritten name is valid only on this server.
                 self.unnamed = None;
                 put_parse(&mut out.head, b"", &[&text, &b"\0"[..], behind].concat());
                 return Some(Rewritten { head: message.seen.len(), parses, exchanges: 0 });
@@ -302,14 +297,14 @@ impl StatementNames {
             return self.parse_taken(header, name, message, out);
         }
         let serial = self.all.serial();
-        // One that is not all here can be used on this server only; the session stays there for it.
+        // An incomplete statement works only on this server and pins the session.
         let statement = if message.whole { self.all.statement(rest) } else { self.all.partial() };
         self.sent
             .push_back(Sent { number: message.parses, what: Parse::Named(name.into(), statement, serial) });
         Some(Reference { header, before: b"", name }.to(&serial.name(), &mut out.head))
     }
 
-    /// The name of a Parse is taken. The server refuses it, under the name that it knows the statement by.
+    /// The name is already in use. Sending the server's name for it makes the server raise the error.
     #[cold]
     fn parse_taken(
         &mut self,
@@ -327,7 +322,7 @@ impl StatementNames {
         rewritten
     }
 
-    /// An error that names the statement is to have the client's name for it.
+    /// Arranges for errors to show the client's name.
     fn await_by_name(&mut self, serial: PrepareSerial, name: &[u8]) {
         if self.awaited.len() < MAX_AWAITED && !self.awaited.iter().any(|(known, _)| *known == serial) {
             self.awaited.push((serial, name.into()));
@@ -347,7 +342,7 @@ impl StatementNames {
                 return None;
             }
             let Some(unnamed) = &self.unnamed else {
-                // Not that of another client.
+                // The client must not reach another client's unnamed statement.
                 return Some(reference.to(NOBODYS_NAME, &mut out.head));
             };
             put_parse(&mut out.head, b"", unnamed);
@@ -356,34 +351,34 @@ impl StatementNames {
             return Some(Rewritten { parses: true, ..reference.to(b"", &mut out.head) });
         }
         if reference.name.starts_with(NOBODYS_NAME) {
-            // That of another client, whose name for it the server shows.
+            // Generated names are visible on the server, but may belong to other clients.
             return Some(reference.to(NOBODYS_NAME, &mut out.head));
         }
         if let Some(serial) = self.on_its_way(reference.name) {
             self.await_by_name(serial, reference.name);
             return Some(reference.to(&serial.name(), &mut out.head));
         }
-        // It may be one of PREPARE, whose session keeps its server; if not, the server says that there is none.
+        // An unknown name comes from SQL PREPARE, which pins the session, or the server reports it as
+        // missing.
         let named = self.named.get(reference.name).cloned()?;
         let world = self.world_of(&named);
         if let Some(serial) = self.at_hand(&named, &world) {
             return Some(reference.to(&serial.name(), &mut out.head));
         }
-        // In a failed transaction nothing is prepared, and the error is that of the client's own message.
+        // In a failed transaction the Parse fails with the error that the client's message would get.
         if Arc::ptr_eq(&world, &self.world) || message.failed {
             let serial = self.prepare_behind(&named, parses, out);
             return Some(Rewritten { parses: true, ..reference.to(&serial.name(), &mut out.head) });
         }
         if !message.begins {
-            // Its literals would be read in another way than when the client prepared it.
+            // Preparing it now would change the meaning of its literals.
             return Some(reference.to(NOBODYS_NAME, &mut out.head));
         }
         let serial = self.prepare_first(&named, &world, message.in_block, out);
         Some(reference.to(&serial.name(), &mut out.head))
     }
 
-    /// As what the server will have a statement whose Parse is in flight. It counts as if it were there: if it fails, so does
-    /// what comes behind it.
+    /// A statement whose Parse is in flight counts as present: if the Parse fails, later messages fail too.
     fn on_its_way(&self, name: &[u8]) -> Option<PrepareSerial> {
         self.sent.iter().rev().find_map(|sent| match &sent.what {
             Parse::Named(sent, _, serial) if **sent == *name => Some(*serial),
@@ -391,7 +386,7 @@ impl StatementNames {
         })
     }
 
-    /// Has the server prepare a statement in the batch in flight, behind so many Parse messages.
+    /// Inserts a Parse into the current batch, after `parses` others.
     fn prepare_behind(&mut self, named: &NamedStatement, parses: u32, out: &mut Output) -> PrepareSerial {
         let serial = self.all.serial();
         put_parse(&mut out.head, &serial.name(), named.statement.body());
@@ -400,7 +395,7 @@ impl StatementNames {
         serial
     }
 
-    /// In which a statement is to have been prepared to be what its client has prepared.
+    /// The settings under which the statement means what the client prepared.
     fn world_of(&self, named: &NamedStatement) -> Arc<World> {
         if named.style == self.world.style || ReadingStyle::is_without_effect_on(named.statement.body()) {
             return Arc::clone(&self.world);
@@ -408,7 +403,7 @@ impl StatementNames {
         self.all.world(&self.settings, &named.style)
     }
 
-    /// As what the server has the statement, or will have it.
+    /// Includes statements whose inserted Parse is in flight.
     fn at_hand(&mut self, named: &NamedStatement, world: &World) -> Option<PrepareSerial> {
         let ours = self.sent.iter().rev().find_map(|sent| match &sent.what {
             Parse::Ours(Some((sent, serial))) if Arc::ptr_eq(sent, &named.statement) => Some(*serial),
@@ -418,7 +413,7 @@ impl StatementNames {
         ours.or_else(|| self.server.find(&named.statement, world, named.since))
     }
 
-    /// Has the server prepare a statement before the client's message, in exchanges of their own.
+    /// Prepares a statement in separate requests before the client's message.
     fn prepare_first(
         &mut self,
         named: &NamedStatement,
@@ -445,7 +440,7 @@ impl StatementNames {
         serial
     }
 
-    /// An exchange of ours has failed: nothing that was prepared in front of the request is sure to be there.
+    /// An inserted request failed, so the statements prepared that way may be missing.
     #[cold]
     pub fn exchange_failed(&mut self) {
         for (statement, world) in std::mem::take(&mut self.exchanged) {
@@ -453,7 +448,7 @@ impl StatementNames {
         }
     }
 
-    /// `ParseComplete` of the Parse with that number. False: it was ours.
+    /// Handles a ParseComplete. Returns false if the proxy inserted that Parse.
     pub fn parse_complete(&mut self, number: u32) -> bool {
         if self.sent.front().is_none_or(|first| first.number != number) {
             return true;
@@ -477,7 +472,7 @@ impl StatementNames {
         }
     }
 
-    /// The answer to a Sync has come, before which so many Parse messages had been sent: those without an answer failed.
+    /// A Sync that followed `parses` Parse messages was answered. The unanswered ones among them failed.
     pub fn synced(&mut self, parses: u32) {
         self.added.clear();
         let is_answered = |number: u32| (parses.wrapping_sub(number) as i32) > 0;
@@ -486,7 +481,7 @@ impl StatementNames {
         }
         while self.sent.front().is_some_and(|first| is_answered(first.number)) {
             self.sent.pop_front();
-            // If it was that of the unnamed one, the server may have another client's.
+            // After a failed unnamed Parse the server may still hold another client's statement.
             self.unnamed_here = false;
         }
     }
@@ -501,7 +496,7 @@ impl StatementNames {
             b"DEALLOCATE" => {
                 if let Some((_, Some((name, serial)))) = self.deallocated.pop_front() {
                     self.named.remove(&name);
-                    // Others may have it, too, and would be told to use what is gone.
+                    // Other clients that share the statement must prepare it again.
                     self.server.forget(serial);
                 }
             }
@@ -509,12 +504,12 @@ impl StatementNames {
         }
     }
 
-    /// The server was asked, and has these statements of the protocol.
+    /// Applies the server's list of protocol-level statements.
     pub fn learn(&mut self, listed: &BTreeSet<Box<[u8]>>) {
         self.server.learn(listed);
     }
 
-    /// A text of the server's with the client's names for statements. None: it has none of ours.
+    /// Replaces a generated name in a server's message by the client's. None if there is none.
     pub fn in_names_of_client(&self, text: &[u8]) -> Option<Vec<u8>> {
         let at = text.windows(NOBODYS_NAME.len()).position(|w| w == NOBODYS_NAME)?;
         let named = text.get(at..at + NAME_BYTES);
@@ -522,7 +517,6 @@ impl StatementNames {
         Some([&text[..at], name, &text[at + NAME_BYTES..]].concat())
     }
 
-    /// Statements that the server at hand is to close.
     pub fn to_close(&mut self) -> Vec<PrepareSerial> {
         self.server.to_close()
     }
@@ -552,16 +546,16 @@ fn ready_count(mut messages: &[u8]) -> u32 {
 #[derive(Clone, Copy)]
 struct Reference<'a> {
     header: &'a [u8; HEADER_BYTES],
-    /// What stands before the name.
+    /// The bytes before the name.
     before: &'a [u8],
     name: &'a [u8],
 }
 
 impl Reference<'_> {
-    /// Puts its beginning, with another name.
+    /// Appends the start of the message with another name.
     fn to(self, name: &[u8], out: &mut Vec<u8>) -> Rewritten {
         let [tag, length @ ..] = self.header;
-        // The whole message may be longer than what is seen of it; a length that is nonsense was refused before.
+        // Use the header's length, which was validated earlier: the message may be only partly buffered.
         let length = u32::from_be_bytes(*length) as usize + name.len() - self.name.len();
         out.push(*tag);
         out.extend_from_slice(&(length as u32).to_be_bytes());

@@ -1,15 +1,15 @@
-//! At the gate of a session that entered at another node: what may have changed since that node has asked what the server
-//! holds for it. When the session is about to leave, the gate asks in its place.
+//! Tracks at a remote gate what may have changed since the entry node's last state query. The gate queries it
+//! before it drains the session.
 
 use super::settings::is_own;
 use super::state_query::{ASKABLE, Asks};
 use crate::sql::{Effects, Reading};
 use std::collections::BTreeSet;
 
-/// Names of settings that are remembered. With more the gate does not ask, and its session ends with its server.
+/// With more changed settings the gate skips the query, and the session ends with its backend.
 const MAX_NAMES: usize = 256;
 
-/// What is asked for when something may be gone, because the gate does not know what was there.
+/// Queried when state may have been released, because the gate does not know what existed.
 const KINDS: Effects = Effects::LISTEN
     .with(Effects::PREPARED)
     .with(Effects::TEMPORARY)
@@ -21,13 +21,13 @@ pub struct Unasked {
     kinds: Effects,
     names: BTreeSet<Box<[u8]>>,
     resets_all: bool,
-    /// Settings of the application's own that were ever made at this server: PostgreSQL lists them nowhere.
+    /// All custom variables ever set on this backend. PostgreSQL does not list them.
     own: BTreeSet<Box<[u8]>>,
     too_many: bool,
 }
 
 impl Unasked {
-    /// That was executed. `unread`: there may be more than the text tells.
+    /// Records a statement's effects. `unread`: the catalog was unknown.
     pub fn executed(&mut self, reading: &Reading, unread: bool) {
         self.kinds = self.kinds.with(reading.effects);
         if unread {
@@ -48,13 +48,13 @@ impl Unasked {
         }
     }
 
-    /// The server is to be asked before the session leaves it.
+    /// Whether a query is needed before the session leaves.
     #[inline]
     pub fn is_stale(&self) -> bool {
         !self.too_many && (self.kinds.has(ASKABLE.with(Effects::ENDS)) || !self.names.is_empty())
     }
 
-    /// What for: at least what the other node would ask.
+    /// A superset of what the entry node would request.
     pub fn ask(&self) -> Asks {
         let all = self.resets_all || self.kinds.has(Effects::ANY_SETTING);
         let mut kinds = Effects::from_bits(self.kinds.bits() & ASKABLE.bits());
@@ -71,7 +71,7 @@ impl Unasked {
         Asks { kinds, names, role: true, resets }
     }
 
-    /// It was asked, by this node or the other.
+    /// The gate or the entry node has run the query.
     pub fn asked(&mut self) {
         self.kinds = Effects::NONE;
         self.resets_all = false;
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(asks.resets, [Box::from(&b"work_mem"[..])]);
         unasked.asked();
         assert!(!unasked.is_stale());
-        // What a function has set may be what was set before it.
+        // A function may have changed a variable that was set earlier.
         unasked.executed(&sets(&[], Effects::ANY_SETTING.with(Effects::ENDS)), false);
         let asks = unasked.ask();
         assert_eq!(asks.names, [Box::from(&b"app.tenant"[..])]);

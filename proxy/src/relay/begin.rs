@@ -1,18 +1,15 @@
-//! A transaction block that was opened for the client, and not yet at the server.
+//! Answers a plain BEGIN at once and sends it with the first statement, which saves a round trip per
+//! transaction.
 //!
-//! A plain BEGIN changes nothing at the server that anybody else could see, and it is nearly always followed at once by the
-//! first statement. So it is answered here, and goes to the server in front of that statement, in the same write: one round
-//! trip less a transaction, for the client, for the relay and for the backend. When nothing follows for a moment
-//! ([`OPEN_AFTER`](crate::config::OPEN_AFTER)), it goes alone: the transaction's time (`now()`) and what others see of it (`pg_stat_activity`) are
-//! those of the client's BEGIN, later by that moment at most.
+//! If no statement follows within [`BEGIN_DELAY`](crate::config::BEGIN_DELAY), the BEGIN is sent alone.
+//! `now()` and `pg_stat_activity` lag by at most that delay.
 //!
-//! What follows must never be carried out outside the block, should the server refuse to open it. In front of a statement it
-//! is therefore opened by the extended protocol, without a Sync: a server that has refused ignores everything up to the next
-//! Sync, a Query too (PostgreSQL, `tcop/postgres.c`, `ignore_till_sync`), and the session is told that its transaction is
-//! lost. Where it goes alone, what follows waits for its answer.
+//! If the BEGIN fails, nothing may run outside the block. It therefore precedes a statement as
+//! extended-protocol messages without Sync: after an error PostgreSQL skips everything up to the next Sync,
+//! even a Query (`ignore_till_sync` in `tcop/postgres.c`), and the transaction is reported as lost. After a
+//! BEGIN sent alone, messages wait for its reply.
 //!
-//! A session that was told of its block and has sent nothing else can be moved: the next server opens it. So can one whose
-//! gate, at another node, let it go before the opening arrived there.
+//! A session can still move while its BEGIN is deferred, or was not delivered by a remote gate.
 
 use super::{Relay, Role};
 use crate::codec::header::{HEADER_BYTES, Header};
@@ -23,7 +20,7 @@ use crate::scheduling::delayed_wake;
 use tokio::time::Instant;
 
 impl Relay {
-    /// Whether the message at the front, with nothing behind it, is a BEGIN that can be answered here; it then has been.
+    /// Returns true if the only buffered message was a plain BEGIN, which is now answered.
     pub(super) fn opens_block_here(&mut self, header: Header) -> bool {
         let message = self.up.unjudged();
         if header.tag != b'Q'
@@ -52,7 +49,7 @@ impl Relay {
         true
     }
 
-    /// The client's next message belongs into a block that the server has not opened yet.
+    /// Sends a deferred BEGIN before the client's next message.
     #[inline]
     pub(super) fn open_block_for(&mut self, tag: u8) {
         if self.begin.goes_before(tag) {
@@ -73,7 +70,7 @@ impl Relay {
         self.tracker.open_block(alone);
     }
 
-    /// Opens the block at the server when the client sends nothing else for a moment. True: it was sent.
+    /// Sends a deferred BEGIN alone after the delay, and returns whether it did.
     pub(super) fn poll_open_block(&mut self) -> bool {
         if !self.begin.pending || self.server.is_none() || self.up.has_unjudged() || !self.may_judge_up() {
             return false;

@@ -11,7 +11,7 @@ use crate::protocol::commit_outcome;
 use crate::protocol::requests::Question;
 
 impl Relay {
-    /// Puts the question for the transaction's id in front of what commits it. True: it did.
+    /// Inserts the transaction id query if this message commits, and returns whether it did.
     #[inline]
     pub(super) fn asks_for_outcome(&mut self, header: Header) -> bool {
         let body = &self.up.unjudged()[HEADER_BYTES..header.total];
@@ -35,12 +35,12 @@ impl Relay {
         true
     }
 
-    /// Whether the message at the front may tell of a commit that is not known to be on a quorum. The session is
-    /// woken when it is worth looking again.
+    /// Whether the next message may report a commit that is not known to be on a quorum. A change wakes the
+    /// session.
     pub(super) fn waits_for_evidence(&mut self, header: Header) -> bool {
         let Some(Server { pass: Some(pass), egress, .. }) = &mut self.server else { return false };
         let asks = self.evidence.is_required() || pass.gate().commits() == Commits::Strict;
-        // What is dropped tells nothing.
+        // Dropped messages acknowledge nothing.
         if !asks || egress.is_dropping() {
             return false;
         }
@@ -52,20 +52,20 @@ impl Relay {
         !pass.is_on_quorum(position, self.down.received())
     }
 
-    /// The rest of an answer is not told: its commit's wait for the quorum was cancelled.
+    /// Whether the rest of a reply is being dropped after a cancelled quorum wait.
     #[inline]
     pub fn is_dropping(&self) -> bool {
         self.server.as_ref().is_some_and(|s| s.egress.is_dropping())
     }
 
-    /// Nobody will send the data that the server asks for: the client was told of an error already.
+    /// Fails a COPY for which no data will come, because the client already received an error.
     pub(super) fn fail_copy(&mut self) -> Judged {
         if !self.up.at_boundary() || !self.tracker.answers_simple() {
             return Judged::Stop(Event::ServerLost(
                 "a COPY followed a commit whose wait was cancelled".to_owned(),
             ));
         }
-        // Not counted: it is not the client's.
+        // Not counted in `sent_up`, because it did not come from the client.
         self.up.insert(&COPY_FAIL);
         Judged::Drop
     }

@@ -14,7 +14,7 @@ use crate::protocol::statement_cache::names_a_statement;
 use crate::sql::Effects;
 use std::task::{Context, Poll};
 
-/// Messages that decide something are seen whole if that is possible.
+/// Messages whose content matters are buffered whole if possible.
 fn is_read_whole(tag: u8) -> bool {
     matches!(tag, b'Z' | b'C' | b'S' | b'E' | b'N' | b'K' | CONTROL)
 }
@@ -49,15 +49,15 @@ impl Relay {
                 return Step::Event(event);
             }
             let Some(server) = &mut self.server else { return step };
-            // The check of the lease, or of a confirmation, and of the postmaster: after Postgres produced the bytes,
-            // before the first of them leaves.
+            // Lease or confirmation, and the postmaster, are checked after the bytes arrived and before any
+            // leave.
             if self.down.has_unjudged() {
                 let until = server.leaves_until(self.down.received());
                 self.down.show_until(until);
                 if until > self.down.judged() {
                     self.judge_down();
                 }
-                // When all was for us, the session may be free to go now.
+                // If the proxy consumed everything, the session may now be able to release its backend.
                 if self.down.has_unsent() || self.from_server.stop.is_some() || !self.down.has_unjudged() {
                     continue;
                 }
@@ -69,8 +69,8 @@ impl Relay {
             match poll_fill(&mut server.stream, &mut self.down, &self.from_server.waker) {
                 Poll::Ready(Ok(n)) if n > 0 => step = Step::Moved,
                 Poll::Ready(_) => {
-                    // Results that may not leave yet are waited for, then the end is told. With their postmaster gone they
-                    // never may, and what they tell of a commit is needed to find out what became of it.
+                    // Withheld results are delivered before EOF is reported. If the postmaster died they can
+                    // never leave, and the session needs them to resolve its commit.
                     let received = self.down.received();
                     if self.down.has_unjudged()
                         && server.postmaster.as_ref().is_none_or(|postmaster| postmaster.lives())
@@ -85,7 +85,7 @@ impl Relay {
                     } else if server.pass.is_some() {
                         Event::ServerEnded(why)
                     } else {
-                        // A gate that is alive says why.
+                        // A live gate would have sent a reason.
                         Event::ServerLost(why)
                     });
                 }
@@ -94,7 +94,6 @@ impl Relay {
         }
     }
 
-    /// Judges what the server sent.
     fn judge_down(&mut self) {
         loop {
             let front = match self.down.front(is_read_whole) {
@@ -163,7 +162,7 @@ impl Relay {
         }
     }
 
-    /// False: it answers a Parse of ours.
+    /// Returns false if the proxy inserted that Parse.
     #[inline]
     fn parse_complete(&mut self) -> bool {
         if let Some(naming) = &mut self.pooling.names {
@@ -172,7 +171,7 @@ impl Relay {
         self.tracker.parse_complete()
     }
 
-    /// Judges a whole message that decides something. False: judge no more for now.
+    /// Processes a whole message unless it waits for evidence. Returns false to stop processing.
     fn settle_down(&mut self, header: Header) -> bool {
         self.evidence.holds_reply = matches!(header.tag, b'C' | b'Z') && self.waits_for_evidence(header);
         if self.evidence.holds_reply {
@@ -190,7 +189,7 @@ impl Relay {
         true
     }
 
-    /// `seen` bytes of the message are there.
+    /// `seen` bytes of the message are buffered.
     fn judge_message_down(&mut self, header: Header, seen: usize) -> Judged {
         let body = &self.down.unjudged()[HEADER_BYTES..seen];
         let mut judged = Judged::Pass;
@@ -202,9 +201,7 @@ impl Relay {
                 Verdict::Pass => {}
                 Verdict::Drop => judged = Judged::Drop,
                 Verdict::Replace(error) => {
-                    tracing::warn!(
-                        "a commit's wait for its quorum was cancelled; its session was told 40003"
-                    );
+                    tracing::warn!("a commit's wait for its quorum was cancelled; the client received 40003");
                     self.tracker.request_failed();
                     return Judged::Replace(error);
                 }
@@ -217,7 +214,7 @@ impl Relay {
         }
         match header.tag {
             b'Z' if self.entry_reports.is_due() => {
-                // In front of it; then it is its turn again.
+                // Insert the report, then process ReadyForQuery again.
                 let report = Control::Executed(std::mem::take(&mut self.entry_reports.pending)).bytes();
                 self.down.insert(&report);
                 return self.judge_message_down(header, seen);
@@ -304,7 +301,7 @@ impl Relay {
             }
             self.backend_exit.fatal_sent = true;
         } else if self.tracker.is_opening() {
-            // Nothing of what was sent behind it has been carried out.
+            // Nothing sent after the deferred BEGIN was executed.
             let why = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
             return Judged::Stop(Event::ServerLost(format!("the transaction could not be opened: {why}")));
         }
@@ -315,7 +312,7 @@ impl Relay {
             return Judged::Replace(amended(body, &[(b'M', &message)]));
         }
         if header.total == seen && self.tracker.status() == b'E' && is_of_ours(body) {
-            // It could not be prepared here, in a transaction that has failed: that is what its client would be told.
+            // Preparing failed because the transaction is aborted. Report what a dedicated backend would.
             let why = &b"current transaction is aborted, commands ignored until end of transaction block"[..];
             return Judged::Replace(amended(body, &[(b'C', b"25P02"), (b'M', why)]));
         }
@@ -333,7 +330,7 @@ impl Relay {
     }
 }
 
-/// Whether an error says that a statement is missing which was to be prepared for a client.
+/// Whether an error reports a missing statement with a generated name.
 fn is_of_ours(body: &[u8]) -> bool {
     field(body, b'C') == Some(b"26000") && field(body, b'M').is_some_and(names_a_statement)
 }

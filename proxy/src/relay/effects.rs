@@ -14,13 +14,12 @@ use crate::sql::guard::{Marks, StreamedText};
 #[derive(Debug, Default)]
 pub(super) struct LargeTextReaders {
     pub(super) flags: Option<StreamedText>,
-    /// Reads what such a text does to the session.
     pub(super) effects: Option<Box<LargeText>>,
 }
 
 impl Relay {
-    /// Notes what the message at the front, of which `seen` bytes are there, will do to the session. `ends`: it may end a
-    /// transaction block.
+    /// Records the effects of the next message, of which `seen` bytes are buffered. `ends`: it may end a
+    /// block.
     #[inline]
     pub(super) fn note_effects(&mut self, header: Header, seen: usize, ends: bool) {
         if header.tag != b'P' && !self.tracker.carries_out() {
@@ -34,7 +33,7 @@ impl Relay {
         }
         let body = &up.unjudged()[HEADER_BYTES..seen];
         if *role != Role::Entry && header.tag == b'P' && statement_name(body) == STATE_QUERY {
-            // The node where the client is asks what the session holds: the answer tells this gate too.
+            // The reply to the entry node's state query informs this gate too.
             entry_reports.observed_query = Some(Box::default());
         }
         let place = Place { ends_block: ends, answers: answers_until(tracker) };
@@ -46,7 +45,7 @@ impl Relay {
         record(&done, *role, tracker, entry_reports);
     }
 
-    /// Reads the next bytes of a text too large to be held. False: it must not go on.
+    /// Reads the next part of a large text. Returns false to stop processing.
     #[cold]
     pub(super) fn judge_streamed(&mut self, bytes: usize) -> bool {
         let Some(streamed) = &mut self.large_text.flags else { return true };
@@ -55,13 +54,13 @@ impl Relay {
         if let Some(reader) = &mut self.large_text.effects {
             reader.feed(part);
         }
-        // What it mentions may be data: until the server has said what is set, commits wait for evidence.
+        // The mention may be data, so commits wait for evidence until the state query settles it.
         self.evidence.require_if(marks.has(Marks::SYNCHRONOUS_COMMIT));
         self.tracker.more_text(marks);
         true
     }
 
-    /// Notes what a text does that was too large to be held.
+    /// Records the effects of a large text.
     #[cold]
     pub(super) fn note_reading(&mut self, reading: Reading) {
         let Some(server) = &self.server else { return };
@@ -76,7 +75,7 @@ impl Relay {
     }
 }
 
-/// How often ReadyForQuery comes until what was sent last is answered.
+/// ReadyForQuery messages due until the last message is answered.
 #[inline]
 fn answers_until(tracker: &Tracker) -> usize {
     let (answers, batch) = tracker.outstanding();

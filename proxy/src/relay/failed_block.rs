@@ -9,7 +9,7 @@ use crate::sql::guard;
 
 const CLOSE_COMPLETE: [u8; 5] = [b'3', 0, 0, 0, 4];
 
-/// As ReadyForQuery says it.
+/// The status byte of ReadyForQuery.
 fn status(in_block: bool) -> u8 {
     if in_block { b'E' } else { b'I' }
 }
@@ -34,20 +34,19 @@ impl Relay {
             (answers == 0).then_some(Abort::Next { error, in_block })
         };
         self.tracker.reset();
-        // As literals will be read at the next server.
+        // The next backend reads literals with the rolled-back parameters.
         self.note_style();
         if self.failed_block.pending.is_none() {
             self.tracker.is_told(status(in_block));
         }
     }
 
-    /// The commit in flight has succeeded, and this is what the client waits for.
+    /// Sends the reply that the lost backend would have sent.
     pub fn answer_with(&mut self, answer: &[u8]) {
         self.down.insert(answer);
         self.tracker.reset();
     }
 
-    /// Judges what a client sends while there is no server.
     pub(super) fn judge_without_server(&mut self) -> Option<Event> {
         loop {
             let front = match self.up.front(|tag| matches!(tag, b'Q' | b'P' | b'B')) {
@@ -57,7 +56,7 @@ impl Relay {
             let (header, whole) = match front {
                 NextMessage::Nothing => return None,
                 NextMessage::Part(bytes) => {
-                    // Its beginning was answered, or sent to a server that is gone.
+                    // The start of this message was answered, or sent to a lost backend.
                     self.up.remove(bytes);
                     self.from_client.dropping &= !self.up.at_boundary();
                     continue;
@@ -104,7 +103,7 @@ impl Relay {
         self.failed_block.pending = None;
     }
 
-    /// A Close that no server gets.
+    /// Applies a Close that the proxy answers itself.
     fn forget_closed(&mut self, header: Header) {
         let message = &self.up.unjudged()[..header.total];
         if let Some(naming) = &mut self.pooling.names {
@@ -115,7 +114,7 @@ impl Relay {
         }
     }
 
-    /// Whether a message of the client is there to end a transaction block. One that is not seen whole is not.
+    /// Whether a client message is meant to end the block. False for an incomplete one.
     fn leaves_block(&self, header: Header, whole: bool) -> bool {
         let body = self.up.unjudged().get(HEADER_BYTES..header.total).filter(|_| whole);
         let Some(body) = body else { return false };

@@ -1,11 +1,15 @@
-//! The relay: moves the bytes of one session between its client and its server, and judges messages on the way.
+//! Moves one session's bytes between client and server, and passes each message to the features in
+//! [`crate::protocol`].
 //!
-//! The same relay runs in three places: where a client entered and the primary is on the same node (client - Postgres),
-//! where the primary is elsewhere (client - peer), and at that node's gate (peer - Postgres). Whoever stands next
-//! to Postgres holds the [`Pass`] of its gate; whoever stands next to the client guards statements and knows parameters.
+//! `up` and `down` call the features in a fixed order, `sockets` does the I/O, and each other file connects
+//! one feature.
 //!
-//! It forwards what it read with one write where that is possible, holds a buffer only while it holds bytes, and
-//! allocates nothing for a message. Everything unusual is an [`Event`] for the session's own code.
+//! A relay runs between client and local PostgreSQL, between client and remote gate, and between entry node
+//! and PostgreSQL. The one next to PostgreSQL holds the gate's permit; the one next to the client guards
+//! statements and tracks parameters.
+//!
+//! It forwards each read with one write where possible and allocates nothing per message. Anything unusual
+//! becomes a [`RelayEvent`] for the session.
 
 mod begin;
 mod commit;
@@ -46,26 +50,26 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// What the relay cannot deal with alone.
+/// A condition that the relay's owner must handle.
 #[derive(Debug)]
 pub enum Event {
-    /// The gate or the route changed: look at them.
+    /// The gate or the route changed.
     Signal,
-    /// The client went away, or said goodbye.
+    /// The client disconnected or sent Terminate.
     ClientClosed,
-    /// The client sent what no client sends.
+    /// The client violated the protocol.
     ClientMalformed(&'static str),
-    /// The server's stream broke off, or is given up.
+    /// The server's stream broke or was abandoned.
     ServerLost(String),
-    /// The server has ended the stream: all that it said is here, judged or not.
+    /// The server closed the stream, and all its output was received.
     ServerEnded(String),
-    /// The gate at the other node says something.
+    /// A message from the remote gate.
     Control(Control),
     /// An answer waits for a barrier.
     Barrier,
-    /// The gate parks and the session is between transactions.
+    /// The gate is draining and the session is between transactions.
     Parked,
-    /// The session shares servers, and needs the one it has no longer.
+    /// A pooled session no longer needs its backend.
     Idle,
     /// There is no server and the client has a request.
     Request,
@@ -93,18 +97,16 @@ pub struct Relay {
     pub down: MessageBuffer,
     pub tracker: Tracker,
     pub slot: Arc<Slot>,
-    /// Set while the gate parks.
     pub parking: bool,
-    /// Set while the map knows no primary: what would be sent to the last one now waits for the next one.
+    /// The map has no primary, so new requests wait for the next one.
     pub paused: bool,
-    /// The server is asked for the transaction that is about to commit. Only next to the client.
+    /// Query the transaction id before each commit. Entry node only.
     pub outcomes: bool,
-    /// What its requests do to the session. Next to the server.
     executed: Executed,
     seen_signals: u32,
     seen_activity: Activity,
-    /// Where in the stream to the server the next byte goes. A gate at another node counts what it takes from the stream's
-    /// beginning: what was made anew there, and what others sent who had the server before, too.
+    /// Offset of the next byte to the server. Like a remote gate it counts from the start of the stream,
+    /// including restore steps and earlier pooled clients.
     sent_up: u64,
     replay: Replay,
     guard: Guard,
@@ -162,7 +164,6 @@ impl Relay {
         }
     }
 
-    /// The session has a server from now on.
     pub fn attach(&mut self, server: Server) {
         self.sent_up = server.stream.written();
         self.server = Some(server);
@@ -180,7 +181,7 @@ impl Relay {
         self.note_style();
     }
 
-    /// The server is gone, and with it what was on its way to it and what came from it and was not judged.
+    /// Removes the backend and discards unsent input and unprocessed output.
     pub fn detach(&mut self) -> Option<Server> {
         self.down.discard_unjudged();
         self.up.discard_unsent();
@@ -208,13 +209,13 @@ impl Relay {
         self.server.take()
     }
 
-    /// What the server has said last and is not judged. None: it is too much, or begins in the middle of a message.
+    /// The backend's unprocessed output. None if it is too long or starts inside a message.
     pub fn rest(&self) -> Option<Vec<u8>> {
         let rest = self.down.unjudged();
         (self.down.at_boundary() && rest.len() <= MAX_REST_BYTES).then(|| rest.to_vec())
     }
 
-    /// Works until something happens that is not for the relay.
+    /// Relays until the next event.
     pub async fn event(&mut self) -> Event {
         poll_fn(|cx| self.poll_event(cx)).await
     }
@@ -249,7 +250,7 @@ impl Relay {
                         }
                         Look::Nothing => return Poll::Pending,
                         Look::Come => {
-                            // Woken again once the runtime has looked at all sockets of this thread, this one too.
+                            // Yield, so that the runtime polls all sockets of this thread.
                             let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
                             return Poll::Pending;
                         }
@@ -259,7 +260,7 @@ impl Relay {
         }
     }
 
-    /// No other living session has it.
+    /// Unique among live sessions.
     fn number(&self) -> usize {
         Arc::as_ptr(&self.slot).addr()
     }

@@ -1,4 +1,4 @@
-//! What the client knows of its server's parameters, as PostgreSQL reports them (`ParameterStatus`).
+//! Keeps the client's ParameterStatus values in step with its backend.
 
 use super::{Relay, Role};
 use crate::codec::header::c_string;
@@ -13,7 +13,7 @@ impl Relay {
         }
     }
 
-    /// The server has reported one, and the client hears of it.
+    /// Records a forwarded ParameterStatus.
     pub(super) fn note_parameter(&mut self, body: &[u8]) {
         let Some((name, rest)) = c_string(body) else { return };
         let Some((value, _)) = c_string(rest) else { return };

@@ -17,20 +17,19 @@ thread_local! {
 /// State of a session that shares its backends.
 #[derive(Debug, Default)]
 pub struct PoolingState {
-    /// The session shares its servers with others: what it prepares has other names there.
+    /// Some exactly if the session is pooled.
     pub names: Option<Box<StatementNames>>,
-    /// Whether what it has started with may have been reset, where its servers are shared.
     pub startup_settings: StartupSettings,
-    /// An exchange of ours that goes before the next request: what it sets may be missing, and nobody waits for it.
+    /// Sent before the next request, which does not wait for it. Its failure is tolerated.
     pub prelude: Option<Vec<u8>>,
-    /// It was told why the session keeps its server.
+    /// The reason for pinning was published.
     pub pinned: bool,
     /// Requests that had begun when the server was attached.
     pub requests_before: u64,
 }
 
 impl Relay {
-    /// Sends what goes before the first request at a server that others had before.
+    /// Adapts a pooled backend to this client before its request.
     #[inline]
     pub(super) fn send_prelude(&mut self) {
         if let Some(prelude) = self.pooling.prelude.take() {
@@ -55,8 +54,8 @@ impl Relay {
         self.tracker.restore();
     }
 
-    /// Gives the server again what the request before has reset of the client's startup settings. False: that has no answer
-    /// yet, and what comes now waits for it.
+    /// Restores startup settings after a possible RESET. Returns false while that request is unanswered; the
+    /// next message must wait.
     #[cold]
     pub(super) fn restores_start(&mut self, tag: u8) -> bool {
         let (answers, batch) = self.tracker.outstanding();
@@ -67,7 +66,8 @@ impl Relay {
             return false;
         }
         self.pooling.startup_settings.are_restored();
-        // A block that has failed takes back what was reset in it; and between transactions it may be known what is missing.
+        // A failed block rolls its RESET back. Between transactions `send_prelude` may already know what is
+        // missing.
         let is_known = self.tracker.is_idle() && self.tracker.state().misses_settings();
         if self.tracker.status() != b'E' && !is_known {
             let restoring = restoring(self.tracker.state().start());
@@ -76,8 +76,8 @@ impl Relay {
         true
     }
 
-    /// Gives what the client has prepared its name on the server, in a message of which `seen` bytes are there. `begins`: no
-    /// other request is in flight. False: it goes as it is. The rest of a large one is still to be judged.
+    /// Rewrites statement names in a message of which `seen` bytes are buffered. `begins`: no other request
+    /// is in flight. Returns false if unchanged. The rest of a large message stays unprocessed.
     #[cold]
     pub(super) fn rename(&mut self, header: Header, seen: usize, begins: bool) -> bool {
         let Some(naming) = &mut self.pooling.names else { return false };
@@ -128,7 +128,7 @@ impl Relay {
         })
     }
 
-    /// Between transactions, with nothing on the server that is this session's alone.
+    /// Whether the backend can return to the pool.
     #[inline]
     pub(super) fn may_release(&mut self) -> bool {
         if self.pooling.names.is_none()
@@ -137,7 +137,7 @@ impl Relay {
             || self.up.has_unsent()
             || self.down.has_unjudged()
             || self.state_query.running.is_some()
-            // What the server was attached for is still to come.
+            // The request that the backend was attached for has not been sent yet.
             || self.tracker.requests() == self.pooling.requests_before && self.up.has_unjudged()
         {
             return false;
@@ -146,8 +146,8 @@ impl Relay {
             self.note_pinned();
             return false;
         }
-        // A cancel that is on its way to the server must not hit the next client there. Told first: one that is not seen
-        // here sees that there is nothing to cancel.
+        // A cancel in flight must not hit the next client. Publish the activity first: a cancel that is not
+        // seen below then finds the session idle.
         self.note_activity();
         self.guard.is_done()
             && self.failed_block.pending.is_none()
@@ -161,7 +161,7 @@ impl Relay {
             && !self.slot.is_cancelling()
     }
 
-    /// Says why the session keeps its server, once that is known.
+    /// Publishes why the session is pinned, once that is known.
     #[cold]
     fn note_pinned(&mut self) {
         if self.pooling.pinned || self.may_inquire() {
@@ -169,11 +169,11 @@ impl Relay {
         }
         self.pooling.pinned = true;
         let why = self.tracker.describe_hold();
-        self.slot.set_pinned(Some(why.unwrap_or_else(|| "a setting that could not be judged".to_owned())));
+        self.slot.set_pinned(Some(why.unwrap_or_else(|| "a setting that may weaken commits".to_owned())));
     }
 
-    /// Variables of the application's own that the requests at hand are about to make before anything else: what reads one
-    /// that nobody has made finds NULL, and not an empty one.
+    /// Custom variables that the buffered requests set before anything could read them. A read of an unset
+    /// variable must return NULL, not an empty string left by another client.
     pub fn makes_variables(&self) -> Vec<Box<[u8]>> {
         static NOTHING_DEFINED: LazyLock<Catalog> = LazyLock::new(Catalog::default);
         let mut names = Vec::new();

@@ -8,7 +8,7 @@ impl Relay {
         self.role == Role::Entry && self.server.as_ref().is_some_and(|s| s.pass.is_none())
     }
 
-    /// A message follows; one that comes when all is quiet begins a request. What opens a block before it belongs to it.
+    /// Starts a new copy if no request is in flight. A deferred BEGIN belongs to the request that follows.
     pub(super) fn begin_replay(&mut self, quiet: bool) {
         if quiet && !self.tracker.has_sent_opening() {
             self.replay.begin(self.sent_up);
@@ -22,21 +22,21 @@ impl Relay {
         }
     }
 
-    /// Bytes of the client that were taken for the server: what a gate reports as delivered.
+    /// The byte count that a gate reports as delivered.
     pub fn taken(&self) -> u64 {
         self.sent_up
     }
 
-    /// What is in flight never reached Postgres, whose gate took only the first `delivered` bytes: it will be sent again.
-    /// `released`: the gate let go between transactions, and so has answered all that it took.
+    /// Requeues requests that never reached PostgreSQL because the gate took only `delivered` bytes.
+    /// `released`: the gate drained between transactions and so answered all it took.
     ///
-    /// Not when it was part of a transaction: that is gone, and its COMMIT, sent again, would be answered with success by
-    /// a server that knows of no transaction. A transaction that it would have begun is begun anew.
+    /// Requests inside an open transaction are never requeued: a new backend would report success for their
+    /// COMMIT. A request that starts a transaction is.
     pub fn take_back(&mut self, delivered: u64, released: bool) -> bool {
         if self.tracker.is_idle() || !self.up.at_boundary() {
             return false;
         }
-        // What those before have changed would be forgotten with those that are taken back.
+        // Requeuing would also forget the state changes of the answered requests.
         let unanswered =
             (released && self.tracker.describe().is_none()).then(|| self.tracker.outstanding().0);
         let in_transaction = self.tracker.in_transaction();
@@ -53,7 +53,7 @@ impl Relay {
         true
     }
 
-    /// Something is in flight to a gate at another node, which alone knows whether Postgres has got it.
+    /// Whether a request is in flight to a remote gate, which alone knows if it was delivered.
     pub fn awaits_last_word(&self) -> bool {
         !self.tracker.is_quiet() && self.server.as_ref().is_some_and(|s| s.pass.is_none())
     }

@@ -1,8 +1,7 @@
-//! Asking the server what it holds for the session, between the client's requests.
+//! Runs the state query between the client's requests.
 //!
-//! Whether a session can be moved when its server is lost depends on that, and afterwards nobody can be asked. So once
-//! something may have changed and the session has been quiet for a moment, a question of ours goes to the server; its
-//! answer stays here. What the client sends meanwhile waits for the answer, as it would wait for any request before it.
+//! A lost backend cannot be queried, so the query runs soon after a possible change, once the session is
+//! idle. The proxy consumes the reply. Client messages wait for it as for any earlier request.
 
 use super::{Relay, Role};
 use crate::codec::gate_message::{CONTROL, Control};
@@ -16,14 +15,13 @@ use tokio::time::Sleep;
 /// The proxy's query for the session's state.
 #[derive(Debug, Default)]
 pub(super) struct StateQuerySchedule {
-    /// What the server is being asked on the session's behalf.
     pub(super) running: Option<Box<StateQuery>>,
-    /// When it will be asked.
+    /// Delays the next query.
     pub(super) timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Relay {
-    /// Between transactions, with everything known that is to be taken along.
+    /// Whether the session is between transactions and its state is known.
     pub(super) fn may_leave(&self) -> bool {
         self.tracker.is_idle()
             && !self.up.has_unsent()
@@ -32,7 +30,7 @@ impl Relay {
     }
 
     pub(super) fn may_inquire(&self) -> bool {
-        // At another node's gate only for a session that is about to leave.
+        // A remote gate queries only while it drains.
         let is_stale = match &self.entry_reports.unasked {
             Some(unasked) => self.parking && unasked.is_stale(),
             None => self.role == Role::Entry && self.tracker.state().is_stale(),
@@ -44,17 +42,17 @@ impl Relay {
             && self.failed_block.pending.is_none()
             && !self.client_state.ended
             && !self.up.has_unsent()
-            // What waits for the next server does not wait for the answer.
+            // While draining, buffered requests wait for the next backend and do not delay the query.
             && (self.parking || !self.up.has_unjudged())
             && self.up.at_boundary()
     }
 
-    /// Asks, when it is time to. True: it was asked.
+    /// Sends the query if it is due, and returns whether it did.
     pub(super) fn poll_inquire(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.may_inquire() {
             return false;
         }
-        // Others may wait for a server that is shared.
+        // No delay for a pooled backend, which other clients may be waiting for.
         let state = self.tracker.state();
         if !self.parking && self.pooling.names.is_none() && !state.is_suspected() && !state.is_told_quickly()
         {
@@ -64,7 +62,7 @@ impl Relay {
                 return false;
             }
         }
-        // A cancel of the request before would hit the question.
+        // A cancel of the previous request would hit the query.
         if self.is_being_cancelled() {
             return false;
         }
@@ -76,17 +74,17 @@ impl Relay {
             self.state_query.running = Some(Box::default());
             return true;
         };
-        // Nothing that came from the other node: it is not counted.
+        // Not counted in `sent_up`, because it did not come from the entry node.
         self.up.insert(&unasked.ask().question());
         self.state_query.running = Some(Box::new(StateQuery::for_another()));
         true
     }
 
-    /// Whether a message of the server, of which `seen` bytes are there, answers a question of ours.
+    /// Returns true if the message, of which `seen` bytes are buffered, answers the proxy's own request.
     #[inline]
     pub(super) fn is_for_us(&mut self, header: Header, seen: usize) -> bool {
         let body = &self.down.unjudged()[HEADER_BYTES..seen];
-        // Between the gate at the other node and this one, whatever is being answered.
+        // Gate messages are never part of a reply.
         if header.tag == CONTROL {
             return false;
         }
@@ -98,21 +96,21 @@ impl Relay {
             }
             return true;
         }
-        let Some(inquiry) = &mut self.state_query.running else { return false };
-        match inquiry.hear(header.tag, body, seen == header.total) {
+        let Some(query) = &mut self.state_query.running else { return false };
+        match query.hear(header.tag, body, seen == header.total) {
             ReplyOwner::Others => return false,
             ReplyOwner::Ours => {}
             ReplyOwner::End => {
-                let mut inquiry = self.state_query.running.take().unwrap_or_default();
-                let messages = inquiry.messages();
-                let answer = inquiry.conclude();
+                let mut query = self.state_query.running.take().unwrap_or_default();
+                let messages = query.messages();
+                let answer = query.conclude();
                 self.evidence.on_server_state(answer.as_ref());
                 let Some(unasked) = &mut self.entry_reports.unasked else {
                     self.learn(answer);
                     return true;
                 };
                 let Asks { kinds, names, .. } = unasked.ask();
-                // Once: what the server does not say now the other node has to do without.
+                // There is no retry if the query failed.
                 unasked.asked();
                 if let Some(messages) = messages {
                     let holds = Control::Holds { kinds: kinds.bits(), names, messages };
@@ -129,7 +127,7 @@ impl Relay {
         }
     }
 
-    /// The gate at the other node has asked, because the session is about to leave it.
+    /// Applies the state that a draining remote gate queried.
     pub(super) fn is_told_state(&mut self, asked: &Asks, messages: &[u8]) {
         if self.state_query.running.is_none() {
             self.tracker.ask_for_state();
@@ -138,7 +136,7 @@ impl Relay {
         self.learn(answer);
     }
 
-    /// At the gate of a session that entered elsewhere: reads along what the server answers to the other node's question.
+    /// Lets a remote gate read the reply to the entry node's state query.
     pub(super) fn overhear(&mut self, header: Header) {
         let body = &self.down.unjudged()[HEADER_BYTES..header.total];
         let Some(overheard) = &mut self.entry_reports.observed_query else { return };

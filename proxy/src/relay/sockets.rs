@@ -17,11 +17,11 @@ use tokio::io::{AsyncWrite, ReadBuf};
 #[derive(Debug, Default)]
 pub(super) struct ClientSocketState {
     pub(super) unflushed: bool,
-    /// The client sends nothing more: it said goodbye or closed its side. It may still listen.
+    /// The client sent Terminate or EOF. It may still be reading.
     pub(super) ended: bool,
-    /// It said goodbye: what it sent before is carried out, whether it listens or not.
+    /// The client sent Terminate. Earlier requests run even if it no longer reads.
     pub(super) terminated: bool,
-    /// When it is looked whether a client that sends nothing more still listens.
+    /// When to check whether an ended client still reads.
     pub(super) next_probe: Option<vanished::Look>,
 }
 
@@ -54,7 +54,7 @@ impl Relay {
                 break;
             }
             if server.pass.as_ref().is_some_and(|p| !p.may_enter()) {
-                // The gate wakes us when that changes.
+                // The gate wakes the session when it reopens.
                 return Poll::Pending;
             }
             match Pin::new(&mut server.stream).poll_write(cx, self.up.unsent()) {
@@ -62,7 +62,7 @@ impl Relay {
                     self.up.advance(n);
                     server.dirty = server.stream.buffers();
                 }
-                // Its last words are still to be read.
+                // The backend's remaining output must still be read.
                 Poll::Ready(_) => server.deaf = true,
                 Poll::Pending => return Poll::Pending,
             }
@@ -79,7 +79,7 @@ impl Relay {
         Poll::Ready(())
     }
 
-    /// Tells the server that nothing more comes; its last words, and its end, are waited for. False: there is none.
+    /// Half-closes the backend's stream; its output is still read. Returns false without a backend.
     pub(super) fn is_told_end(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(server) = &mut self.server else { return false };
         if !server.told_end && !server.deaf {
@@ -92,7 +92,7 @@ impl Relay {
         true
     }
 
-    /// Sends the client everything that is judged.
+    /// Sends all processed output to the client.
     pub async fn flush_client(&mut self) -> io::Result<()> {
         poll_fn(|cx| match self.poll_flush_client(cx) {
             Poll::Ready(true) => Poll::Ready(Ok(())),
@@ -102,7 +102,7 @@ impl Relay {
         .await
     }
 
-    /// Ready: everything is sent, or (false) the client takes no more.
+    /// Ready(false) if the write failed.
     #[inline]
     pub(super) fn poll_flush_client(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         while self.down.has_unsent() {
@@ -128,8 +128,8 @@ impl Relay {
         Poll::Ready(true)
     }
 
-    /// Reads from the client while there is room, until it goes away: for the time while a session waits for a server. One
-    /// that has asked for something may have closed its sending side only.
+    /// Buffers input while the session waits for a backend, and returns when the client is gone. EOF after a
+    /// request may be only a half-close.
     pub async fn client_gone(&mut self) {
         poll_fn(|cx| self.poll_client_gone(cx)).await;
     }
@@ -151,60 +151,59 @@ impl Relay {
         if waits && !self.poll_vanished(cx) { Poll::Pending } else { Poll::Ready(()) }
     }
 
-    /// Looks for a moment whether something comes.
     #[inline]
     pub(super) fn look(&mut self) -> Look {
         let (session, signals) = (self.number(), self.seen_signals);
         let Relay { client, server, tracker, up, down, slot, busy_poll, .. } = self;
         let Some(server) = server else { return Look::Nothing };
-        let (waits_for, stream, other, lane) = match tracker.is_quiet() {
+        let (waits_for, stream, other, buffer) = match tracker.is_quiet() {
             true => (For::Client, &*client, &server.stream, up),
             false => (For::Server, &server.stream, &*client, down),
         };
-        // Commits are long waits, and who carries them out needs the processors.
-        if !lane.has_space() || tracker.awaits_end() {
+        // Commits take long, and the processes that perform them need the CPUs.
+        if !buffer.has_space() || tracker.awaits_end() {
             return Look::Nothing;
         }
         let interrupted = || slot.signals() != signals || !other.is_silent();
-        let seen = busy_poll.sees(session, waits_for, || look_once(stream, lane, interrupted));
-        lane.release_if_empty();
+        let seen = busy_poll.sees(session, waits_for, || look_once(stream, buffer, interrupted));
+        buffer.release_if_empty();
         seen
     }
 }
 
-/// Reads what has come, unless there is something else to be done first. What is read is in the lane.
-pub(super) fn look_once(stream: &Stream, lane: &mut MessageBuffer, interrupted: impl Fn() -> bool) -> Look {
-    // Asked before, not after: what was read must not be forgotten.
+/// Reads available bytes into the buffer unless `interrupted`.
+pub(super) fn look_once(stream: &Stream, buffer: &mut MessageBuffer, interrupted: impl Fn() -> bool) -> Look {
+    // Checked before reading, so that bytes read are always reported.
     if interrupted() {
         return Look::Come;
     }
-    match stream.read_now(lane.space()) {
+    match stream.read_now(buffer.space()) {
         ReadNow::Nothing => Look::Nothing,
         ReadNow::Something => Look::Come,
         ReadNow::Read(bytes) => {
-            lane.fill(bytes);
+            buffer.fill(bytes);
             Look::Read
         }
     }
 }
 
-/// One read into a lane; `Ok(0)` is the end of the stream.
+/// Reads once; `Ok(0)` is EOF.
 #[inline]
 pub(super) fn poll_fill(
     stream: &mut Stream,
-    lane: &mut MessageBuffer,
-    ear: &SocketWaker,
+    buffer: &mut MessageBuffer,
+    waker: &SocketWaker,
 ) -> Poll<io::Result<usize>> {
-    if stream.is_quiet(ear) {
+    if stream.is_quiet(waker) {
         return Poll::Pending;
     }
-    let mut buffer = ReadBuf::new(lane.space());
-    let polled = stream.hear(ear, &mut buffer);
-    let read = buffer.filled().len();
+    let mut space = ReadBuf::new(buffer.space());
+    let polled = stream.hear(waker, &mut space);
+    let read = space.filled().len();
     if read > 0 {
-        lane.fill(read);
+        buffer.fill(read);
     } else {
-        lane.release_if_empty();
+        buffer.release_if_empty();
     }
     polled.map_ok(|()| read)
 }

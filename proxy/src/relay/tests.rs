@@ -49,7 +49,7 @@ async fn nothing_begins_while_a_cancel_is_on_its_way() {
 }
 
 #[tokio::test]
-async fn what_comes_while_there_is_something_else_to_do_is_not_lost() {
+async fn an_interrupted_busy_poll_loses_no_input() {
     let (mut relay, mut client, _server) = relay().await;
     client.write_all(QUERY).await.unwrap();
     while relay.client.is_silent() {
@@ -93,13 +93,13 @@ async fn a_block_is_opened_in_front_of_its_first_statement() {
             .await
             .unwrap();
         gets(&mut client, ROW).await;
-        // Not a second time: PostgreSQL warns of that.
+        // A second BEGIN is forwarded, so that PostgreSQL can warn.
         client.write_all(BEGIN).await.unwrap();
         gets(&mut server, BEGIN).await;
         server.write_all(b"Z\0\0\0\x05I").await.unwrap();
         gets(&mut client, b"Z\0\0\0\x05I").await;
     }
-    // What comes in one go is passed on as it is.
+    // A pipelined BEGIN is forwarded unchanged.
     client.write_all(&[BEGIN, QUERY].concat()).await.unwrap();
     gets(&mut server, &[BEGIN, QUERY].concat()).await;
     running.abort();
@@ -175,7 +175,7 @@ async fn a_block_that_no_server_knows_of_fails_with_what_could_not_be_sent() {
     running.abort();
 }
 
-/// What a gate says last that lets a session go.
+/// The last message of a gate that drains a session.
 fn let_go(delivered: usize) -> Vec<u8> {
     let (why, delivered) = ("the primary is being moved".to_owned(), delivered as u64);
     Control::Ended { why, end: End::Released, delivered, rest: Vec::new() }.bytes()
@@ -183,7 +183,7 @@ fn let_go(delivered: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_block_whose_opening_its_gate_never_took_is_opened_at_the_next_one() {
-    // With shared servers settings may go before it, which are answered by themselves.
+    // In a pooled session a prelude with its own reply may precede it.
     let prelude = prelude(Some(b"app"), false).unwrap();
     for (waits, before) in [(false, QUERY), (true, QUERY), (false, &prelude[..]), (true, &prelude[..])] {
         for taken in [0, 1, begin::AHEAD.len()] {
@@ -221,7 +221,7 @@ async fn a_block_whose_opening_its_gate_never_took_is_opened_at_the_next_one() {
             server.write_all(&let_go(before.len() + taken)).await.unwrap();
             let (mut relay, event) = timeout(Duration::from_secs(10), running).await.unwrap().unwrap();
             let Event::Control(Control::Ended { delivered, .. }) = event else { panic!("{event:?}") };
-            // A part of it arrived: whether the server has opened the block is not known, but what was in it is gone.
+            // After a partial delivery the block may or may not have opened, and is lost.
             assert_eq!(relay.take_back(delivered, false), taken == 0, "{waits}, {has_prelude}, {taken}");
             if taken > 0 {
                 assert_eq!(relay.tracker.loss(&[], false), Loss::Aborted);
@@ -273,12 +273,12 @@ async fn a_statement_in_a_block_that_is_open_is_never_taken_back() {
     let (mut relay, event) = timeout(Duration::from_secs(10), running).await.unwrap().unwrap();
     let Event::Control(Control::Ended { delivered, .. }) = event else { panic!("{event:?}") };
     assert!(!relay.take_back(delivered, false));
-    // Nor by a gate that says that it took nothing of the block.
+    // Not even if the gate reports that it delivered nothing.
     assert!(!relay.take_back(0, false));
     assert_eq!(relay.tracker.loss(&[], false), Loss::Aborted);
 }
 
-/// As pipelines do: a gate that lets go has answered some of what is in flight, and the rest goes to the next server.
+/// A draining gate answered part of a pipeline. The rest goes to the next backend.
 #[tokio::test]
 async fn of_several_requests_those_are_taken_back_that_the_gate_never_took() {
     for (released, first_ends) in [(true, b'I'), (false, b'I'), (true, b'T')] {

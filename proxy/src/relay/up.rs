@@ -9,10 +9,10 @@ use crate::protocol::guard::refused_message;
 use crate::sql::guard::{self, Marks, StreamedText};
 use std::task::{Context, Poll};
 
-/// How names begin that only the proxy gives to statements.
+/// Prefix of statement names that are reserved for the proxy.
 const RESERVED_NAMES: &[u8] = b"\x01q";
 
-/// Messages with a text to be guarded are seen whole if that is possible.
+/// Messages that the guard inspects are buffered whole if possible.
 fn is_read_whole(tag: u8) -> bool {
     matches!(tag, b'Q' | b'P' | b'B' | b'F')
 }
@@ -60,7 +60,7 @@ impl Relay {
             }
             match poll_fill(&mut self.client, &mut self.up, &self.from_client.waker) {
                 Poll::Ready(Ok(n)) if n > 0 => step = Step::Moved,
-                // What it asked for before is still answered, as Postgres does.
+                // Like PostgreSQL, still answer the requests before EOF.
                 Poll::Ready(Ok(_)) => self.client_state.ended = true,
                 Poll::Ready(Err(_)) => return Step::Event(Event::ClientClosed),
                 Poll::Pending => return step,
@@ -68,7 +68,7 @@ impl Relay {
         }
     }
 
-    /// The client waits for notifications, and has no server to hear them from. It asks for none itself.
+    /// A client that only waits for notifications needs a backend, but sends no request to trigger one.
     #[inline]
     fn listens_nowhere(&self) -> bool {
         self.server.is_none()
@@ -78,35 +78,33 @@ impl Relay {
             && !self.tracker.state().known().channels.is_empty()
     }
 
-    /// Nobody waits for a server's answer, and no block is to be opened.
+    /// No request or deferred BEGIN is pending.
     pub fn asks_nothing(&self) -> bool {
         self.tracker.is_idle() && !self.up.has_unjudged() && !self.begin.pending
     }
 
-    /// The next message would begin a request, and none is to begin now.
+    /// Whether new transactions are held back.
     #[inline]
     pub(super) fn begins_nothing(&self) -> bool {
         (self.parking || self.paused) && self.tracker.is_idle()
     }
 
-    /// A cancel of the request before is on its way, and what comes now would begin another one. The session is woken
-    /// when it has arrived.
+    /// Whether a new request must wait for a cancel in flight. Its delivery wakes the session.
     #[inline]
     pub(super) fn is_being_cancelled(&mut self) -> bool {
         if !self.tracker.is_quiet() {
             return false;
         }
-        // Told first: a cancel that is not seen here has to see it.
+        // Publish first: a cancel that is not seen below then finds the session idle.
         self.note_activity();
         self.slot.is_cancelling()
     }
 
-    /// Whether the server may get what the client sends. Between transactions also whether results could leave:
-    /// a request that has not begun can still go to another primary. (What guards results is the check at their way
-    /// out.)
+    /// Whether client messages may go to the backend. A new transaction also waits until results could leave,
+    /// because it can still go to another primary. Safety rests on the check in `poll_down`.
     #[inline]
     pub(super) fn may_judge_up(&mut self) -> bool {
-        // The server is answering a question of ours, or has yet to open the block for what comes.
+        // Wait during a state query and for the reply to a BEGIN sent alone.
         if self.begins_nothing() || self.state_query.running.is_some() || self.tracker.is_opening_alone() {
             return false;
         }
@@ -115,7 +113,7 @@ impl Relay {
         server.pass.as_mut().is_none_or(|p| if idle { p.may_begin() } else { p.may_enter() })
     }
 
-    /// Judges what the client sent, as far as it may go to the server now.
+    /// Processes as many messages as may be forwarded now.
     fn judge_up(&mut self) {
         loop {
             let front = match self.up.front(is_read_whole) {
@@ -167,7 +165,7 @@ impl Relay {
         }
     }
 
-    /// False: judge no more for now.
+    /// Returns false to stop processing.
     #[inline]
     fn judge_message_up(&mut self, header: Header) -> bool {
         if self.role == Role::Entry
@@ -184,14 +182,14 @@ impl Relay {
             b'P' => guard::read(c_string(body).map_or(body, |(_, text)| text)),
             _ => Marks::default(),
         };
-        // At a gate it was refused where it entered.
+        // A gate relies on the entry node's guard.
         let refused =
             self.role == Role::Entry && self.guard.refuses(header.tag, body, marks, self.tracker.prepared());
         let quiet = !asked && self.tracker.is_quiet();
         if refused {
             let other = refused_message(header.tag, body);
             let tag = other[0];
-            // Nothing is told of its text: it does nothing.
+            // The replacement has no effects, and so no flags.
             self.tracker.front(tag, &other[HEADER_BYTES..], Marks::default());
             self.note_request(quiet, &other);
             self.up.replace(header.total, &other);

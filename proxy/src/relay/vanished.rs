@@ -1,8 +1,8 @@
-//! Whether a client that sends nothing more still listens.
+//! Detects whether a client that sent EOF is still reading.
 //!
-//! The end of its stream does not tell: a client may close its sending side and wait for its answers, and the kernel of one
-//! that was killed says the same. So it is told again what it knows: a kernel in which nobody listens answers with a reset.
-//! One that said Terminate is not asked: what it sent before is carried out.
+//! A half-close and a killed process look the same. The relay therefore repeats a ParameterStatus, which a
+//! closed socket answers with a reset. A client that sent Terminate is not probed: its earlier requests run
+//! to the end.
 
 use super::{Relay, Role};
 use crate::backend::abandoned::Abandoned;
@@ -17,7 +17,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
 const TERMINATE: [u8; 5] = [b'X', 0, 0, 0, 4];
 
-/// When it is looked at next.
 #[derive(Debug)]
 pub(super) struct Look {
     at: Pin<Box<Sleep>>,
@@ -31,12 +30,12 @@ impl Relay {
         let cancels = !self.tracker.is_quiet() && !self.client_state.terminated;
         let backend = self.slot.backend();
         let server = self.detach()?;
-        // For the cancel requests.
+        // Cancel requests must still find the backend.
         self.slot.set_backend(backend);
         Some(Box::new(Abandoned::new(server, cancels)))
     }
 
-    /// True: nobody listens any more. Asked while a client that has ended its stream waits for something.
+    /// Returns true if the client is gone. Polled while a request is pending after EOF.
     #[cold]
     pub(super) fn poll_vanished(&mut self, cx: &mut Context<'_>) -> bool {
         if self.client_state.terminated || self.up.unjudged().ends_with(&TERMINATE) {
@@ -57,9 +56,9 @@ impl Relay {
         }
     }
 
-    /// False: it cannot be told.
+    /// Returns false if the write failed.
     fn says_nothing_new(&mut self, cx: &mut Context<'_>) -> bool {
-        // At a gate the stream itself knows.
+        // A gate stream reports a reset without a probe.
         if self.role != Role::Entry || !self.down.at_boundary() || self.down.has_unsent() {
             return true;
         }

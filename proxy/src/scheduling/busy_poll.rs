@@ -1,14 +1,12 @@
-//! Staying awake for a moment before going to sleep.
+//! Polls briefly before sleeping.
 //!
-//! A relay that sleeps until the next message comes costs its session two wake-ups a round trip: on a virtual machine 20 to
-//! 40 us each, more than everything else that it does (docs/PROXY.md). So where a session works alone, its relay goes on
-//! looking at the socket that it waits for, as `net.core.busy_poll` does in the kernel (Linux, Documentation/networking,
-//! napi.rst) and KVM's halt polling for a virtual processor. After a few messages the runtime of its thread has its turn.
+//! Sleeping costs two wake-ups per round trip, 20 to 40 us each on a virtual machine, which exceeds all other
+//! relay work (docs/internals/proxy.md). The relay of the only active session therefore polls its socket,
+//! like Linux's `net.core.busy_poll` and KVM's halt polling. It yields to the runtime every few messages.
 //!
-//! What it costs is time of a processor that nobody else wanted: between two looks whoever else is to run there has its turn.
-//! It is done only while no other session has begun a request on this node for [`ALONE_FOR`], while no more is runnable on
-//! the machine than it has processors, and as long as it pays off: where [`MISSES`] waits in a row were longer than the limit
-//! (a client that thinks, statements that run long) the relay sleeps, and tries again once in [`RETRY`].
+//! Polling uses only spare CPU time: the thread yields between polls, no other session may have started a
+//! request for [`ALONE_FOR`], and runnable tasks must not outnumber processors. After [`MISSES`] consecutive
+//! timeouts the relay polls only one wait in [`RETRY`].
 
 use super::priority;
 use std::cell::{Cell, RefCell};
@@ -18,25 +16,24 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A session is alone when no other has begun a request for so long, microseconds.
+/// Microseconds without another session's request after which a session is alone.
 const ALONE_FOR: u64 = 2_000;
-/// And when the last so many requests were its own. Where many sessions take turns, one of them is the last of a batch, and
-/// would else count as alone until the next batch comes.
+/// It also needs this many consecutive requests. Otherwise the last session of a batch would count as alone.
 const OWN_IN_A_ROW: u32 = 8;
-/// Waits in vain, one after the other, after which it is not worth it.
+/// Consecutive timeouts after which polling is suspended.
 const MISSES: u32 = 8;
-/// One in so many waits is tried then.
+/// While suspended, one wait in this many is polled.
 const RETRY: u32 = 64;
-/// After so many messages in a row the other sockets of the thread have their turn.
+/// Messages after which the relay yields to the runtime.
 const IN_A_ROW: u32 = 8;
-/// For how long the machine counts as it was found, microseconds.
+/// Microseconds for which a load sample is valid.
 const SAMPLE: u64 = 1_000;
-/// The same where it had more to do than it has processors: a moment later it may not, behind a commit above all.
+/// The same for a sample that showed overload, which often passes quickly, especially after a commit.
 const SAMPLE_CROWDED: u64 = 100;
-/// Workers that are told apart. More share a place, and are then found at work a little too often.
+/// Further workers share entries and appear busy slightly too often.
 const PLACES: usize = 64;
 
-/// Microseconds since this process first asked.
+/// Microseconds since the first call of `now`.
 type Micros = u64;
 
 fn now() -> Micros {
@@ -51,7 +48,7 @@ static LATEST: [Place; PLACES] = [const { Place(AtomicU64::new(0)) }; PLACES];
 struct Place(AtomicU64);
 
 thread_local! {
-    /// Of a worker's thread; elsewhere nobody stays awake.
+    /// None outside worker threads, where relays never poll.
     static HERE: Cell<Option<Here>> = const { Cell::new(None) };
     static MACHINE: RefCell<Option<File>> = const { RefCell::new(None) };
 }
@@ -61,7 +58,7 @@ struct Here {
     place: usize,
     limit: Micros,
     processors: u32,
-    /// The session that last began a request here, and since when it is always the same.
+    /// The session that started the last request on this worker, and since when no other has.
     last: usize,
     since: Micros,
     /// Requests that it began since then, up to [`OWN_IN_A_ROW`].
@@ -70,8 +67,7 @@ struct Here {
     crowded: bool,
 }
 
-/// This thread is that worker from now on, and its relays stay awake for so long; not at all where `limit` is nothing or
-/// the machine has one processor.
+/// Sets up the calling worker thread. Polling is off if `limit` is zero or there is one processor.
 pub fn begin_worker(number: usize, limit: Duration) {
     let processors = std::thread::available_parallelism().map_or(1, |n| n.get() as u32);
     let limit = if processors > 1 { limit.as_micros() as Micros } else { 0 };
@@ -81,7 +77,7 @@ pub fn begin_worker(number: usize, limit: Duration) {
     HERE.set(Some(Here { place, limit, processors, last: 0, since: 0, own: 0, sampled: 0, crowded: true }));
 }
 
-/// A session, by a number that no other living one of this process has, begins a request.
+/// Records the start of a request. `session` is unique among live sessions.
 #[inline]
 pub fn begins_request(session: usize) {
     let Some(mut here) = HERE.get().filter(|here| here.limit > 0) else { return };
@@ -101,7 +97,7 @@ fn is_last(session: usize) -> bool {
     HERE.get().is_some_and(|here| here.limit > 0 && here.last == session)
 }
 
-/// How long a relay may stay awake, in microseconds: nothing where its session is not alone.
+/// How long the relay may poll; zero unless its session is alone.
 fn limit(session: usize, now: Micros) -> Micros {
     let Some(mut here) = HERE.get() else { return 0 };
     if !here.is_alone(session, now, LATEST.iter().map(|place| place.0.load(Ordering::Relaxed))) {
@@ -127,7 +123,7 @@ impl Here {
     }
 }
 
-/// Tasks of the machine that run or could (proc(5), /proc/loadavg). `None`: it does not say.
+/// The number of runnable tasks from `/proc/loadavg`, if readable.
 fn runnable() -> Option<u32> {
     MACHINE.with_borrow(|file| {
         let mut text = [0; 64];
@@ -140,24 +136,22 @@ fn parse_runnable(text: &[u8]) -> Option<u32> {
     std::str::from_utf8(text).ok()?.split(' ').nth(3)?.split('/').next()?.parse().ok()
 }
 
-/// For whom a relay waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum For {
     Client,
     Server,
 }
 
-/// What a look finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Look {
     Nothing,
-    /// Something has come, and the runtime has to say so.
+    /// There is work that needs the runtime.
     Come,
-    /// Bytes have come, and were read.
+    /// Bytes were read.
     Read,
 }
 
-/// What one relay knows of its waits.
+/// One relay's polling history.
 #[derive(Debug, Default)]
 pub struct BusyPoll {
     /// Messages that were read without a turn of the runtime.
@@ -169,7 +163,7 @@ pub struct BusyPoll {
 /// Waits for one side.
 #[derive(Debug, Default)]
 struct Record {
-    /// Those that were in vain, since the last that was not.
+    /// Consecutive timeouts.
     misses: u32,
     skipped: u32,
 }
@@ -193,7 +187,7 @@ impl Record {
 }
 
 impl BusyPoll {
-    /// The relay has done what there was to do. Looks, for a moment and where that is called for, whether more has come.
+    /// Polls for more input for a limited time, if that is worthwhile.
     #[inline]
     pub fn sees(&mut self, session: usize, waits_for: For, mut look: impl FnMut() -> Look) -> Look {
         if !is_last(session) {
@@ -240,7 +234,7 @@ mod tests {
     const LIMIT: Micros = 100;
 
     #[test]
-    fn what_is_waited_for_in_vain_is_slept_for_and_tried_now_and_then() {
+    fn polling_is_suspended_after_timeouts_and_retried() {
         let mut record = Record::default();
         for _ in 0..MISSES {
             assert!(record.is_worth_it());
@@ -260,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn it_looks_for_the_limit_and_no_longer() {
+    fn polling_ends_at_the_limit() {
         std::thread::spawn(|| {
             begin_worker(9, Duration::from_micros(LIMIT));
             let alone = HERE.get().map(|h| Here {
@@ -285,7 +279,7 @@ mod tests {
                     if looks.get() == nth { Look::Come } else { Look::Nothing }
                 }
             };
-            // Whoever else works in this process would be another session at work.
+            // Other tests in this process may count as active sessions.
             let began = Instant::now();
             assert_eq!(poll.sees(2, For::Client, came_at(1)), Look::Nothing);
             assert_eq!(looks.get(), 0, "another session was last");

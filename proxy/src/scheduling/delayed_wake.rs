@@ -1,8 +1,8 @@
-//! Waking sessions after a moment in which mostly something else has happened to them.
+//! Cheap wake-ups after a fixed delay, most of which get cancelled.
 //!
-//! A timer of the runtime for each would cost more than all else that a relay does for a statement: it is set and taken back
-//! under a lock, and the thread wakes itself to look at it. Here the sessions of a thread stand in a line, which is in order
-//! because all wait for the same time, and one timer looks at it, at most once in [`GRAIN`].
+//! A runtime timer per session would cost more than relaying a statement: it takes a lock and wakes the
+//! thread. Instead each thread has a queue, sorted because all delays are equal, and one timer that fires at
+//! most once per [`GRAIN`].
 
 use crate::config::OPEN_AFTER;
 use crate::session_handle::Slot;
@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// A session is woken late by so much at most.
+/// The most by which a wake-up is late.
 const GRAIN: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 struct Line {
     waits: VecDeque<Wait>,
-    /// Somebody looks at it.
+    /// A task is serving the queue.
     is_watched: bool,
 }
 
 struct Wait {
     until: Instant,
     slot: Arc<Slot>,
-    /// What the session waits for; another number once that is over.
+    /// The wake-up is cancelled once the handle's value differs.
     moment: u32,
 }
 
@@ -33,7 +33,7 @@ thread_local! {
     static HERE: Arc<Mutex<Line>> = Arc::default();
 }
 
-/// Wakes the session after [`OPEN_AFTER`], unless its [`Slot::moment`] has changed. Returns when that is.
+/// Wakes the session after [`BEGIN_DELAY`] unless it cancels first. Returns the deadline.
 pub fn wake_soon(slot: &Arc<Slot>) -> Instant {
     let until = Instant::now() + OPEN_AFTER;
     HERE.with(|here| {
@@ -52,7 +52,7 @@ async fn watch(line: Arc<Mutex<Line>>) {
     }
 }
 
-/// When to look again.
+/// Returns the next deadline.
 fn wake_due(line: &Mutex<Line>, now: Instant) -> Option<Instant> {
     let mut line = line.lock();
     while let Some(first) = line.waits.front()

@@ -1,4 +1,4 @@
-//! When the threads of relays work, and what runs before what. Nothing here decides about bytes.
+//! Scheduling of relay threads. It affects only speed.
 
 pub mod busy_poll;
 pub mod delayed_wake;

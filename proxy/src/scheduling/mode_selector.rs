@@ -1,21 +1,21 @@
-//! Which of two ways of working serves more on this machine.
+//! Measures two modes alternately and keeps the faster one for a while.
 //!
-//! How dear it is to wake somebody, and how long others keep a processor, differ between machines and from one hour to the
-//! next, by more than what is gained. So both ways are tried in turns for a moment, and the better one is kept to for a while.
+//! The cost of wake-ups and the length of time slices vary too much between machines, and over time, for a
+//! fixed choice.
 
 use std::time::Duration;
 
-/// How long messages are counted in one way.
+/// Length of one measurement.
 const WINDOW: Duration = Duration::from_millis(20);
-/// So often each way is tried.
+/// Measurements per mode.
 const TRIES: u32 = 8;
-/// What a trial has shown holds for so long.
+/// How long a choice is kept.
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// Of one thread. Times are since a moment that is always the same.
+/// Per thread. Times count from a fixed origin.
 #[derive(Clone, Copy, Debug)]
 pub struct ModeSelector {
-    /// With fewer messages a second the usual way is taken: they come when they come.
+    /// Below this many messages per second, the default mode is used.
     many: u64,
     is_usual: bool,
     served: u32,
@@ -25,7 +25,7 @@ pub struct ModeSelector {
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// Sums of the messages a second in each way, and how many windows were counted.
+    /// Summed message rates per mode, and the number of windows.
     Trying {
         usual: u64,
         other: u64,
@@ -43,7 +43,7 @@ impl ModeSelector {
         ModeSelector { many, is_usual: true, served: 0, since: Duration::ZERO, phase: BEGIN }
     }
 
-    /// So many messages more were served. Returns whether the usual way is to be taken for the next ones.
+    /// Counts messages and returns whether to use the default mode next.
     #[inline]
     pub fn served(&mut self, messages: u32, now: Duration) -> bool {
         self.served += messages;
@@ -60,7 +60,7 @@ impl ModeSelector {
         let are_many = a_second >= self.many;
         match &mut self.phase {
             Phase::Settled { until } if are_many && now < *until => return self.is_usual,
-            // How many there are is seen in the usual way: the other one may serve few.
+            // Only the default mode shows the load; the other may simply be slow.
             Phase::Trying { usual, other, counted } if are_many || !self.is_usual => {
                 *(if self.is_usual { &mut *usual } else { &mut *other }) += a_second;
                 *counted += 1;
@@ -82,8 +82,8 @@ impl ModeSelector {
 mod tests {
     use super::*;
 
-    /// So many messages a second are served in the usual way, and so many for each of those in the other one: how much of
-    /// twenty seconds is spent in that.
+    /// Time spent in the other mode during twenty seconds, if it serves `better` times the default's rate
+    /// `a_second`.
     fn other(trial: &mut ModeSelector, a_second: f64, better: f64) -> f64 {
         let (mut time, mut other, mut is_usual) = (0.0, 0.0, true);
         while time < 20.0 {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_better_way_is_kept_to() {
+    fn the_faster_mode_is_kept() {
         let new = || ModeSelector::new(5_000);
         assert!(other(&mut new(), 20_000.0, 1.2) > 0.95);
         assert!(other(&mut new(), 5_100.0, 1.2) > 0.95);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_settled_ends_with_the_many_messages() {
+    fn low_load_restores_the_default_mode() {
         let mut trial = ModeSelector::new(5_000);
         assert!(other(&mut trial, 20_000.0, 1.2) > 0.95);
         assert!(!trial.is_usual);

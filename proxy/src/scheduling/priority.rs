@@ -1,29 +1,22 @@
-//! How the kernel treats the threads that relay sessions.
+//! Kernel scheduling of relay threads.
 //!
-//! Whoever passes a request on wakes a backend, and where processors are short the kernel may let that run at once, in the
-//! relay's place: it is then stopped after nearly every message, and serves one by one what it could serve in one go. And
-//! each message that comes wakes the relay, which may stop a backend in the middle of its work. So with many messages it is
-//! *polite*: it has a greater share of the processors, which keeps it from being stopped, and is batch work
-//! (`SCHED_BATCH`, sched(7)), which does not stop others when it is woken. With 16 clients on two processors that was 5 % more
-//! throughput on one host and 30 % on another, beside a greater share alone (docs/ARCHITECTURE.md).
-//!
-//! Who is polite waits for others to come to an end, and some do not: a long query keeps its processor for milliseconds.
-//! So a relay keeps to the manner in which it serves more (`trial`). With few messages it is *eager*: it has its greater
-//! share, and runs when it is woken.
-//!
-//! A relay that stays awake for a session that works alone (`relay/busy_poll.rs`) has no greater share either: whom it wakes
-//! is mostly put on its own processor, because the kernel expects who wakes another to sleep next (`WF_SYNC`), and would
-//! wait there although the relay yields.
+//! - *Eager*, the default: a raised priority, so that a backend woken by the relay does not preempt it after
+//!   every message.
+//! - *Batch*: also `SCHED_BATCH` (sched(7)), so that the relay does not preempt backends. With 16 clients on
+//!   two processors this added 5 % throughput on one host and 30 % on another. A long query can delay a batch
+//!   thread by milliseconds, so [`ModeSelector`] chooses between the two under load.
+//! - *Alone*, while busy polling: normal priority. The kernel usually puts a woken task on the waker's
+//!   processor (`WF_SYNC`), where it would otherwise wait although the relay yields.
 
 use super::mode_selector::ModeSelector;
 use std::cell::RefCell;
 use std::time::Instant;
 
-/// How much smaller the nice value of a relay is that serves several sessions: about three shares of the processors.
+/// Reduction of the nice value, which gives about three times the CPU share.
 const AHEAD: i32 = 5;
-/// So many messages a second are many.
+/// Messages per second from which batch mode is tried.
 const MANY: u64 = 5_000;
-/// The clock is looked at once in so many messages.
+/// Messages per reading of the clock.
 const COUNTED_AT_ONCE: u32 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,20 +28,19 @@ enum ThreadMode {
 
 struct Worker {
     now: ThreadMode,
-    /// Of being polite.
     trial: ModeSelector,
     began: Instant,
-    /// The nice value that it began with.
+    /// The thread's initial nice value.
     usual: i32,
     uncounted: u32,
 }
 
 thread_local! {
-    /// Of a thread that relays sessions.
+    /// None outside worker threads.
     static HERE: RefCell<Option<Worker>> = const { RefCell::new(None) };
 }
 
-/// This thread relays sessions from now on.
+/// Sets up the calling worker thread.
 pub fn begin_worker() {
     let usual = rustix::process::getpriority_process(None).unwrap_or_default();
     let trial = ModeSelector::new(MANY);
@@ -57,7 +49,7 @@ pub fn begin_worker() {
     HERE.set(Some(worker));
 }
 
-/// A message was served; `alone`: the relay stays awake for the next one of the same session.
+/// Counts a message. `alone`: the relay busy-polls for the next one.
 #[inline]
 pub fn served(alone: bool) {
     HERE.with_borrow_mut(|here| {
@@ -74,7 +66,7 @@ pub fn served(alone: bool) {
 
 impl Worker {
     fn count(&mut self, alone: bool) {
-        let manner = match self.now {
+        let mode = match self.now {
             _ if alone => ThreadMode::Alone,
             ThreadMode::Alone => ThreadMode::Eager,
             _ => {
@@ -83,24 +75,23 @@ impl Worker {
                 if is_eager { ThreadMode::Eager } else { ThreadMode::Polite }
             }
         };
-        if manner != self.now {
-            self.adopt(manner);
-            self.now = manner;
+        if mode != self.now {
+            self.adopt(mode);
+            self.now = mode;
         }
     }
 
     #[cold]
-    fn adopt(&self, manner: ThreadMode) {
-        let nice = if manner == ThreadMode::Alone { self.usual } else { self.usual - AHEAD };
-        // Of the calling thread (setpriority(2), "C library/kernel differences"). Not everybody may: root, CAP_SYS_NICE, or
-        // systemd's LimitNICE.
+    fn adopt(&self, mode: ThreadMode) {
+        let nice = if mode == ThreadMode::Alone { self.usual } else { self.usual - AHEAD };
+        // Affects only this thread (setpriority(2)). Needs root, CAP_SYS_NICE or systemd's LimitNICE.
         if let Err(error) = rustix::process::setpriority_process(None, nice) {
             tracing::debug!(%error, "a worker of the proxy keeps its priority");
         }
-        let policy = if manner == ThreadMode::Polite { libc::SCHED_BATCH } else { libc::SCHED_OTHER };
+        let policy = if mode == ThreadMode::Polite { libc::SCHED_BATCH } else { libc::SCHED_OTHER };
         let parameter = libc::sched_param { sched_priority: 0 };
-        // SAFETY: the kernel reads one `sched_param`, which lives until the call returns. Not by the function of that name,
-        // which is of the whole process where the C library is musl.
+        // SAFETY: the kernel reads one `sched_param`, which outlives the call. A raw system call, because
+        // musl's wrapper is not per thread.
         let outcome = unsafe { libc::syscall(libc::SYS_sched_setscheduler, 0, policy, &raw const parameter) };
         if outcome != 0 {
             tracing::debug!(error = %std::io::Error::last_os_error(), "a worker of the proxy keeps its policy");
@@ -115,7 +106,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_thread_is_treated_as_it_behaves() {
+    fn priority_and_policy_follow_the_mode() {
         std::thread::spawn(|| {
             let nice = || rustix::process::getpriority_process(None).unwrap();
             // SAFETY: it takes and returns numbers.
@@ -124,7 +115,7 @@ mod tests {
             served(false);
             assert_eq!((nice(), policy()), (usual, libc::SCHED_OTHER), "it is no worker");
             begin_worker();
-            // An ordinary user may not.
+            // An unprivileged user cannot raise the priority.
             let may = nice() < usual;
             assert_eq!(nice(), if may { usual - AHEAD } else { usual });
             let began = Instant::now();

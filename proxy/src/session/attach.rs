@@ -25,7 +25,7 @@ pub struct Attached {
     pub answer: Answer,
 }
 
-/// What a server says before its first ReadyForQuery.
+/// A backend's messages up to its first ReadyForQuery.
 #[derive(Debug, Default)]
 pub struct Answer {
     pub params: Vec<(Vec<u8>, Vec<u8>)>,
@@ -33,16 +33,16 @@ pub struct Answer {
     pub notices: Vec<u8>,
     pub pid: i32,
     pub secret: u32,
-    /// What a gate at another node says of its reign, where it says it.
+    /// The remote gate's epoch, if it reported one.
     pub entered: Option<Epoch>,
-    /// A gate at another node will say what requests do to the session.
+    /// The remote gate will report the effects of requests.
     pub reports: bool,
-    /// What came behind the ReadyForQuery.
+    /// Bytes received after ReadyForQuery.
     pub rest: Vec<u8>,
 }
 
 impl Shared {
-    /// A server at the primary of the target's database, waited for until then. The error is to be told to the client.
+    /// Connects to the database's primary, retrying up to `until`.
     pub async fn attach(
         &self,
         slot: &Arc<Slot>,
@@ -94,7 +94,7 @@ impl Shared {
         Ok(Attached { server, primary, answer })
     }
 
-    /// Cancel requests find the session's server from now on.
+    /// Publishes the backend for cancel requests.
     pub fn note_backend(&self, slot: &Slot, target: &Target, at: Primary, pid: i32, secret: u32) {
         slot.set_backend(Some(Backend { node: at.node, database: target.database, pid, secret }));
     }
@@ -147,26 +147,29 @@ async fn until_vouched(pass: &Pass, until: Instant) -> Result<(), Attempt> {
     if pass.is_vouched(until).await {
         return Ok(());
     }
-    let why =
-        if pass.may_enter() { "nobody vouches for what the gate lets out" } else { "the gate was closed" };
+    let why = if pass.may_enter() {
+        "the primary has neither a lease nor a confirmation from its voters"
+    } else {
+        "the gate was closed"
+    };
     Err(Attempt::Again(why.to_owned()))
 }
 
 /// Reads up to the first ReadyForQuery.
 async fn read_answer(stream: &mut Stream) -> Result<Answer, Attempt> {
-    let mut lane = MessageBuffer::default();
+    let mut buffer = MessageBuffer::default();
     let mut answer = Answer::default();
     let mut read = 0;
     loop {
-        let front = lane.front(|_| false).map_err(|_| malformed())?;
+        let front = buffer.front(|_| false).map_err(|_| malformed())?;
         let header = match front {
             NextMessage::Whole(header) => header,
             NextMessage::Nothing => {
-                let n = stream.read(lane.space()).await.map_err(|_| lost())?;
+                let n = stream.read(buffer.space()).await.map_err(|_| lost())?;
                 if n == 0 {
                     return Err(lost());
                 }
-                lane.fill(n);
+                buffer.fill(n);
                 read += n;
                 if read > MAX_ANSWER_BYTES {
                     return Err(malformed());
@@ -175,13 +178,13 @@ async fn read_answer(stream: &mut Stream) -> Result<Answer, Attempt> {
             }
             _ => return Err(malformed()),
         };
-        let message = &lane.unjudged()[..header.total];
+        let message = &buffer.unjudged()[..header.total];
         if take(message, &mut answer)? {
-            lane.remove(header.total);
-            answer.rest = lane.unjudged().to_vec();
+            buffer.remove(header.total);
+            answer.rest = buffer.unjudged().to_vec();
             return Ok(answer);
         }
-        lane.remove(header.total);
+        buffer.remove(header.total);
     }
 }
 
@@ -216,7 +219,7 @@ fn take(message: &[u8], answer: &mut Answer) -> Result<bool, Attempt> {
         }
         b'N' => answer.notices.extend_from_slice(message),
         b'E' => {
-            // Going down, or not up yet: somebody else, or it later, will do.
+            // The server is starting or stopping, so a retry may succeed.
             if matches!(field(body, b'C'), Some(b"57P01" | b"57P02" | b"57P03")) {
                 return Err(Attempt::Again("the server is starting or stopping".to_owned()));
             }

@@ -1,5 +1,4 @@
-//! The outcome of a commit whose answer was lost with its server: found at the next primary, and told to the client in
-//! place of that answer.
+//! Resolves a commit whose reply was lost: asks the next primary and answers the client accordingly.
 
 use super::context::Shared;
 use super::primary_watcher::Follow;
@@ -14,10 +13,9 @@ use metrics::counter;
 use std::fmt::Display;
 use tokio::time::Instant;
 
-/// Statements whose answers were lost, by what was found out.
+/// Counter of lost replies, by outcome.
 pub const LOST_ANSWERS: &str = "quorate_lost_answers_total";
 
-/// What is told of a commit.
 enum Told {
     Committed,
     Aborted,
@@ -26,7 +24,7 @@ enum Told {
 }
 
 impl Shared {
-    /// What became of a transaction that was committing at `from`. Asked until then.
+    /// The outcome of a transaction that was committing at `from`. Retries up to `until`.
     async fn fate(&self, target: &Target, from: Primary, id: u64, until: Instant) -> Told {
         let mut follow = Follow::new(self, target, until);
         let unknown = |error: ErrorReply| {
@@ -63,7 +61,7 @@ impl Shared {
 }
 
 impl Session {
-    /// Finds out what became of the commit in flight, and says it.
+    /// Determines the outcome of the commit in flight and answers the client.
     pub(super) async fn resolve(&mut self, committing: Committing, why: &str) -> Next {
         let Committing { id, answer, kept_if_committed, kept_if_aborted } = committing;
         let until = Instant::now() + self.shared.config.hold;
@@ -93,7 +91,7 @@ impl Session {
         }
     }
 
-    /// What was in flight may have been committed or not.
+    /// Reports that the request may or may not have committed.
     pub(super) async fn unknown(&mut self, why: &str, reason: Option<String>, kept: Option<String>) -> Next {
         counter!(LOST_ANSWERS, "outcome" => "unknown").increment(1);
         let error = unknown(why, reason);
@@ -112,17 +110,17 @@ impl Session {
         }
     }
 
-    /// The session ends for what it held.
+    /// Ends the session because its state cannot be restored.
     pub(super) async fn lost_state(&mut self, why: &str, kept: &str) -> Next {
         let error = ErrorReply::fatal("57P01", format!("the session's server is gone: {why}"))
             .detail(format!("The session {} on it, which cannot be moved.", had(kept)))
-            .hint("Connect again, and make it anew.");
+            .hint("Connect again and recreate the session's state.");
         self.ends_with_server(error).await;
         Next::End
     }
 }
 
-/// What a session had, in words: see [`SessionState::describe`](crate::protocol::session_state::SessionState::describe).
+/// Phrases a result of `SessionState::describe` for an error.
 fn had(kept: &str) -> String {
     match kept.strip_prefix(PERHAPS) {
         Some(kept) => format!("may have held {kept}"),

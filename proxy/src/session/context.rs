@@ -39,7 +39,7 @@ struct Holds {
     of_server: HashMap<ServerId, usize>,
 }
 
-/// Whose clients wait in too great a number.
+/// Which limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crowded {
     Node,
@@ -47,8 +47,7 @@ pub enum Crowded {
 }
 
 impl Holds {
-    /// A place, if fewer than `limit` clients wait; of one tenant fewer than its part of them, so that the databases of one
-    /// that are closed for long do not keep the clients of others out.
+    /// Each tenant gets only a share of `limit`, so that its outage cannot lock out other tenants.
     fn take(&mut self, server: ServerId, limit: usize) -> Result<(), Crowded> {
         let of_server = self.of_server.get(&server).copied().unwrap_or(0);
         if self.all >= limit {
@@ -112,8 +111,8 @@ impl Shared {
         Reply::parse(&answer).map_err(|fault| fault.to_string())
     }
 
-    /// Has every node replace the server connections of a database: idle ones at once, others when their transaction has
-    /// ended. Returns the nodes that did not say that they do.
+    /// Makes every node replace the database's server connections: idle ones now, others after their
+    /// transaction. Returns the nodes that did not confirm.
     pub async fn reconnect(&self, database: DatabaseId) -> Vec<NodeId> {
         self.reconnect_here(database);
         let others = self.peers.nodes().into_iter().filter(|node| *node != self.config.node);
@@ -132,7 +131,7 @@ impl Shared {
         self.routes.signal(database);
     }
 
-    /// Whether the outcome of commits whose answers are lost is found out.
+    /// Whether commits with a lost reply are resolved.
     pub fn tracks_outcomes(&self, database: DatabaseId) -> bool {
         self.map.borrow().databases.get(&database).is_some_and(|d| d.options.outcomes == Outcomes::Tracked)
     }
@@ -145,7 +144,7 @@ impl Shared {
         }
     }
 
-    /// A place among the clients that wait, if there is memory for one more of this tenant.
+    /// Reserves memory for one more waiting client of this tenant.
     pub fn hold(&self, server: ServerId) -> Result<Held<'_>, Crowded> {
         self.holds.lock().take(server, self.config.max_held_bytes / LANE_BYTES)?;
         Ok(Held { holds: &self.holds, server })

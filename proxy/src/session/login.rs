@@ -1,4 +1,4 @@
-//! From a startup packet to a session: where it belongs, whether there is room, who it is, and a server for it.
+//! Login: routing, admission, authentication and the first backend.
 
 use super::Session;
 use super::attach::Attached;
@@ -50,7 +50,7 @@ const SASL_FINAL: u32 = 12;
 enum Refusal {
     /// The client left.
     Gone,
-    /// It is told this.
+    /// The ErrorResponse to send.
     Told(Vec<u8>),
 }
 
@@ -72,20 +72,20 @@ impl From<std::io::Error> for Refusal {
     }
 }
 
-/// Serves one connection from its first byte to its last. `login` is its place among those that log in.
+/// Serves one connection. `login` limits concurrent logins.
 pub async fn serve(
     shared: Arc<Shared>,
     client: Stream,
     address: Option<IpAddr>,
     login: OwnedSemaphorePermit,
 ) {
-    // What a task may ever wait for is room that it always takes: logging in, which is over soon, has room of its own.
+    // Boxed, so that the large login future does not occupy memory for the whole session.
     if let Some(session) = Box::pin(begin(shared, client, address, login)).await {
         session.run().await;
     }
 }
 
-/// The session of a client that has logged in. `None`: it has not, and knows why.
+/// None: the login failed, and any error was sent.
 async fn begin(
     shared: Arc<Shared>,
     client: Stream,
@@ -157,7 +157,7 @@ async fn log_in(
     let entry =
         shared.routes.register(target.database, &relay.slot, place(&shared.map.borrow(), target.database));
     let slot = Arc::clone(&relay.slot);
-    // On a shared server they are settings as any other.
+    // A pooled backend receives startup parameters as ordinary settings.
     let (parameters, start) = match shared.pools(&target) {
         true => of_startup(&startup.parameters),
         false => (startup.parameters.clone(), Settings::default()),
@@ -167,7 +167,7 @@ async fn log_in(
     let mut out = AUTHENTICATION_OK.to_vec();
     let welcome = member.as_ref().and_then(|member| member.key.welcome(&start));
     let (pid, primary, attached) = if let Some(params) = welcome {
-        // It gets a server when it needs one; which process that will be nobody knows.
+        // The backend is attached on demand, so the process id is made up.
         relay.params.current = params;
         let primary = Follow::new(shared, &target, until).primary().await?;
         ((rand::random::<u32>() >> 1) as i32, primary, None)
@@ -178,7 +178,7 @@ async fn log_in(
             tokio::select! {
                 attached = &mut attaching => attached?,
                 () = relay.client_gone() => {
-                    // A server that is being started takes up its place, too.
+                    // Keep the pool permit while the backend starts.
                     let _ = timeout(ATTACH_DEADLINE, attaching).await;
                     return Err(Refusal::Gone);
                 }
@@ -215,7 +215,7 @@ async fn log_in(
     Ok(super::Made { target, parameters, primary, key, entry, permit, member })
 }
 
-/// Gives a server the settings that its client has named in its startup packet. What PostgreSQL refuses is its client's fault.
+/// Applies a pooled client's startup settings. A rejected value is the client's error.
 async fn start_with(attached: &mut Attached, start: &Settings) -> Result<(), ErrorReply> {
     let mut all = Vec::new();
     settings(&start.missing_at(&Settings::default()).unwrap_or_default(), &mut all);
@@ -229,7 +229,7 @@ async fn start_with(attached: &mut Attached, start: &Settings) -> Result<(), Err
     }
 }
 
-/// The server that a session begins with. One that shares its servers takes a place for it.
+/// Connects the first backend. A pooled session needs a permit for it.
 async fn first_server(
     shared: &Shared,
     member: Option<&mut Member>,
@@ -251,14 +251,14 @@ async fn first_server(
         }
         Line::Full => return Err(full().into()),
     };
-    // What is known of an idle one says nothing of what a server says at its start.
+    // Only a new backend reports its startup parameters.
     drop(place.take_server());
     let attached = shared.attach(slot, target, parameters, until).await?;
     member.has(place, attached.answer.pid, attached.answer.secret);
     Ok(attached)
 }
 
-/// What Postgres would say to the role when it begins a session.
+/// PostgreSQL's login errors for this role.
 fn refused_by_role(record: &RoleRecord, target: &Target) -> Option<ErrorReply> {
     if !record.may_log_in {
         let message = format!("role \"{}\" is not permitted to log in", target.user);
@@ -271,7 +271,7 @@ fn refused_by_role(record: &RoleRecord, target: &Target) -> Option<ErrorReply> {
     None
 }
 
-/// What can be said without asking the database.
+/// The checks that need no database query.
 fn admissible(
     shared: &Shared,
     address: Option<IpAddr>,
@@ -298,7 +298,7 @@ fn admissible(
     Ok(target)
 }
 
-/// Whether the client has to know the password too, by the certificate that it has shown.
+/// Returns whether a password is needed too.
 fn shows_who_it_is(shared: &Shared, target: &Target, channel: &startup::Channel) -> Result<bool, ErrorReply> {
     let map = shared.map.borrow();
     let Some(server) = map.servers.get(&target.server) else { return Ok(true) };
@@ -309,7 +309,7 @@ fn shows_who_it_is(shared: &Shared, target: &Target, channel: &startup::Channel)
     })
 }
 
-/// What the database holds of the role.
+/// Fetches the role from the primary.
 async fn role(shared: &Shared, target: &Target, until: Instant) -> Result<Option<RoleRecord>, Denied> {
     let mut follow = Follow::new(shared, target, until);
     loop {
@@ -330,8 +330,8 @@ async fn role(shared: &Shared, target: &Target, until: Instant) -> Result<Option
     }
 }
 
-/// SCRAM, bound to the channel where there is one to bind to and the client wants it. A role that does not exist, or has
-/// no such password, goes through the same exchange and fails as a wrong password.
+/// Runs SCRAM, with channel binding if both sides support it. A missing role or password fails like a wrong
+/// password.
 async fn authenticate(
     relay: &mut Relay,
     target: &Target,
@@ -347,8 +347,8 @@ async fn authenticate(
     let fail = |error: ScramError| match error {
         ScramError::WrongPassword => wrong(),
         ScramError::Downgraded | ScramError::OtherChannel => ErrorReply::fatal("28000", error.to_string())
-            .detail("What the client has seen of this server's certificate is not what the server has shown.")
-            .hint("Something between them may read along; check the way."),
+            .detail("The client saw a different certificate than this server presented.")
+            .hint("Check whether a proxy or an attacker intercepts TLS between them."),
         other => ErrorReply::fatal("08P01", other.to_string()),
     };
     let mut mechanisms = Vec::with_capacity(64);

@@ -1,9 +1,8 @@
-//! A client's session: it lives as long as the client's connection, and outlives its servers.
+//! A client's session lasts as long as its connection and outlives its backends.
 //!
-//! What happens when a server is lost follows from the [`Tracker`](crate::protocol::requests::Tracker) alone: between
-//! transactions and without state the client is told nothing and its next request waits for another server; a
-//! transaction that cannot have committed ends with 40001; a commit in flight is asked for at the next primary; what cannot
-//! be rebuilt ends the session, with a reason.
+//! [`LossEffect`] decides what a lost backend means. An idle session continues on the next one unnoticed. A
+//! transaction that cannot have committed fails with 40001. A commit in flight is resolved at the next
+//! primary. State that cannot be restored ends the session with a reason.
 
 mod attach;
 pub mod commit_outcome;
@@ -43,7 +42,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// What a login has made.
 pub struct Made {
     pub target: Target,
     pub parameters: Vec<(String, String)>,
@@ -51,7 +49,7 @@ pub struct Made {
     pub key: CancelKey,
     pub entry: RouteEntry,
     pub permit: Permit,
-    /// It shares its servers.
+    /// Some if the session is pooled.
     pub member: Option<Member>,
 }
 
@@ -60,15 +58,15 @@ pub struct Session {
     relay: Relay,
     target: Target,
     parameters: Vec<(String, String)>,
-    /// Where its server is, or was last.
+    /// The location of the current or last backend.
     primary: Primary,
-    /// It shares its servers, and has one while it needs it.
+    /// Some if the session is pooled.
     member: Option<Member>,
-    /// Another replica is primary now; until then the gate of the former one may say what it delivered.
+    /// Until then a former primary's gate may report what it delivered.
     last_word: Option<Instant>,
-    /// The server that it had when its client was told that it ends.
+    /// The backend that the session had when it sent a fatal error.
     abandoned: Option<Box<Abandoned>>,
-    // These end with the session.
+    // Released when the session ends.
     _key: CancelKey,
     _entry: RouteEntry,
     _permit: Permit,
@@ -79,7 +77,7 @@ const MOVED: &str = "another replica has become the primary";
 /// Whether the session goes on.
 enum Next {
     GoOn,
-    /// It ends; the client may have been told why.
+    /// Any error was already sent.
     End,
 }
 
@@ -89,12 +87,13 @@ pub(crate) fn stopping() -> ErrorReply {
         .hint("Connect to another node of the cluster.")
 }
 
-/// In PostgreSQL's words.
+/// PostgreSQL's wording.
 fn cancelled() -> ErrorReply {
     ErrorReply::error("57014", "canceling statement due to user request")
 }
 
-/// Ends when the client cancels what it waits with. To be polled beside what has its task woken with the slot.
+/// Returns when the client cancels its waiting request. Another future of the task must register the handle's
+/// waker.
 async fn wait_cancelled(slot: &Slot) {
     poll_fn(|_| if slot.is_wait_cancelled() { Poll::Ready(()) } else { Poll::Pending }).await;
 }
@@ -117,7 +116,7 @@ impl Session {
         }
     }
 
-    /// Serves it to its end. What happens seldom has room of its own while it happens, so that an idle session takes little.
+    /// Runs the session. Rare steps are boxed to keep an idle session small.
     pub async fn run(mut self: Box<Self>) {
         loop {
             let event = match self.last_word {
@@ -149,11 +148,11 @@ impl Session {
                     Box::pin(self.lost(end, &why, Some(delivered), Some(rest))).await
                 }
                 Event::Control(Control::NotOpen { why }) => Box::pin(self.lost_here(End::Lost, &why)).await,
-                // Said before anything else, and heard when the server was attached.
+                // Handled during attach or by the relay.
                 Event::Control(Control::Entered { .. } | Control::Executed(_) | Control::Holds { .. }) => {
                     Next::GoOn
                 }
-                // It may have closed its sending side only, and reads up to the end.
+                // After a half-close the client still reads the remaining output.
                 Event::ClientClosed => Next::End,
                 Event::ClientMalformed(why) => {
                     Box::pin(self.fatal(ErrorReply::fatal("08P01", why))).await;
@@ -167,7 +166,7 @@ impl Session {
         }
     }
 
-    /// Something changed around the session.
+    /// Reacts to a change of the gate or map, or to a shutdown.
     async fn look(&mut self) -> Next {
         if self.shared.stop.is_cancelled() {
             self.fatal(stopping()).await;
@@ -179,7 +178,7 @@ impl Session {
             Some(door) => self.relay.parking = door == Door::Parking,
             None => {}
         }
-        // One that is shared is replaced when it is given back.
+        // A pooled backend is replaced when it is released.
         self.relay.parking |=
             self.member.is_none() && self.shared.pools.is_replaced(self.target.database, server.since);
         self.relay.outcomes = self.shared.tracks_outcomes(self.target.database);
@@ -199,8 +198,7 @@ impl Session {
         }
     }
 
-    /// Whether its server is to be replaced, and holds what cannot be made at another one: then it goes on with it. For a
-    /// primary that moves it cannot.
+    /// A reconnect spares a backend whose state cannot be restored. A draining gate does not.
     fn keeps_server(&self) -> bool {
         let pass = self.relay.server.as_ref().and_then(|server| server.pass.as_ref());
         pass.is_none_or(|pass| pass.door() == Door::Open) && self.relay.tracker.describe().is_some()
@@ -215,14 +213,14 @@ impl Session {
     }
 
     async fn lost_here(&mut self, end: End, why: &str) -> Next {
-        // A remote server's last words are its gate's to tell.
+        // A remote gate reports its backend's remaining output itself.
         let is_local = self.relay.server.as_ref().is_some_and(|server| server.pass.is_some());
         let rest = if is_local { self.relay.rest() } else { (end == End::Over).then(Vec::new) };
         self.lost(end, why, None, rest).await
     }
 
-    /// The server is gone. `delivered`: how many bytes a remote gate took in. `rest`: all that it said and the client was
-    /// not told.
+    /// Handles the loss of the backend. `delivered`: bytes that a remote gate took. `rest`: output not sent
+    /// to the client.
     async fn lost(&mut self, end: End, why: &str, delivered: Option<u64>, rest: Option<Vec<u8>>) -> Next {
         self.last_word = None;
         let at_boundary = self.relay.down.at_boundary();
@@ -230,7 +228,7 @@ impl Session {
         if let Some(delivered) = delivered {
             self.relay.take_back(delivered, released);
         }
-        // Behind a cancelled wait for the quorum they would say that the commit has failed.
+        // After a cancelled quorum wait the exit message would suggest that the commit failed.
         if self.relay.backend_exit.withheld.is_empty()
             && !self.relay.is_dropping()
             && let Some(said) = rest.as_deref().and_then(farewell)
@@ -239,7 +237,7 @@ impl Session {
         }
         let said_all = end == End::Over && rest.is_some();
         let loss = match self.relay.tracker.loss(rest.as_deref().unwrap_or_default(), said_all) {
-            // Its gate has answered all that it took, so nothing of what is in flight was carried out.
+            // The gate answered all it took, so nothing in flight was executed.
             Loss::Unknown(kept) if released => kept.map_or(Loss::Aborted, Loss::State),
             loss => loss,
         };
@@ -262,7 +260,8 @@ impl Session {
                 Next::GoOn
             }
             Loss::Opened(tag) => {
-                // No driver expects this to fail (asyncpg's session is of no use after that): the next request is told.
+                // Drivers do not expect BEGIN to fail (it breaks asyncpg's session), so the next request gets
+                // the error.
                 self.relay.answer_with(&[command_complete(tag), ready_for_query(b'T').to_vec()].concat());
                 self.relay.tracker.is_told(b'T');
                 self.relay.abort_with(aborted(why).bytes());
@@ -295,10 +294,7 @@ impl Session {
                         return Err(Denied::Ours(not_rebuilt(&what, &why)));
                     }
                     Err(Failure::Lost) if Instant::now() >= until => {
-                        return Err(Denied::Ours(not_rebuilt(
-                            "what the session held",
-                            "nothing, for too long",
-                        )));
+                        return Err(Denied::Ours(not_rebuilt("the session's state", "no reply in time")));
                     }
                     // The next attempt finds where the primary is now.
                     Err(Failure::Lost) => tokio::time::sleep(RETRY_PAUSE).await,
@@ -324,7 +320,7 @@ impl Session {
             params.set(name, value);
         }
         self.go_on_at(server, primary, params, &answer.rest);
-        // What changed while we were attaching.
+        // The gate or map may have changed meanwhile.
         self.look_again()
     }
 
@@ -340,21 +336,20 @@ impl Session {
         }
     }
 
-    /// It gets none now. Nobody is told where nobody has asked: a client that only listens, for whom it is tried again.
+    /// Fails the waiting request. A client that only listens has none, so the attach is retried.
     async fn refused(&mut self, error: ErrorReply) -> Next {
         if !self.relay.asks_nothing() {
             self.relay.abort_with(error.bytes());
             return Next::GoOn;
         }
-        tracing::debug!(database = %self.target.database, why = error.message, "a client listens to nobody yet");
+        tracing::debug!(database = %self.target.database, why = error.message, "a listening client has no backend yet");
         match timeout(LISTEN_PAUSE, self.relay.client_gone()).await {
             Ok(()) => Next::End,
             Err(_) => Next::GoOn,
         }
     }
 
-    /// The session has that server, which has reported `params`. `rest`: what else has come from it. The client is told of
-    /// what is not as it knows it.
+    /// Attaches a backend and sends the client changed parameters. `rest`: output already read from it.
     fn go_on_at(&mut self, server: Server, primary: Primary, params: Params, rest: &[u8]) {
         self.relay.tell_parameters(params);
         self.relay.down.put_back(rest);
@@ -367,23 +362,23 @@ impl Session {
         Next::GoOn
     }
 
-    /// Says why the session ends, if the client can be told.
+    /// Sends a fatal error if the stream allows it.
     async fn fatal(&mut self, error: ErrorReply) {
         self.end_with(&error.bytes()).await;
     }
 
-    /// The session ends because its server has ended. What PostgreSQL has said of that goes before what we know.
+    /// Ends the session after its backend. PostgreSQL's exit message takes precedence over `error`.
     async fn ends_with_server(&mut self, error: ErrorReply) {
         let said = std::mem::take(&mut self.relay.backend_exit.withheld);
         let last = match said.split_at_checked(HEADER_BYTES) {
             None => error.bytes(),
-            // What it does not know is why the session does not go on at another server.
+            // Add why the session cannot continue elsewhere.
             Some(([b'E', ..], body)) => {
                 let ours = [(b'D', &error.detail), (b'H', &error.hint)];
                 let ours = ours.map(|(of, text)| (of, text.as_deref().unwrap_or_default().as_bytes()));
                 amended(body, &ours.map(|(of, text)| (of, field(body, of).unwrap_or(text))))
             }
-            // A warning, behind which it says nothing more. Drivers look for an error.
+            // PostgreSQL sent only a warning, but drivers expect an error.
             Some((_, body)) => {
                 let code = if field(body, b'C') == Some(b"57P02") { "57P02" } else { error.code };
                 let message = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
@@ -402,7 +397,7 @@ impl Session {
         self.say_rest().await;
     }
 
-    /// Lets the client read up to the end. What the session had the right to is free when its server has ended.
+    /// Closes the client's connection. The permits are released once the backend has exited.
     async fn end(self: Box<Self>, abandoned: Option<Box<Abandoned>>) {
         let Session { shared, relay, member, _key, _entry, _permit, .. } = *self;
         let (client, slot) = (relay.client, relay.slot);
@@ -419,7 +414,7 @@ impl Session {
     }
 
     async fn say_rest(&mut self) {
-        // A client that does not listen is not waited for.
+        // The deadline covers a client that does not read.
         let _ = timeout(FAREWELL_DEADLINE, self.relay.flush_client()).await;
     }
 }
@@ -427,10 +422,10 @@ impl Session {
 fn not_rebuilt(what: &str, why: &str) -> ErrorReply {
     ErrorReply::fatal(
         "57P01",
-        format!("the session's server is gone, and {what} could not be made at the new one"),
+        format!("the session's server is gone, and {what} could not be restored on the new one"),
     )
-    .detail(format!("The new server says: {why}"))
-    .hint("Connect again, and make it anew.")
+    .detail(format!("Reason: {why}"))
+    .hint("Connect again and recreate the session's state.")
 }
 
 fn aborted(why: &str) -> ErrorReply {

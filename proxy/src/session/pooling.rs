@@ -1,4 +1,4 @@
-//! The servers of a session that shares them: one for each transaction.
+//! Acquires and releases a pooled session's backend for each transaction.
 
 use super::attach::{Answer, Attached};
 use super::context::Shared;
@@ -27,18 +27,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-/// A session's part in the pool of its database.
 pub struct Member {
-    /// No other has it.
+    /// Unique in the process.
     number: u64,
     pub key: Arc<Key>,
     pub turn: Arc<Turn>,
-    /// Of the server that it has.
+    /// The permit for the current backend.
     pub place: Option<Place>,
     pid: i32,
     secret: u32,
-    /// Rings when the session waits for too long. Set for the first wait and left as it is: one that rings too early is set
-    /// anew, which costs less than to set one for each wait.
+    /// Reused across waits and reset when it fires early, which is cheaper than setting it for each wait.
     patience: Option<Pin<Box<Sleep>>>,
 }
 
@@ -49,12 +47,11 @@ impl Member {
         Member { number, key, turn: Turn::new(slot), place: None, pid: 0, secret: 0, patience: None }
     }
 
-    /// The session has that server.
+    /// Records the current backend.
     pub fn has(&mut self, place: Place, pid: i32, secret: u32) {
         (self.place, self.pid, self.secret) = (Some(place), pid, secret);
     }
 
-    /// Ready at that time.
     fn poll_patience(&mut self, until: Instant, cx: &mut Context<'_>) -> Poll<()> {
         let patience = self.patience.get_or_insert_with(|| Box::pin(sleep_until(until)));
         if patience.deadline() > until {
@@ -70,27 +67,26 @@ impl Member {
     }
 }
 
-/// What a session is to find on its server.
+/// The state that a session needs on its backend.
 struct Wanted {
     settings: Settings,
-    /// Whose last values of sequences may be there.
+    /// The only client whose sequence values may remain.
     client: u64,
-    /// What it listens to, and has prepared by SQL: a former server has kept that for it until it was lost.
+    /// LISTEN and SQL PREPARE from a lost backend.
     held: Vec<RestoreStep>,
     /// It is in a transaction block that has failed.
     failed_block: bool,
 }
 
-/// What becomes of a session that waits for a place.
 enum InLine {
     Place(Place),
-    /// Its client is.
+    /// The client disconnected.
     Gone,
-    /// The node is.
+    /// The node is stopping.
     Stopping,
-    /// Its client has cancelled the request.
+    /// The client cancelled the request.
     Cancelled,
-    /// It has waited for as long as it was to.
+    /// The deadline passed.
     Late,
 }
 
@@ -102,14 +98,14 @@ struct Taken {
     secret: u32,
     params: Params,
     statements: ServerStatements,
-    /// The last values of sequences that it has are the client's own.
+    /// The backend holds this client's sequence values.
     has_sequences: bool,
     /// What came from the server and is for the client.
     rest: Vec<u8>,
 }
 
 impl Shared {
-    /// Whether sessions of that database that begin now share servers.
+    /// Whether new sessions of the database are pooled.
     pub fn pools(&self, target: &Target) -> bool {
         let map = self.map.borrow();
         map.databases.get(&target.database).is_some_and(|d| d.options.pool_mode == PoolMode::Transaction)
@@ -120,7 +116,7 @@ impl Shared {
         self.pools.ask(target.database, target.server, size, &member.key, &member.turn)
     }
 
-    /// A server for the place: the idle one that is in it, or another. On it is then what is `wanted`, and nothing else.
+    /// Reuses the permit's idle backend or connects a new one, and gives it exactly the `wanted` state.
     async fn server_for(
         &self,
         place: &mut Place,
@@ -159,13 +155,13 @@ impl Shared {
             all.extend(wanted.failed_block.then(failing));
             let mut server = server;
             match rebuild(&mut server.stream, &mut answer, &all).await {
-                // Only the client's own statements can fail, and those are not among them.
+                // The list of failed client statements is empty, because none are prepared here.
                 Ok(_) => {}
-                // A library that another client has loaded may judge a setting that this one has only named.
+                // A library loaded by another client may reject a value that a new backend accepts.
                 Err(Failure::Refused { .. }) if is_reused => continue,
                 Err(Failure::Refused { what, why }) => return Err(Denied::Ours(not_rebuilt(&what, &why))),
                 Err(Failure::Lost) if Instant::now() >= until => {
-                    return Err(Denied::Ours(not_rebuilt("what the session held", "nothing, for too long")));
+                    return Err(Denied::Ours(not_rebuilt("the session's state", "no reply in time")));
                 }
                 Err(Failure::Lost) => {
                     tokio::time::sleep(RETRY_PAUSE).await;
@@ -182,7 +178,7 @@ impl Shared {
     }
 }
 
-/// Of a server that was just made.
+/// The state of a new backend.
 fn fresh(primary: Primary, answer: &Answer) -> State {
     let (pid, secret) = (answer.pid, answer.secret);
     State {
@@ -199,8 +195,8 @@ fn fresh(primary: Primary, answer: &Answer) -> State {
 }
 
 impl Session {
-    /// Gets a server of the pool for the request that waits: at once, where an idle one is as the session needs it, because
-    /// this is done for every transaction. Otherwise [`Session::attach_shared`] goes on with what is returned.
+    /// The fast path of every transaction: attaches a matching idle backend. Otherwise returns the input for
+    /// [`ClientSession::attach_shared`].
     pub(super) fn take_shared(&mut self) -> Option<Line> {
         let Some(member) = &self.member else { return None };
         let line = self.shared.ask_for_place(&self.target, member);
@@ -225,7 +221,7 @@ impl Session {
         None
     }
 
-    /// A client that is about to make a variable may have a server where another has made it before.
+    /// A client that is about to set a custom variable can use a backend where it already exists.
     fn adopt_variables(&mut self, place: &Place) {
         let Some(idle) = place.server() else { return };
         let foreign: Vec<_> =
@@ -238,7 +234,7 @@ impl Session {
         self.relay.tracker.state_mut().executed(&Reading { placeholders, ..Reading::default() });
     }
 
-    /// The idle server in the place, if nothing has to be done to it first.
+    /// The permit's idle backend, if it needs no restore steps.
     fn take_idle(&mut self, place: &mut Place) -> Option<(Server, State)> {
         let tracker = &self.relay.tracker;
         let settings = tracker.state().settings();
@@ -255,7 +251,7 @@ impl Session {
         }
         let primary = self.shared.primary(self.target.database)?;
         let (idle, is_ours) = place.take_server()?;
-        // As it is now: a later change wakes the session.
+        // A later change of the option signals the session.
         self.relay.outcomes = self.shared.tracks_outcomes(self.target.database);
         idle.take(&self.relay.slot, primary, is_ours)
     }
@@ -272,7 +268,7 @@ impl Session {
         }
     }
 
-    /// Gets a server of the pool for the request that waits, by what [`Session::take_shared`] has returned.
+    /// The slow path after [`ClientSession::take_shared`].
     pub(super) async fn attach_shared(&mut self, line: Line) -> Next {
         let until = Instant::now() + self.shared.config.hold;
         let slot = Arc::clone(&self.relay.slot);
@@ -318,11 +314,11 @@ impl Session {
                 biased;
                 taken = &mut attaching => taken,
                 () = self.relay.client_gone() => {
-                    // A server that is being started takes up its place, too.
+                    // Keep the pool permit while the backend starts.
                     let _ = timeout(ATTACH_DEADLINE, attaching).await;
                     return Next::End;
                 }
-                // With a primary there soon is a server; and one that is being started takes up its place.
+                // Cancellable only without a primary. Otherwise a backend is starting and needs the permit.
                 () = wait_cancelled(&slot), if self.shared.primary(self.target.database).is_none() => {
                     Err(Denied::Ours(cancelled()))
                 }
@@ -337,7 +333,7 @@ impl Session {
         self.look_again()
     }
 
-    /// Waits until one of those that share has done with its server. The client is told when that takes long.
+    /// Sends the client a notice if the wait is long.
     async fn stand_in_line(&mut self, mut waiting: Waiting, until: Instant) -> Result<Place, Next> {
         let mut told = false;
         loop {
@@ -398,9 +394,9 @@ impl Session {
         self.refused(error).await
     }
 
-    /// Leaves the server to whoever comes next.
+    /// Returns the backend to the pool.
     pub(super) fn release(&mut self) -> Next {
-        // That of the server that it had.
+        // The deadline applied to this backend.
         self.last_word = None;
         let statements = self.relay.pooling.names.as_mut().map(|naming| naming.detach()).unwrap_or_default();
         let (server, member) = (self.relay.detach(), self.member.as_mut());

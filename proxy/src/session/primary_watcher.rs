@@ -1,4 +1,4 @@
-//! Waiting for a database to have an open primary: where it is now, whether it has moved, and for how long.
+//! Waits for a database to have an open primary, and notices when it moves.
 
 use super::context::{Crowded, Held, Shared};
 use crate::codec::reply::ErrorReply;
@@ -9,20 +9,19 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// Why something at the primary did not succeed.
 #[derive(Clone, Debug)]
 pub enum Attempt {
-    /// It may elsewhere or later.
+    /// A retry may succeed.
     Again(String),
-    /// Never, and why.
+    /// A permanent failure.
     Refused(Denied),
 }
 
-/// The answer to somebody who gets no server.
+/// The error for a client that gets no backend.
 #[derive(Clone, Debug)]
 pub enum Denied {
     Ours(ErrorReply),
-    /// Postgres's own words: an ErrorResponse that ended its session.
+    /// A fatal ErrorResponse, unchanged.
     Theirs(Vec<u8>),
 }
 
@@ -81,7 +80,7 @@ impl<'a> Follow<'a> {
         }
     }
 
-    /// Ends when the map no longer says that this is the primary, in this reign.
+    /// Returns when the map shows another primary or term.
     pub async fn moved(&self, from: Primary) {
         let mut map = self.map.clone();
         loop {

@@ -22,7 +22,7 @@ struct Route {
     sessions: HashMap<u64, Arc<Slot>>,
 }
 
-/// A session's registration; it ends with it.
+/// Unregisters the session on drop.
 pub struct RouteEntry {
     routes: Arc<Routes>,
     database: DatabaseId,
@@ -56,7 +56,7 @@ impl Routes {
         }
     }
 
-    /// Has the sessions of a database look around.
+    /// Signals all sessions of a database.
     pub(super) fn signal(&self, database: DatabaseId) {
         if let Some(route) = self.databases.lock().get(&database) {
             route.sessions.values().for_each(|slot| slot.signal());
@@ -67,7 +67,7 @@ impl Routes {
         self.databases.lock().values().flat_map(|r| r.sessions.values()).for_each(|slot| slot.signal());
     }
 
-    /// Why sessions of each database that share their servers keep one.
+    /// The database and reason of each pinned session.
     pub fn pinned(&self) -> Vec<(DatabaseId, Box<str>)> {
         let databases = self.databases.lock();
         let slots =
@@ -79,7 +79,7 @@ impl Routes {
         self.databases.lock().values().map(|r| r.sessions.len()).sum()
     }
 
-    /// Runs until `stop`, and then wakes everybody once more.
+    /// Follows the map until `stop`, then signals all sessions.
     pub async fn run(&self, mut map: watch::Receiver<Arc<PartitionMap>>, stop: CancellationToken) {
         loop {
             let now = Arc::clone(&map.borrow_and_update());

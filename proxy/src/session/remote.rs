@@ -1,6 +1,7 @@
 //! The gate's side of a session that entered at another node.
 //!
-//! The other node has authenticated its client and is trusted to name the user: it proved to be a node of this cluster.
+//! The entry node has authenticated the client. As an authenticated cluster member it is trusted to name the
+//! user.
 
 use crate::backend::connect;
 use crate::codec::gate_message::{Control, End, Hello, Report, understands};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 
-/// Takes the gate streams of other nodes.
+/// Accepts gate streams from other nodes.
 pub struct GateServer {
     pub node: NodeId,
     pub gates: Arc<Gates>,
@@ -53,7 +54,7 @@ impl GateServer {
 
 async fn not_open(stream: &mut (impl AsyncWriteExt + Unpin), why: &str) {
     let last = Control::NotOpen { why: why.to_owned() }.bytes();
-    // If it cannot be told, it sees the end of the stream.
+    // If the write fails, the entry node sees the end of the stream.
     let _ = timeout(FAREWELL_DEADLINE, async {
         stream.write_all(&last).await?;
         stream.flush().await?;
@@ -126,7 +127,7 @@ async fn run(mut relay: Relay) {
     finish(relay, end, why).await;
 }
 
-/// Tells the other node why the stream ends, if that can be put between two messages.
+/// Reports to the entry node why the stream ends, if the stream is at a message boundary.
 async fn finish(mut relay: Relay, end: End, why: String) {
     let (end, rest) = match (end, relay.rest()) {
         (End::Over, None) => (End::Lost, Vec::new()),
@@ -148,11 +149,11 @@ async fn finish(mut relay: Relay, end: End, why: String) {
         relay.flush_client().await?;
         relay.client.shutdown().await
     };
-    // If it cannot be told, it sees the end of the stream.
+    // If the write fails, the entry node sees the end of the stream.
     let _ = timeout(FAREWELL_DEADLINE, last).await;
 }
 
-/// The same for a session that entered at another node, which is gone or has given the stream up.
+/// Ends the backend of a remote session whose entry node closed the stream or is gone.
 async fn end_at_gate(mut relay: Relay) {
     let Some(abandoned) = relay.abandon() else { return };
     let Some(gate) = abandoned.server.pass.as_ref().map(|pass| Arc::clone(pass.gate())) else { return };

@@ -1,4 +1,4 @@
-//! RestoreStep anew, at another server, what the former one held for the session.
+//! Runs restore steps on a new backend.
 
 use super::attach::Answer;
 use crate::codec::gate_message::{CONTROL, Control};
@@ -11,17 +11,16 @@ use crate::protocol::restore::RestoreStep;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Why it did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The server is gone, or says nothing.
+    /// The backend is gone or does not answer.
     Lost,
-    /// It would not: what, and its reason.
+    /// A step failed: its description and the server's message.
     Refused { what: String, why: String },
 }
 
-/// Makes everything in order. What the server says of its parameters, and what came behind the last answer, is added to
-/// `answer`. Returns the statements that could not be prepared any more.
+/// Adds reported parameters and trailing output to `answer`. Returns the statements that could not be
+/// prepared.
 pub async fn rebuild(
     stream: &mut Stream,
     answer: &mut Answer,
@@ -38,45 +37,45 @@ async fn make(
     answer: &mut Answer,
     all: &[RestoreStep],
 ) -> Result<Vec<Box<[u8]>>, Failure> {
-    // At once, so that it takes one round trip: what is answered is less than the kernel holds for us.
-    let bytes: Vec<u8> = all.iter().flat_map(|making| making.bytes.iter().copied()).collect();
+    // One write saves round trips. The replies fit into the socket buffer.
+    let bytes: Vec<u8> = all.iter().flat_map(|step| step.bytes.iter().copied()).collect();
     stream.write_all(&bytes).await.map_err(|_| Failure::Lost)?;
     stream.flush().await.map_err(|_| Failure::Lost)?;
-    let mut lane = MessageBuffer::default();
+    let mut buffer = MessageBuffer::default();
     let mut taken = std::mem::take(&mut answer.rest);
-    let mut makings = all.iter();
-    let mut making = makings.next();
+    let mut steps = all.iter();
+    let mut step = steps.next();
     let (mut failed, mut read) = (Vec::new(), 0);
     loop {
         while !taken.is_empty() {
-            let space = lane.space();
+            let space = buffer.space();
             let n = space.len().min(taken.len());
             space[..n].copy_from_slice(&taken[..n]);
-            lane.fill(n);
+            buffer.fill(n);
             taken.drain(..n);
         }
-        let Some(current) = making else {
-            answer.rest.extend_from_slice(lane.unjudged());
+        let Some(current) = step else {
+            answer.rest.extend_from_slice(buffer.unjudged());
             return Ok(failed);
         };
-        let header = match lane.front(|_| true).map_err(|_| Failure::Lost)? {
+        let header = match buffer.front(|_| true).map_err(|_| Failure::Lost)? {
             NextMessage::Whole(header) => header,
             NextMessage::Nothing => {
-                let n = stream.read(lane.space()).await.map_err(|_| Failure::Lost)?;
+                let n = stream.read(buffer.space()).await.map_err(|_| Failure::Lost)?;
                 read += n;
                 if n == 0 || read > MAX_REBUILD_ANSWER_BYTES {
                     return Err(Failure::Lost);
                 }
-                lane.fill(n);
+                buffer.fill(n);
                 continue;
             }
             NextMessage::Large(_) | NextMessage::Part(_) => return Err(Failure::Lost),
         };
-        let message = &lane.unjudged()[..header.total];
+        let message = &buffer.unjudged()[..header.total];
         let body = &message[HEADER_BYTES..];
         match header.tag {
             b'Z' if current.fails && body != b"E" => return Err(Failure::Lost),
-            b'Z' => making = makings.next(),
+            b'Z' => step = steps.next(),
             b'S' => {
                 if let Some((name, rest)) = c_string(body)
                     && let Some((value, _)) = c_string(rest)
@@ -84,7 +83,7 @@ async fn make(
                     answer.params.push((name.to_vec(), value.to_vec()));
                 }
             }
-            // It listens already.
+            // LISTEN is already in effect.
             b'A' => answer.rest.extend_from_slice(message),
             b'E' if is_fatal(body) => return Err(Failure::Lost),
             b'E' if current.fails => {}
@@ -93,12 +92,12 @@ async fn make(
                 let why = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
                 return Err(Failure::Refused { what: current.what.clone(), why });
             }
-            // What makes the session's state anew changes it.
+            // The gate reports the effects of the restore steps themselves.
             CONTROL if matches!(Control::parse(body), Some(Control::Executed(_) | Control::Holds { .. })) => {
             }
             CONTROL => return Err(Failure::Lost),
             _ => {}
         }
-        lane.remove(header.total);
+        buffer.remove(header.total);
     }
 }

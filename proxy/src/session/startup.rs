@@ -1,4 +1,4 @@
-//! The packets before a session: encryption asked for or begun, a cancel request, or who the client is.
+//! Handles the first packets of a connection: TLS negotiation, a cancel request or the startup message.
 
 use super::context::Shared;
 use crate::codec::reply::ErrorReply;
@@ -12,38 +12,38 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-/// What a client that goes on sending after its session ended may send before it is cut off.
+/// Input discarded after a session ends, before the socket is closed.
 const MAX_LINGER_BYTES: u64 = 1024 * 1024;
 
 /// The first byte of a TLS handshake. A startup packet never begins with it: it would be too long.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// A client that said what it wants.
+/// A client that has sent its startup message.
 pub struct Greeting {
     pub stream: Stream,
     pub startup: Startup,
     pub channel: Channel,
 }
 
-/// What a client has of TLS.
+/// TLS properties of a client connection.
 #[derive(Debug, Default)]
 pub struct Channel {
     encrypted: bool,
-    /// What a login can be bound to.
+    /// Channel binding data.
     pub end_point: Option<Vec<u8>>,
     /// The host name that the client asked for.
     pub host: Option<String>,
-    /// What it has shown, its own first. Its key is with it; whether that is worth anything is not decided.
+    /// The client's chain, leaf first. Possession of the key is proven; the chain is not verified yet.
     pub certificates: Vec<CertificateDer<'static>>,
 }
 
-/// Reads what a client wants. None: there is nothing more to do for it.
+/// Reads up to the startup message. None: the connection is finished.
 pub async fn greet(shared: &Shared, mut stream: Stream) -> Option<Greeting> {
     let mut channel = Channel::default();
     if begins_with_tls(&stream).await {
         stream = take_tls(shared, stream, &mut channel).await?;
         let Socket::Tls(tls) = &stream.socket else { return None };
-        // Without it, what is not meant for a database could be carried to one (ALPACA).
+        // Requiring ALPN prevents cross-protocol attacks (ALPACA).
         if tls.get_ref().1.alpn_protocol() != Some(ALPN) {
             tracing::debug!("a client began with TLS and did not name the protocol");
             end(stream, &[]).await;
@@ -73,7 +73,7 @@ pub async fn greet(shared: &Shared, mut stream: Stream) -> Option<Greeting> {
             Packet::GssEnc => refuse(&mut stream).await?,
             Packet::Ssl if !channel.encrypted && shared.config.tls.is_some() => {
                 stream.write_all(b"S").await.ok()?;
-                // Nothing was read beyond the request: what comes now is TLS.
+                // Nothing was read beyond the request, so no plaintext can enter the TLS session.
                 stream = take_tls(shared, stream, &mut channel).await?;
             }
             Packet::Ssl => refuse(&mut stream).await?,
@@ -112,7 +112,7 @@ async fn begins_with_tls(stream: &Stream) -> bool {
 async fn take_tls(shared: &Shared, stream: Stream, channel: &mut Channel) -> Option<Stream> {
     let (Socket::Tcp(tcp), Some(tls)) = (stream.socket, &shared.config.tls) else { return None };
     let served = tls.current();
-    // Some clients ask their users when a server asks for a certificate.
+    // Request a certificate only if needed, because some clients then prompt the user.
     let asks = shared.map.borrow().servers.values().any(|server| server.client_auth.takes_certificates());
     let config = if asks { &served.asking } else { &served.config };
     let accepting = TlsAcceptor::from(Arc::clone(config)).accept(tcp);
@@ -134,7 +134,7 @@ async fn take_tls(shared: &Shared, stream: Stream, channel: &mut Channel) -> Opt
     }
 }
 
-/// Says the last words to a client and closes, so that it can read them.
+/// Sends `last` and closes gracefully.
 pub async fn end(mut stream: Stream, last: &[u8]) {
     let telling = async {
         stream.write_all(last).await?;
@@ -144,7 +144,7 @@ pub async fn end(mut stream: Stream, last: &[u8]) {
     if !matches!(timeout(FAREWELL_DEADLINE, telling).await, Ok(Ok(()))) {
         return;
     }
-    // Closing with unread bytes would reset the connection and take the words back.
+    // Closing with unread input would reset the connection and discard the output.
     let mut rest = stream.take(MAX_LINGER_BYTES);
     let _ = timeout(LINGER, tokio::io::copy(&mut rest, &mut tokio::io::sink())).await;
 }

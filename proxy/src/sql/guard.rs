@@ -1,7 +1,8 @@
-//! What the text of a statement may do to its transaction, and whether it plainly turns the wait for the quorum off.
+//! Finds what a statement's text may do to its transaction, and whether it explicitly disables the quorum
+//! wait.
 //!
-//! Read in one pass. It errs towards caution: a request that might have committed something counts as one that did. What
-//! else a statement does is known from the catalog too ([`sql`](crate::sql)).
+//! The scan takes one pass and is conservative: a request that might commit counts as one that does. The rest
+//! of [`sql`](crate::sql) derives other effects with the help of the catalog.
 
 mod prefilter;
 mod quorum;
@@ -11,13 +12,13 @@ pub(crate) use tokens::{Token, Tokens, may_begin_statement};
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use std::sync::LazyLock;
 
-/// What a text mentions. Bits of [`Marks`], by the index of the pattern.
+/// A pattern's index is its bit in [`TextFlags`].
 const PATTERNS: [&str; 7] =
     ["synchronous_commit", "commit", "rollback", "abort", "prepare", "end", "set_config"];
-/// Longest pattern but one byte: what must be joined where a text is cut.
+/// Overlap between the parts of a streamed text: the longest pattern minus one.
 const OVERLAP_BYTES: usize = 17;
 
-/// Longer texts are not cut into tokens to find out whether the word `end` in them ends a transaction.
+/// Longer texts are not tokenized; any `end` in them counts as a commit.
 const MAX_EXAMINED_BYTES: usize = 16 * 1024;
 
 static SCANNER: LazyLock<Option<AhoCorasick>> = LazyLock::new(|| {
@@ -40,18 +41,18 @@ impl Marks {
     const PREPARE: Marks = Marks(1 << 4);
     const END: Marks = Marks(1 << 5);
     pub const SET_CONFIG: Marks = Marks(1 << 6);
-    /// Not of a pattern: the text may end a transaction by committing it.
+    /// Derived: the text may commit a transaction.
     pub const MAY_COMMIT: Marks = Marks(1 << 8);
-    /// Not of a pattern, and nothing to be careful about by itself: something stands behind a semicolon.
+    /// Derived: text follows a semicolon. Harmless by itself.
     pub const SEVERAL: Marks = Marks(1 << 7);
-    /// Not of a pattern: who sent the text means to be in no transaction block behind it.
+    /// Derived: see [`TextFlags::leaves_block`].
     const LEAVES_BLOCK: Marks = Marks(1 << 9);
 
     pub fn has(self, mark: Marks) -> bool {
         self.0 & mark.0 != 0
     }
 
-    /// Whether there is anything to be careful about.
+    /// Whether the text needs a closer look.
     pub fn any(self) -> bool {
         self.0 & !Marks::SEVERAL.0 != 0
     }
@@ -61,8 +62,8 @@ impl Marks {
         [Marks::MAY_COMMIT, Marks::ROLLBACK, Marks::ABORT].iter().any(|mark| self.has(*mark))
     }
 
-    /// The text is there to end a transaction block. Told apart from [`Marks::may_end_block`], which errs to the other side:
-    /// who is wrongly told that a block has ended has the rest of it committed piece by piece.
+    /// The text is certainly meant to end the block. Unlike [`TextFlags::may_end_block`] this errs towards
+    /// false: a client that wrongly believes its block ended would autocommit the remaining statements.
     pub fn leaves_block(self) -> bool {
         self.has(Marks::LEAVES_BLOCK)
     }
@@ -72,7 +73,7 @@ impl Marks {
     }
 }
 
-/// Everything but the marks that are not of a pattern.
+/// The pattern flags and `SEVERAL`.
 #[inline]
 fn mentions(text: &[u8]) -> Marks {
     let left = prefilter::sift(text);
@@ -132,14 +133,15 @@ pub fn refuses_marked(text: &[u8], marks: Marks) -> bool {
     marks.has(Marks::SYNCHRONOUS_COMMIT) && quorum::turns_off(text)
 }
 
-/// Whether the values of a Bind turn it off, where the first ones name settings and the others are whatever else is bound.
+/// Whether a Bind weakens `synchronous_commit`. `names`: values used as setting names; `others`: the
+/// remaining values.
 pub fn refuses_values<'a>(names: &[&[u8]], others: impl IntoIterator<Item = &'a [u8]>) -> bool {
     let mut others = others.into_iter().peekable();
     names.iter().any(|name| name.eq_ignore_ascii_case(b"synchronous_commit"))
         && (others.peek().is_none() || !others.all(quorum::is_safe))
 }
 
-/// Whether a startup parameter turns it off: by its name, or within `options`.
+/// Whether a startup parameter weakens `synchronous_commit`, directly or in `options`.
 pub fn refuses_parameter(name: &str, value: &str) -> bool {
     const NAME: &str = "synchronous_commit";
     if name.eq_ignore_ascii_case(NAME) {
@@ -163,7 +165,7 @@ pub fn hides_warnings(parameters: &[(String, String)]) -> bool {
     })
 }
 
-/// Reads a text too large to be held, in the parts in which it arrives.
+/// Scans, part by part, a text that is too large to buffer.
 #[derive(Debug, Default)]
 pub struct StreamedText {
     tail: Vec<u8>,
@@ -181,7 +183,7 @@ impl StreamedText {
             let excess = self.tail.len().saturating_sub(OVERLAP_BYTES);
             self.tail.drain(..excess);
         }
-        // What cannot be looked at whole is taken for what it might be.
+        // Without the whole text, assume the worst.
         if marks.has(Marks::COMMIT)
             || marks.has(Marks::END)
             || marks.has(Marks::ROLLBACK)
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_left_by_what_is_there_for_it() {
+    fn statements_that_leave_a_block_are_recognised() {
         for text in [
             "commit",
             " /* x */ END;",

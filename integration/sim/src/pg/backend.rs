@@ -352,7 +352,7 @@ impl Backend {
         Ok(Ok((Vec::new(), "BEGIN")))
     }
 
-    /// As the daemon's question has it (`proxy/src/gate/control.rs`).
+    /// As the daemon's question has it (`proxy/src/gate/queries.rs`).
     fn fate(&self, parameters: &[Vec<u8>]) -> Outcome {
         let number = |at: usize| {
             let bytes = parameters.get(at).and_then(|p| <[u8; 8]>::try_from(p.as_slice()).ok());

@@ -76,7 +76,7 @@ impl Transactions {
     }
 
     /// What a gate finds out about a transaction that had its id in the reign of `since` or later, by the statement in
-    /// `proxy/src/gate/control.rs`; and whether there was a promotion since.
+    /// `proxy/src/gate/queries.rs`; and whether there was a promotion since.
     pub fn fate(&self, records: &[Record], since: Epoch, id: TransactionId) -> (Option<Fate>, bool) {
         let reigns = reigns(records);
         let later = || reigns.iter().filter(|(reign, _)| *reign > since.reign()).filter_map(|(_, h)| *h);

@@ -1,4 +1,4 @@
-//! What the client sends, as the tracker sees it.
+//! Tracks the client's messages.
 
 use super::outstanding::Wait;
 use super::{Does, Tracker};
@@ -8,14 +8,13 @@ use crate::protocol::commit_outcome::{self, Batch, Kind};
 use crate::sql::guard::Marks;
 
 impl Tracker {
-    /// A message of the client; `marks` of its text, if it has one. False: PostgreSQL knows no such message.
+    /// Returns false for an invalid message type.
     #[inline]
     pub fn front(&mut self, tag: u8, body: &[u8], marks: Marks) -> bool {
         self.message(tag, body, marks, true)
     }
 
-    /// As [`Tracker::front`], of a large message whose beginning is `body`; more of its text follows by
-    /// [`Tracker::more_text`].
+    /// `body` is the start of a large message. [`RequestTracker::more_text`] receives the rest.
     pub fn front_of_large(&mut self, tag: u8, body: &[u8]) -> bool {
         // What follows is not known yet.
         self.message(tag, body, Marks::SEVERAL, false)
@@ -26,13 +25,13 @@ impl Tracker {
         self.outcome.behind(tag, body.first() == Some(&b'P'));
         match tag {
             b'Q' => {
-                // If the batch has failed, the server skips it, and what comes after it answers something else.
+                // If the batch failed, the server skips this Query and the replies no longer line up.
                 self.in_flight.mixes |= self.batch;
-                // A block that was only opened has done nothing.
+                // BEGIN alone executes nothing.
                 let opens = self.remembers && Kind::of(body) == Kind::Begins;
                 let alone = opens && self.is_idle();
                 self.begin(Wait::Simple);
-                // What of a batch is before it ends with it.
+                // A Query ends an open batch.
                 self.batch = false;
                 self.bound = Batch::default();
                 self.opens = alone.then(|| commit_outcome::opened(body));
@@ -51,7 +50,7 @@ impl Tracker {
                 self.in_flight.commits |= self.bound_commits;
             }
             b'D' => self.extend(),
-            // It begins nothing: libpq sends one behind each Sync of a pipeline too.
+            // Flush starts no request: libpq also sends one after each Sync of a pipeline.
             b'H' => {}
             b'C' => {
                 self.extend();
@@ -139,7 +138,7 @@ impl Tracker {
             self.in_flight.leaves &= kind != Kind::Begins;
             self.bound.add(kind);
             if kind != Kind::Commits {
-                // What was asked before does not tell of this.
+                // An earlier xid query does not cover this statement.
                 self.xid_query.sent = false;
                 self.outcome.spoil();
             }
@@ -158,7 +157,7 @@ impl Tracker {
         if self.copy_in {
             self.copy_in = false;
         } else if !self.is_quiet() && self.waits.last() != Some(Wait::CopyEnd) {
-            // It may have been sent before the server says that it wants data.
+            // The client may send this before CopyInResponse arrives.
             self.waits.push(Wait::CopyEnd);
         }
     }

@@ -1,28 +1,26 @@
-//! What the loss of its backend means for a session: a verdict on what the tracker knows, and on the last words of the
-//! backend that its client was not told.
+//! Decides what the loss of its backend means for a session, from the tracker and the backend's withheld
+//! output.
 
 use super::{Tracker, Wait};
 use crate::codec::gate_message::{CONTROL, Control};
 use crate::codec::header::{HEADER_BYTES, peek};
 use crate::protocol::commit_outcome::XidReply;
 
-/// What the loss of the backend means for the session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// Nothing: the next request goes to another backend.
     Keep,
-    /// Only this many Syncs were in flight that ended nothing: they are answered.
+    /// Only this many bare Syncs were in flight. The proxy answers them.
     Synced(usize),
-    /// Only the Query was in flight that opens a block, whose CommandComplete says this: it is answered, and the
-    /// transaction is gone.
+    /// Only a BEGIN with this command tag was in flight. The proxy answers it, and the transaction is lost.
     Opened(&'static str),
-    /// Its transaction is gone for certain.
+    /// The transaction certainly did not commit.
     Aborted,
-    /// Something was kept that is gone: named.
+    /// The named state cannot be restored.
     State(String),
-    /// A transaction was committing that can be asked for.
+    /// A transaction with a known id was committing.
     Committing(Box<Committing>),
-    /// A statement was under way whose fate is not known; and what the session held, if that cannot be made anew.
+    /// A statement's outcome is unknown. Also names any state that cannot be restored.
     Unknown(Option<String>),
 }
 
@@ -31,28 +29,27 @@ pub enum Loss {
 pub struct Committing {
     /// The transaction's id.
     pub id: u64,
-    /// What the client is told if it has committed.
+    /// The reply to send if it committed.
     pub answer: Vec<u8>,
-    /// What the session has lost in either case.
+    /// State that cannot be restored, for each outcome.
     pub kept_if_committed: Option<String>,
     pub kept_if_aborted: Option<String>,
 }
 
 impl Tracker {
-    /// The backend is gone: what of the session is gone with it? `rest`: what it had said last, and its client was not
-    /// told; `said_all`: nothing more is missing.
+    /// `rest`: the backend's withheld output. `said_all`: no output is missing after it.
     pub fn loss(&self, rest: &[u8], said_all: bool) -> Loss {
         let heard_all = said_all && rest.is_empty();
         if self.waits.questions() == 0 {
             return self.loss_with(Vec::new(), said_all, heard_all);
         }
-        // What is heard here was not told to the client: to itself, the session stays where it was.
+        // Work on a copy, because the client has not received these messages.
         let mut heard = self.clone();
         let held = heard.hear_rest(rest);
         heard.loss_with(held, said_all, heard_all)
     }
 
-    /// Looks for the answers to questions of ours. Returns what is the client's and came before their end.
+    /// Consumes replies to the proxy's queries. Returns the client's messages that preceded their end.
     fn hear_rest(&mut self, mut rest: &[u8]) -> Vec<u8> {
         let mut held = Vec::new();
         while self.waits.questions() > 0
@@ -62,7 +59,7 @@ impl Tracker {
             let (message, more) = rest.split_at(header.total);
             rest = more;
             if header.tag == CONTROL {
-                // Of the gate at the other node, and not for the client.
+                // A message of the remote gate.
                 if let Some(Control::Executed(report)) = Control::parse(&message[HEADER_BYTES..]) {
                     self.state.executed(&report.reading());
                 }
@@ -73,13 +70,13 @@ impl Tracker {
             }
             let is_clients = self.waits.next().is_some_and(Wait::is_clients);
             match header.tag {
-                // A request before the question has ended, and the transaction block that it was in goes on. Another one may:
-                // what ended the former (COMMIT AND CHAIN) is not what the question tells of.
+                // An earlier request ended inside the same block. After COMMIT AND CHAIN the status is also
+                // `T`, but the xid would belong to another transaction.
                 b'Z' if is_clients && message.last() == Some(&b'T') && !self.xid_query.sent_too_late => {
                     self.ready(b'T')
                 }
                 b'C' if is_clients => self.complete(&message[HEADER_BYTES..]),
-                // A request has ended, or failed: what is asked for behind it is not reached.
+                // A request ended its transaction or failed, so later replies do not apply.
                 b'Z' | b'E' => break,
                 b'1' if !self.parse_complete() => continue,
                 b'S' | b'N' | b'A' => continue,
@@ -90,7 +87,7 @@ impl Tracker {
         held
     }
 
-    /// `heard_all`: everything that it said was told to the tracker before.
+    /// `heard_all`: the tracker had already seen all of the backend's output.
     fn loss_with(&self, held: Vec<u8>, said_all: bool, heard_all: bool) -> Loss {
         if self.is_idle() {
             return self.describe().map_or(Loss::Keep, Loss::State);
@@ -104,7 +101,7 @@ impl Tracker {
             return self.describe().map_or(Loss::Synced(self.waits.answers()), Loss::State);
         }
         if self.status == b'E' && self.is_quiet() {
-            // Its client knows already that nothing of it will be.
+            // The client already knows that the transaction failed.
             return self.describe_after_abort().map_or(Loss::Keep, Loss::State);
         }
         let aborted = || self.describe_after_abort().map_or(Loss::Aborted, Loss::State);
@@ -119,12 +116,12 @@ impl Tracker {
                 Some(Wait::Call | Wait::Own | Wait::Restore | Wait::Statement(_) | Wait::Open { .. })
             )
         {
-            // It answers in order, and a question before it goes on to the commit behind it.
+            // The server answers the proxy's query before it starts the commit.
             return aborted();
         }
         if heard_all && self.waits.questions() > 0 && !self.xid_query.sent_too_late {
-            // Nor where requests before the question, which end nothing, have no answer: a driver that closes a statement, and
-            // commits without waiting for the answer to that.
+            // The same holds behind unanswered requests that end nothing, as when a driver pipelines Close
+            // and COMMIT.
             return aborted();
         }
         if self.waits.answers() == 1

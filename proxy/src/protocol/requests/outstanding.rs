@@ -7,18 +7,18 @@ use std::collections::VecDeque;
 pub enum Wait {
     /// Query or FunctionCall.
     Simple,
-    /// And how many Parse messages had been sent before it.
+    /// With the number of Parse messages sent before it.
     Sync(u32),
     CopyEnd,
-    /// A question of ours between requests.
+    /// The xid query between requests.
     Call,
-    /// A question of ours within a batch, and how many Parse messages of the client had been sent before it.
+    /// The xid query inside a batch, with the number of Parse messages sent before it.
     Statement(u32),
-    /// An exchange of ours between requests: nothing of its answer is the client's.
+    /// The proxy's own request. The client sees none of its reply.
     Own,
-    /// One that gives the client's settings back: it hears of them.
+    /// Restores the client's settings. ParameterStatus is forwarded.
     Restore,
-    /// Of ours: it opens a transaction block, in front of a message of the client or alone.
+    /// A deferred BEGIN.
     Open {
         alone: bool,
     },
@@ -38,8 +38,8 @@ impl Wait {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outstanding {
     waits: VecDeque<Wait>,
-    /// How many of `waits` are the client's, and how many are ours: there may be thousands, and both are asked for
-    /// with every answer.
+    /// Counts of the client's and the proxy's entries. Cached, because every reply needs them and there may
+    /// be thousands.
     answers: usize,
     questions: usize,
 }
@@ -49,13 +49,13 @@ impl Outstanding {
         self.waits.len()
     }
 
-    /// Those that the client waits for.
+    /// Replies due to the client.
     #[inline]
     pub fn answers(&self) -> usize {
         self.answers
     }
 
-    /// Those of what we asked or sent ourselves.
+    /// Replies due to the proxy.
     #[inline]
     pub fn questions(&self) -> usize {
         self.questions
@@ -69,17 +69,16 @@ impl Outstanding {
         self.waits.back().copied()
     }
 
-    /// One that opens a block is among them.
+    /// Whether a deferred BEGIN is outstanding.
     pub fn opens(&self) -> bool {
         self.waits.iter().any(|wait| matches!(wait, Wait::Open { .. }))
     }
 
-    /// Whose answer comes next.
+    /// The request that is answered next.
     pub fn next(&self) -> Option<Wait> {
         self.waits.iter().copied().find(|wait| *wait != Wait::CopyEnd)
     }
 
-    /// None of ours, and no end of a COPY.
     pub fn are_all_clients(&self) -> bool {
         self.answers == self.waits.len()
     }
@@ -90,7 +89,6 @@ impl Outstanding {
         self.waits.push_back(wait);
     }
 
-    /// In front of the one that was pushed last.
     pub fn push_before_last(&mut self, wait: Wait) {
         self.push(wait);
         let end = self.waits.len();
@@ -106,12 +104,11 @@ impl Outstanding {
         Some(wait)
     }
 
-    /// The answer that comes next has come.
     pub fn heard(&mut self) {
         while self.pop() == Some(Wait::CopyEnd) {}
     }
 
-    /// The client's next answer has come, and with it all before it.
+    /// Removes the client's oldest request and all entries before it.
     #[inline]
     pub fn answered(&mut self) -> Option<Wait> {
         loop {
@@ -127,7 +124,7 @@ impl Outstanding {
         (self.answers, self.questions) = (0, 0);
     }
 
-    /// The server takes what the client sends for the data of a COPY, and ignores a Sync among it.
+    /// The server entered COPY FROM STDIN, during which it ignores Sync.
     pub fn copies_in(&mut self) -> CopyIn {
         if self.front() == Some(Wait::Simple) {
             if self.waits.get(1) == Some(&Wait::CopyEnd) {
@@ -163,6 +160,6 @@ pub enum CopyIn {
     /// Its end was sent already.
     Ended,
     Goes,
-    /// The batch in which it stands has no Sync yet.
+    /// Its batch has no Sync yet.
     GoesInBatch,
 }

@@ -1,12 +1,12 @@
-//! Questions of ours: put in front of what the client sends, so that the outcome of its commit can be found out, and
-//! heard in what the server says, so that the client does not see them.
+//! Tracks the requests that the proxy inserts, chiefly the xid query, and hides their replies from the
+//! client.
 
 use super::{Tracker, Wait};
 use crate::codec::header::c_string;
 use crate::codec::reply::is_fatal;
 use crate::protocol::commit_outcome::{Kind, ReplyOwner};
 
-/// The form in which the server is asked for the transaction that is about to commit.
+/// The form of the transaction id query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question {
     Call,
@@ -18,7 +18,7 @@ impl Tracker {
         if statement.is_empty() { self.unnamed_kind } else { self.prepared.kind(statement) }
     }
 
-    /// The question that must go in front of this message of the client, for the outcome of its commit to be known.
+    /// The query that must precede this client message, if it commits.
     #[inline]
     pub fn asks_before(&self, tag: u8, body: &[u8]) -> Option<Question> {
         if self.copy_in {
@@ -44,16 +44,14 @@ impl Tracker {
         if !self.batch {
             return Some(Question::Call);
         }
-        // In a block that has failed, or may until the server comes here, the question would fail, and what is behind it with
-        // it: the block would not end.
+        // In a block that has failed or still may, the query would fail and the server would skip the COMMIT.
         let is_sound = self.status != b'E' && self.waits.answers() == 0;
         (is_sound && self.bound.takes_question()).then_some(Question::Statement)
     }
 
-    /// The question was put in front of what the client sends next.
     pub fn ask(&mut self, question: Question) {
         self.outcome.ask();
-        // A Query ends with itself; a batch with its Sync.
+        // Cleared by the Query or by the batch's Sync.
         self.xid_query.sent = true;
         self.xid_query.sent_too_late =
             !self.in_transaction() || self.in_flight.ends || self.in_flight.commits;
@@ -63,32 +61,32 @@ impl Tracker {
         });
     }
 
-    /// An exchange of ours goes before what the client sends next.
+    /// Records a request inserted before the client's next message.
     pub fn exchange(&mut self) {
         self.waits.push(Wait::Own);
     }
 
-    /// The same, which gives the client's settings back.
+    /// The same for a request that restores the client's settings.
     pub fn restore(&mut self) {
         self.waits.push(Wait::Restore);
     }
 
-    /// So many exchanges of ours go before the message that the client has sent last, with which a request begins. `query`:
-    /// that is a whole request.
+    /// Records `count` requests inserted before the client's last message, which began a request. `query`:
+    /// that message was a Query.
     pub fn exchange_before(&mut self, count: u32, query: bool) {
         for _ in 0..count {
             if query { self.waits.push_before_last(Wait::Own) } else { self.waits.push(Wait::Own) }
         }
     }
 
-    /// Whether the next message may be of the answer to a question of ours, or to the commit behind one.
+    /// Whether the next message may answer an inserted request or the commit after one.
     #[inline]
     pub fn listens(&self) -> bool {
         !matches!(self.waits.front(), None | Some(Wait::Simple | Wait::Sync(_)))
             || self.outcome.awaits_answer()
     }
 
-    /// A message of the server, while [`Tracker::listens`]: false, if it is for the client.
+    /// Called while [`RequestTracker::expects_own_reply`]. Returns false if the message is for the client.
     pub fn hear(&mut self, tag: u8, body: &[u8]) -> bool {
         let heard = match self.waits.next() {
             Some(Wait::Call) => self.outcome.hear_call(tag, body),
@@ -114,7 +112,7 @@ impl Tracker {
             }
             _ if self.outcome.has_failed() => return self.outcome.is_of_failed(tag, body),
             _ => {
-                // What may have to wait is counted when it leaves.
+                // Messages that may be held back are counted when they leave.
                 if matches!(tag, b'2' | b'3' | b'n' | b't') {
                     self.outcome.tell();
                 }

@@ -16,7 +16,7 @@ fn message(tag: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A step of a session: who speaks, and what.
+/// One message of the client or server.
 #[derive(Clone, Debug)]
 enum Step {
     Front(u8, Vec<u8>),
@@ -112,7 +112,7 @@ fn a_transaction_is_aborted_unless_its_commit_is_in_flight() {
     assert_eq!(after(&[parse("", "select 1"), bind(""), f(b'E'), f(b'S')]), Loss::Aborted);
 }
 
-/// psycopg ends a pipeline with one: behind a COMMIT that was answered, 40001 would be a lie.
+/// psycopg ends a pipeline with a bare Sync. After an answered COMMIT, 40001 would be wrong.
 #[test]
 fn a_sync_that_ends_nothing_is_answered() {
     let loss = |steps: &[Step]| run(steps).loss(b"", false);
@@ -128,7 +128,7 @@ fn a_sync_that_ends_nothing_is_answered() {
 }
 
 #[test]
-fn a_block_that_has_failed_already_is_no_news() {
+fn losing_a_failed_block_raises_no_new_error() {
     let failed = [q("begin"), z(b'T'), q("nonsense"), z(b'E')];
     assert_eq!(run(&failed).loss(b"", false), Loss::Keep);
     assert_eq!(run(&[&failed[..], &[q("select 1")]].concat()).loss(b"", false), Loss::Aborted);
@@ -149,7 +149,7 @@ fn what_ends_a_block_is_told_from_what_does_not() {
         assert!(!ended(&[q(text)]) && !ended(&[parse("", text), bind("")]), "{text}");
     }
     assert!(!ended(&[q("commit"), q("begin")]), "it is in another one");
-    // A statement is told from others that were prepared.
+    // Each prepared statement has its own effect.
     let one = Step::Back(b'1', Vec::new());
     let prepared = [parse("c", "commit"), parse("s", "select 1"), f(b'S'), one.clone(), one, z(b'T')];
     assert!(
@@ -214,7 +214,7 @@ fn a_query_behind_a_batch_without_a_sync_ends_it() {
     assert!(tracker.may_tell_of_commit(b'C', b"COMMIT\0"));
 }
 
-/// asyncpg takes a session for being in a block once it has sent BEGIN, whatever it is told.
+/// asyncpg assumes an open block once it has sent BEGIN, whatever the reply.
 #[test]
 fn a_block_that_is_being_opened_is_lost_with_its_next_request() {
     let loss = |steps: &[Step]| run(steps).loss(b"", false);
@@ -273,14 +273,14 @@ fn a_commit_behind_requests_that_end_nothing_is_asked_for() {
     let Loss::Committing(committed) = tracker.loss(b"", true) else { panic!("its id was learnt") };
     assert_eq!((committed.id, &committed.answer[..1]), (7, &b"C"[..]));
 
-    // Of a request that may have ended the transaction nobody knows.
+    // A request that may have ended the transaction has an unknown outcome.
     let tracker = committing(&[q("commit and chain")]);
     assert_eq!(tracker.loss(b"", true), Loss::Unknown(None));
     let chained = [message(b'C', b"COMMIT\0"), message(b'Z', b"T")].concat();
     for rest in [&chained[..], &[&chained[..], &id, &message(b'Z', b"T")].concat()] {
         assert_eq!(tracker.loss(rest, true), Loss::Unknown(None), "the first may have been committed alone");
     }
-    // A question that failed for one COMMIT says nothing of the next, which was sent behind it.
+    // A failed xid query does not affect the next pipelined COMMIT.
     let mut tracker = committing(&[]);
     let error = b"SERROR\0VERROR\0C57014\0Mcanceled\0\0";
     assert!(!tracker.hear(b'E', error) && tracker.hear(b'Z', b"E") && tracker.listens());
@@ -291,10 +291,9 @@ fn a_commit_behind_requests_that_end_nothing_is_asked_for() {
     assert!(!tracker.listens(), "the answer to BEGIN is the client's");
 }
 
-/// Found by a thousand kills: the answer had come, and was not judged because the gate was fenced; its COMMIT was taken for
-/// one that had never been carried out.
+/// A fenced gate withholds the xid reply. The COMMIT after it may still have run.
 #[test]
-fn a_question_tells_of_the_commit_behind_it() {
+fn a_withheld_xid_reply_identifies_the_commit() {
     let committing = || {
         let mut tracker = run(&[q("begin"), done("BEGIN"), z(b'T')]);
         assert_eq!(tracker.asks_before(b'Q', b"commit\0"), Some(Question::Call));
@@ -319,7 +318,7 @@ fn a_question_tells_of_the_commit_behind_it() {
     let none = [message(b'V', &[0xff; 4]), message(b'Z', b"T")].concat();
     assert_eq!(committing().loss(&none, false), Loss::Aborted, "nothing was written");
 
-    // Within a batch, what came before and might not leave is a part of the answer.
+    // Within a batch, earlier withheld messages are part of the reply.
     let mut tracker = run(&[parse("", "insert into t values (1)"), bind(""), f(b'E')]);
     assert_eq!(tracker.asks_before(b'S', b""), Some(Question::Statement));
     tracker.ask(Question::Statement);
@@ -381,13 +380,13 @@ fn copy_in_by_either_protocol_ends_idle() {
 }
 
 #[test]
-fn unknown_messages_are_told() {
+fn unknown_messages_are_rejected() {
     assert!(!Tracker::default().front(b'p', b"", Marks::default()));
     assert!(!Tracker::default().front(0, b"", Marks::default()));
 }
 
 #[test]
-fn what_was_kept_decides_only_as_far_as_it_is_lost() {
+fn only_unrestorable_state_ends_a_session() {
     let one = || Step::Back(b'1', Vec::new());
     let prepared = run(&[parse("s", "select 1"), f(b'S'), one(), z(b'I')]);
     assert_eq!(prepared.loss(b"", false), Loss::Keep);
@@ -464,31 +463,31 @@ proptest! {
                 Step::Front(tag, body) => (true, *tag, body),
                 Step::Back(tag, body) => (false, *tag, body),
             };
-            let lane = if front { &mut up } else { &mut down };
+            let buffer = if front { &mut up } else { &mut down };
             let bytes = message(tag, body);
             let mut rest = &bytes[..];
             while !rest.is_empty() {
-                let space = lane.space();
+                let space = buffer.space();
                 let n = (*cuts.next().unwrap()).min(rest.len()).min(space.len());
                 space[..n].copy_from_slice(&rest[..n]);
-                lane.fill(n);
+                buffer.fill(n);
                 rest = &rest[n..];
                 loop {
-                    match lane.front(|t| t == b'Q' || t == b'P').unwrap() {
+                    match buffer.front(|t| t == b'Q' || t == b'P').unwrap() {
                         NextMessage::Nothing => break,
                         NextMessage::Whole(h) => {
-                            tell(&mut tracker, front, h.tag, &lane.unjudged()[5..h.total]);
-                            lane.pass(h.total);
+                            tell(&mut tracker, front, h.tag, &buffer.unjudged()[5..h.total]);
+                            buffer.pass(h.total);
                         }
                         NextMessage::Large(h) => {
-                            tell(&mut tracker, front, h.tag, &lane.unjudged()[5..]);
-                            lane.begin_large(h);
+                            tell(&mut tracker, front, h.tag, &buffer.unjudged()[5..]);
+                            buffer.begin_large(h);
                         }
-                        NextMessage::Part(n) => lane.pass(n),
+                        NextMessage::Part(n) => buffer.pass(n),
                     }
                 }
-                let unsent = lane.unsent().len();
-                lane.advance(unsent);
+                let unsent = buffer.unsent().len();
+                buffer.advance(unsent);
             }
         }
         prop_assert!(up.at_boundary() && down.at_boundary());

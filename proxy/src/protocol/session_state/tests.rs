@@ -56,7 +56,7 @@ fn what_the_session_holds_is_asked_for_when_it_may_have_ended() {
 }
 
 #[test]
-fn what_no_server_can_tell_stays() {
+fn unqueryable_state_pins_the_session() {
     let mut state = SessionState::default();
     state.executed(&does(Effects::LIBRARY.with(Effects::LISTEN)));
     state.settle(false);
@@ -79,7 +79,7 @@ fn what_no_server_can_tell_stays() {
 }
 
 #[test]
-fn who_asks_for_last_values_keeps_its_server_after_its_inserts() {
+fn using_lastval_pins_the_session_after_inserts() {
     let mut state = SessionState::default();
     state.executed(&does(Effects::SEQUENCE));
     state.settle(false);
@@ -119,7 +119,7 @@ fn a_reset_goes_back_to_what_the_client_has_started_with() {
     state.learn(Some(other), &ReadingStyle::default());
     assert_eq!(state.missing_on_server(), [(&b"timezone"[..], &b"CET"[..])]);
     state.is_as_known();
-    // Set behind the reset, or the reset taken back: only the server knows.
+    // Only the server knows whether it was set again or the reset was rolled back.
     state.executed(&resets);
     state.settle(false);
     state.ask();
@@ -132,7 +132,7 @@ fn a_reset_goes_back_to_what_the_client_has_started_with() {
 }
 
 #[test]
-fn no_role_is_a_role_to_whom_it_was_set() {
+fn an_explicit_role_none_is_remembered() {
     let none = || {
         let mut answer = Answer::default();
         answer.settings.set(b"role", b"none");
@@ -165,7 +165,7 @@ fn what_has_failed_has_set_nothing() {
 }
 
 #[test]
-fn a_variable_that_was_made_in_vain_is_asked_for() {
+fn a_variable_of_a_failed_statement_is_queried() {
     let mut state = SessionState::default();
     state.executed(&Reading { placeholders: vec![b"claim.sub"[..].into()], ..Reading::default() });
     state.request_failed();
@@ -198,7 +198,7 @@ fn what_a_chained_commit_has_set_is_not_taken_back_with_the_next_transaction() {
 }
 
 #[test]
-fn what_was_taken_back_keeps_no_server() {
+fn rolled_back_changes_do_not_pin() {
     let mut state = SessionState::default();
     state.executed(&does(Effects::ANY_SETTING.with(Effects::TEMPORARY).with(Effects::LOCK)));
     state.answered();

@@ -1,12 +1,11 @@
-//! Statements of the protocol that a text of SQL names, by EXECUTE or DEALLOCATE: the server knows them by our names.
+//! Rewrites the names of protocol-level statements in SQL EXECUTE and DEALLOCATE.
 
 use super::{Message, NOBODYS_NAME, Output, StatementNames};
 use crate::sql::named::{self, Verb};
 use std::sync::Arc;
 
 impl StatementNames {
-    /// A text of SQL with the server's names for the statements that the client has prepared by the protocol. None: it names
-    /// none of them.
+    /// Returns the text with the server's names, or None if nothing changes.
     pub(super) fn rename_in(
         &mut self,
         text: &[u8],
@@ -33,7 +32,8 @@ impl StatementNames {
                 serial = match self.at_hand(known, &world) {
                     None if message.failed => None,
                     None if message.begins => Some(self.prepare_first(known, &world, message.in_block, out)),
-                    // One, as a Parse can hold only one command; and read as the client has prepared it, unless it is ended.
+                    // A Parse holds one command, so one insertion suffices. The style must match, except for
+                    // DEALLOCATE.
                     None if is_parse
                         && out.head.is_empty()
                         && (at.verb == Verb::Deallocate || Arc::ptr_eq(&world, &self.world)) =>
@@ -49,7 +49,7 @@ impl StatementNames {
             let name = serial.map(|serial| serial.name());
             let name = match &name {
                 Some(name) => &name[..],
-                // That of another client.
+                // Another client's statement.
                 None if at.name.starts_with(NOBODYS_NAME) => NOBODYS_NAME,
                 None => continue,
             };

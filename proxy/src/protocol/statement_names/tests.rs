@@ -9,7 +9,7 @@ fn message(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// A session and the server's side of it: every message as it is sent, and the number of Parse messages.
+/// Rewrites a client's messages and counts the Parse messages sent.
 struct Session {
     naming: StatementNames,
     parses: u32,
@@ -102,7 +102,7 @@ fn nobody_gets_the_unnamed_statement_of_another() {
     assert_eq!(a.send(&bind), [parse.clone(), bind.clone()], "prepared again at another server");
     assert!(!a.naming.parse_complete(1));
     assert_eq!(a.tags(&bind), "B");
-    // A Parse that was not carried out leaves whatever was there.
+    // A failed Parse leaves the previous statement in place.
     a.send(&parse);
     a.naming.synced(3);
     assert_eq!(a.tags(&bind), "PB");
@@ -128,7 +128,7 @@ fn what_failed_is_not_there() {
         let bind = message(b'B', &[b"\0", statement, b"\0"]);
         assert_eq!(a.send(&bind), [bind]);
     }
-    // One that was there before and was prepared again in vain.
+    // Preparing an existing statement again fails.
     a.send(&message(b'P', &[b"t\0", SELECT]));
     assert!(a.naming.parse_complete(2));
     a.naming.attach(ServerStatements::default());

@@ -1,14 +1,13 @@
-//! Whether a text may hold anything that the guard looks for: asked of every statement, and mostly answered with no.
-//! And whether there is more than one statement in it.
+//! A fast test, run on every statement, that rules out the guard's patterns and detects multiple statements.
 //!
-//! One pass with one look at a table a byte, for three letters of each pattern at once: *shift-and* (Baeza-Yates and Gonnet,
-//! "A New Approach to Text Searching", 1992). Only what is let through is searched for the patterns themselves.
+//! It matches three letters of every pattern with one table lookup per byte: *shift-and* (Baeza-Yates and
+//! Gonnet, "A New Approach to Text Searching", 1992). Only texts that match get the full search.
 
-/// Of each pattern of the guard at least one of these, small letters for either case.
+/// Every pattern contains one of these, ignoring case.
 const FRAGMENTS: [&[u8; 3]; 6] = [b"mmi", b"llb", b"bor", b"epa", b"end", b"t_c"];
 
-/// By byte, the places of fragments at which it may stand: three bits for each, then two for a semicolon and anything but the
-/// end of the text behind it.
+/// For each byte, the positions it matches: three bits per fragment, then two for a semicolon followed by a
+/// non-zero byte.
 const PLACES: [u32; 256] = {
     let mut places = [0u32; 256];
     let mut fragment = 0;
@@ -31,18 +30,17 @@ const PLACES: [u32; 256] = {
     places
 };
 
-/// The first place of each.
+/// The first position of each fragment and the semicolon.
 const FIRST: u32 = 0o111111 | 1 << 18;
-/// The last places of what the guard looks for.
+/// The last position of each fragment.
 const LAST: u32 = 0o444444;
 const GOES_ON: u32 = 1 << 19;
 
-/// What is left in the sieve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Left {
     /// The text may hold a pattern of the guard; if not, it holds none.
     pub patterns: bool,
-    /// Something stands behind a semicolon.
+    /// Text follows a semicolon.
     pub several: bool,
 }
 
@@ -50,7 +48,7 @@ pub struct Left {
 pub fn sift(text: &[u8]) -> Left {
     let (mut places, mut seen) = (0, 0);
     for byte in text {
-        // Whatever ended at the last place of one fragment falls on the first of the next, where everything may begin.
+        // A bit that shifts into the next fragment is harmless, because `FIRST` sets it anyway.
         places = (places << 1 | FIRST) & PLACES[usize::from(*byte)];
         seen |= places;
     }
@@ -94,7 +92,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_held_back_holds_no_pattern(
+        fn the_prefilter_has_no_false_negatives(
             parts in prop::collection::vec(prop_oneof![
                 prop::sample::select(PATTERNS.to_vec()).prop_map(|p| p.as_bytes().to_vec()),
                 prop::sample::select(PATTERNS.to_vec()).prop_map(|p| p.as_bytes()[..p.len() / 2].to_vec()),

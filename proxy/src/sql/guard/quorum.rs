@@ -1,11 +1,11 @@
-//! Finds statements that plainly turn the wait for the quorum off. What does so in a way that no text shows is met by
-//! evidence, so data that only reads like an order is let through.
+//! Finds statements that explicitly disable the quorum wait. Evidence checks cover the hidden ways, so data
+//! that only resembles such a statement is allowed.
 
 use super::tokens::{Token, Tokens};
 
 const NAME: &[u8] = b"synchronous_commit";
 
-/// Texts within texts that are looked into: a function's body, what it executes, and so on.
+/// Nesting limit for function bodies and dynamic SQL.
 const MAX_DEPTH: u8 = 4;
 
 /// Whether a commit with that value of `synchronous_commit` waits until a quorum has it.
@@ -14,12 +14,12 @@ pub fn is_safe(value: &[u8]) -> bool {
     SAFE.iter().any(|safe| value.eq_ignore_ascii_case(safe))
 }
 
-/// Whether a statement of the text turns it off.
+/// Whether a statement in the text weakens `synchronous_commit`.
 pub fn turns_off(text: &[u8]) -> bool {
     looks_into(text, false, 0)
 }
 
-/// `body`: of a function, in which a statement may begin anywhere.
+/// `body`: the text is a function body, where a statement may begin anywhere.
 fn looks_into(text: &[u8], body: bool, depth: u8) -> bool {
     let mut tokens = Tokens::of(text);
     let mut first: &[u8] = b"";
@@ -31,7 +31,7 @@ fn looks_into(text: &[u8], body: bool, depth: u8) -> bool {
                 continue;
             }
             Token::Word(word) => word,
-            // Only what is executed: a function's body, and in it the texts behind EXECUTE.
+            // Only executed literals count: a function body, and the argument of EXECUTE in it.
             Token::Literal(inner) => {
                 let is_body = is_one_of(first, &[b"do", b"create"]) && !body;
                 let is_executed = body && is_one_of(before, &[b"execute"]);
@@ -61,7 +61,7 @@ fn is_one_of(word: &[u8], words: &[&[u8]]) -> bool {
     words.iter().any(|one| word.eq_ignore_ascii_case(one))
 }
 
-/// Behind SET: the name, and a value that is not safe.
+/// Whether the tokens after SET assign an unsafe value.
 fn sets_weakly(mut tokens: Tokens<'_>) -> bool {
     let mut next = tokens.next();
     if matches!(next, Some(Token::Word(word)) if is_one_of(word, &[b"session", b"local"])) {
@@ -79,7 +79,7 @@ fn sets_weakly(mut tokens: Tokens<'_>) -> bool {
     !matches!(tokens.next(), Some(Token::Word(value) | Token::Literal(value)) if is_safe(value))
 }
 
-/// Behind `set_config`: the name, and a value that is not safe, or not written out.
+/// Whether the arguments of `set_config` assign an unsafe or non-literal value.
 fn configures_weakly(mut tokens: Tokens<'_>) -> bool {
     let names = tokens.next() == Some(Token::Other(b'('))
         && matches!(tokens.next(), Some(Token::Literal(name)) if name.eq_ignore_ascii_case(NAME))
@@ -92,7 +92,7 @@ mod tests {
     use super::turns_off;
 
     #[test]
-    fn what_turns_it_off_is_found() {
+    fn disabling_synchronous_commit_is_detected() {
         for text in [
             "SET synchronous_commit = off",
             "set local SYNCHRONOUS_COMMIT to local",

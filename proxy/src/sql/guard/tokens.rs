@@ -1,5 +1,5 @@
-//! Enough of SQL's lexical rules to tell words from literals and comments. Off the hot path: only texts that
-//! mention something of interest are read here.
+//! A minimal lexer that separates words from literals and comments. It runs only on texts that passed the
+//! prefilter.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Token<'a> {
@@ -7,13 +7,13 @@ pub enum Token<'a> {
     Word(&'a [u8]),
     /// A string or dollar-quoted literal, without its quotes.
     Literal(&'a [u8]),
-    /// A string literal with escapes in it: what it says is not read.
+    /// A string literal with escapes, which is not decoded.
     Escaped,
     Semicolon,
     Other(u8),
 }
 
-/// Cuts a text into tokens; comments and spaces are skipped. Unterminated things reach to the end.
+/// Skips comments and whitespace. An unterminated token extends to the end.
 pub struct Tokens<'a>(&'a [u8]);
 
 fn is_word_start(b: u8) -> bool {
@@ -42,7 +42,7 @@ impl<'a> Tokens<'a> {
         self.0.len()
     }
 
-    /// Skips what stands before the next token.
+    /// Skips whitespace and comments.
     pub fn skip_space(&mut self) {
         loop {
             match self.0 {
@@ -83,7 +83,7 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// What stands between quotes; a doubled quote does not end it, nor one after a backslash when `escapes`.
+    /// The text between quotes. A doubled quote, or with `escapes` a backslashed one, does not end it.
     fn quoted(&mut self, quote: u8, escapes: bool) -> &'a [u8] {
         let mut at = 1;
         while at < self.0.len() {
@@ -151,7 +151,7 @@ impl<'a> Iterator for Tokens<'a> {
     }
 }
 
-/// Whether that value of `client_min_messages` keeps warnings from the client; what is not known may.
+/// Whether this `client_min_messages` hides warnings. Unknown values count as hiding.
 pub fn hides_warnings(value: &[u8]) -> bool {
     let harmless: [&[u8]; 10] = [
         b"debug", b"debug1", b"debug2", b"debug3", b"debug4", b"debug5", b"log", b"info", b"notice",
@@ -160,7 +160,7 @@ pub fn hides_warnings(value: &[u8]) -> bool {
     !harmless.iter().any(|h| value.eq_ignore_ascii_case(h)) && !value.eq_ignore_ascii_case(b"default")
 }
 
-/// Whether a word stands in the text, outside of longer words.
+/// Whether the text contains `wanted` as a whole word.
 pub fn mentions_word(text: &[u8], wanted: &[u8]) -> bool {
     text.split(|b| !is_word(*b)).any(|w| w.eq_ignore_ascii_case(wanted))
 }
@@ -191,10 +191,10 @@ pub fn has_several_statements(text: &[u8]) -> bool {
     false
 }
 
-/// Words that are looked at of a statement that ends a transaction block.
+/// Leading words needed to classify a transaction control statement.
 const END_WORDS: usize = 5;
 
-/// What a statement with these first words does to the transaction block: leave it, or be in one. None: neither.
+/// True if a statement with these first words leaves the block, false if it opens one, None if neither.
 fn leaves(words: &[&[u8]]) -> Option<bool> {
     let is =
         |at: usize, wanted: &str| words.get(at).is_some_and(|w| w.eq_ignore_ascii_case(wanted.as_bytes()));
@@ -213,7 +213,7 @@ fn leaves(words: &[&[u8]]) -> Option<bool> {
     (!is(behind, "to")).then(|| !(is(behind, "and") && is(behind + 1, "chain")))
 }
 
-/// Whether who sends this text means to be in no transaction block behind it. Where it cannot be told, false.
+/// Whether the client expects to be outside a transaction block after this text. False if unsure.
 pub fn leaves_block(text: &[u8]) -> bool {
     let mut left = false;
     let mut words = Vec::with_capacity(END_WORDS);
@@ -226,7 +226,7 @@ pub fn leaves_block(text: &[u8]) -> bool {
                 words.clear();
                 reads = true;
             }
-            // The END of a function's body is none of a block.
+            // The END of a function body does not end a block.
             Token::Word(word)
                 if word.eq_ignore_ascii_case(b"atomic") && before.eq_ignore_ascii_case(b"begin") =>
             {
@@ -238,7 +238,7 @@ pub fn leaves_block(text: &[u8]) -> bool {
                     words.push(word);
                 }
             }
-            // Without standard_conforming_strings it has not ended here.
+            // Without standard_conforming_strings the literal would continue.
             Token::Literal(text) if text.ends_with(b"\\") => return false,
             _ => reads = false,
         }
