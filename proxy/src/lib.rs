@@ -42,9 +42,7 @@ mod tls;
 
 pub use config::{ProxyConfig, usual_workers};
 pub use entry::Entry;
-pub use gate::{
-    BootTime, Commits, Door, Evidence, Gate, Gates, NotOpen, Parked, Pass, Reads, boot_time, read_catalog,
-};
+pub use gate::{Commits, Door, Evidence, Gate, Gates, NotOpen, Parked, Pass, Reads, read_catalog};
 pub use known_catalog::{Defining, KnownCatalog};
 pub use listener::Proxy;
 pub use neighbours::Neighbours;

@@ -29,6 +29,7 @@ use crate::session_handle::Slot;
 use parking_lot::Mutex;
 use postmaster::Met;
 use queries::Control;
+use quorate_clock::{BootTime, boot_now};
 use quorate_model::{DatabaseId, Epoch, GateReport};
 use shared_checks::Rounds;
 use std::collections::HashMap;
@@ -39,16 +40,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// Nanoseconds of CLOCK_BOOTTIME.
-pub type BootTime = u64;
-
 /// How long [`Gate::drain`] waits for cut sessions to leave.
 const CUT_GRACE: Duration = Duration::from_secs(1);
-
-pub fn boot_time() -> BootTime {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
@@ -308,7 +301,7 @@ impl Gate {
     }
 
     pub(crate) fn is_leased(&self) -> bool {
-        boot_time() < self.lease_until.load(Ordering::SeqCst)
+        boot_now() < self.lease_until.load(Ordering::SeqCst)
     }
 
     /// Succeeds while the gate is open or draining.

@@ -28,7 +28,7 @@ async fn nothing_leaves_without_a_lease() {
     let gate = open_gate();
     let (mut pass, _) = entered(&gate).await;
     assert!(pass.may_enter() && !may_leave(&mut pass));
-    gate.set_lease(boot_time() + 60_000_000_000);
+    gate.set_lease(boot_now() + 60_000_000_000);
     assert!(may_leave(&mut pass));
     gate.drop_lease();
     assert!(!may_leave(&mut pass));

@@ -130,7 +130,7 @@ mod tests {
         egress.barrier_passed();
         assert_eq!(egress.judge(b'Z', b"I"), Verdict::Pass);
         assert_eq!(egress.judge(b'C', b"SELECT 1\0"), Verdict::Pass);
-        // Of a backend that ends nothing is told, and no success after it.
+        // The warning of a terminating backend is dropped, as is any success after it.
         let ending = b"SWARNING\0VWARNING\0C57P01\0Mcanceling\0RSyncRepWaitForLSN\0\0";
         assert_eq!(egress.judge(b'N', ending), Verdict::Drop);
         assert_eq!(egress.judge(b'C', b"COMMIT\0"), Verdict::Drop);

@@ -89,6 +89,7 @@ pub struct Relay {
     role: Role,
     pub client: Stream,
     pub server: Option<Server>,
+    client_state: ClientSocketState,
     from_client: ReadSide,
     from_server: ReadSide,
     /// From the client.
@@ -102,16 +103,17 @@ pub struct Relay {
     pub paused: bool,
     /// Query the transaction id before each commit. Entry node only.
     pub outcomes: bool,
-    executed: Executed,
     seen_signals: u32,
     seen_activity: Activity,
     /// Offset of the next byte to the server. Like a remote gate it counts from the start of the stream,
     /// including restore steps and earlier pooled clients.
     sent_up: u64,
+    busy_poll: BusyPoll,
+
+    // One field per feature.
+    executed: Executed,
     replay: Replay,
     guard: Guard,
-    busy_poll: BusyPoll,
-    client_state: ClientSocketState,
     large_text: LargeTextReaders,
     state_query: StateQuerySchedule,
     pub pooling: PoolingState,

@@ -15,7 +15,6 @@ use crate::codec::reply::{
 };
 use crate::codec::startup::{NEWEST_MINOR, Startup};
 use crate::config::{ATTACH_DEADLINE, LOGIN_DEADLINE, MAX_SASL_BYTES};
-use crate::gate::boot_time;
 use crate::gate::queries::RoleRecord;
 use crate::pipe::stream::Stream;
 use crate::pool::Line;
@@ -30,6 +29,7 @@ use crate::scram::{Channel, Exchange, MECHANISM, MECHANISM_PLUS, ScramError, Ver
 use crate::session_handle::Slot;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quorate_clock::boot_now;
 use rustls::pki_types::UnixTime;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -124,7 +124,7 @@ async fn log_in(
         relay.client.write_all(&out).await?;
     }
     let target = admissible(shared, address, &startup, channel)?;
-    shared.logins.admit(target.server, Duration::from_nanos(boot_time())).map_err(|too_fast| {
+    shared.logins.admit(target.server, Duration::from_nanos(boot_now())).map_err(|too_fast| {
         let wait = too_fast.wait.as_millis() + 1;
         ErrorReply::fatal(too_fast.sqlstate(), too_fast.to_string()).hint(format!(
             "Retry after {wait} milliseconds, and keep connections open instead of making new ones."

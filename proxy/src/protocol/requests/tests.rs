@@ -368,7 +368,7 @@ fn copy_in_by_either_protocol_ends_idle() {
     let early = [bind(""), f(b'E'), f(b'S'), g(), f(b'd'), f(b'c'), f(b'S'), done("COPY 1"), z(b'I')];
     assert!(run(&early).is_idle());
     assert!(!run(&early[..7]).is_idle());
-    // All at once, before the server has said anything.
+    // All at once, before the server has replied.
     let blind = [bind(""), f(b'E'), f(b'S'), f(b'd'), f(b'c'), f(b'S'), g(), done("COPY 1"), z(b'I')];
     assert!(run(&blind).is_idle());
     assert!(!run(&blind[..8]).is_idle());

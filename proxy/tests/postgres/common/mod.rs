@@ -2,8 +2,9 @@
 
 pub mod raw;
 
+use quorate_clock::boot_now;
 use quorate_model::*;
-use quorate_proxy::{Evidence, Gate, Gates, Proxy, ProxyConfig, boot_time};
+use quorate_proxy::{Evidence, Gate, Gates, Proxy, ProxyConfig};
 use quorate_throttle::Admission;
 use quorate_transport::authority::Authority;
 use quorate_transport::{Identity, Peers};
@@ -500,7 +501,7 @@ pub async fn soon<T>(what: impl Future<Output = T>) -> T {
 }
 
 pub fn lease_for(time: Duration) -> u64 {
-    boot_time() + time.as_nanos() as u64
+    boot_now() + time.as_nanos() as u64
 }
 
 pub async fn number(client: &Client, sql: &str) -> Result<i64, tokio_postgres::Error> {
