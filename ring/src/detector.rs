@@ -1,19 +1,18 @@
-//! Who has been silent for too long. Knows no sockets and no clock: it is told what was heard and what time it
-//! is.
+//! Detects silent nodes. Pure: the caller supplies arrivals and the time.
 //!
-//! A watched node has a deadline. Hearing it moves the deadline; letting it pass makes the node a suspect, once,
-//! until it is heard again. Three rules keep the detector from accusing others of its own absence:
-//! a node that begins to be watched gets a whole window; nodes that were never heard get a longer one, because a
-//! cluster does not start everywhere at once; and after a gap in which this process did not run, everybody gets
-//! a fresh window.
+//! Each watched node has a deadline, which every datagram from it extends. A node that misses it is reported
+//! once and stays suspect until its next datagram. Three rules prevent false suspicions:
+//! * A newly watched node gets a full window.
+//! * A node never seen gets a longer one, because nodes do not all start together.
+//! * After a scheduling gap of this process, every node gets a new window.
 
 use quorate_clock::{BootTime, millis_between};
 use quorate_model::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many windows of silence a node may need to be heard for the first time after this process started.
+/// Windows allowed for a node's first datagram after this process starts.
 pub const FIRST_WINDOWS: u64 = 10;
-/// The part of a window that is left to a node of which something else says that it is gone.
+/// Divides the window of a probed node.
 pub const DOUBT_DIVISOR: u64 = 2;
 
 /// A node that has been silent for its whole window.
@@ -39,11 +38,11 @@ struct Watch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// A neighbour that is expected to be heard before this.
+    /// A neighbour, with its deadline.
     Expected(BootTime),
-    /// Somebody, neighbour or not, who is asked out of turn and has to answer before this.
+    /// A probed node, not necessarily a neighbour, with its deadline.
     Doubted(BootTime),
-    /// Silent for the whole window. Stays watched, whoever the neighbours are, until it is heard.
+    /// Missed its deadline. Stays watched until its next datagram, even if the neighbours change.
     Suspect,
 }
 
@@ -52,7 +51,7 @@ impl Detector {
         Detector { started, suspect_after, heard: BTreeMap::new(), watched: BTreeMap::new() }
     }
 
-    /// Watches exactly the neighbours, beside those that are suspect or in doubt.
+    /// Replaces the watched neighbours. Suspected and probed nodes stay watched.
     pub fn set_neighbours(&mut self, now: BootTime, neighbours: &BTreeSet<NodeId>) {
         self.watched
             .retain(|node, watch| neighbours.contains(node) || !matches!(watch.state, State::Expected(_)));
@@ -62,7 +61,7 @@ impl Detector {
         }
     }
 
-    /// Notes a sign of life. True when the node was a suspect of ours and no longer is.
+    /// Records a datagram. Returns true if it ends this node's suspicion.
     pub fn heard(&mut self, now: BootTime, node: NodeId) -> bool {
         self.heard.insert(node, now);
         let deadline = now.saturating_add(self.suspect_after);
@@ -76,8 +75,7 @@ impl Detector {
         }
     }
 
-    /// Something else (a broken connection) says that the node may be gone: it must be heard soon. Nothing
-    /// changes for a suspect, nor for a node that was never heard.
+    /// Shortens a node's deadline, unless it is already suspect or was never seen.
     pub fn doubt(&mut self, now: BootTime, node: NodeId) {
         if !self.heard.contains_key(&node) {
             return;
@@ -90,7 +88,7 @@ impl Detector {
         }
     }
 
-    /// Those whose window ended, each told once.
+    /// Returns the nodes that have newly missed their deadline.
     pub fn tick(&mut self, now: BootTime) -> Vec<Silent> {
         let mut silent = Vec::new();
         for (&node, watch) in &mut self.watched {
@@ -105,7 +103,7 @@ impl Detector {
         silent
     }
 
-    /// This process did not run for a while: what it did not hear then says nothing.
+    /// Extends all deadlines after a scheduling gap, during which silence proves nothing.
     pub fn gap(&mut self, now: BootTime) {
         let fresh = now.saturating_add(self.suspect_after);
         for watch in self.watched.values_mut() {
@@ -115,7 +113,7 @@ impl Detector {
         }
     }
 
-    /// Everybody who is to be asked for signs of life.
+    /// The nodes to send heartbeats to.
     pub fn watched(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.watched.keys().copied()
     }
@@ -128,7 +126,7 @@ impl Detector {
         self.heard.get(&node).copied()
     }
 
-    /// When [`Detector::tick`] can next have something to say.
+    /// The earliest time at which [`Detector::tick`] can report a node.
     pub fn next_deadline(&self) -> Option<BootTime> {
         self.watched
             .values()

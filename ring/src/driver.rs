@@ -1,9 +1,8 @@
-//! The loop of the ring's thread: the only place where its pure parts meet the clock, the socket and the
-//! replica agent.
+//! The loop of the ring's thread, which connects the pure modules to the clock, the socket and the replica
+//! agent.
 //!
-//! A turn: wait until something is due or a datagram is there; if that took much longer than planned, this
-//! process did not run, and what waited is thrown away; else first read everything that came in, and only then
-//! look who was silent.
+//! Each iteration waits for a deadline or a datagram. If it wakes much too late, the process was paused and
+//! queued datagrams are discarded. Otherwise it reads them before it checks for silent nodes.
 
 use crate::event::{RingEvent, RingMember};
 use crate::freshness::{Freshness, Session};
@@ -22,12 +21,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// A turn that comes so late means that this process did not run.
+/// A wake-up this late means that the process was paused.
 pub const SCHEDULING_GAP: Duration = Duration::from_millis(100);
-/// Datagrams read in one turn.
+/// Datagrams read per iteration.
 const BATCH: usize = 256;
 
-/// What the handles see.
+/// The state that the driver publishes to the handles.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     pub at: BootTime,
@@ -47,11 +46,11 @@ pub struct Driver<D> {
     requests: Requests,
     next_renewal: BootTime,
     next_snapshot: BootTime,
-    /// Until here this process ran, or meant to sleep.
+    /// The time up to which the process was running or sleeping on purpose.
     present: BootTime,
     leases: Arc<dyn Leases>,
     shared: Arc<Shared>,
-    /// Last, so that the events end after the port is free.
+    /// Dropped last, so that the port is free when the channel closes.
     events: mpsc::Sender<RingEvent>,
 }
 
@@ -129,8 +128,8 @@ impl<D: Datagrams> Driver<D> {
             .min(self.next_snapshot)
     }
 
-    /// Reads the clock, and notices when this process did not run since it last did: it was stopped, starved,
-    /// or held up in a call.
+    /// Reads the clock and handles a scheduling gap: the process was stopped, starved or blocked since the
+    /// last reading.
     fn look(&mut self) -> BootTime {
         let now = boot_now();
         let gap = Duration::from_nanos(now.saturating_sub(self.present));
@@ -180,7 +179,7 @@ impl<D: Datagrams> Driver<D> {
                 }
             }
         }
-        // Answered whoever asks, and however often: it proves only that we are here.
+        // Even a stale challenge is answered: the answer proves only that this node is running.
         if let Body::Challenge { nonce } = *body {
             self.send(from, &Body::Answer { nonce });
         }
@@ -209,7 +208,7 @@ impl<D: Datagrams> Driver<D> {
         request: &LeaseRequest<Entry>,
         asked: impl Fn(&Entry) -> (DatabaseId, Option<ReplicaId>, Epoch),
     ) {
-        // Read before the promise is recorded, and after the requester read its own.
+        // The clock is read after the requester's reading and before the promise is recorded.
         let until = lease::granter_until(boot_now(), self.config.lease);
         let mut granted = 0;
         let answer = lease::answer(request, self.config.lease, |entry| {
@@ -231,7 +230,7 @@ impl<D: Datagrams> Driver<D> {
     }
 
     fn tick(&mut self) {
-        // The silence of others is judged at a moment up to which we know that we listened.
+        // Silence counts only up to a time at which this node is known to have been listening.
         let now = self.look();
         self.act(now, Watch::tick);
         if self.gossip.next_deadline() <= now {
@@ -261,7 +260,7 @@ impl<D: Datagrams> Driver<D> {
         let mut out = Vec::new();
         act(&mut self.watch, now, &mut out);
         if out.iter().any(|output| matches!(output, Output::Event(_))) {
-            // Whoever hears the event sees it in the view.
+            // The view must reflect an event before the event is delivered.
             self.snapshot(now);
         }
         self.carry_out(now, out);
@@ -346,8 +345,8 @@ impl<D: Datagrams> Driver<D> {
     }
 }
 
-/// The number of this run: the wall clock, so that later runs have larger ones as a rule. Nothing but the order
-/// of gossip rests on that.
+/// Identifies this run of the process. Wall-clock time usually grows between runs; only the ordering of
+/// gossip relies on that.
 fn incarnation() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     nanos(since)

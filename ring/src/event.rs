@@ -1,13 +1,13 @@
-//! What the ring tells the rest of the daemon.
+//! What the ring reports to the daemon.
 
 use quorate_model::NodeId;
 
-/// A change in what is believed of a node. Never about the node itself that hears it.
+/// A change in another node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RingEvent {
-    /// `reporter` has not heard `node` for `silent_ms`. Told once for every reporter.
+    /// `reporter` has received nothing from `node` for `silent_ms`. Emitted once per reporter.
     Suspect { node: NodeId, reporter: NodeId, silent_ms: u64 },
-    /// Nobody suspects `node` any more.
+    /// The last suspicion of `node` has ended.
     Alive { node: NodeId },
 }
 
@@ -17,14 +17,14 @@ pub struct RingMember {
     /// Counted from 1, in the order of the ids.
     pub position: usize,
     pub node: NodeId,
-    /// The nearest node before it that nobody suspects; itself when there is none.
+    /// The nearest unsuspected node before it, or the node itself.
     pub predecessor: NodeId,
-    /// The nearest node after it that nobody suspects; itself when there is none.
+    /// The nearest unsuspected node after it, or the node itself.
     pub successor: NodeId,
     /// `alive`, `suspect`, or `down`: suspect for long, or never seen.
     pub state: &'static str,
-    /// Since this node heard anything of it. Nodes that are no neighbours are heard seldom.
+    /// Time since its last datagram. Nodes other than neighbours send rarely.
     pub last_heartbeat_ms: Option<u64>,
-    /// Who was the first to suspect it.
+    /// The first node to suspect it.
     pub reported_by: Option<NodeId>,
 }

@@ -1,12 +1,10 @@
-//! Whether a genuine datagram is a new one, so that nothing recorded earlier counts as a sign of life, as a
-//! word about another node, or as a request for a lease.
+//! Replay protection: a recorded datagram must not count as a heartbeat, report or lease request.
 //!
-//! No clocks are compared. Each run of a node's process has an incarnation and counts its datagrams. Here, one
-//! run of every peer is *current*; its datagrams count once each, in a sliding window, so that those which
-//! overtook each other on the way count too. A datagram of any other run counts for nothing, but provokes a
-//! challenge with a random nonce; whoever can answer it is there now, and becomes the current run. So a restart
-//! costs one round trip, an old recording costs nothing, and a peer whose wall clock was set back is no special
-//! case.
+//! Each run of a node's process has an incarnation and numbers its datagrams. One run per peer is *current*.
+//! Each of its datagrams is accepted once, within a sliding window that tolerates reordering. A datagram of
+//! any other run is dropped and triggers a challenge with a random nonce; the run that answers becomes
+//! current. A restart thus costs one round trip. No clocks are compared, so a wall clock that was set back
+//! does not matter.
 
 use quorate_clock::BootTime;
 use std::time::Duration;
@@ -15,21 +13,20 @@ use std::time::Duration;
 pub const WINDOW: u64 = 64;
 /// How long a challenge can be answered.
 pub const CHALLENGE_LIFETIME: Duration = Duration::from_secs(2);
-/// How often a challenge is sent again at most.
+/// Minimum interval between repetitions of a challenge.
 pub const CHALLENGE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a datagram is worth.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// Of the current run, and never seen before.
+    /// From the current run, and not seen before.
     Fresh,
-    /// Of the current run, but seen before, or too old to know.
+    /// From the current run, but a duplicate or older than the window.
     Stale,
-    /// Of a run that has not proven that it is the current one.
+    /// From a run that has not answered a challenge.
     Stranger,
 }
 
-/// What is known of one peer's runs.
+/// Replay protection for one peer.
 #[derive(Debug, Default)]
 pub struct Session {
     current: Option<Run>,
@@ -52,7 +49,7 @@ struct Challenge {
 }
 
 impl Session {
-    /// Judges a datagram, and counts it as seen.
+    /// Classifies a datagram and marks it as seen.
     pub fn check(&mut self, incarnation: u64, sequence: u64) -> Freshness {
         match &mut self.current {
             Some(run) if run.incarnation == incarnation => run.check(sequence),
@@ -60,8 +57,7 @@ impl Session {
         }
     }
 
-    /// The nonce with which to challenge a stranger now, if it is time to. `random` becomes the nonce of a new
-    /// challenge.
+    /// Returns the nonce to send if a challenge is due. A new challenge uses `random`.
     pub fn challenge(&mut self, now: BootTime, random: u64) -> Option<u64> {
         match &mut self.challenge {
             Some(open) if !is_over(open.made, now, CHALLENGE_LIFETIME) => {
@@ -78,7 +74,7 @@ impl Session {
         }
     }
 
-    /// Takes an answer. True when it is right: then its run is the current one from now on.
+    /// Returns whether the answer matches the open challenge. If so, its run becomes current.
     pub fn answer(&mut self, now: BootTime, nonce: u64, incarnation: u64, sequence: u64) -> bool {
         let is_right = self
             .challenge
@@ -120,7 +116,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// A session whose current run is 9, having answered with datagram 100.
+    /// A peer whose current run is 9, which answered with datagram 100.
     fn session() -> Session {
         let mut session = Session::default();
         assert_eq!(session.check(9, 99), Stranger);

@@ -1,8 +1,7 @@
-//! Membership and the spreading of verdicts, by SWIM (the `foca` crate), over the ring's own socket.
+//! Membership and dissemination of reports by SWIM (the `foca` crate), over the ring's socket.
 //!
-//! Gossip decides nothing about failure: that is done by heartbeats, within fractions of a second. It tells who
-//! is a member at all, also to nodes that are not neighbours, and it carries verdicts around broken links. No
-//! socket and no clock here: bytes and times come in, bytes and verdicts go out.
+//! Heartbeats detect failures; gossip does not. It makes members known beyond their neighbours and carries
+//! reports around broken links. Pure: the caller supplies packets and the time.
 
 use crate::packet::MAX_GOSSIP;
 use crate::verdict::Verdict;
@@ -23,27 +22,27 @@ use std::time::Duration;
 
 /// How often nodes that are not members are asked to join.
 pub const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
-/// How long a member that is down is remembered: no longer than needed to tell everybody.
+/// How long a member that is down is remembered: just long enough to inform all nodes.
 const REMEMBER_DOWN: Duration = Duration::from_secs(30);
-/// Verdicts that may wait between two looks into the inbox; more are dropped, and repeated by their reporters.
+/// Capacity of the report queue. Further reports are dropped until their reporters repeat them.
 const INBOX: usize = 1_024;
-/// Timers that may be pending; foca needs a few a member.
+/// Limit of pending timers; foca needs a few per member.
 const MAX_TIMERS: usize = 4_096;
 
-/// A run of a node's process. A later one takes the place of an earlier one.
+/// One run of a node's process. A later run replaces an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     node: NodeId,
     incarnation: u64,
-    /// How often it had to come back under a new identity.
+    /// How often it has rejoined under a new identity.
     renewals: u8,
 }
 
 impl Identity for Member {
     type Addr = NodeId;
 
-    /// Steps that double: whoever must get past an incarnation of the future, because its wall clock was set
-    /// back, gets there in a few dozen steps.
+    /// The step doubles, so a node whose wall clock was set back overtakes its former incarnation within a
+    /// few dozen renewals.
     fn renew(&self) -> Option<Self> {
         let step = 1_u64 << (30 + u32::from(self.renewals).min(32));
         Some(Member {
@@ -62,14 +61,13 @@ impl Identity for Member {
     }
 }
 
-/// What gossip wants done.
 #[derive(Debug, PartialEq, Eq)]
 pub enum GossipOutput {
     Send {
         to: NodeId,
         bytes: Bytes,
     },
-    /// Somebody's verdict that was news to gossip.
+    /// A report received for the first time.
     Verdict(Verdict),
 }
 
@@ -102,22 +100,22 @@ impl Gossip {
         }
     }
 
-    /// Takes a packet of another node's gossip.
+    /// Processes another node's gossip packet.
     pub fn receive(&mut self, now: BootTime, bytes: &[u8], out: &mut Vec<GossipOutput>) {
         let result = self.foca.handle_data(bytes, &mut self.runtime);
         self.settle(now, result, out);
     }
 
-    /// Spreads a verdict of this node.
+    /// Broadcasts a report of this node.
     pub fn publish(&mut self, now: BootTime, verdict: &Verdict, out: &mut Vec<GossipOutput>) {
         let Ok(bytes) = postcard::to_allocvec(verdict) else { return };
         let result = self.foca.add_broadcast(&bytes).and_then(|_| self.foca.gossip(&mut self.runtime));
-        // The handler hands it back like any other's; it is known here already.
+        // The handler queues this node's own report too; discard it.
         while self.verdicts.try_recv().is_ok() {}
         self.settle(now, result, out);
     }
 
-    /// Lets time pass.
+    /// Runs the announcements and timers that are due.
     pub fn tick(&mut self, now: BootTime, out: &mut Vec<GossipOutput>) {
         if self.next_announce <= now {
             self.next_announce = now.saturating_add(nanos(ANNOUNCE_EVERY));
@@ -127,7 +125,7 @@ impl Gossip {
                 self.settle(now, result, out);
             }
         }
-        // Only what is due at the beginning: a timer sets the next one.
+        // Counted beforehand, because each timer schedules another.
         let due = self.timers.range(..=(now, u64::MAX)).count();
         for _ in 0..due {
             let Some((_, timer)) = self.timers.pop_first() else { break };
@@ -136,13 +134,13 @@ impl Gossip {
         }
     }
 
-    /// Says goodbye, so that nobody has to find out that this node is no member any more.
+    /// Announces this node's departure, so that the others need not detect it.
     pub fn leave(&mut self, now: BootTime, out: &mut Vec<GossipOutput>) {
         let result = self.foca.leave_cluster(&mut self.runtime);
         self.settle(now, result, out);
     }
 
-    /// The other nodes that are members, as far as is known here.
+    /// The other known members.
     pub fn members(&self) -> &BTreeSet<NodeId> {
         &self.members
     }
@@ -179,7 +177,7 @@ impl Gossip {
     }
 }
 
-/// Nothing in it is critical for failover, so it is tuned to be cheap.
+/// Tuned for low cost, since failover does not wait for gossip.
 fn config() -> Config {
     const ONE: NonZeroUsize = NonZeroUsize::MIN;
     const THREE: NonZeroUsize = ONE.saturating_add(2);
@@ -199,15 +197,15 @@ fn config() -> Config {
     }
 }
 
-/// Reads the verdicts that gossip carries, and decides which are worth handing on.
+/// Decodes gossiped reports and decides which to relay.
 struct Handler {
     nodes: BTreeSet<NodeId>,
-    /// The age of the newest verdict seen, by subject and reporter.
+    /// The newest version seen, by subject and reporter.
     newest: BTreeMap<(NodeId, NodeId), (u64, u64)>,
     verdicts: mpsc::SyncSender<Verdict>,
 }
 
-/// What a verdict is about: a newer one of the same pair takes its place.
+/// A newer report replaces one with the same subject and reporter.
 struct About {
     pair: (NodeId, NodeId),
     age: (u64, u64),
@@ -231,7 +229,7 @@ impl BroadcastHandler<Member> for Handler {
         if !is_known || self.newest.get(&pair).is_some_and(|newest| *newest >= age) {
             return Ok(None);
         }
-        // When the inbox is full the verdict stays unread and unspread, until its reporter repeats it.
+        // With a full queue, the report is dropped until its reporter repeats it.
         if self.verdicts.try_send(verdict).is_err() {
             return Ok(None);
         }
@@ -247,7 +245,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// A network without loss or delay, in which time is a number.
+    /// A network with simulated time and no loss or delay.
     struct Net {
         now: BootTime,
         nodes: BTreeMap<NodeId, Gossip>,

@@ -1,15 +1,15 @@
-//! Leases: until when a primary may release results (DESIGN §5, R9 and Reads).
+//! Leases bound the time during which a primary may return results (R9). See docs/internals/safety.md.
 //!
-//! A voter promises for a while not to take part in a takeover. The requester counts that while from the moment
-//! at which it *sent* the request, by its own clock, and a thousandth shorter; the granter counts it from the
-//! moment at which it *received* the request, by its own. So the requester's end comes first, whatever the
-//! delays and whatever the clocks show, as long as they run equally fast to a thousandth.
+//! A voter promises not to take part in a takeover for the lease's duration. The requester counts from when
+//! it *sent* the request and subtracts 0.1 %. The granter counts from when it *received* it. The requester's
+//! lease therefore ends first, whatever the network delay, provided that clock rates differ by less than 0.1
+//! %.
 //!
-//! A lease is asked of a replica, by its id: its node may hold another one of the database by now, which has promised
-//! something else. Daemons of release 0.1 know requests to nodes only, and answer for the newest that they hold.
+//! A request names a replica, because its node may by now hold another replica of the database with a
+//! different promise. Release 0.1 addresses nodes only and answers for its newest replica.
 //!
-//! An answer counts only for the open request whose nonce it carries. Requests are forgotten when a lease could
-//! no longer follow from them, and all at once when the process did not run for a while.
+//! An answer counts only for the open request with its nonce. A request is forgotten when its lease would
+//! have expired, and all are forgotten after a scheduling gap.
 
 use crate::packet::{LeaseAnswer, LeaseRequest, MAX_BODY};
 use quorate_clock::{BootTime, nanos};
@@ -18,14 +18,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The requester's part of a lease is shorter by one part in so many: the bound on the drift of two clocks.
+/// The requester shortens a lease by one part in this many: the bound on clock drift.
 pub const DRIFT_DIVISOR: u64 = 1_000;
 /// Requests that may be unanswered at once; the oldest are forgotten.
 pub const MAX_OPEN: usize = 4_096;
-/// Bytes of a request before its entries: kind, nonce, lease, count, each as long as it can be.
+/// Maximum size of a request without its entries: kind, nonce, lease, count.
 const REQUEST_OVERHEAD: usize = 1 + 10 + 5 + 3;
 
-/// What a primary's node wants: for one database, from its voters.
+/// The voters that a primary asks for a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseWant {
     pub database: DatabaseId,
@@ -36,16 +36,16 @@ pub struct LeaseWant {
 
 /// The replica agent's side of leases. Called on the ring's thread: it must not block.
 pub trait Leases: Send + Sync + 'static {
-    /// For the primaries here: whom to ask.
+    /// The voters to ask, for each primary on this node.
     fn wants(&self) -> Vec<LeaseWant>;
-    /// Whether that node's daemon can be asked of a replica. One of release 0.1 cannot.
+    /// Whether that node understands requests that name a replica. Release 0.1 does not.
     fn knows_replicas(&self, node: NodeId) -> bool;
-    /// Requester: the replica `by` promised, and for us it holds until `until`.
+    /// Requester: replica `by` granted a lease that ends at `until` on this node's clock.
     fn granted(&self, database: DatabaseId, epoch: Epoch, by: ReplicaId, until: BootTime);
-    /// Granter: record the promise before returning true; `until` is its end on our clock. Without a replica, the newest
-    /// here is asked.
+    /// Granter: must record the promise before returning true. `until` is on this node's clock. Without
+    /// `replica`, the newest local replica answers.
     fn grant(&self, database: DatabaseId, replica: Option<ReplicaId>, epoch: Epoch, until: BootTime) -> bool;
-    /// The daemon did not run for that long: drop all leases held.
+    /// The process was paused for `gap`: all held leases must be dropped.
     fn scheduling_gap(&self, gap: Duration);
 }
 
@@ -54,12 +54,11 @@ pub trait Leases: Send + Sync + 'static {
 pub struct LeaseEntry {
     pub database: DatabaseId,
     pub epoch: Epoch,
-    /// Whose word is asked for.
+    /// The replica asked to grant.
     pub replica: ReplicaId,
 }
 
 impl LeaseEntry {
-    /// Bytes of this entry in a datagram.
     fn encoded_len(&self) -> usize {
         let Epoch { data_loss, primary, config } = self.epoch;
         [self.database.0, data_loss, primary, config, self.replica.0].map(varint_len).iter().sum()
@@ -73,7 +72,7 @@ pub struct NodeLeaseEntry {
     pub epoch: Epoch,
 }
 
-/// Bytes of a number in postcard: seven bits a byte.
+/// Size of a postcard varint: seven bits per byte.
 const fn varint_len(number: u64) -> usize {
     let bits = 64 - (number | 1).leading_zeros() as usize;
     bits.div_ceil(7)
@@ -98,13 +97,13 @@ pub fn holds_until(
     each?.into_iter().min()
 }
 
-/// The end of a lease, requested at `sent`, for the requester.
+/// When a lease requested at `sent` ends for the requester.
 pub fn requester_until(sent: BootTime, lease: Duration) -> BootTime {
     let lease = nanos(lease);
     sent.saturating_add(lease - lease.div_ceil(DRIFT_DIVISOR))
 }
 
-/// The end of a lease, requested in a datagram handled at `now`, for the granter.
+/// When a lease granted at `now` ends for the granter.
 pub fn granter_until(now: BootTime, lease: Duration) -> BootTime {
     now.saturating_add(nanos(lease))
 }
@@ -117,7 +116,7 @@ pub struct Granted {
     pub refused: usize,
 }
 
-/// The requests that this node has sent and not yet seen answered.
+/// This node's unanswered requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Requests {
     me: NodeId,
@@ -134,14 +133,13 @@ struct Open {
 }
 
 impl Requests {
-    /// `first_nonce` is random, so that no answer to an earlier run of this process fits.
+    /// `first_nonce` must be random, so that answers to an earlier run of the process do not match.
     pub fn new(me: NodeId, lease: Duration, first_nonce: u64) -> Self {
-        // Half the range is left to count in.
+        // Leaves half the range for counting up.
         Requests { me, lease, next_nonce: first_nonce >> 1, open: BTreeMap::new() }
     }
 
-    /// The requests of one round, to be sent after `now`: one a node for all databases that it shares with this
-    /// one, or as many as its databases need.
+    /// Builds one round of requests, to be sent after `now`: one per node, split if it exceeds a datagram.
     pub fn round(&mut self, now: BootTime, wants: &[LeaseWant]) -> Vec<(NodeId, LeaseRequest)> {
         self.forget(now);
         let mut by_node: BTreeMap<NodeId, Vec<LeaseEntry>> = BTreeMap::new();
@@ -167,7 +165,7 @@ impl Requests {
         requests
     }
 
-    /// What an answer means; nothing, unless it answers an open request to that node in time.
+    /// Processes an answer. Returns `None` unless it matches an unexpired request to that node.
     pub fn answer(&mut self, now: BootTime, from: NodeId, answer: &LeaseAnswer) -> Option<Granted> {
         if self.open.get(&answer.nonce)?.to != from {
             return None;
@@ -188,7 +186,7 @@ impl Requests {
         Some(Granted { until, refused: asked - entries.len(), entries })
     }
 
-    /// This process did not run for a while: no answer that is still to come counts.
+    /// Invalidates all open requests after a scheduling gap.
     pub fn gap(&mut self) {
         self.open.clear();
     }
@@ -199,8 +197,8 @@ impl Requests {
     }
 }
 
-/// The answer to a request: `grant` is asked, and records, for each entry. A request for longer than this node
-/// grants (`lease`) is refused whole: our promise would end before the requester's belief in it.
+/// Answers a request, calling `grant` for each entry. A request for longer than `lease` is refused entirely,
+/// because the promise would end before the requester's lease.
 pub fn answer<Entry>(
     request: &LeaseRequest<Entry>,
     lease: Duration,
@@ -216,7 +214,7 @@ pub fn answer<Entry>(
     LeaseAnswer { nonce: request.nonce, granted }
 }
 
-/// Cuts a node's entries into parts that fit a datagram each.
+/// Splits entries into chunks that each fit a datagram.
 fn chunks(entries: Vec<LeaseEntry>) -> Vec<Vec<LeaseEntry>> {
     let mut chunks: Vec<Vec<LeaseEntry>> = Vec::new();
     let mut room = 0;

@@ -1,13 +1,12 @@
-//! The ring: who is alive, told within fractions of a second, and leases for reads.
+//! Sub-second failure detection, and leases for reads.
 //!
-//! Nodes stand in id order; each is watched by both of its neighbours with small datagrams (DESIGN §2). What
-//! they find is a hint to the reconfiguration agent and never more: no promise of Quorate rests on a verdict
-//! being right. Leases are different: they rest on the arithmetic in `lease` and on the freshness of the
-//! datagrams, and on nothing else.
+//! Nodes form a ring in id order, and both neighbours watch each node with UDP heartbeats
+//! (docs/internals/architecture.md). A suspicion is only a hint to the reconfiguration agent: no guarantee
+//! depends on it being right. Leases do carry a guarantee, which depends only on the arithmetic in `lease`
+//! and on replay protection.
 //!
-//! Pure: `order`, `detector`, `verdict`, `watch`, `lease`, `freshness`, `packet`, `gossip`.
-//! Shell: `udp`, `driver` and `ring`, on an operating system thread of their own, so that a busy runtime delays
-//! no heartbeat.
+//! Pure modules: `neighbours`, `detector`, `suspicion`, `state`, `lease`, `freshness`, `packet`, `gossip`.
+//! The I/O in `udp` and `driver` runs on a dedicated thread, so that a busy runtime cannot delay heartbeats.
 
 mod detector;
 mod driver;

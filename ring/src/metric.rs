@@ -5,22 +5,21 @@ use metrics::{counter, gauge};
 
 /// Heartbeats sent, replies included.
 const HEARTBEATS: &str = "quorate_ring_heartbeats_sent_total";
-/// Datagrams that came in and counted for nothing, by `reason`: size, tag, version, body, stranger, stale, address.
+/// Incoming datagrams dropped, by `reason`: size, tag, version, body, stranger, stale, address.
 const DROPPED: &str = "quorate_ring_datagrams_dropped_total";
 /// Datagrams that could not be sent.
 const UNSENT: &str = "quorate_ring_datagrams_unsent_total";
-/// Suspicions heard of, our own included, one for every reporter.
+/// Suspicions, counted once per reporter, this node included.
 const SUSPICIONS: &str = "quorate_ring_suspicions_total";
-/// Nodes that are no longer suspected by anybody.
+/// Times that a node ceased to be suspected.
 const RETURNS: &str = "quorate_ring_returns_total";
-/// Nodes that are suspects now.
+/// Nodes currently suspected.
 const SUSPECTS: &str = "quorate_ring_suspects";
-/// Events that the daemon did not take in time.
+/// Events dropped because the daemon's queue was full.
 const EVENTS_LOST: &str = "quorate_ring_events_lost_total";
-/// Leases that this node granted and refused to others, and that others granted and refused to it; by `side`
-/// (granter, requester) and `result` (granted, refused).
+/// Lease requests by this node's `side` (granter, requester) and `result` (granted, refused).
 const LEASES: &str = "quorate_ring_leases_total";
-/// Times at which this process did not run for 100 ms and more.
+/// Pauses of this process of at least 100 ms.
 const GAPS: &str = "quorate_ring_scheduling_gaps_total";
 
 pub fn heartbeat_sent() {

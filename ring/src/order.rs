@@ -1,25 +1,23 @@
-//! Who stands next to whom: nodes in id order, closed to a ring.
+//! Finds a node's neighbours in the ring of node ids.
 //!
-//! A node is watched by the first node on either side of it that nobody suspects. Suspects in between are
-//! skipped, so that a gap of dead nodes is bridged, but they stay among those that are asked, so that the first
-//! sign of life of any of them is seen at once.
+//! A node is watched by the nearest unsuspected node on either side, which bridges a run of dead nodes. The
+//! suspects in between still receive heartbeats, so that their return is noticed at once.
 
 use quorate_model::NodeId;
 use std::collections::BTreeSet;
 
-/// What one node sees when it looks around.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Neighbours {
     /// The nearest live node before this one; the node itself when there is no other.
     pub predecessor: NodeId,
     /// The nearest live node after this one; the node itself when there is no other.
     pub successor: NodeId,
-    /// Suspects passed over on the way to either.
+    /// The suspects between this node and either neighbour.
     pub skipped: BTreeSet<NodeId>,
 }
 
 impl Neighbours {
-    /// Everybody whom this node sends heartbeats to and listens for.
+    /// The nodes that this node watches.
     pub fn targets(&self, me: NodeId) -> BTreeSet<NodeId> {
         let mut targets = self.skipped.clone();
         targets.extend([self.predecessor, self.successor]);
@@ -28,7 +26,7 @@ impl Neighbours {
     }
 }
 
-/// The neighbours of `me` among `nodes`, where `is_suspect` says who is to be passed over.
+/// The neighbours of `me` among `nodes`, skipping suspects.
 pub fn neighbours(me: NodeId, nodes: &BTreeSet<NodeId>, is_suspect: impl Fn(NodeId) -> bool) -> Neighbours {
     let mut skipped = BTreeSet::new();
     let after = nodes.range(me..).chain(nodes.range(..me)).copied().filter(|n| *n != me);
@@ -82,7 +80,6 @@ mod tests {
         check(&[1, 2, 3], &[2], 1, 3, 3, &[2, 3]);
     }
 
-    /// Without suspects everybody is watched by exactly those whom it watches.
     #[test]
     fn watching_is_mutual() {
         for size in 2..=7 {

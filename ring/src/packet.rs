@@ -7,13 +7,13 @@
 //!  4  from      u64   node id of the sender
 //! 12  to        u64   node id of the receiver
 //! 20  incarn.   u64   which run of the sender's process
-//! 28  sequence  u64   counts the datagrams of that run up, to whomever they go
+//! 28  sequence  u64   counts all datagrams of that run
 //! 36  body      postcard of `Body`
-//!  n  tag       16 bytes: HMAC-SHA256 of everything before, with the cluster's key, cut
+//!  n  tag       16 bytes: HMAC-SHA256 of everything before, with the cluster's key, truncated
 //! ```
 //!
-//! The tag is checked before anything else is looked at, so a stranger's bytes reach no parser. Whether a
-//! genuine datagram is also a new one is decided by [`crate::freshness`] from `incarnation` and `sequence`.
+//! The tag is verified first, so unauthenticated bytes reach no parser. [`crate::freshness`] detects replays
+//! from `incarnation` and `sequence`.
 
 use crate::lease::{LeaseEntry, NodeLeaseEntry};
 use crate::verdict::Verdict;
@@ -30,14 +30,14 @@ pub const HEADER: usize = 36;
 pub const TAG: usize = 16;
 /// Bytes of the largest body.
 pub const MAX_BODY: usize = MAX_DATAGRAM - HEADER - TAG;
-/// Bytes that a body needs around the bytes of [`Body::Gossip`]: its kind and a length.
+/// Encoding overhead of [`Body::Gossip`]: its kind and a length.
 const GOSSIP_OVERHEAD: usize = 1 + 3;
 /// Bytes of the largest packet of the gossip protocol.
 pub const MAX_GOSSIP: usize = MAX_BODY - GOSSIP_OVERHEAD;
 
 const MAGIC: [u8; 4] = [b'Q', b'R', 1, 0];
 
-/// Who sends what to whom, and which of its datagrams it is.
+/// The header fields of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope {
     pub from: NodeId,
@@ -48,35 +48,35 @@ pub struct Envelope {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// To a run of a node that is not known here: prove that you are there now.
+    /// Asks an unknown incarnation to prove that it is running now.
     Challenge { nonce: u64 },
-    /// The proof.
+    /// Echoes a challenge's nonce.
     Answer { nonce: u64 },
-    /// I am here. `reply`: and if you are not about to say the same to me anyway, say it.
+    /// With `reply`, a receiver that does not already send heartbeats to the sender answers with one.
     Heartbeat { reply: bool },
-    /// The sender's word about another node.
+    /// The sender's report about another node.
     Verdict(Verdict),
-    /// Grant me leases for the databases named, by your newest replica of each: how release 0.1 asks and is asked.
+    /// A lease request as of release 0.1, addressed to the node's newest replica of each database.
     NodeLeaseRequest(LeaseRequest<NodeLeaseEntry>),
-    /// To a request of either kind.
+    /// Answers either kind of request.
     LeaseAnswer(LeaseAnswer),
     /// A packet of the gossip protocol.
     Gossip(Vec<u8>),
-    /// Grant me leases for the databases named, by the replicas named. Release 0.1 does not know it.
+    /// A lease request addressed to replicas. Unknown to release 0.1.
     LeaseRequest(LeaseRequest),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseRequest<Entry = LeaseEntry> {
-    /// Comes back in the answer, and names the moment at which this was sent.
+    /// Echoed in the answer, where it identifies the request and thus its send time.
     pub nonce: u64,
-    /// For how long, counted by the requester from when it sent this.
+    /// Duration, which the requester counts from sending.
     pub lease_us: u32,
     pub entries: Vec<Entry>,
 }
 
 impl LeaseRequest {
-    /// The same for a daemon of release 0.1.
+    /// Converts to the form of release 0.1.
     pub fn to_node(&self) -> LeaseRequest<NodeLeaseEntry> {
         let to_node = |entry: &LeaseEntry| NodeLeaseEntry { database: entry.database, epoch: entry.epoch };
         LeaseRequest {
@@ -94,7 +94,6 @@ pub struct LeaseAnswer {
     pub granted: Vec<u8>,
 }
 
-/// Why bytes are no datagram of this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
     #[error("a datagram of {0} bytes cannot be of this protocol")]
@@ -213,7 +212,7 @@ mod tests {
         ]
     }
 
-    /// A cluster that is upgraded node by node has both.
+    /// Both forms occur during a rolling upgrade.
     #[test]
     fn release_0_1_reads_what_it_is_sent() {
         let entry = LeaseEntry { database: DatabaseId(7), epoch: Epoch::new(1, 2, 3), replica: ReplicaId(9) };
@@ -286,7 +285,7 @@ mod tests {
             prop_assert!(codec().open(&bytes).is_err());
         }
 
-        /// Even with the right tag: a peer of a later version, or one that went mad, harms nobody.
+        /// A newer or faulty peer can send anything with a valid tag.
         #[test]
         fn arbitrary_signed_bodies_do_not_panic(body in proptest::collection::vec(any::<u8>(), 1..MAX_BODY)) {
             let codec = codec();

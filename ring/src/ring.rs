@@ -1,4 +1,4 @@
-//! The handle by which the daemon holds its ring, and the thread behind it.
+//! The daemon's handle to the ring, and the start of the ring's thread.
 
 use crate::driver::{Driver, Snapshot};
 use crate::event::{RingEvent, RingMember};
@@ -15,9 +15,9 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Events that may wait for the daemon; more are dropped, and told in the log.
+/// Events queued for the daemon; further ones are logged and dropped.
 const MAX_EVENTS: usize = 1_024;
-/// Doubts that may wait for the ring; more are dropped.
+/// Probe requests queued for the ring; further ones are dropped.
 const MAX_DOUBTS: usize = 64;
 
 #[derive(Clone)]
@@ -27,26 +27,25 @@ pub struct RingConfig {
     pub listen: SocketAddr,
     /// Every node of the ring, this one included.
     pub peers: BTreeMap<NodeId, SocketAddr>,
-    /// The cluster's; it signs every datagram.
+    /// The cluster's key, which authenticates every datagram.
     pub key: [u8; 32],
-    /// How often neighbours hear of us. 50 ms.
+    /// Interval between heartbeats. Default 50 ms.
     pub heartbeat: Duration,
-    /// How long a neighbour may be silent. 300 ms.
+    /// How long a neighbour may be silent. Default 300 ms.
     pub suspect_after: Duration,
-    /// How long a lease runs. 400 ms; the same on every node.
+    /// Duration of a lease, equal on all nodes. Default 400 ms.
     pub lease: Duration,
-    /// How often leases are asked for. 75 ms.
+    /// Interval between lease requests. Default 75 ms.
     pub lease_renew: Duration,
 }
 
-/// Cheap to clone. The ring ends with the token that it was started with, not with its handles.
+/// A cheaply cloned handle. The ring stops when its token is cancelled, not when its handles are dropped.
 #[derive(Clone)]
 pub struct Ring {
     shared: Arc<Shared>,
     doubts: mpsc::Sender<NodeId>,
 }
 
-/// What the handles and the thread have in common.
 pub(crate) struct Shared {
     snapshot: Mutex<Snapshot>,
     pub renew: Notify,
@@ -63,7 +62,7 @@ impl Shared {
 }
 
 impl Ring {
-    /// Takes the port and starts the ring's thread. Events end when the ring does.
+    /// Binds the port and starts the ring's thread. The event channel closes when the ring stops.
     pub async fn start(
         config: RingConfig,
         leases: Arc<dyn Leases>,
@@ -90,7 +89,7 @@ impl Ring {
             match attach(socket) {
                 Ok((runtime, udp)) => {
                     let driver = Driver::new(config, udp, leases, event_tx, of_thread);
-                    // Nobody waits for it any more when the start was given up: then nothing runs.
+                    // The send fails if the caller cancelled the start.
                     if started_tx.send(Ok(())).is_ok() {
                         runtime.block_on(driver.run(doubt_rx, stop));
                     }
@@ -102,7 +101,7 @@ impl Ring {
         Ok((Ring { shared, doubts }, events))
     }
 
-    /// A ring over other datagrams than UDP's. Its driver is returned, for the caller to run wherever time passes.
+    /// Creates a ring on any datagram transport. The caller runs the returned future.
     pub fn over(
         datagrams: impl Datagrams,
         config: RingConfig,
@@ -117,7 +116,7 @@ impl Ring {
         Ok((Ring { shared, doubts }, events, driver.run(doubt_rx, stop)))
     }
 
-    /// The whole ring, as it looks from this node.
+    /// The whole ring as this node sees it.
     pub fn view(&self) -> Vec<RingMember> {
         let snapshot = self.shared.snapshot().clone();
         let age = millis_between(snapshot.at, boot_now());
@@ -133,20 +132,20 @@ impl Ring {
         self.shared.snapshot().at
     }
 
-    /// Whether anybody credible suspects that node now.
+    /// Whether any credible reporter suspects the node.
     pub fn is_suspect(&self, node: NodeId) -> bool {
         self.shared.snapshot().suspects.contains(&node)
     }
 
-    /// Asks for leases now, not at the next turn: a gate is about to open.
+    /// Requests leases immediately, for a gate that is about to open.
     pub fn renew_now(&self) {
         self.shared.renew.notify_one();
     }
 
-    /// Something else (a connection that broke) says that a node may be gone: it is asked at once, and suspected
-    /// in half the usual time if it does not answer.
+    /// Probes a node after a hint such as a broken connection. Without a reply it is suspected in half the
+    /// usual time.
     pub fn doubt(&self, node: NodeId) {
-        // A doubt that finds no room is only a hint lost: silence is noticed without it.
+        // Losing the hint is harmless: heartbeats detect the failure too.
         let _ = self.doubts.try_send(node);
     }
 }
@@ -175,8 +174,7 @@ fn attach(socket: UdpSocket) -> io::Result<(Runtime, Udp)> {
     Ok((runtime, udp))
 }
 
-/// Lets this thread go before others when the machine is busy, where that is allowed: the ring needs little
-/// time, but needs it in time.
+/// Raises the thread's priority if permitted. The ring needs little CPU but is sensitive to delay.
 fn hurry() {
     const NICE: i32 = -10;
     if let Err(error) = rustix::process::nice(NICE) {

@@ -1,8 +1,6 @@
-//! The socket of the ring. Nothing here waits for the network: what cannot be sent at once is lost, as any
-//! datagram may be.
+//! The ring's socket. Sending never blocks: a datagram that cannot be sent at once is dropped.
 //!
-//! The driver knows it as [`Datagrams`], so that a simulated network can take its place; the type is resolved when
-//! compiling.
+//! The driver is generic over [`Datagrams`], so that the simulator can substitute its network.
 
 use crate::metric;
 use crate::packet::MAX_DATAGRAM;
@@ -10,34 +8,34 @@ use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 
-/// Bytes that the kernel is asked to hold for us in each direction.
+/// Requested size of the kernel's send and receive buffers.
 const SOCKET_BUFFER: usize = 1 << 20;
-/// Datagrams thrown away at most when what waited is to be forgotten; more than the buffer holds.
+/// Limit of one drain; more datagrams than the receive buffer holds.
 const MAX_DRAINED: usize = 1 << 16;
 
-/// Where the ring's datagrams come from and go to.
+/// The ring's datagram transport.
 pub trait Datagrams: Send + Sync + 'static {
-    /// Returns when something may be there.
+    /// Completes when a datagram may be available.
     fn readable(&self) -> impl Future<Output = ()> + Send;
-    /// The next datagram that is there, in `buffer` (`MAX_DATAGRAM + 1` bytes). One that is too long arrives one byte
-    /// too long.
+    /// Reads the next queued datagram into `buffer`, which has `MAX_DATAGRAM + 1` bytes so that an oversized
+    /// one can be recognised.
     fn receive<'a>(&self, buffer: &'a mut [u8]) -> Option<&'a [u8]>;
     fn send(&self, to: SocketAddr, bytes: &[u8]);
-    /// Throws away what waits.
+    /// Discards queued datagrams.
     fn drain(&self);
 }
 
 pub struct Udp {
     /// Reads through the runtime.
     incoming: tokio::net::UdpSocket,
-    /// Writes at once, whatever the runtime knows about readiness.
+    /// Writes directly, bypassing the runtime's readiness tracking.
     outgoing: UdpSocket,
 }
 
-/// Takes the port. Not shared: a second ring on it is a mistake that must be told.
+/// Binds the port exclusively, so that a second ring on it fails to start.
 pub fn bind(listen: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
-    // The kernel may give less; that is no reason not to start.
+    // Smaller buffers are acceptable.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
     socket.set_nonblocking(true)?;
@@ -46,7 +44,7 @@ pub fn bind(listen: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 impl Udp {
-    /// Must be called on the runtime that is to wait for the socket.
+    /// Must be called on the runtime that will poll the socket.
     pub fn attach(socket: UdpSocket) -> io::Result<Udp> {
         let outgoing = socket.try_clone()?;
         Ok(Udp { incoming: tokio::net::UdpSocket::from_std(socket)?, outgoing })
@@ -55,7 +53,7 @@ impl Udp {
 
 impl Datagrams for Udp {
     async fn readable(&self) {
-        // An error shows again when reading.
+        // The next read reports any error.
         let _ = self.incoming.readable().await;
     }
 

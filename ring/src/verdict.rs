@@ -1,13 +1,11 @@
-//! What the nodes say about each other, and what follows from it.
+//! Tracks which nodes suspect which.
 //!
-//! A verdict is one node's word about another: *suspect* or *alive*. It carries a number that its reporter
-//! counts up, so that an old word that comes late by gossip does not undo a newer one. A node is a suspect here
-//! as long as anybody's *suspect* stands. A standing *suspect* must be repeated by its reporter, or it lapses:
-//! so nothing that was lost on the way, and no reporter that died, keeps a healthy node out.
+//! A report says that its subject is *suspect* or *alive*. Reports are numbered, so that late gossip cannot
+//! undo a newer one. A node is suspect while any reporter's suspicion is active. A suspicion expires unless
+//! it is repeated, so neither a lost datagram nor a dead reporter keeps a healthy node out.
 //!
-//! A reporter that is itself a suspect, or was one a moment ago, is not believed: a node that was cut off sees
-//! everybody else silent, and must not be able to accuse them in the moment in which it comes back. What it says
-//! again after that counts.
+//! Suspicions from a reporter that is suspect itself, or was a moment ago, are ignored: a partitioned node
+//! finds all others silent and must not accuse them on its return. Its later repetitions count.
 
 use crate::event::RingEvent;
 use quorate_clock::{BootTime, nanos};
@@ -16,22 +14,22 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How often a reporter repeats what it said.
+/// Interval between repetitions of a report.
 pub const REPEAT_EVERY: Duration = Duration::from_millis(500);
-/// How long a *suspect* stands without being repeated: longer than the first window of a restarted reporter.
+/// Lifetime of an unrepeated suspicion; longer than the first window of a restarted reporter.
 pub const VERDICT_LIFETIME: Duration = Duration::from_secs(5);
 
-/// How long a node is not believed after it was a suspect: some heartbeats, in which it hears from the others.
+/// How long a former suspect's reports are ignored: enough heartbeats for it to see the others again.
 pub const PROBATION: Duration = Duration::from_millis(400);
 
-/// One node's word about another.
+/// One node's report about another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     pub subject: NodeId,
     pub reporter: NodeId,
-    /// Which run of the reporter says so.
+    /// The reporter's run.
     pub incarnation: u64,
-    /// Counts the reporter's words up within that run.
+    /// Sequence number within that run.
     pub number: u64,
     pub word: Word,
 }
@@ -43,31 +41,31 @@ pub enum Word {
 }
 
 impl Verdict {
-    /// What later verdicts of the same pair are compared by when they come over others.
+    /// Orders gossiped reports with the same subject and reporter.
     pub fn age(&self) -> (u64, u64) {
         (self.incarnation, self.number)
     }
 }
 
-/// How a verdict came here.
+/// How a report arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// It is our own.
+    /// Made by this node.
     Own,
-    /// From the reporter itself, in a fresh datagram: the latest that this run of it says.
+    /// In a fresh datagram from the reporter's current run.
     Direct,
-    /// Handed on by others: perhaps old.
+    /// Relayed by other nodes, so possibly outdated.
     Gossip,
 }
 
-/// Every standing word of everybody; bounded by the square of the number of nodes.
+/// The latest report for each subject and reporter; bounded by the square of the number of nodes.
 #[derive(Debug)]
 pub struct Book {
     me: NodeId,
     nodes: BTreeSet<NodeId>,
     lifetime: u64,
     entries: BTreeMap<(NodeId, NodeId), Entry>,
-    /// When nodes that were suspects ceased to be.
+    /// When each former suspect was cleared.
     cleared: BTreeMap<NodeId, BootTime>,
 }
 
@@ -88,7 +86,7 @@ impl Book {
         Book { me, nodes, lifetime, entries: BTreeMap::new(), cleared: BTreeMap::new() }
     }
 
-    /// Takes a verdict in, and says what changed by it.
+    /// Applies a report and returns the resulting change, if any.
     pub fn apply(&mut self, now: BootTime, verdict: &Verdict, source: Source) -> Option<RingEvent> {
         let Verdict { subject, reporter, .. } = *verdict;
         if !self.is_credible(now, verdict, source) {
@@ -119,7 +117,7 @@ impl Book {
         }
     }
 
-    /// Drops what others said and did not repeat.
+    /// Expires the suspicions that other nodes have not repeated.
     pub fn lapse(&mut self, now: BootTime) -> Vec<RingEvent> {
         let mut lapsed = BTreeSet::new();
         for (&(subject, reporter), entry) in &mut self.entries {
@@ -135,7 +133,7 @@ impl Book {
         lapsed.into_iter().map(|node| self.clear(now, node)).collect()
     }
 
-    /// This process did not run for a while, so it may have missed repetitions.
+    /// Restarts all lifetimes after a scheduling gap, in which repetitions may have been missed.
     pub fn gap(&mut self, now: BootTime) {
         for standing in self.entries.values_mut().filter_map(|entry| entry.standing.as_mut()) {
             standing.repeated = now;
@@ -146,7 +144,7 @@ impl Book {
         self.standing(node).next().is_some()
     }
 
-    /// Who said it first, and since when it stands.
+    /// The reporter and start of the oldest active suspicion.
     pub fn first_report(&self, node: NodeId) -> Option<(NodeId, BootTime)> {
         self.standing(node).min_by_key(|(_, since)| *since)
     }

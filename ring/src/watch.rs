@@ -1,10 +1,9 @@
-//! The ring as a value: what was heard and what time it is go in, datagrams and events come out. It joins the
-//! order of the ring, the detector and the book of verdicts; it knows no socket, clock or generator.
+//! The ring's pure state machine: datagrams and time go in, datagrams and events come out. It combines the
+//! neighbour order, the detector and the suspicion table.
 //!
-//! Heartbeats go to everybody who is watched: the nearest live node on either side, the suspects in between,
-//! and whoever is in doubt. As two nodes may disagree for a moment about who is whose neighbour, a heartbeat
-//! asks for a reply, and is answered at once by whoever does not watch its sender anyway: so watching needs no
-//! agreement.
+//! Heartbeats go to all watched nodes: the nearest live node on either side, the suspects in between, and
+//! probed nodes. A node replies to a heartbeat from a node that it does not watch, so nodes need not agree on
+//! who is whose neighbour.
 
 use crate::detector::Detector;
 use crate::event::{RingEvent, RingMember};
@@ -16,19 +15,19 @@ use quorate_model::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How often an *alive* is repeated, in case that it is lost.
+/// Repetitions of an *alive* report, in case of loss.
 const ALIVE_REPEATS: u32 = 3;
-/// A node that has been suspect for so long is shown as down.
+/// A node suspected for this long is shown as down.
 pub const DOWN_AFTER: Duration = Duration::from_secs(5);
 
-/// What the ring wants done.
+/// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     Send {
         to: NodeId,
         body: Body,
     },
-    /// Let gossip carry it, too.
+    /// Broadcast by gossip.
     Publish(Verdict),
     Event(RingEvent),
 }
@@ -47,11 +46,11 @@ pub struct Watch {
     next_repeat: BootTime,
 }
 
-/// Our own last word about a node.
+/// This node's latest report about another.
 #[derive(Clone, Copy, Debug)]
 struct Said {
     word: Word,
-    /// How often it is still to be repeated; a *suspect* is repeated until it is withdrawn.
+    /// Repetitions left. A suspicion is repeated until it is withdrawn.
     repeats: u32,
 }
 
@@ -80,13 +79,13 @@ impl Watch {
         watch
     }
 
-    /// A fresh datagram of another node came in. Whatever it is, it is a sign of life.
+    /// Processes a fresh datagram. Any kind counts as a heartbeat.
     pub fn receive(&mut self, now: BootTime, from: NodeId, body: &Body, out: &mut Vec<Output>) {
         if from == self.me || !self.nodes.contains(&from) {
             return;
         }
-        // Judged by what was thought of the sender until now: the first word of a node that was cut off is not
-        // to be believed, although it shows that the node is back.
+        // Applied before the sender is marked alive, so that the first report of a node that was partitioned
+        // is ignored.
         if let Body::Verdict(verdict) = body
             && verdict.reporter == from
         {
@@ -100,12 +99,12 @@ impl Watch {
         }
     }
 
-    /// A verdict of another node came in by gossip.
+    /// Processes a report that arrived by gossip.
     pub fn gossiped(&mut self, now: BootTime, verdict: &Verdict, out: &mut Vec<Output>) {
         self.verdict(now, verdict, Source::Gossip, out);
     }
 
-    /// Something else says that a node may be gone: ask it at once, and wait less long than usual.
+    /// Sends the node a heartbeat at once and shortens its deadline.
     pub fn doubt(&mut self, now: BootTime, node: NodeId, out: &mut Vec<Output>) {
         if node == self.me || !self.nodes.contains(&node) {
             return;
@@ -116,7 +115,7 @@ impl Watch {
         }
     }
 
-    /// Lets time pass.
+    /// Sends the heartbeats and reports that are due.
     pub fn tick(&mut self, now: BootTime, out: &mut Vec<Output>) {
         if self.next_heartbeat <= now {
             self.next_heartbeat = next_beat(self.next_heartbeat, now, self.heartbeat);
@@ -138,12 +137,12 @@ impl Watch {
         }
     }
 
-    /// This process did not run for a while. Nobody else is to blame for what it did not hear.
+    /// Handles a scheduling gap, which must not count as silence of other nodes.
     pub fn gap(&mut self, now: BootTime) {
         self.detector.gap(now);
         self.book.gap(now);
         self.next_heartbeat = now;
-        // What we said before may have been overtaken meanwhile: listen first.
+        // This node's reports may be outdated, so it listens before repeating them.
         self.next_repeat = now.saturating_add(nanos(REPEAT_EVERY));
     }
 
@@ -161,7 +160,7 @@ impl Watch {
         self.nodes.iter().copied().filter(|node| self.is_suspect(*node)).collect()
     }
 
-    /// The whole ring as it looks from here. `members` are those whom gossip knows.
+    /// The whole ring as this node sees it. `members` comes from gossip.
     pub fn view(&self, now: BootTime, members: &BTreeSet<NodeId>) -> Vec<RingMember> {
         let row = |(at, &node): (usize, &NodeId)| {
             let Neighbours { predecessor, successor, .. } = self.neighbours(node);
@@ -225,7 +224,7 @@ impl Watch {
                 (word, _) => word,
             };
             let verdict = self.pronounce(subject, word, out);
-            // No news to ourselves, but it keeps the numbers in step.
+            // Only updates the report's number.
             self.book.apply(now, &verdict, Source::Own);
         }
         for said in self.said.values_mut() {
@@ -233,7 +232,7 @@ impl Watch {
         }
     }
 
-    /// To everybody directly, so that it takes one hop, and to gossip, so that it arrives.
+    /// Sends a report directly for speed, and by gossip for reliability.
     fn pronounce(&mut self, subject: NodeId, word: Word, out: &mut Vec<Output>) -> Verdict {
         self.number += 1;
         let verdict =
@@ -245,7 +244,7 @@ impl Watch {
     }
 }
 
-/// The next beat of a steady rhythm; a beat that was missed is not made up for.
+/// The next time of a fixed period, skipping missed ones.
 fn next_beat(due: BootTime, now: BootTime, every: u64) -> BootTime {
     let next = due.saturating_add(every);
     if next > now { next } else { now.saturating_add(every) }

@@ -1,16 +1,15 @@
-//! Admission of sessions: a count a node and a count a logical server, each with a limit.
+//! Limits the number of sessions per node and per logical server.
 //!
-//! Promises: the counts never exceed their limits, not even for an instant, and every admitted session is
-//! given back exactly once, however it ends, because the [`Permit`] releases when it is dropped. A refusal
-//! changes nothing. One short mutex guards both counts, so that they are decided together: it is taken once
-//! when a session starts and once when it ends, never on the path of a query.
+//! The counts never exceed their limits. A [`Permit`] releases its session exactly once, on drop, and a
+//! refusal changes nothing. One mutex guards both counts; it is taken when a session starts and ends, never
+//! for a query.
 
 use quorate_model::ServerId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The sessions of one node: how many there are, and how many there may be.
+/// The session counts and limits of one node.
 #[derive(Debug)]
 pub struct Admission {
     max_node: u32,
@@ -26,7 +25,7 @@ struct Counts {
     servers: BTreeMap<ServerId, u32>,
 }
 
-/// One admitted session. Dropping it gives the place back.
+/// One admitted session, released on drop.
 #[derive(Debug)]
 #[must_use = "dropping a permit at once admits nobody"]
 pub struct Permit {
@@ -37,9 +36,9 @@ pub struct Permit {
 /// Which limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Scope {
-    /// The node's: every tenant's sessions together.
+    /// All sessions on the node.
     Node,
-    /// The logical server's on this node.
+    /// One logical server's sessions on the node.
     Server,
 }
 
@@ -59,12 +58,11 @@ impl fmt::Display for Scope {
 )]
 pub struct Full {
     pub scope: Scope,
-    /// Sessions; the limit that was reached.
     pub limit: u32,
 }
 
 impl Full {
-    /// `too_many_connections`, what Postgres itself says.
+    /// `too_many_connections`, as in PostgreSQL.
     pub const fn sqlstate(&self) -> &'static str {
         "53300"
     }
@@ -76,8 +74,8 @@ impl Admission {
         Arc::new(Admission { max_node, max_server, counts: Mutex::default() })
     }
 
-    /// Takes a place for a session of `server`, or says which limit forbids it. The server's own limit is
-    /// named first: it is the one that its owner can do something about.
+    /// Admits a session of `server`. The server's limit is checked first, because its owner can act on that
+    /// one.
     pub fn admit(self: &Arc<Self>, server: ServerId) -> Result<Permit, Full> {
         let mut counts = self.counts();
         let of_server = counts.servers.get(&server).copied().unwrap_or(0);
@@ -197,7 +195,6 @@ mod tests {
         assert_eq!(admission.in_use(), 0);
     }
 
-    /// Many threads, two tenants: nobody ever sees more than the limits, and in the end all places are free.
     #[test]
     fn threads_never_exceed_the_limits() {
         const NODE: u32 = 5;

@@ -1,8 +1,7 @@
-//! Who may come in, and how much of a node a tenant may use.
+//! Limits on a tenant's use of a node: concurrent sessions, login rate, and fair queueing for shared
+//! resources.
 //!
-//! Today three rules: how many sessions a node, and a logical server on that node, may hold at once, how fast those of
-//! a server may begin, and whose turn it is when several wait for the same. Later the engine throttling of DESIGN §7 lives beside them. Everything here decides without I/O, clock or randomness;
-//! the proxy asks and obeys.
+//! The decisions need no I/O, clock or randomness. The proxy enforces them.
 
 mod admission;
 mod logins;

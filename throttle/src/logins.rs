@@ -1,21 +1,20 @@
-//! How fast sessions of a logical server may begin.
+//! Limits the login rate of each logical server.
 //!
-//! A login costs a node a call to the primary and some HMACs, and the primary a new process; a client in a loop without a
-//! pause, or one that tries passwords, must not take that from everybody. The rate is kept by the time at which the next
-//! login would be due if all came evenly (GCRA, ITU-T I.371): one number a server, and none for a server that rests.
+//! A login costs a call to the primary, some HMACs and a new backend process. A client that reconnects in a
+//! loop or guesses passwords must not starve the others. The algorithm is GCRA (ITU-T I.371), which stores
+//! one theoretical arrival time per active server.
 
 use quorate_model::ServerId;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// What may come at once after a rest: so much time's worth.
+/// An idle server may use this much time's allowance at once.
 const BURST: Duration = Duration::from_secs(1);
 
-/// Servers that are remembered before those that rest are forgotten.
+/// Number of entries at which idle servers are evicted.
 const MAX_REMEMBERED: usize = 1024;
 
-/// The logins of one node.
 #[derive(Debug)]
 pub struct Logins {
     per_second: u32,
@@ -26,9 +25,9 @@ pub struct Logins {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("logins come too fast: the limit of {limit} a second of this logical server on this node is reached")]
 pub struct TooFast {
-    /// Logins a second.
+    /// Logins per second.
     pub limit: u32,
-    /// After this time one more is admitted.
+    /// Time until the next login is admitted.
     pub wait: Duration,
 }
 
@@ -40,14 +39,13 @@ impl TooFast {
 }
 
 impl Logins {
-    /// At most `per_second` of any one logical server, at least 1, and at once as many after a rest.
+    /// `per_second` (at least 1) is both the rate and the burst size of each logical server.
     pub fn new(per_second: u32) -> Logins {
         Logins { per_second: per_second.max(1), due: Mutex::default() }
     }
 
-    /// Counts a login of `server` at `now`, a time since any fixed moment. A refusal counts nothing.
+    /// Counts a login at `now`, measured from any fixed instant. Refused logins are not counted.
     pub fn admit(&self, server: ServerId, now: Duration) -> Result<(), TooFast> {
-        // Nothing that holds the lock can leave the map half changed.
         let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
         if due.len() >= MAX_REMEMBERED {
             due.retain(|_, at| *at > now);

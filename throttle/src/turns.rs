@@ -1,24 +1,25 @@
-//! Whose turn it is when tenants wait for the same thing: deficit round robin (Shreedhar and Varghese, SIGCOMM 1995).
+//! Fair queueing of tenants by deficit round robin (Shreedhar and Varghese, SIGCOMM 1995).
 //!
-//! What is shared out is time: a tenant's balance pays for how long it holds what it was given, so that one with long
-//! transactions gets fewer of them than one with short ones, and nobody gets more by asking more often. How long a turn
-//! takes is known only when it is over: what such turns took lately is charged first, and the difference afterwards.
+//! A tenant pays for the time that it holds the resource, so longer transactions mean fewer turns and asking
+//! more often gains nothing. A turn is charged its tenant's recent average when it begins, and the difference
+//! when it ends.
 
 use quorate_model::ServerId;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// What a tenant is given in each round, microseconds.
+/// Credit per tenant and round, in microseconds.
 const QUANTUM: i64 = 10_000;
-/// A longer turn is charged as this, microseconds: who held something for an hour is not shut out for one.
+/// Maximum charge per turn, in microseconds, so that an hour-long turn does not lock a tenant out for an
+/// hour.
 const MAX_CHARGE: i64 = 10_000_000;
-/// What a first turn is taken to last, microseconds.
+/// Estimate of a tenant's first turn, in microseconds.
 const FIRST_GUESS: i64 = 1_000;
 
-/// The tenants that wait, and what they may still use in this round.
+/// The waiting tenants and their balances.
 #[derive(Debug, Default)]
 pub struct Turns {
-    /// Those that wait; the first is served until its balance is used up.
+    /// Waiting tenants; the first is served until its balance is used up.
     ring: VecDeque<ServerId>,
     accounts: BTreeMap<ServerId, Account>,
 }
@@ -26,14 +27,14 @@ pub struct Turns {
 #[derive(Debug)]
 struct Account {
     balance: i64,
-    /// How long a turn takes, smoothed.
+    /// Moving average of a turn's duration.
     usual: i64,
-    /// Turns that were given and are not over.
+    /// Turns in progress.
     open: u32,
 }
 
 impl Turns {
-    /// Something of that tenant waits.
+    /// Marks the tenant as waiting.
     pub fn wait(&mut self, tenant: ServerId) {
         if !self.ring.contains(&tenant) {
             self.ring.push_back(tenant);
@@ -41,26 +42,26 @@ impl Turns {
         self.account(tenant);
     }
 
-    /// Nothing of that tenant waits any more: what it has not used is not kept for later.
+    /// Marks the tenant as no longer waiting. Its unused credit is forfeited.
     pub fn rest(&mut self, tenant: ServerId) {
         self.ring.retain(|waiting| *waiting != tenant);
         if let Some(account) = self.accounts.get_mut(&tenant) {
             account.balance = account.balance.min(0);
         }
         if self.ring.is_empty() {
-            // Nobody was kept from anything: debts are forgiven.
+            // Without contention, debts are cleared.
             self.accounts.retain(|_, account| account.open > 0);
             self.accounts.values_mut().for_each(|account| account.balance = 0);
         }
     }
 
-    /// Who is next, of those that wait and that can be served now.
+    /// Selects the next waiting tenant that can be served.
     pub fn next(&mut self, can_be_served: impl Fn(ServerId) -> bool) -> Option<ServerId> {
         let able: Vec<ServerId> = self.ring.iter().copied().filter(|tenant| can_be_served(*tenant)).collect();
         if let Some(tenant) = able.iter().find(|tenant| self.balance(**tenant) > 0) {
             return Some(*tenant);
         }
-        // As many rounds at once as it takes for one of them to have something.
+        // Skips as many rounds as one tenant needs to reach a positive balance.
         let rounds = able.iter().map(|tenant| -self.balance(*tenant) / QUANTUM + 1).min()?;
         for tenant in &able {
             self.account(*tenant).balance += rounds * QUANTUM;
@@ -68,7 +69,7 @@ impl Turns {
         able.into_iter().find(|tenant| self.balance(*tenant) > 0)
     }
 
-    /// A turn begins.
+    /// Starts a turn and charges its estimate.
     pub fn begin(&mut self, tenant: ServerId) {
         let account = self.account(tenant);
         account.open += 1;
@@ -76,7 +77,7 @@ impl Turns {
         self.charge(tenant, usual);
     }
 
-    /// It is over, and has taken so long.
+    /// Ends a turn and corrects the charge.
     pub fn end(&mut self, tenant: ServerId, took: Duration) {
         let took = i64::try_from(took.as_micros()).unwrap_or(MAX_CHARGE).clamp(1, MAX_CHARGE);
         let account = self.account(tenant);
@@ -122,7 +123,7 @@ mod tests {
     const B: ServerId = ServerId(2);
     const C: ServerId = ServerId(3);
 
-    /// Serves `turns` turns, one at a time, of tenants whose turns take so many milliseconds. How often each was served.
+    /// Serves `count` turns of the given milliseconds in sequence. Returns the turns per tenant.
     fn serve(turns: &mut Turns, of: &[(ServerId, u64)], count: usize) -> BTreeMap<ServerId, u64> {
         let mut served = BTreeMap::new();
         for _ in 0..count {

@@ -1,7 +1,7 @@
-//! Reads ahead of TLS: rustls asks the kernel for 4 KiB at a time, and a burst of the log or a large result would cost a
-//! system call for each. Here one call takes what is there, and rustls is served from memory.
+//! A read buffer below TLS. rustls reads 4 KiB at a time, which would cost many system calls for a burst of
+//! WAL or a large result.
 //!
-//! A buffer is held only while bytes are in it; buffers come from a pool of the thread.
+//! Buffers come from a per-thread pool and are held only while they contain data.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Two of the largest TLS records, and a little.
+/// Slightly more than two TLS records of maximum size.
 const BUFFER_BYTES: usize = 36 * 1024;
 /// Free buffers that a thread keeps.
 const MAX_POOLED: usize = 16;
@@ -34,7 +34,7 @@ fn give_back(buffer: Box<[u8]>) {
 
 pub(crate) struct ReadAhead {
     tcp: TcpStream,
-    /// `start..end` of it was received and not yet read; held while there is any.
+    /// Unread bytes are in `start..end`; `None` when there are none.
     buffer: Option<Box<[u8]>>,
     start: usize,
     end: usize,
@@ -45,7 +45,7 @@ impl ReadAhead {
         ReadAhead { tcp, buffer: None, start: 0, end: 0 }
     }
 
-    /// Lives on the runtime that this is called on, from now on.
+    /// Moves the socket to the current runtime.
     pub(crate) fn settle(&mut self) -> io::Result<()> {
         let socket = self.tcp.as_fd().try_clone_to_owned()?;
         self.tcp = TcpStream::from_std(socket.into())?;

@@ -1,5 +1,5 @@
-//! The cluster's own certificate authority: made once, by whoever sets a cluster up, and asked for one
-//! certificate a node. The daemon itself never needs the authority's key, only its certificate.
+//! The cluster's certificate authority, created once at setup. It issues one certificate per node. The daemon
+//! needs only the authority's certificate, never its key.
 
 use crate::identity::{CA_FILE, CERTIFICATE_FILE, IdentityError, KEY_FILE, node_name};
 use quorate_model::NodeId;
@@ -23,7 +23,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a new authority: `ca.pem` and `ca.key` (0600) in `dir`. Never overwrites one.
+    /// Creates `ca.pem` and `ca.key` (0600) in `dir`. Never overwrites them.
     pub fn create(dir: &Path) -> Result<Self> {
         make_dir(dir)?;
         let key = KeyPair::generate()?;
@@ -32,7 +32,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?;
-        // The key first: a certificate without its key would be an authority that can never sign.
+        // The key is written first: a certificate without it could never sign.
         write(dir, CA_KEY_FILE, key.serialize_pem().as_bytes(), Secrecy::Secret)?;
         let pem = certificate.pem();
         write(dir, CA_FILE, pem.as_bytes(), Secrecy::Public)?;
@@ -47,8 +47,7 @@ impl Authority {
         Ok(Authority { issuer, pem })
     }
 
-    /// Gives a node its identity: `ca.pem`, `node.pem` and `node.key` (0600) in `dir`, replacing an older
-    /// one.
+    /// Writes a node's `ca.pem`, `node.pem` and `node.key` (0600) to `dir`, replacing existing files.
     pub fn issue(&self, node: NodeId, dir: &Path) -> Result<()> {
         make_dir(dir)?;
         let key = KeyPair::generate()?;

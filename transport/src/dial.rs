@@ -1,4 +1,4 @@
-//! Opening a connection to another node, up to the point where both sides have agreed what it is for.
+//! Opens a connection to another node: TCP, TLS and the preface.
 
 use crate::ahead::ReadAhead;
 use crate::frame::{read_frame, write_frame};
@@ -12,19 +12,18 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 
-/// The longest text with which the other side refuses a connection.
+/// Maximum length of a refusal's text.
 pub(crate) const MAX_REPLY_BYTES: usize = 4 * 1024;
 
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_PROBES: u32 = 3;
-/// How long calls, and what streams that share a connection say, may stay unacknowledged by the other machine's TCP before the connection counts as broken.
-/// Without it a connection that outlived a partition waits for a retransmission that may be tens of seconds
-/// away.
+/// `TCP_USER_TIMEOUT` of multiplexed connections. Without it, a connection that outlives a partition may wait
+/// tens of seconds for its next retransmission.
 const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
 
-/// Connects, proves both sides, says what the connection is for, and waits until the other side has agreed.
-/// The caller bounds the time.
+/// Connects, authenticates both sides, sends the preface and waits for its acceptance. The caller sets the
+/// timeout.
 pub(crate) async fn dial(
     identity: &Identity,
     node: NodeId,
@@ -51,7 +50,7 @@ pub(crate) async fn dial(
     Err(CallError::Refused(Fault(String::from_utf8_lossy(&reply).into_owned())))
 }
 
-/// Socket options of both ends of a connection. `is_shared`: it is read at any time, whatever becomes of a call or stream.
+/// Sets socket options at either end. `is_shared`: the connection is multiplexed, so its peer always reads.
 pub(crate) fn tune(tcp: &TcpStream, is_shared: bool) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     let socket = SockRef::from(tcp);

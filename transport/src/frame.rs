@@ -7,15 +7,15 @@ use serde::de::DeserializeOwned;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The largest frame, its length prefix not counted: a chunk of a snapshot of the map fits many times over.
+/// Maximum size of a frame's body; many times a chunk of a map snapshot.
 pub const MAX_FRAME_BYTES: usize = 64 * 1024 * 1024;
-/// Memory set aside for a frame before its bytes have arrived, so that a length alone costs nothing.
+/// Limit of the allocation made before a frame's bytes arrive, so that a length prefix alone costs little.
 const FIRST_ALLOCATION_BYTES: usize = 64 * 1024;
 
 /// Encodes a value with postcard.
 ///
-/// Postcard refuses only values that cannot say their length; no message of this project is of that kind, and
-/// the empty body that would be sent instead is refused by [`decode`] at the other side.
+/// Postcard fails only on sequences of unknown length, which no message contains. The result would then be
+/// empty, and the receiver's [`decode`] would reject it.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
     match postcard::to_stdvec(value) {
         Ok(bytes) => Bytes::from(bytes),
@@ -31,8 +31,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
     postcard::from_bytes(bytes).map_err(|error| Fault(format!("the message cannot be decoded: {error}")))
 }
 
-/// Reads one frame and nothing beyond it, so that raw bytes may follow. A clean end before the first byte is
-/// `UnexpectedEof`, as any other.
+/// Reads exactly one frame, so that raw bytes may follow. EOF is `UnexpectedEof` even before the first byte.
 pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin), limit: usize) -> io::Result<Bytes> {
     let length = stream.read_u32().await? as usize;
     if length > limit {

@@ -1,4 +1,4 @@
-//! What a node offers to others, and how asking can fail.
+//! The traits by which a node serves calls and streams.
 
 use crate::PeerStream;
 use async_trait::async_trait;
@@ -7,19 +7,19 @@ use quorate_model::NodeId;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Who answers a call. The numbers are on the wire.
+/// The recipient of a call. The numbers are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Service {
     /// Raft's own messages, between the nodes of the partition map.
     Raft = 1,
-    /// Questions to the map's leader: proposals, read barriers.
+    /// Requests to the map's leader: proposals, read barriers.
     Map = 2,
     /// Orders of a coordinator to the agents of replicas.
     Agent = 3,
     /// Between proxies: cancel requests.
     Proxy = 4,
-    /// What an operator asks of another node.
+    /// Admin requests to another node.
     Admin = 5,
 }
 
@@ -32,13 +32,13 @@ impl Service {
     }
 }
 
-/// What a raw stream is for. The numbers are on the wire.
+/// The purpose of a stream. The numbers are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum StreamKind {
-    /// Replication: a walreceiver here, a walsender there.
+    /// Replication between a walreceiver and a walsender.
     Tunnel = 1,
-    /// A client's session, from the node it entered to the gate of its database's primary.
+    /// A client session, from its entry node to the primary's gate.
     Gate = 2,
 }
 
@@ -50,21 +50,21 @@ impl StreamKind {
     }
 }
 
-/// Answers the calls of one service. `from` is proven by the caller's certificate.
+/// Answers the calls of one service. `from` is authenticated by the caller's certificate.
 ///
-/// A call runs in a task of its own and to its end, even if the caller has given up.
+/// Each call runs to completion in its own task, even if the caller has given up.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
     async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, Fault>;
 }
 
-/// Takes the raw streams of one kind, each in a task of its own. `from` is proven by the peer's certificate.
+/// Serves the streams of one kind, each in its own task. `from` is authenticated by the peer's certificate.
 #[async_trait]
 pub trait StreamHandler: Send + Sync + 'static {
     async fn accept(&self, from: NodeId, hello: Bytes, stream: PeerStream);
 }
 
-/// A handler's refusal, sent back to the caller. Safe to show.
+/// A handler's error, returned to the caller. Safe to show to users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{0}")]
 pub struct Fault(pub String);
@@ -75,7 +75,7 @@ impl Fault {
     }
 }
 
-/// Why there is no answer.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// No connection, or it broke before the answer: the call may or may not have been carried out.
@@ -87,7 +87,7 @@ pub enum CallError {
     /// The deadline passed: the call may or may not have been carried out.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
-    /// The request is larger than a frame may be; nothing was sent.
+    /// The request exceeds the frame limit; nothing was sent.
     #[error("a message of {0} bytes is larger than is allowed")]
     TooLarge(usize),
 }

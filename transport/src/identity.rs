@@ -1,4 +1,4 @@
-//! Who a node is: its certificate, its key, and the authority that it believes.
+//! A node's certificate, key and trusted authority.
 
 use quorate_model::{ClusterId, NodeId};
 use rustls::crypto::CryptoProvider;
@@ -25,28 +25,26 @@ pub(crate) fn node_name(node: NodeId) -> String {
 /// The inverse of [`node_name`].
 fn node_named(name: &str) -> Option<NodeId> {
     let id = name.strip_suffix(DOMAIN)?.strip_suffix('.')?.strip_prefix('n')?.parse().ok().map(NodeId)?;
-    // One spelling only: `n007` is nobody.
+    // Rejects other spellings, such as `n007`.
     (node_name(id) == name).then_some(id)
 }
 
-/// Between nodes, all of one release, one cipher is enough: the cheapest that is safe, since every commit passes it
-/// several times.
+/// Nodes talk only to each other, so one cipher suite is enough. It is the cheapest safe one, since every
+/// commit passes through it several times.
 fn provider() -> CryptoProvider {
     let cipher_suites = vec![rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256];
     CryptoProvider { cipher_suites, ..rustls::crypto::aws_lc_rs::default_provider() }
 }
 
-/// What a node proves itself with and checks others by. Both directions are TLS 1.3, both sides show a
-/// certificate.
+/// A node's client and server configuration for mutual TLS 1.3.
 pub struct Identity {
     node: NodeId,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
-    /// The cluster that the node belongs to, once it knows.
+    /// The node's cluster, once known.
     cluster: OnceLock<ClusterId>,
 }
 
-/// Why there is no usable identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("{path}: {source}")]
@@ -113,7 +111,7 @@ impl Identity {
         self.cluster.get().copied()
     }
 
-    /// True the first time.
+    /// Sets the cluster. Returns false if it was already set.
     pub(crate) fn join(&self, cluster: ClusterId) -> bool {
         self.cluster.set(cluster).is_ok()
     }
@@ -127,7 +125,7 @@ impl Identity {
     }
 }
 
-/// What the certificate of `node` must be valid for.
+/// The name that the certificate of `node` must carry.
 pub(crate) fn server_name(node: NodeId) -> Option<ServerName<'static>> {
     ServerName::try_from(node_name(node)).ok()
 }
@@ -140,7 +138,7 @@ pub(crate) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
         GeneralName::DNSName(name) => node_named(name),
         _ => None,
     });
-    // A certificate of two nodes would let one speak for the other.
+    // A certificate for two nodes would let one impersonate the other.
     match (nodes.next(), nodes.next()) {
         (Some(node), None) => Some(node),
         _ => None,

@@ -1,15 +1,12 @@
-//! Everything that nodes say to each other over TCP: one port a node, mutual TLS, calls and raw streams.
+//! TCP transport between nodes: one port per node, mutual TLS, calls and byte streams.
 //!
-//! Why a layer of its own: the map, the agents, the proxy and the operator's commands all need "ask that
-//! node, with a deadline" or "a private byte stream to that node", and all need the same answer to "who is
-//! speaking?". The answer is the certificate: its subject alternative name `n<ID>.quorate`, signed by the
-//! cluster's own authority. A node is never believed to be another one because of an address or of anything
-//! it says.
+//! The map, the agents, the proxy and admin statements all need calls with a deadline or private streams, and
+//! an authenticated peer. A peer is identified only by the subject alternative name `n<ID>.quorate` in a
+//! certificate signed by the cluster's authority, never by its address or its messages.
 //!
-//! What it promises: a call ends, with an answer or an error, within its deadline; calls that wait on a
-//! connection that breaks fail at once, not at their deadline; every frame, queue and number of connections
-//! has a limit. What it never does: retry a call (the caller knows whether that is safe), or judge whether a
-//! node is alive ([`Peers::on_lost`] is a hint, the ring decides).
+//! A call ends within its deadline, and at once if its connection breaks. Frames, queues and connections are
+//! bounded. The transport never retries a call, since only the caller knows whether that is safe. Nor does it
+//! detect node failures: [`Peers::on_lost`] is a hint for the ring.
 //!
 //! ```text
 //! connection := preface frame, reply frame, then

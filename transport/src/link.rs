@@ -11,8 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// Calls that one node may have open at another at a time; further ones wait their turn, within their
-/// deadline.
+/// Concurrent calls from one node to another. Further calls wait, within their deadline.
 pub const MAX_CALLS_IN_FLIGHT: usize = 1024;
 /// Calls that wait to be written.
 const WRITE_QUEUE_CALLS: usize = 256;
@@ -44,13 +43,13 @@ impl Pending {
         locked(&self.0).is_none()
     }
 
-    /// Drops every reply, which is how the callers learn of it.
+    /// Drops all senders, which fails the waiting calls.
     fn fail_all(&self) {
         drop(locked(&self.0).take());
     }
 }
 
-/// Forgets a call whose caller has gone, and fails all of them when the driver ends, however it ends.
+/// Removes a call whose caller has gone.
 struct ForgetOnDrop<'a>(&'a Pending, u64);
 
 impl Drop for ForgetOnDrop<'_> {
@@ -73,9 +72,9 @@ struct Outgoing {
     body: Bytes,
 }
 
-/// How a connection came to its end.
+/// Why a connection ended.
 pub(crate) enum End {
-    /// Nobody wants to call through it any more.
+    /// All handles were dropped.
     Dropped,
     Broken(io::Error),
 }
@@ -88,8 +87,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// A link over an established connection, and the future that moves its bytes; the link works while that
-    /// runs.
+    /// Wraps an established connection. The caller must run the returned future, which does the I/O.
     pub(crate) fn new<S>(stream: S) -> (Arc<Link>, impl Future<Output = End> + Send)
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
@@ -113,7 +111,7 @@ impl Link {
         self.pending.is_broken()
     }
 
-    /// Asks and waits; the caller bounds the time by dropping this.
+    /// Sends a call and waits for its response. The caller sets the timeout.
     pub(crate) async fn call(&self, service: Service, body: Bytes) -> Result<Bytes, CallError> {
         let _turn = self.turns.acquire().await.map_err(|_| broken())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
@@ -141,7 +139,7 @@ async fn read_answers(reader: impl AsyncRead + Unpin, pending: &Pending) -> End 
         let Some(answer) = Answer::decode(frame) else {
             return End::Broken(io::Error::new(io::ErrorKind::InvalidData, "not an answer"));
         };
-        // Without a reply the caller has given up.
+        // The entry is missing if the caller has given up.
         if let Some(reply) = pending.take(answer.id) {
             let _ = reply.send(answer.result.map_err(Fault));
         }
@@ -153,7 +151,7 @@ async fn write_calls(writer: impl AsyncWrite + Unpin, mut calls: mpsc::Receiver<
     loop {
         let Some(first) = calls.recv().await else { return End::Dropped };
         let mut next = Some(first);
-        // Everything that is there already goes out together.
+        // All queued calls share one flush.
         while let Some(Outgoing { id, service, body }) = next {
             if let Err(error) = put_frame(&mut writer, &Call::head(id, service), &body).await {
                 return End::Broken(error);

@@ -1,10 +1,9 @@
-//! A stream to a process of this machine, woken only by what it waits for.
+//! A Unix stream that avoids needless wake-ups.
 //!
-//! Why not tokio's own `UnixStream`: it asks the kernel for readable and writable at once. A Unix socket becomes
-//! writable anew whenever the other side has read something (Linux, `net/unix/af_unix.c`, `unix_write_space`), so every
-//! message that Postgres takes would wake its relay once for nothing, in the middle of the query or commit that is being
-//! waited for. TCP tells of it only after a write had to wait. Here too: writable is asked for only then. And where
-//! nothing that comes is worth a wake-up for a while, the stream can be muted.
+//! Tokio's `UnixStream` registers for both readable and writable events. A Unix socket signals writable
+//! whenever its peer reads (Linux, `unix_write_space` in `net/unix/af_unix.c`), so each message that
+//! PostgreSQL consumes would wake the relay in the middle of a query or commit. This stream registers for
+//! writable only after a write would block, which is when TCP signals it. Readable events can be muted too.
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
@@ -17,16 +16,16 @@ use std::task::{Context, Poll, ready};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
-/// After so many writes in a row that did not have to wait, the kernel is not asked any more: bulk data would make it
-/// come and go with every message.
+/// Consecutive unblocked writes after which the writable interest is dropped. Dropping it sooner would make
+/// bulk transfers register again for every message.
 const CALM_WRITES: u32 = 64;
 
-/// A connected Unix socket; of the runtime in which it was made.
+/// A connected Unix socket, bound to the runtime that created it.
 #[derive(Debug)]
 pub struct LocalStream {
-    /// What comes on `stream` wakes whoever reads; `None`: it is muted. Above `stream`, so that it is dropped first.
+    /// `None` while muted. Declared before `stream`, so that it is dropped first.
     readable: Option<AsyncFd<RawFd>>,
-    /// The same socket by another descriptor, while writes have to wait: epoll knows an interest by its descriptor.
+    /// A duplicate descriptor, held while writes block, because epoll keeps one registration per descriptor.
     writable: Option<AsyncFd<UnixStream>>,
     calm_writes: u32,
     stream: UnixStream,
@@ -52,39 +51,38 @@ impl LocalStream {
         Ok(LocalStream { readable, writable: None, calm_writes: 0, stream })
     }
 
-    /// The same, of the runtime that this is called in.
+    /// Moves the stream to the current runtime.
     pub fn moved(self) -> io::Result<LocalStream> {
         let LocalStream { readable, stream, .. } = self;
         drop(readable);
         LocalStream::listening(stream)
     }
 
-    /// What comes wakes nobody until it is read from again, the other side's end neither. Nothing that comes is lost.
+    /// Suppresses wake-ups, even for EOF, until the next read. No data is lost.
     pub fn mute(&mut self) {
         self.readable = None;
     }
 
-    /// Whether there is nothing to be read, not even an end. Asked of the kernel.
+    /// Whether the kernel has neither data nor EOF to deliver.
     pub fn is_silent(&self) -> bool {
         is_silent(&self.stream)
     }
 }
 
-/// Whether there is nothing to be read from a socket, not even an end. Asked of the kernel.
+/// Whether the kernel has neither data nor EOF to deliver on `socket`.
 pub fn is_silent(socket: impl AsFd) -> bool {
     let peeked = recv(socket, &mut [0u8; 1][..], RecvFlags::PEEK | RecvFlags::DONTWAIT);
     matches!(peeked, Err(Errno::WOULDBLOCK))
 }
 
 fn listen(stream: &UnixStream) -> io::Result<AsyncFd<RawFd>> {
-    // SAFETY: a LocalStream never replaces its `stream`, and drops what listens to it before it.
+    // SAFETY: a LocalStream never replaces its `stream` and drops the registration first.
     unsafe { AsyncFd::register_with_interest(stream.as_raw_fd(), Interest::READABLE) }
         .map_err(io::Error::from)
 }
 
 fn watch_writable(stream: UnixStream) -> io::Result<AsyncFd<UnixStream>> {
-    // SAFETY: a UnixStream owns its descriptor, which is open and the same until it is dropped, and here it is never taken
-    // out of the AsyncFd nor replaced.
+    // SAFETY: the UnixStream owns its descriptor and is never replaced or taken out of the AsyncFd.
     unsafe { AsyncFd::register_with_interest(stream, Interest::WRITABLE) }.map_err(io::Error::from)
 }
 
@@ -93,7 +91,7 @@ impl AsyncRead for LocalStream {
         let LocalStream { readable, stream, .. } = self.get_mut();
         let readable = match readable {
             Some(readable) => readable,
-            // Registering tells of what has come meanwhile.
+            // Registering reports data that arrived while muted.
             None => readable.insert(listen(stream)?),
         };
         loop {
@@ -101,8 +99,8 @@ impl AsyncRead for LocalStream {
             let free = buf.initialize_unfilled();
             match (&*stream).read(free) {
                 Ok(read) => {
-                    // Less than there was room for: the socket is empty, and the kernel tells of what comes (epoll(7), on
-                    // edges). Saves the read that would only find that out.
+                    // A short read has emptied the socket, and new data raises a new edge (epoll(7)). This
+                    // saves a read that would block.
                     if 0 < read && read < free.len() {
                         ready.clear_ready();
                     }
@@ -134,13 +132,12 @@ impl AsyncWrite for LocalStream {
             }
             self.calm_writes = 0;
             if self.writable.is_none() {
-                // Asked for after the write failed: an edge between the two is not missed, because registering tells of
-                // the state that is.
+                // No edge since the failed write is missed, because registering reports the current state.
                 self.writable = Some(watch_writable(self.stream.try_clone()?)?);
             }
             let Some(writable) = &self.writable else { continue };
             let mut ready = ready!(writable.poll_write_ready(cx))?;
-            // It may say so of a moment before the write that failed; then the next one fails again and waits.
+            // The readiness may predate the failed write; the next write then fails and waits again.
             ready.clear_ready();
         }
     }
@@ -192,7 +189,7 @@ mod tests {
         assert!(near.writable.is_some(), "it had to wait");
     }
 
-    /// What this process asks of the kernel by any epoll for `socket`, by whatever descriptor (proc(5), fdinfo).
+    /// This process's epoll interests in `socket`, through any descriptor (proc(5), fdinfo).
     fn asked_of(socket: &UnixStream) -> Vec<u32> {
         // An epoll has several descriptors.
         let inode = std::fs::metadata(format!("/proc/self/fd/{}", socket.as_raw_fd())).unwrap().ino();
@@ -232,7 +229,7 @@ mod tests {
             near.write_all(b"question").await.unwrap();
         }
         assert_eq!(asked_of(&near.stream), [READABLE]);
-        // What it replaces, and the reason for it.
+        // Tokio's stream, for comparison.
         assert_eq!(asked_of(&far.into_std().unwrap()), [0; 0], "this sees what is watched now");
         let (plain, _far) = tokio::net::UnixStream::pair().unwrap();
         let same = plain.as_fd().try_clone_to_owned().unwrap().into();
@@ -252,7 +249,7 @@ mod tests {
             assert_eq!((&word[..read], asked_of(&near.stream)), (said, vec![READABLE]));
         }
         near.mute();
-        // Not what comes by then alone: it is listened to again.
+        // Reading unmutes the stream, so later data wakes it.
         let (read, _) = tokio::join!(near.read(&mut word), async {
             tokio::task::yield_now().await;
             far.write_all(b"third").await

@@ -1,4 +1,4 @@
-//! The bytes of a connection's preface and of calls. Pure.
+//! Encoding of the connection preface, requests and responses.
 //!
 //! ```text
 //! preface := version u8 (1), purpose u8 (0: rpc, 255: many streams, else the kind of stream), hello bytes
@@ -13,9 +13,9 @@ use bytes::{Buf, Bytes};
 use quorate_model::ClusterId;
 
 pub(crate) const VERSION: u8 = 1;
-/// The largest preface: what a stream's opener says of it.
+/// Maximum size of a preface, including a stream's hello.
 pub(crate) const MAX_PREFACE_BYTES: usize = 64 * 1024;
-/// Bytes of a frame around a call's body.
+/// Size of a request's header.
 pub(crate) const CALL_HEAD_BYTES: usize = 10;
 
 const PURPOSE_RPC: u8 = 0;
@@ -27,7 +27,7 @@ const TAG_FAULT: u8 = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Preface {
     Rpc(Option<ClusterId>),
-    /// Many streams, each of which says by itself what it is for.
+    /// Multiplexed streams, each of which declares its own kind.
     Streams(Option<ClusterId>),
     Stream(StreamKind, Bytes),
 }
@@ -45,7 +45,7 @@ impl Preface {
         }
     }
 
-    /// The cluster that the other side says it belongs to.
+    /// The cluster that the sender claims to belong to.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         match self {
             Preface::Rpc(cluster) | Preface::Streams(cluster) => *cluster,
@@ -72,7 +72,6 @@ impl Preface {
     }
 }
 
-/// A call as it arrives.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Call {
     pub(crate) id: u64,
@@ -100,11 +99,10 @@ impl Call {
     }
 }
 
-/// An answer as it arrives.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) id: u64,
-    /// A fault's text is in `Err`.
+    /// `Err` holds the handler's error text.
     pub(crate) result: Result<Bytes, String>,
 }
 

@@ -1,4 +1,4 @@
-//! What the control plane needs of the transport, as a trait: the daemon's is [`Peers`], a simulation has its own.
+//! The transport as the control plane sees it, implemented by [`Peers`] and by the simulator.
 
 use crate::{CallError, Handler, Peers, Service};
 use async_trait::async_trait;
@@ -8,15 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
 
-/// Calls between nodes, with the promises of [`Peers`]: a call ends within its deadline; after `Unreachable` and
-/// `Timeout` it may or may not have been carried out, then or later. Raw streams are not among them: those who move
-/// bytes use [`Peers`] itself, without a table of functions in between.
+/// Calls between nodes. A call ends within its deadline. After `Unreachable` or `Timeout` it may have been
+/// executed, or may still be. Streams use [`Peers`] directly, which avoids dynamic dispatch.
 #[async_trait]
 pub trait PeerNetwork: Send + Sync + 'static {
     fn me(&self) -> NodeId;
     /// Every node whose address is known.
     fn nodes(&self) -> Vec<NodeId>;
-    /// Asks a node, this one included.
+    /// Calls a node, which may be this one.
     async fn call(
         &self,
         to: NodeId,
@@ -24,11 +23,11 @@ pub trait PeerNetwork: Send + Sync + 'static {
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError>;
-    /// From now on `handler` answers the calls of `service`.
+    /// Installs the handler of `service`.
     fn register(&self, service: Service, handler: Arc<dyn Handler>);
-    /// Tells of nodes whose connection broke: a hint.
+    /// Reports nodes whose connection broke, as a hint.
     fn on_lost(&self) -> broadcast::Receiver<NodeId>;
-    /// This node belongs to that cluster: it hears nobody of another.
+    /// Sets this node's cluster. Nodes of other clusters are then refused.
     fn join(&self, _cluster: ClusterId) {}
 }
 

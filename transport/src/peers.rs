@@ -1,4 +1,4 @@
-//! A node's door to all others.
+//! A node's connections to all other nodes.
 
 use crate::dial::dial;
 use crate::frame::MAX_FRAME_BYTES;
@@ -22,7 +22,7 @@ use tokio::sync::broadcast;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Losses that a slow listener of [`Peers::on_lost`] may lag behind before it misses some.
+/// Events that a subscriber of [`Peers::on_lost`] may lag behind before it misses some.
 const LOST_QUEUE: usize = 256;
 
 pub struct Peers {
@@ -34,12 +34,12 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Connects to nobody yet. Must be called on a runtime: calls are carried out there, whoever makes them.
+    /// Connects lazily. All calls run on the current runtime, whichever thread makes them.
     pub fn new(identity: Arc<Identity>, addresses: BTreeMap<NodeId, String>) -> Arc<Peers> {
         Peers::with_streams(identity, addresses, Handle::current())
     }
 
-    /// As [`Peers::new`], and streams that other nodes open live on `streams`.
+    /// Like [`Peers::new`], but serves incoming streams on the runtime `streams`.
     pub fn with_streams(
         identity: Arc<Identity>,
         addresses: BTreeMap<NodeId, String>,
@@ -60,8 +60,7 @@ impl Peers {
         self.around.identity.node()
     }
 
-    /// This node belongs to that cluster, and says so to everybody that it connects to from now on. It refuses whoever says
-    /// that he belongs to another.
+    /// Sets this node's cluster. New connections announce it, and nodes that announce another are refused.
     pub fn join(&self, cluster: ClusterId) {
         if self.around.identity.join(cluster) {
             for slot in locked(&self.slots).values() {
@@ -70,7 +69,7 @@ impl Peers {
         }
     }
 
-    /// Adds a node, or moves it.
+    /// Adds a node or changes its address.
     pub fn set_address(&self, node: NodeId, address: String) {
         let mut slots = locked(&self.slots);
         match slots.get(&node) {
@@ -87,7 +86,7 @@ impl Peers {
         locked(&self.slots).keys().copied().collect()
     }
 
-    /// Asks a node, this one included, and waits for its answer up to `deadline`.
+    /// Calls a node, which may be this one, and waits up to `deadline` for the response.
     ///
     /// After `Unreachable` and `Timeout` the call may or may not have been carried out. While a node cannot
     /// be reached, calls fail at once between attempts to connect.
@@ -110,12 +109,12 @@ impl Peers {
         timeout(deadline, asking).await.unwrap_or(Err(CallError::Timeout(deadline)))
     }
 
-    /// Where streams from other nodes live, and whoever opens some that must not wait for calls.
+    /// The runtime for incoming streams, and for outgoing ones that calls must not delay.
     pub fn streams(&self) -> &Handle {
         &self.around.streams
     }
 
-    /// Opens a raw stream on a connection of its own, which lives on the caller's runtime.
+    /// Opens a stream on a dedicated connection, bound to the caller's runtime.
     pub async fn open(
         &self,
         to: NodeId,
@@ -129,8 +128,8 @@ impl Peers {
         timeout(deadline, dialing).await.unwrap_or(Err(CallError::Timeout(deadline))).map(PeerStream::own)
     }
 
-    /// As [`Peers::open`], on the connection that all such streams of the calling thread to that node share. The other side
-    /// has not agreed yet: if it does not take the stream, the first read fails.
+    /// Opens a stream on this thread's shared connection to the node. Does not wait for the peer: if it
+    /// refuses the stream, the first read fails.
     pub async fn open_shared(
         &self,
         to: NodeId,
@@ -143,28 +142,27 @@ impl Peers {
         timeout(deadline, opening).await.unwrap_or(Err(CallError::Timeout(deadline))).map(PeerStream::shared)
     }
 
-    /// The node did not answer on a shared stream in time: the next one is opened on another connection. Streams that
-    /// there are go on.
+    /// Makes new shared streams to an unresponsive node use a new connection. Existing streams continue.
     pub fn give_up_shared(&self, node: NodeId) {
         self.places.give_up(node);
     }
 
-    /// Tells of nodes whose connection for calls broke, in either direction: a hint for a failure detector.
+    /// Reports nodes whose incoming or outgoing RPC connection broke, as a hint for failure detection.
     pub fn on_lost(&self) -> broadcast::Receiver<NodeId> {
         self.around.lost.subscribe()
     }
 
-    /// From now on `handler` answers the calls of `service`.
+    /// Installs the handler of `service`.
     pub fn register(&self, service: Service, handler: Arc<dyn Handler>) {
         locked(&self.handlers).insert(service, handler);
     }
 
-    /// From now on `handler` takes the streams of that kind.
+    /// Installs the handler for streams of `kind`.
     pub fn register_stream(&self, kind: StreamKind, handler: Arc<dyn StreamHandler>) {
         locked(&self.stream_handlers).insert(kind, handler);
     }
 
-    /// Serves other nodes until `stop`; then every connection that came in is closed.
+    /// Serves other nodes until `stop`, then closes all incoming connections.
     pub async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
         server::serve(self, listener, stop).await;
     }
@@ -174,11 +172,11 @@ impl Peers {
     }
 
     pub(crate) fn tell_lost(&self, node: NodeId) {
-        // Nobody listening is fine.
+        // There may be no subscriber.
         let _ = self.around.lost.send(node);
     }
 
-    /// A connection came in from there: the next call may connect at once.
+    /// Lets the next call connect at once, because the node has just connected to this one.
     pub(crate) fn heard_of(&self, node: NodeId) {
         if let Ok(slot) = self.slot(node) {
             slot.forget_failures();
@@ -189,7 +187,7 @@ impl Peers {
         locked(&self.stream_handlers).get(&kind).cloned()
     }
 
-    /// Carries out a call here. A handler that panics is a fault, not silence.
+    /// Executes a call locally. A handler's panic becomes an error response.
     pub(crate) fn dispatch(
         &self,
         from: NodeId,
@@ -206,7 +204,7 @@ impl Peers {
         }
     }
 
-    /// As remote calls do, one to this node runs to its end even if the caller gives up.
+    /// Like a remote call, a local one runs to completion even if the caller gives up.
     async fn call_self(&self, service: Service, body: Bytes) -> Result<Bytes, CallError> {
         let call = self.around.runtime.spawn(self.dispatch(self.me(), Some(service), body));
         match call.await {
@@ -215,7 +213,7 @@ impl Peers {
         }
     }
 
-    /// Where a stream with that hello goes.
+    /// Checks the hello's size and returns the node's address.
     fn address_for(&self, to: NodeId, hello: &Bytes) -> Result<String, CallError> {
         if hello.len() + 2 > MAX_PREFACE_BYTES {
             return Err(CallError::TooLarge(hello.len()));

@@ -1,4 +1,4 @@
-//! The answering end of connections.
+//! Accepts and serves connections from other nodes.
 
 use crate::ahead::ReadAhead;
 use crate::dial::tune;
@@ -21,10 +21,9 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsStream};
 use tokio_util::sync::CancellationToken;
 
-/// Connections that a node has taken from others at a time: a few for calls, one a tunnel, one a remote
-/// session.
+/// Limit of concurrent incoming connections of all kinds.
 pub const MAX_CONNECTIONS: usize = 65_536;
-/// A stranger has this long to prove who it is and to say what it wants.
+/// Time allowed for the TLS handshake and the preface.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failure to accept, which is mostly a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -32,7 +31,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Accepts until `stop`.
 pub(crate) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: CancellationToken) {
     let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    // Dropped at the end, which closes what is still open.
+    // Dropping the set closes the remaining connections.
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -78,7 +77,7 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
         }
         preface => {
             let serving = Arc::clone(peers);
-            // Ends with this task, as does everything that is served.
+            // The set aborts the spawned task when this one ends.
             let mut there = JoinSet::new();
             there.spawn_on(
                 async move {
@@ -104,7 +103,7 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
     }
 }
 
-/// Learns who is there and what it wants, and says whether it may.
+/// Authenticates the peer, reads its preface, and accepts or refuses it.
 async fn welcome(peers: &Peers, tcp: TcpStream) -> io::Result<(NodeId, Preface, TlsStream<ReadAhead>)> {
     tune(&tcp, false)?;
     let tls = TlsAcceptor::from(peers.identity().server()).accept(ReadAhead::new(tcp)).await?;
@@ -137,31 +136,31 @@ async fn welcome(peers: &Peers, tcp: TcpStream) -> io::Result<(NodeId, Preface, 
     }
 }
 
-/// Who does not know yet where it belongs is heard: that is how it learns it.
+/// A node that does not know its cluster yet is accepted, so that it can learn it.
 fn is_of_another(theirs: Option<ClusterId>, ours: Option<ClusterId>) -> bool {
     matches!((theirs, ours), (Some(theirs), Some(ours)) if theirs != ours)
 }
 
 type Outcome = (u64, Result<Bytes, Fault>);
 
-/// Serves the streams of a connection until it ends, and says how it did.
+/// Serves multiplexed streams and returns the error that ended the connection.
 async fn serve_streams(peers: &Arc<Peers>, from: NodeId, stream: TlsStream<ReadAhead>) -> io::Error {
     if let Err(error) = tune(stream.get_ref().0.tcp(), true) {
         return error;
     }
     let connection = Connection::new(stream);
     let (opened, mut to_serve) = mpsc::channel::<Opened>(MAX_STREAMS);
-    // There is room for as many as a connection has.
+    // The channel has room for all streams of a connection.
     let mut accept = move |stream| drop(opened.try_send(stream));
     let serving = async {
-        // Dropped at the end of the connection, which is theirs as well.
+        // Dropped with the connection, which aborts the handlers.
         let mut streams = JoinSet::new();
         loop {
             tokio::select! {
                 Some(_) = streams.join_next() => {}
                 Some(Opened { kind, hello, stream }) = to_serve.recv() => {
                     let handler = StreamKind::from_wire(kind).and_then(|kind| peers.stream_handler(kind));
-                    // A stream that nobody takes is reset.
+                    // Dropping a stream without a handler resets it.
                     if let Some(handler) = handler {
                         streams.spawn(async move {
                             handler.accept(from, hello, PeerStream::shared(stream)).await;
@@ -178,7 +177,7 @@ async fn serve_streams(peers: &Arc<Peers>, from: NodeId, stream: TlsStream<ReadA
     }
 }
 
-/// Answers calls until the connection ends, and says how it did.
+/// Serves calls and returns the error that ended the connection.
 async fn serve_calls(peers: &Arc<Peers>, from: NodeId, stream: TlsStream<ReadAhead>) -> io::Error {
     if let Err(error) = tune(stream.get_ref().0.tcp(), true) {
         return error;
@@ -217,8 +216,7 @@ async fn read_calls(
             continue;
         };
         let call = peers.dispatch(from, service, body);
-        // Not in the connection's own set: what was begun for a caller is finished even if the connection
-        // breaks.
+        // Detached, so that the call completes even if the connection breaks.
         tokio::spawn(async move {
             let outcome = call.await;
             // A connection that ended meanwhile needs no answer.

@@ -1,4 +1,4 @@
-//! The link to one other node: made when it is first needed, made again after it broke, at a bounded rate.
+//! The link to one node: connects on demand and reconnects with backoff.
 
 use crate::CallError;
 use crate::dial::dial;
@@ -31,12 +31,12 @@ enum State {
     Up(Arc<Link>),
 }
 
-/// What all slots of a node share.
+/// State shared by all links of a node.
 pub(crate) struct Surroundings {
     pub(crate) identity: Arc<Identity>,
-    /// Where calls are carried out.
+    /// Runs calls.
     pub(crate) runtime: Handle,
-    /// Where streams from other nodes live.
+    /// Runs incoming streams.
     pub(crate) streams: Handle,
     pub(crate) lost: broadcast::Sender<NodeId>,
 }
@@ -62,7 +62,7 @@ impl Slot {
         locked(&self.inner).address.clone()
     }
 
-    /// A new address takes effect at once: the link to the old one is given up.
+    /// Takes effect at once: the connection to the old address is dropped.
     pub(crate) fn set_address(&self, address: String) {
         let mut inner = locked(&self.inner);
         if inner.address != address {
@@ -70,7 +70,7 @@ impl Slot {
         }
     }
 
-    /// The next call connects anew; those under way end on the connection that they are on.
+    /// Makes the next call reconnect. Calls in flight finish on the old connection.
     pub(crate) fn renew(&self) {
         let mut inner = locked(&self.inner);
         if matches!(inner.state, State::Up(_)) {
@@ -78,7 +78,7 @@ impl Slot {
         }
     }
 
-    /// The node has just connected to us, so it is worth trying at once.
+    /// Resets the backoff.
     pub(crate) fn forget_failures(&self) {
         let mut inner = locked(&self.inner);
         inner.failures = 0;
@@ -101,7 +101,7 @@ impl Slot {
         let mut inner = locked(&self.inner);
         match &inner.state {
             State::Up(link) if !link.is_broken() => return Ok(Found::Link(link.clone())),
-            // An attempt whose task is gone (its runtime ended) is no attempt.
+            // A closed channel means that the attempt's runtime has shut down.
             State::Connecting(attempt) if attempt.has_changed().is_ok() => {
                 return Ok(Found::Attempt(attempt.clone()));
             }
@@ -161,7 +161,7 @@ async fn connect(node: NodeId, address: &str, around: &Arc<Surroundings>) -> Res
     tokio::spawn(async move {
         if let End::Broken(error) = driver.await {
             tracing::info!(node = %me, peer = %node, %error, "lost the connection for calls");
-            // Nobody listening is fine.
+            // There may be no subscriber.
             let _ = lost.send(node);
         }
     });

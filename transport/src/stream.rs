@@ -9,12 +9,11 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-/// Raw bytes after the hello, both ends proven. Either one TCP connection (`TCP_NODELAY`) under one layer of TLS, or one of
-/// the streams that share such a connection (see `mux`).
+/// An authenticated byte stream, on a dedicated TLS connection or multiplexed on a shared one (see `mux`).
 ///
-/// A connection of its own has keepalives but no `TCP_USER_TIMEOUT`: a client that reads slowly, or a standby that stalls,
-/// leaves the window closed for as long as it likes, and Linux would count that as a dead peer. Whoever owns the stream
-/// decides when the other side has been silent for too long. A shared one is read at any time, so it has that limit.
+/// A dedicated connection has keepalives but no `TCP_USER_TIMEOUT`: a slow client or stalled standby can keep
+/// the window closed indefinitely, which Linux would treat as a dead peer. The stream's owner decides when to
+/// give up. A shared connection is always read, so it does have the timeout.
 pub struct PeerStream(Kind);
 
 enum Kind {
@@ -31,7 +30,7 @@ impl PeerStream {
         PeerStream(Kind::Shared(stream))
     }
 
-    /// Whether the kernel has nothing from the other node, not even an end.
+    /// Whether neither data nor EOF has arrived, even in the kernel.
     pub fn is_silent(&self) -> bool {
         match &self.0 {
             Kind::Own(tls) => is_silent(tls.get_ref().0.tcp()),
@@ -39,7 +38,7 @@ impl PeerStream {
         }
     }
 
-    /// Whether the other node takes nothing any more: also behind an end that it said.
+    /// Whether the peer has stopped accepting data, which can happen after its EOF.
     pub fn is_reset(&self) -> bool {
         match &self.0 {
             Kind::Own(tls) => !matches!(tls.get_ref().0.tcp().take_error(), Ok(None)),

@@ -1,4 +1,4 @@
-//! Bodies in PL/pgSQL: where their statements begin, and which are not SQL.
+//! PL/pgSQL bodies: finds where statements begin and which of them are not SQL.
 
 use super::Effects;
 use super::composed::Composed;
@@ -7,7 +7,7 @@ use super::statement::{At, Statement};
 use super::words::Word;
 
 impl Reader<'_> {
-    /// The first word of a statement in a body.
+    /// Handles the first word of a PL/pgSQL statement.
     pub(super) fn step(&mut self, word: Word) {
         let s = &mut *self.statements;
         let at = match word {
@@ -36,7 +36,8 @@ impl Reader<'_> {
         s.now.command = if at == At::Rest { Word::Harmless } else { Word::Query };
     }
 
-    /// A mark behind the first word of a statement in a body: whether that was a variable that is assigned.
+    /// Handles punctuation after the first word of a PL/pgSQL statement. Returns whether it starts an
+    /// assignment.
     pub(super) fn is_assigned(&mut self, byte: u8) -> bool {
         let s = &mut *self.statements;
         let assigned = s.manner.block && s.now.words == 0 && matches!(byte, b':' | b'=' | b'.' | b'[');
@@ -47,7 +48,7 @@ impl Reader<'_> {
         assigned
     }
 
-    /// Whether another statement begins behind this word.
+    /// Whether a new statement begins after this word.
     pub(super) fn begins_another(&mut self, word: Word) -> bool {
         let s = &mut *self.statements;
         s.manner.block && s.now.blocks == 0 && s.now.depth == 0 && matches!(word, Word::Then | Word::Loop)
@@ -63,7 +64,7 @@ impl Reader<'_> {
         s.now.at = At::Composed;
     }
 
-    /// The text is complete, and done is what it says.
+    /// Finishes the dynamic SQL text and adds its effects.
     pub(super) fn end_composed(&mut self) {
         if let Some(composed) = self.statements.composed.take() {
             let text = composed.finish(self.catalog);
@@ -75,7 +76,7 @@ impl Reader<'_> {
     }
 }
 
-/// Whether statements of SQL begin with that.
+/// Whether an SQL statement can begin with this word.
 fn is_command(word: Word) -> bool {
     !matches!(
         word,

@@ -1,4 +1,4 @@
-//! Calls of `set_config`: which setting, and for how long.
+//! Parses `set_config` calls for the setting's name and scope.
 
 use super::Effects;
 use super::settings::{MAX_NAME, SEED, is_name};
@@ -8,11 +8,11 @@ use super::words::Word;
 /// A call whose arguments are being read.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
-    /// How many parentheses are open within it.
+    /// Parenthesis depth of the arguments.
     depth: u32,
     argument: u32,
     name: Name,
-    /// The third argument: nothing yet, `true` alone, or something else.
+    /// Whether the third argument is exactly `true`; `None` before it is read.
     local: Option<bool>,
 }
 
@@ -24,7 +24,7 @@ enum Name {
     Composed,
 }
 
-/// What stands where an argument is.
+/// A token within an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Argument {
     True,
@@ -43,7 +43,7 @@ impl Statements {
         self.calls.push(Call { depth: self.now.depth, argument: 0, name: Name::Missing, local: None });
     }
 
-    /// Whether a comma or a parenthesis here is one of the innermost call.
+    /// Whether a comma or parenthesis at this depth belongs to the innermost call.
     pub fn is_in_call(&self) -> bool {
         self.calls.last().is_some_and(|call| call.depth == self.now.depth)
     }
@@ -68,7 +68,7 @@ impl Statements {
         }
     }
 
-    /// A literal begins. Whether it is the name of the setting.
+    /// Handles the start of a literal. Returns whether it is the setting's name.
     pub fn argue_literal(&mut self) -> bool {
         let is_first = self.is_in_call()
             && self.calls.last().is_some_and(|c| c.argument == 0 && matches!(c.name, Name::Missing));
@@ -101,7 +101,7 @@ impl Statements {
         }
     }
 
-    /// That setting has another value: for the transaction, or for the session.
+    /// Records a change of a setting, for the transaction if `local`, else for the session.
     pub fn sets(&mut self, name: &[u8], local: bool) {
         if name == SEED {
             self.now.any = self.now.any.with(Effects::RANDOM);

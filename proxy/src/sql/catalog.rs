@@ -1,39 +1,39 @@
-//! What of a database leads from its names to effects on a session.
+//! Maps the names defined in a database to their effects on a session.
 
 use super::{Effects, words};
 use std::collections::HashMap;
 
-/// Stands for every relation of the database: no name has an asterisk alone.
+/// The key that stands for all relations of the database.
 pub(super) const RELATIONS: &[u8] = b"*";
 
-/// Names of a database, in small letters, and what using them may do. A name that is not there does nothing.
+/// The lowercase names of a database and the effects of using them. An absent name has no effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     names: HashMap<Box<[u8]>, Uses>,
-    /// A bit for the hash of each name: most words of a statement need no more than a look at this.
+    /// One bit per name hash, which spares most words the map lookup.
     filter: Box<[u64]>,
-    /// What no name tells: casts, domains, operators.
+    /// Effects of objects that statements use without naming them: casts, domains, operators.
     pub(super) always: Effects,
-    /// What event triggers do when something is defined.
+    /// Effects of event triggers, which run on DDL.
     pub(super) defining: Effects,
-    /// What any name does that is not written in ASCII: clients may write it in another encoding.
+    /// Combined effects of all non-ASCII names, which clients may send in another encoding.
     pub(super) foreign: Effects,
 }
 
-/// What a name may do, by how it is used.
+/// The effects of a name, by kind of statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Uses {
     /// In any statement.
     pub any: Effects,
-    /// In one that inserts.
+    /// In a statement that inserts.
     pub insert: Effects,
-    /// In one that updates or deletes.
+    /// In a statement that updates or deletes.
     pub update: Effects,
-    /// Names of the settings that this changes for the session.
+    /// Settings changed for the session.
     pub settings: Vec<Box<[u8]>>,
-    /// Names with a dot of all settings that this makes.
+    /// Custom settings (names with a dot) that are created.
     pub placeholders: Vec<Box<[u8]>>,
-    /// It leads to more, which is not known yet.
+    /// The catalog is still being built, and this name's effects are not resolved yet.
     pub(super) leads: bool,
 }
 
@@ -48,10 +48,10 @@ impl Uses {
 }
 
 impl Catalog {
-    /// Names have to be in small letters.
+    /// Names must be lowercase.
     pub fn new(mut names: HashMap<Box<[u8]>, Uses>) -> Catalog {
         names.retain(|_, uses| !uses.is_none());
-        // Names with a quote in them are told by that alone.
+        // The lexer reports every name that contains a quote as a lone quote.
         let quoted = names.iter().filter(|(name, _)| name.contains(&b'"'));
         let of_quoted = quoted
             .fold(Effects::NONE, |all, (_, uses)| all.with(uses.any).with(uses.insert).with(uses.update));
@@ -71,7 +71,7 @@ impl Catalog {
         Catalog { names, filter, foreign, ..Catalog::default() }
     }
 
-    /// Variables of an application's own that something of it makes.
+    /// All custom settings that objects of the database create.
     pub fn variables(&self) -> Vec<Box<[u8]>> {
         let mut all: Vec<_> =
             self.names.values().flat_map(|uses| uses.placeholders.iter().cloned()).collect();
@@ -80,15 +80,15 @@ impl Catalog {
         all
     }
 
-    /// With what belongs to no name.
+    /// Sets the effects that belong to no name.
     pub fn with(self, always: Effects, defining: Effects) -> Catalog {
         Catalog { always, defining, ..self }
     }
 
-    /// What that name may do; `hash` is its own.
+    /// Looks up a name; `hash` must be its [`words::hash`].
     pub(super) fn find(&self, name: &[u8], hash: u32) -> Option<&Uses> {
         let hash = hash as usize;
-        // Its length is a power of two, or nothing.
+        // The filter's length is zero or a power of two.
         let word = self.filter.get((hash / 64) & self.filter.len().wrapping_sub(1))?;
         if word & 1 << (hash % 64) == 0 {
             return None;

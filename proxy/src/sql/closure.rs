@@ -1,7 +1,7 @@
-//! Follows what a database defines to what it may do to a session, and makes the catalog of it.
+//! Builds the [`Catalog`] as the transitive closure of a database's definitions.
 //!
-//! Functions, relations and what else there is are the nodes of a graph. Stored expressions name what they use by number;
-//! the sources of functions do it by name, and are read as statements are.
+//! Functions, relations and other objects are the nodes of a dependency graph. Stored expressions refer to
+//! objects by OID. Function bodies refer to them by name and are parsed like statements.
 
 use super::catalog::RELATIONS;
 use super::effects::{Effects, Reading};
@@ -11,20 +11,20 @@ use super::words::{self, Word};
 use super::{Catalog, Uses, harmless};
 use std::collections::HashMap;
 
-/// Something that a database defines.
+/// A node of the dependency graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Object {
     Function(u32),
     Relation(u32),
-    /// What statements use without naming it: casts, operators, domains.
+    /// Objects that statements use without naming them: casts, operators, domains.
     Implicit,
-    /// What event triggers do.
+    /// All event triggers.
     Definition,
-    /// Every relation together.
+    /// All relations.
     Relations,
 }
 
-/// In which statements that name a relation something of it matters.
+/// The kind of statement for which a dependency applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     Any = 0,
@@ -32,36 +32,36 @@ pub enum When {
     Updates = 2,
 }
 
-/// How the source of a function is read.
+/// A function's language and body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source<'a> {
     Sql(&'a str),
     PlPgSql(&'a str),
-    /// In C, or built in. Only volatile ones may do something.
+    /// Written in C, or built in. Only volatile functions can have effects.
     Compiled {
         volatile: bool,
     },
-    /// It cannot be read.
+    /// A language that cannot be parsed here.
     Other,
 }
 
 /// `FirstNormalObjectId`: objects below it come with PostgreSQL.
 const FIRST_NORMAL: u32 = 16384;
 
-/// An object in those statements.
+/// Index of a pair of object and [`AccessKind`].
 type Point = usize;
 
-/// What a database defines, as far as it was read.
+/// The dependency graph of a database, under construction.
 #[derive(Debug, Default)]
 pub struct Definitions {
     objects: HashMap<Object, usize>,
-    /// By name, in small letters, the objects that have it.
+    /// Objects by lowercase name.
     names: HashMap<Box<[u8]>, Vec<usize>>,
-    /// What each point does, with what it leads to as far as it was followed.
+    /// Effects of each vertex, including those propagated so far.
     deeds: Vec<Reading>,
-    /// Which points lead to that one.
+    /// For each vertex, the vertices that depend on it.
     from: Vec<Vec<Point>>,
-    /// Sources of functions, to be read when all names are known.
+    /// Function bodies, parsed once all names are known.
     sources: Vec<(usize, Box<str>, Manner)>,
 }
 
@@ -80,27 +80,26 @@ impl Definitions {
         index
     }
 
-    /// An object is known by that name.
     pub fn name(&mut self, object: Object, name: &str) {
         let object = self.object(object);
         let name = name.to_ascii_lowercase().into_bytes().into_boxed_slice();
         add(self.names.entry(name).or_default(), object);
     }
 
-    /// It does that by itself.
+    /// Records an object's direct effects.
     pub fn does(&mut self, object: Object, when: When, effects: Effects) {
         let point = 3 * self.object(object) + when as usize;
         self.deeds[point].effects = self.deeds[point].effects.with(effects);
     }
 
-    /// Statements that use one object so use another one so.
+    /// Records that the access `from` implies the access `to`.
     pub fn leads(&mut self, from: (Object, When), to: (Object, When)) {
         let from = 3 * self.object(from.0) + from.1 as usize;
         let to = 3 * self.object(to.0) + to.1 as usize;
         self.from[to].push(from);
     }
 
-    /// A function of the user or of an extension.
+    /// Adds a function of the user or of an extension.
     pub fn function(&mut self, oid: u32, name: &str, source: Source<'_>) {
         let object = Object::Function(oid);
         self.name(object, name);
@@ -118,12 +117,12 @@ impl Definitions {
         self.sources.push((index, source.into(), manner));
     }
 
-    /// A volatile function of PostgreSQL itself, or another that executes something. Whether it does something: all those
-    /// that do have to be told before expressions are.
+    /// Adds a built-in function that is volatile or executes SQL, and returns whether it has effects.
+    /// Functions with effects must be added before any expression.
     pub fn built_in(&mut self, oid: u32, name: &str) -> bool {
         let effects = harmless::built_in(name.as_bytes());
         if !effects.is_none() {
-            // The reader knows what the words do, and more exactly.
+            // The parser handles known words itself, and more precisely.
             if words::find(name.as_bytes(), words::hash(name.as_bytes())) == Word::Other {
                 self.name(Object::Function(oid), name);
             }
@@ -132,7 +131,7 @@ impl Definitions {
         !effects.is_none()
     }
 
-    /// A stored expression or query that is evaluated then, as PostgreSQL writes its node tree.
+    /// Adds a stored expression or query, given as the text of PostgreSQL's node tree.
     pub fn expression(&mut self, of: Object, when: When, tree: &str) {
         // 1 is SELECT.
         let writes =
@@ -146,7 +145,7 @@ impl Definitions {
         });
     }
 
-    /// The query of a view, through which its tables may be written.
+    /// Adds a view's query. Writes to the view may reach its tables.
     pub fn view(&mut self, oid: u32, tree: &str) {
         let view = Object::Relation(oid);
         self.references(tree, |all, used| {
@@ -158,8 +157,8 @@ impl Definitions {
         });
     }
 
-    /// The default of a column, or what a generated one is computed from: that calls no function that moves a sequence,
-    /// so it is told from the others by what it does.
+    /// Adds a column's default or generation expression. Only the latter runs on updates. It cannot advance a
+    /// sequence, so a function that does belongs to a default.
     pub fn column(&mut self, relation: u32, tree: &str) {
         let relation = Object::Relation(relation);
         self.references(tree, |all, used| {
@@ -171,7 +170,7 @@ impl Definitions {
         });
     }
 
-    /// What a node tree uses that may do something.
+    /// Calls `found` for each object in a node tree that may have effects.
     fn references(&mut self, tree: &str, mut found: impl FnMut(&mut Definitions, Object)) {
         // `:funcid 1`, `:opfuncid 1`, `:aggfnoid 1`, `:winfnoid 1`, `:relid 1`
         let tree = tree.as_bytes();
@@ -194,7 +193,7 @@ impl Definitions {
         }
     }
 
-    /// Relations that may do something, whose names have to be told.
+    /// The relations in the graph, whose names the caller must supply.
     pub fn relations(&self) -> Vec<u32> {
         let relation = |object: &Object| match object {
             Object::Relation(oid) => Some(*oid),
@@ -203,7 +202,7 @@ impl Definitions {
         self.objects.keys().filter_map(relation).collect()
     }
 
-    /// Follows everything to its end.
+    /// Propagates all effects and builds the catalog.
     pub fn catalog(mut self) -> Catalog {
         self.read_sources();
         self.close();
@@ -256,7 +255,7 @@ impl Definitions {
         }
     }
 
-    /// What each point leads to, it does.
+    /// Propagates effects to dependent vertices until nothing changes.
     fn close(&mut self) {
         let mut open: Vec<Point> =
             (0..self.deeds.len()).filter(|p| self.deeds[*p] != Reading::default()).collect();

@@ -1,4 +1,4 @@
-//! What each command does by itself.
+//! The direct effects of each SQL command.
 
 use super::Effects;
 use super::reader::Reader;
@@ -6,11 +6,11 @@ use super::settings::{self, MAX_NAME, Named};
 use super::statement::{At, Mention, Statement, Statements, add, add_name};
 use super::words::{self, Word};
 
-/// What a server cannot be asked for.
+/// Effects that a backend cannot be queried for.
 const UNASKED: Effects = Effects::LIBRARY.with(Effects::RANDOM);
 
 impl Reader<'_> {
-    /// The first word of a statement.
+    /// Handles the first word of a statement.
     pub(super) fn command(&mut self, word: Word) {
         let now = &mut self.statements.now;
         now.command = word;
@@ -30,7 +30,7 @@ impl Reader<'_> {
         };
     }
 
-    /// A keyword behind the first.
+    /// Handles a keyword after the first word.
     pub(super) fn keyword(&mut self, word: Word) {
         let block = self.statements.manner.block;
         let now = &mut self.statements.now;
@@ -38,7 +38,7 @@ impl Reader<'_> {
             Word::Insert | Word::Default => now.inserts = true,
             Word::Update => now.updates = true,
             Word::Merge => (now.inserts, now.updates) = (true, true),
-            // A variable, in a body.
+            // In PL/pgSQL, INTO names a variable instead.
             Word::Into if !block && !matches!(now.before, Word::Insert | Word::Merge) => {
                 now.kind = Word::Into
             }
@@ -53,7 +53,7 @@ impl Reader<'_> {
                 now.kind = word;
                 now.derived |= word == Word::View;
             }
-            // The body of a new function: its statements end with a semicolon too.
+            // Semicolons within BEGIN ATOMIC do not end the CREATE statement.
             Word::Atomic if now.command == Word::Create => now.blocks = 1,
             Word::Case if now.blocks > 0 || block => now.blocks += 1,
             Word::Finish if now.blocks > 0 => now.blocks -= 1,
@@ -66,7 +66,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Behind the last token of a statement.
+    /// Adds the effects of the current statement and starts the next.
     pub(super) fn end_statement(&mut self) {
         self.end_composed();
         self.end_body();
@@ -112,26 +112,26 @@ impl Reader<'_> {
             Word::Deallocate => return Effects::PREPARED.with(Effects::ENDS),
             Word::Load => return Effects::LIBRARY,
             Word::Create | Word::Alter | Word::Drop | Word::Define => {}
-            // PostgreSQL knows no such command, so that this is a mistake; or it is one of a newer version.
+            // A syntax error, or a command of a newer PostgreSQL.
             Word::Other => {
                 add(&mut s.reading.settings, b"*"[..].into());
                 return MISTAKEN;
             }
             _ => return Effects::UNKNOWN,
         }
-        // Something is defined.
+        // The statement is DDL.
         let mentioned = now.any.with(now.insert).with(now.update);
         let made_of = if now.derived { mentioned } else { now.any };
         let defining = catalog.map_or(Effects::UNKNOWN, |c| c.defining);
         defining.with(match now.command {
-            // Its script may do much, but neither of these.
+            // An extension's script is assumed not to run LOAD or `setseed`.
             Word::Create | Word::Alter if now.kind == Word::Extension => Effects::UNKNOWN.without(UNASKED),
-            // What these lead to is what their definitions name.
+            // These objects depend only on what their definitions name.
             Word::Create if made_of.is_none() && now.temporary => Effects::TEMPORARY,
             Word::Create if made_of.is_none() && now.kind == Word::Index => always,
-            // Rows may be written anew, with defaults and checks.
+            // A table rewrite evaluates defaults and checks.
             Word::Alter => mentioned.with(always).with(Effects::DEFINES),
-            // Names that are gone do nothing; until the catalog is read again they count for what they did.
+            // Dropping adds no effects, so the stale catalog errs on the safe side.
             Word::Drop if matches!(now.kind, Word::Relation | Word::View | Word::Index) => Effects::ENDS,
             Word::Drop => Effects::ENDS.with(Effects::DEFINES),
             Word::Define => Effects::DEFINES,
@@ -140,7 +140,7 @@ impl Reader<'_> {
         })
     }
 
-    /// Names of settings that functions and relations of the database lead to.
+    /// Adds the settings that the statement's functions and relations change.
     fn follow_names(&mut self, effects: Effects) {
         let s = &mut *self.statements;
         for name in std::mem::take(&mut s.named) {
@@ -161,7 +161,7 @@ impl Reader<'_> {
     }
 }
 
-/// What a command may do that is not known: all that the server can be asked for.
+/// Effects assumed for an unknown command: those that a backend can be queried for.
 const MISTAKEN: Effects = Effects::SETTINGS
     .with(Effects::LISTEN)
     .with(Effects::PREPARED)
@@ -170,14 +170,14 @@ const MISTAKEN: Effects = Effects::SETTINGS
     .with(Effects::CURSOR);
 
 impl Statements {
-    /// A word that says what SET, RESET, DISCARD or PREPARE is about.
+    /// Appends a word to the target of SET, RESET, DISCARD or PREPARE.
     pub fn add_to_head(&mut self, word: &[u8]) {
         if !matches!(self.head.last(), None | Some(b'.')) {
             self.head.push(b' ');
         }
         if self.head.len() + word.len() > MAX_NAME {
             self.now.at = At::Rest;
-            // No name has one.
+            // Makes the name invalid.
             self.head.push(b'?');
         }
         self.head.extend(word.iter().map(u8::to_ascii_lowercase));

@@ -1,4 +1,4 @@
-//! Texts that EXECUTE puts together in a body of PL/pgSQL, as far as their literals show them.
+//! Dynamic SQL: reconstructs the text of a PL/pgSQL EXECUTE from its literals.
 
 use super::catalog::RELATIONS;
 use super::lexer::Tokens;
@@ -8,20 +8,20 @@ use super::text::Inner;
 use super::words::{self, Word};
 use super::{Catalog, Effects};
 
-/// Stands in a composed text for a name that is not known. No text has these bytes.
+/// Placeholder for an unknown identifier. Neither placeholder occurs in UTF-8.
 const NAME: u8 = 0xfe;
-/// Stands for anything.
+/// Placeholder for arbitrary text.
 const ANY: u8 = 0xff;
 
-/// What an expression may do. It cannot load a library; that one determines random numbers is not expected.
+/// Effects of an unknown expression. It cannot run LOAD and is assumed not to call `setseed`.
 const EXPRESSION: Effects = Effects::UNKNOWN.without(Effects::LIBRARY).without(Effects::RANDOM);
 
-/// What the text that is read has between two `||`.
+/// An operand of `||`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     Missing,
     Literal,
-    /// `format(…)`, and whether its first argument is to come.
+    /// `format(…)`; true until its first argument is read.
     Format(bool),
     Value,
     Name,
@@ -32,9 +32,9 @@ enum Part {
 pub(super) struct Composed {
     text: Inner,
     part: Part,
-    /// How many parentheses are open around its parts.
+    /// Parenthesis depth of the operands.
     depth: u32,
-    /// A `%` of a format was read.
+    /// Within a `%` specifier of a format.
     percent: bool,
 }
 
@@ -77,7 +77,7 @@ impl Composed {
 
     pub fn mark(&mut self, byte: u8, depth: u32, catalog: Option<&Catalog>) {
         match byte {
-            // It was counted already.
+            // `depth` already includes this parenthesis.
             b'(' if self.part == Part::Missing && depth == self.depth + 1 => self.depth += 1,
             b')' if depth + 1 == self.depth => self.depth -= 1,
             b'|' if depth == self.depth => self.end_part(catalog),
@@ -87,7 +87,7 @@ impl Composed {
         }
     }
 
-    /// A parameter, a number, a quoted name.
+    /// Handles a parameter, a number or a quoted name.
     pub fn other(&mut self, depth: u32) {
         if depth == self.depth {
             self.part = Part::Any;
@@ -96,14 +96,14 @@ impl Composed {
         }
     }
 
-    /// A format that is not simply a literal.
+    /// Treats a format that is not a plain literal as arbitrary text.
     fn spoil_format(&mut self) {
         if self.part == Part::Format(true) {
             self.part = Part::Any;
         }
     }
 
-    /// Whether the text has what is in the literal that begins here.
+    /// Handles the start of a literal. Returns whether its content is part of the text.
     pub fn opens(&mut self, depth: u32, escapes: bool) -> bool {
         self.percent = false;
         self.text.begin_literal(escapes);
@@ -143,20 +143,20 @@ impl Composed {
     }
 }
 
-/// Where the last word of a composed text stands.
+/// The syntactic position of the last word of a dynamic text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
-    /// Behind INTO, or behind another word that a relation follows.
+    /// After INTO; `relation` is set after any other keyword that precedes a relation.
     into: bool,
     relation: bool,
-    /// The relation was named.
+    /// The relation's name has been read.
     named: bool,
-    /// A part of the word is not known.
+    /// The word contains a placeholder.
     unknown: bool,
 }
 
 impl Reader<'_> {
-    /// A word of a composed text.
+    /// Handles a word of a dynamic text.
     pub(super) fn composed_word(&mut self, text: &[u8]) {
         let is = |words: &[&[u8]]| words.iter().any(|w| text.eq_ignore_ascii_case(w));
         let into = is(&[b"into"]);
@@ -193,7 +193,7 @@ impl Reader<'_> {
             b'.' if place.named => Place { named: false, unknown: false, ..place },
             _ => Place::default(),
         };
-        // A name that is not known is called as a function.
+        // A function of unknown name is called.
         if byte == b'(' && place.unknown && !place.into {
             self.may_be_expression();
         }

@@ -2,18 +2,18 @@
 
 use super::statement::{add, add_name};
 
-/// What may have changed, or may be asked for, when a statement has been executed.
+/// The kinds of session state that a statement may change or read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Effects(u32);
 
 impl Effects {
     pub const NONE: Effects = Effects(0);
-    /// Settings of the session that [`Reading::settings`] names.
+    /// The session settings listed in [`TextAnalysis::settings`].
     pub const SETTINGS: Effects = Effects(1);
-    /// Settings whose names cannot be told, `synchronous_commit` among them.
+    /// Settings of unknown names, possibly `synchronous_commit`.
     pub const ANY_SETTING: Effects = Effects(1 << 1);
     pub const LISTEN: Effects = Effects(1 << 2);
-    /// Statements of PREPARE and DEALLOCATE.
+    /// Statements prepared or deallocated in SQL.
     pub const PREPARED: Effects = Effects(1 << 3);
     /// Temporary objects.
     pub const TEMPORARY: Effects = Effects(1 << 4);
@@ -21,32 +21,32 @@ impl Effects {
     pub const LOCK: Effects = Effects(1 << 5);
     /// A cursor WITH HOLD.
     pub const CURSOR: Effects = Effects(1 << 6);
-    /// Something that the session held may be gone: UNLISTEN, CLOSE, DROP, DISCARD, an unlocked lock.
+    /// Session state may have been released: UNLISTEN, CLOSE, DROP, DISCARD, an advisory unlock.
     pub const ENDS: Effects = Effects(1 << 7);
-    /// A library was made available by LOAD: the server cannot be asked for that.
+    /// A library was loaded by LOAD. The backend cannot be queried for this.
     pub const LIBRARY: Effects = Effects(1 << 8);
-    /// The random numbers that follow were determined: nor for that.
+    /// The random generator was seeded. The backend cannot be queried for this.
     pub const RANDOM: Effects = Effects(1 << 9);
-    /// A sequence was moved: `lastval` and `currval` have other answers.
+    /// A sequence advanced, which changes `lastval` and `currval`.
     pub const SEQUENCE: Effects = Effects(1 << 10);
-    /// `lastval` or `currval` was asked for.
+    /// `lastval` or `currval` was called.
     pub const LAST_VALUE: Effects = Effects(1 << 11);
-    /// What the database defines may change, and with it what other statements may do.
+    /// Definitions may have changed, and with them the effects of other statements.
     pub const DEFINES: Effects = Effects(1 << 12);
 
-    /// Nothing is known of what was executed.
+    /// Any effect is possible.
     pub const UNKNOWN: Effects = Effects((1 << 13) - 1);
 
     pub const fn bits(self) -> u32 {
         self.0
     }
 
-    /// Bits that are not known are left out.
+    /// Ignores unknown bits.
     pub const fn from_bits(bits: u32) -> Effects {
         Effects(bits & Effects::UNKNOWN.0)
     }
 
-    /// Whether one of these is among them.
+    /// Whether the two sets intersect.
     pub const fn has(self, any: Effects) -> bool {
         self.0 & any.0 != 0
     }
@@ -64,23 +64,23 @@ impl Effects {
     }
 }
 
-/// What a text tells of itself.
+/// The result of analysing a text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
     pub effects: Effects,
-    /// Names, in small letters, of settings that may have another value for the session afterwards.
+    /// Lowercase names of the settings that may have changed for the session.
     pub settings: Vec<Box<[u8]>>,
-    /// Names with a dot in them of settings that exist on the server afterwards, whatever becomes of the transaction: also
-    /// those of SET LOCAL.
+    /// Custom settings (names with a dot) that exist on the backend afterwards, even after SET LOCAL or a
+    /// rollback.
     pub placeholders: Vec<Box<[u8]>>,
-    /// Parameters of the statement, counted from 0, whose values are such names.
+    /// Zero-based indexes of the parameters whose values are setting names.
     pub named_by: Vec<u16>,
-    /// Variables of an application's own that a definition in it mentions.
+    /// Custom settings mentioned by a definition in the text.
     pub mentions: Vec<Box<[u8]>>,
 }
 
 impl Reading {
-    /// The settings of another one are among these.
+    /// Adds the settings and placeholders of `other`.
     pub fn add_names(&mut self, other: &Reading) {
         for (all, more) in
             [(&mut self.settings, &other.settings), (&mut self.placeholders, &other.placeholders)]
@@ -94,7 +94,7 @@ impl Reading {
         }
     }
 
-    /// What one of both may do.
+    /// Adds all effects and names of `other`.
     pub(super) fn join(&mut self, other: Reading) {
         self.effects = self.effects.with(other.effects);
         self.add_names(&other);

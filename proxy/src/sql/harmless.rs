@@ -1,10 +1,10 @@
-//! Volatile functions that do nothing to their session.
+//! Volatile functions that do not change session state.
 
 use super::Effects;
 use super::words::{self, Word};
 
-/// Of PostgreSQL 15 all that are built in and volatile, but for those among the words (see [`words`]); of later majors what
-/// applications call. The test in `tests/postgres/effects.rs` compares this with a real catalog.
+/// All volatile built-ins of PostgreSQL 15 except those in [`words`], plus commonly used ones of later
+/// versions. `tests/postgres/effects.rs` compares the list with a real catalog.
 const BUILT_IN: &str = "
     RI_FKey_cascade_del RI_FKey_cascade_upd RI_FKey_check_ins RI_FKey_check_upd RI_FKey_noaction_del RI_FKey_noaction_upd
     RI_FKey_restrict_del RI_FKey_restrict_upd RI_FKey_setdefault_del RI_FKey_setdefault_upd RI_FKey_setnull_del
@@ -41,7 +41,7 @@ const BUILT_IN: &str = "
     tsvector_update_trigger tsvector_update_trigger_column txid_status unique_key_recheck
     array_sample array_shuffle random_normal uuidv4 uuidv7";
 
-/// Of extensions that come with PostgreSQL.
+/// Functions of the extensions shipped with PostgreSQL.
 const OF_EXTENSIONS: &str = "
     blhandler bt_index_check bt_index_parent_check dintdict_init dintdict_lexize dxsyn_init dxsyn_lexize file_fdw_handler
     file_fdw_validator gen_random_bytes gen_random_uuid gen_salt insert_username int_agg_final_array int_agg_state
@@ -57,7 +57,7 @@ fn is_among(name: &[u8], list: &str) -> bool {
     list.split_ascii_whitespace().any(|known| known.as_bytes() == name)
 }
 
-/// What a built-in function that is volatile may do.
+/// The effects of a volatile built-in function.
 pub(super) fn built_in(name: &[u8]) -> Effects {
     match words::find(name, words::hash(name)) {
         Word::Function(effects) => effects,
@@ -67,16 +67,16 @@ pub(super) fn built_in(name: &[u8]) -> Effects {
     }
 }
 
-/// Whether a function of PostgreSQL's own, which is volatile or among the [`words`], does something to its session.
+/// Whether a built-in function that is volatile or listed in `words` has effects on the session.
 pub fn does_something(name: &str) -> bool {
     !built_in(name.as_bytes()).is_none()
 }
 
-/// What a volatile function in C may do.
+/// The effects of a volatile C function.
 pub(super) fn of_extension(name: &[u8]) -> Effects {
     match name {
         b"autoinc" => Effects::SEQUENCE,
-        // Of pg_trgm.
+        // From pg_trgm.
         b"set_limit" => Effects::ANY_SETTING,
         _ if is_among(name, OF_EXTENSIONS) => Effects::NONE,
         _ => Effects::UNKNOWN,

@@ -1,32 +1,32 @@
-//! Cuts a text into PostgreSQL's tokens, by the rules of its `scan.l`, in pieces of any size.
+//! A streaming lexer that follows PostgreSQL's `scan.l`.
 //!
-//! What is cut at the end of a piece is read again with what follows it. That is little: words and quoted names are known
-//! by their first 63 bytes, as PostgreSQL knows them, and literals and comments need no more than where they end.
+//! A token split between two pieces is buffered and read again. The buffer stays small: PostgreSQL truncates
+//! names to 63 bytes, and literals and comments are only scanned for their end.
 
 mod literals;
 
 use literals::{Quoting, Slashes};
 
-/// PostgreSQL cuts names to this length.
+/// PostgreSQL truncates names to this length.
 const MAX_NAME: usize = 63;
-/// More than any token needs that has to be seen whole.
+/// Bytes appended to a split token; more than any token that must be seen whole.
 const JOINED: usize = 256;
 
-/// Who looks at the tokens.
+/// Receives the tokens.
 pub(super) trait Tokens {
     fn word(&mut self, word: &[u8]);
     /// An identifier in quotes.
     fn quoted(&mut self, name: &[u8]);
     /// One character of an operator or of punctuation.
     fn mark(&mut self, byte: u8);
-    /// `$1`; none: with a number that none can have.
+    /// `$1`; `None` if the number is invalid.
     fn parameter(&mut self, number: Option<u16>);
     fn number(&mut self);
-    /// A literal begins, or goes on behind a line break. Whether its content is wanted, which for one with escapes is as it
-    /// was written.
+    /// A literal begins, or continues after a line break. Returns whether to deliver its content, in which
+    /// backslash escapes are not decoded.
     fn opens(&mut self, escapes: bool) -> bool;
     fn content(&mut self, part: &[u8]);
-    /// Something that may be read in more than one way.
+    /// The text cannot be tokenised with certainty.
     fn unclear(&mut self);
 }
 
@@ -34,7 +34,7 @@ pub(super) trait Tokens {
 enum Place {
     #[default]
     Ground,
-    /// Behind what is known of a long word, number or quoted name.
+    /// Skipping the rest of a token that was already reported.
     RestOfWord,
     RestOfNumber,
     RestOfQuoted,
@@ -47,21 +47,20 @@ enum Place {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lexer {
     place: Place,
-    /// Plain literals are read as without `standard_conforming_strings`.
+    /// Backslashes escape in plain literals (`standard_conforming_strings = off`).
     escapes: bool,
-    /// A plain literal has a backslash before a quote: the text reads differently without `standard_conforming_strings`.
+    /// A plain literal has a backslash before a quote, so the tokens depend on `standard_conforming_strings`.
     pub ambiguous: bool,
-    /// Nothing but space came since an `E'…'`: another literal continues it.
+    /// Only whitespace has followed an `E'…'`, so the next literal continues it.
     continues: bool,
     wanted: bool,
-    /// The backslashes right before this place in a literal: whether there are any, an odd number of them, and a byte before
-    /// them that is not ASCII.
+    /// The run of backslashes just before the current position in a literal.
     slashes: Slashes,
-    /// Of block comments, which nest.
+    /// Nesting depth of block comments.
     depth: u32,
     /// `$tag$`.
     tag: Vec<u8>,
-    /// What was cut at the end of the last piece.
+    /// The unconsumed tail of the previous piece.
     cut: Vec<u8>,
 }
 
@@ -116,12 +115,12 @@ fn continues_word(byte: u8) -> bool {
     OF_WORDS[usize::from(byte)]
 }
 
-/// Also letters: `1e5`, `0xff`, `1_000`; what else they are attached to a number for is an error.
+/// Includes letters, for `1e5`, `0xff` and `1_000`. Other letters after a number are a syntax error.
 fn continues_number(byte: u8) -> bool {
     matches!(class(byte), Class::Word | Class::Digit)
 }
 
-/// The first place from `at` on that holds one of these; quick where there is none for long.
+/// The first matching position from `at` on. Scans in chunks so that the loop vectorises.
 fn find(text: &[u8], at: usize, wanted: impl Fn(u8) -> bool) -> Option<usize> {
     const STEP: usize = 32;
     let mut start = at;
@@ -134,7 +133,7 @@ fn find(text: &[u8], at: usize, wanted: impl Fn(u8) -> bool) -> Option<usize> {
     text[start..].iter().position(|b| wanted(*b)).map(|offset| start + offset)
 }
 
-/// The end of what begins at `at` and goes on for as long as `goes_on`.
+/// The first position from `at` on where `goes_on` is false.
 fn end_of(text: &[u8], at: usize, goes_on: impl Fn(u8) -> bool) -> usize {
     text[at..].iter().position(|b| !goes_on(*b)).map_or(text.len(), |length| at + length)
 }
@@ -165,7 +164,7 @@ impl Lexer {
         }
     }
 
-    /// The last piece.
+    /// Feeds the last piece.
     pub fn finish(&mut self, piece: &[u8], to: &mut impl Tokens) {
         let mut rest = piece;
         if !self.cut.is_empty() {
@@ -176,7 +175,7 @@ impl Lexer {
         self.read(if cut.is_empty() { rest } else { &cut }, true, to);
     }
 
-    /// Reads as far as it can be without knowing what follows, and says how far.
+    /// Consumes all that does not depend on the next piece, and returns its length.
     fn read(&mut self, text: &[u8], last: bool, to: &mut impl Tokens) -> usize {
         let mut at = 0;
         loop {
@@ -200,7 +199,7 @@ impl Lexer {
         }
     }
 
-    /// To where tokens begin.
+    /// Returns to the state between tokens.
     fn back(&mut self, at: usize) -> usize {
         self.place = Place::Ground;
         at
@@ -282,7 +281,7 @@ impl Lexer {
                             let end = start + length + 1;
                             match text.get(end) {
                                 None if !last => return at,
-                                // By what all such names may do.
+                                // All names that contain a quote share one catalog entry.
                                 Some(b'"') => {
                                     to.quoted(b"\"");
                                     self.place = Place::RestOfQuoted;
@@ -316,7 +315,8 @@ impl Lexer {
     }
 }
 
-/// What PostgreSQL knows a name by. Where that would end within a character it is less.
+/// Truncates a name. PostgreSQL truncates at a character boundary, so the result is uncertain near non-ASCII
+/// bytes.
 fn known<'a>(name: &'a [u8], to: &mut impl Tokens) -> &'a [u8] {
     if name.len() <= MAX_NAME {
         return name;

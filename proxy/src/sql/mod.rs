@@ -1,9 +1,9 @@
-//! What executing a statement may do to its session, known from its text and from the database's catalog.
+//! Predicts how a statement may change its session, from its text and the database's catalog.
 //!
-//! PostgreSQL does not report that a session's state has changed. So a statement counts as harmless only where that can be
-//! shown: its command is known to leave the session alone, and nothing that it names (functions, tables with triggers,
-//! views, policies, defaults, operators) leads to something that does not. Whatever else is executed, the server is asked
-//! afterwards what the session holds.
+//! PostgreSQL does not report changes of session state. A statement therefore counts as harmless only if its
+//! command leaves the session alone and so does everything reachable from the names in it (functions,
+//! triggers, views, policies, defaults, operators). After any other statement, the proxy queries the backend
+//! for the session's state.
 
 mod blocks;
 mod calls;

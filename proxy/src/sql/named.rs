@@ -1,9 +1,9 @@
-//! Statements of SQL that name prepared ones: PREPARE, EXECUTE and DEALLOCATE.
+//! Finds the names of prepared statements in PREPARE, EXECUTE and DEALLOCATE.
 
 use super::guard::{Token, Tokens};
 use std::ops::Range;
 
-/// Words that name nothing unless they are quoted (`pg_get_keywords()`, `R` and `T`).
+/// Keywords that are names only when quoted (categories `R` and `T` of `pg_get_keywords()`).
 #[rustfmt::skip]
 const RESERVED: [&str; 100] = [
     "all", "analyse", "analyze", "and", "any", "array", "as", "asc", "asymmetric", "authorization", "binary",
@@ -25,13 +25,13 @@ pub enum Verb {
     Deallocate,
 }
 
-/// Where a text names a prepared statement.
+/// A reference to a prepared statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Named {
     pub verb: Verb,
-    /// As PostgreSQL knows it.
+    /// Unquoted, or folded to lowercase.
     pub name: Box<[u8]>,
-    /// Where that stands in the text.
+    /// The name's position in the text.
     pub at: Range<usize>,
 }
 
@@ -40,12 +40,11 @@ pub struct Named {
 pub struct Statement {
     pub range: Range<usize>,
     pub named: Option<Named>,
-    /// What a PREPARE prepares.
+    /// The text after `PREPARE … AS`.
     pub body: Option<Range<usize>>,
 }
 
-/// Whether a text may name prepared statements. Only the beginning is looked at, and whether there is more than one
-/// statement.
+/// A cheap test of whether a text may name prepared statements. `several`: it has more than one statement.
 #[inline]
 pub fn may_name(text: &[u8], several: bool) -> bool {
     let text = text.trim_ascii_start();
@@ -66,7 +65,7 @@ pub fn may_name(text: &[u8], several: bool) -> bool {
     }
 }
 
-/// The statements of a text.
+/// Splits a text into statements.
 pub fn statements(text: &[u8]) -> Vec<Statement> {
     let mut all = Vec::new();
     let mut tokens = Tokens::of(text);
@@ -100,12 +99,12 @@ struct Reader {
 
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Place {
-    /// Another verb may come: EXPLAIN and CREATE TABLE AS go before EXECUTE.
+    /// Before the verb; EXPLAIN and CREATE TABLE AS may precede EXECUTE.
     #[default]
     Before,
-    /// A name comes.
+    /// Expecting the name.
     Name(Verb),
-    /// `AS` comes, outside of parentheses.
+    /// Expecting `AS`; holds the parenthesis depth.
     Types(usize),
     After,
 }
@@ -142,7 +141,7 @@ impl Reader {
                 let name = if is_quoted { unquoted(word) } else { word.to_ascii_lowercase() };
                 if !is_quoted && RESERVED.binary_search_by(|reserved| reserved.as_bytes().cmp(&name)).is_ok()
                 {
-                    // An error of syntax, which PostgreSQL tells.
+                    // A syntax error, which PostgreSQL reports.
                     self.place = Place::After;
                     return;
                 }
@@ -157,7 +156,7 @@ impl Reader {
         }
     }
 
-    /// None: there was no statement.
+    /// Returns `None` for an empty statement.
     fn end(self, range: Range<usize>) -> Option<Statement> {
         let body = self.body.map(|start| start..range.end);
         (self.tokens > 0).then_some(Statement { range, named: self.named, body })
@@ -176,14 +175,13 @@ fn unquoted(word: &[u8]) -> Vec<u8> {
     name
 }
 
-/// The one statement of a text that made the prepared one of that name: what else the text did must not be done again. None,
-/// if it cannot be told.
+/// Extracts the PREPARE of `name`, so that it can be repeated without the text's other statements.
 pub fn preparing<'a>(text: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     let makes = |statement: &&Statement| {
         statement.named.as_ref().is_some_and(|named| named.verb == Verb::Prepare && *named.name == *name)
     };
     let all = statements(text);
-    // The last one: it was deallocated before.
+    // An earlier statement of that name must have been deallocated.
     all.iter().rfind(makes).map(|statement| text[statement.range.clone()].trim_ascii())
 }
 

@@ -1,4 +1,4 @@
-//! Follows the tokens of a text from statement to statement.
+//! A streaming parser that splits tokens into statements and collects their effects.
 
 use super::calls::Argument;
 use super::lexer::Tokens;
@@ -7,11 +7,11 @@ use super::text::Inner;
 use super::words::{self, Word};
 use super::{Catalog, Effects, settings};
 
-/// Reads statements with what is known of the database.
+/// Applies tokens to a [`TextState`].
 pub(super) struct Reader<'a> {
     pub statements: &'a mut Statements,
     pub catalog: Option<&'a Catalog>,
-    /// Text of a client, and the catalog is known: most of it needs no more than a look at names.
+    /// Enables the fast path: the text is plain SQL and the catalog is known.
     plain: bool,
 }
 
@@ -21,12 +21,12 @@ impl<'a> Reader<'a> {
         Reader { statements, catalog, plain }
     }
 
-    /// Whether names are read, and nothing else matters here.
+    /// Whether the next token needs only a name lookup.
     fn reads_names_only(&self) -> bool {
         self.plain && self.statements.now.at == At::Names && !self.statements.is_calling()
     }
 
-    /// A word or a quoted name that something may be known by.
+    /// Adds the effects of a word or quoted name.
     pub(super) fn look_up(&mut self, name: &[u8], hash: u32, word: Word) {
         let now = &mut self.statements.now;
         match word {
@@ -51,27 +51,27 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Something stands where names are read.
+    /// Passes a token to the enclosing `set_config` call, if any.
     fn argue(&mut self, argument: Argument) {
         if self.statements.is_calling() {
             self.statements.argue(argument);
         }
     }
 
-    /// Without a catalog, what the database could define may do anything.
+    /// Without a catalog, a token that the database could define may have any effect.
     fn needs_catalog(&mut self) {
         if self.catalog.is_none() && self.statements.now.at == At::Names {
             self.statements.now.any = Effects::UNKNOWN;
         }
     }
 
-    /// Something that is no word: it may stand where one is awaited.
+    /// Handles a token that is not a word.
     fn other(&mut self) {
         let now = &mut self.statements.now;
         match now.at {
-            // No statement begins so.
+            // No statement begins with such a token.
             At::Start => (now.at, now.command) = (At::Rest, Word::Other),
-            // It was no variable.
+            // The statement is not an assignment.
             At::Variable => (now.at, now.command, now.words) = (At::Rest, Word::Other, 1),
             At::Head => now.at = At::Rest,
             _ => {}
@@ -87,7 +87,7 @@ impl<'a> Reader<'a> {
         self.other();
     }
 
-    /// A word of DO.
+    /// Handles a word after DO.
     fn body_word(&mut self, text: &[u8], word: Word) {
         let now = &mut self.statements.now;
         let is = |word: &[u8]| text.eq_ignore_ascii_case(word);
@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The text that DO executes is complete.
+    /// Finishes the body of DO and adds its effects.
     pub(super) fn end_body(&mut self) {
         if let Some(inner) = self.statements.inner.take() {
             self.statements.take(inner.finish(self.catalog));

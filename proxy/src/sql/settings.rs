@@ -1,19 +1,19 @@
-//! Which settings SET and RESET are about, from the words behind them.
+//! Determines which settings a SET or RESET changes.
 
 /// Longer names are not kept.
 pub(super) const MAX_NAME: usize = 256;
 
-/// Is `setseed` by another name: its value can be read nowhere.
+/// `SET seed` is equivalent to `setseed`; its value cannot be read back.
 pub(super) const SEED: &[u8] = b"seed";
 
-/// What the words between the command and a value name.
+/// The settings that a command changes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Named<'a> {
     /// Known settings, for the session.
     Known(&'a [&'a str]),
-    /// One that is written out, for the session.
+    /// A setting given by name, for the session.
     Session(&'a str),
-    /// One that is written out, for the transaction.
+    /// A setting given by name, for the transaction.
     Local(&'a str),
     /// Nothing that outlives the transaction.
     Nothing,
@@ -24,13 +24,13 @@ pub(super) enum Named<'a> {
 const CHARACTERISTICS: &[&str] =
     &["default_transaction_isolation", "default_transaction_read_only", "default_transaction_deferrable"];
 
-/// Whether that can be told as the name of a setting.
+/// Whether this is a plain setting name.
 pub(super) fn is_name(name: &[u8]) -> bool {
     !name.is_empty()
         && name.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.' | b'$' | b'-'))
 }
 
-/// Settings with names that are several words, or another word than PostgreSQL's own.
+/// Resolves special syntax such as `TIME ZONE` to setting names.
 fn spelled(head: &str) -> Option<&'static [&'static str]> {
     let begins = |words: &str| head.strip_prefix(words).is_some_and(|r| r.is_empty() || r.starts_with(' '));
     const ALL: [(&str, &[&str]); 8] = [
@@ -38,7 +38,7 @@ fn spelled(head: &str) -> Option<&'static [&'static str]> {
         ("names", &["client_encoding"]),
         ("schema", &["search_path"]),
         ("role", &["role"]),
-        // The role ends with the user that could take it.
+        // Changing the session user resets the role.
         ("session authorization", &["session_authorization", "role"]),
         ("session_authorization", &["session_authorization", "role"]),
         ("xml option", &["xmloption"]),
@@ -47,7 +47,7 @@ fn spelled(head: &str) -> Option<&'static [&'static str]> {
     ALL.iter().find(|(words, _)| begins(words)).map(|(_, names)| *names)
 }
 
-/// By the words behind SET, in small letters, with what separates them: `local a.b`, `session characteristics as …`.
+/// `head` holds the lowercase words after SET, such as `local a.b` or `session characteristics as …`.
 pub(super) fn set(head: &str) -> Named<'_> {
     let (head, local) = match head.strip_prefix("local ") {
         Some(rest) => (rest, true),
@@ -70,7 +70,7 @@ pub(super) fn set(head: &str) -> Named<'_> {
     }
 }
 
-/// By the words behind RESET.
+/// `head` holds the lowercase words after RESET.
 pub(super) fn reset(head: &str) -> Named<'_> {
     match spelled(head) {
         _ if head == "all" => Named::All,

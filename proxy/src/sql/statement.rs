@@ -1,4 +1,4 @@
-//! What is known of a text while it is read.
+//! The parser's state within one statement, and its modes.
 
 use super::calls::Call;
 use super::composed::{Composed, Place};
@@ -6,30 +6,30 @@ use super::text::Inner;
 use super::words::Word;
 use super::{Effects, Reading};
 
-/// What is being read of a statement.
+/// The part of a statement being parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum At {
-    /// Its first word.
+    /// The first word.
     Start,
     /// EXPLAIN and its options.
     Explain,
-    /// Names that may do something.
+    /// Names that may have effects.
     Names,
-    /// The words that say what the command is about.
+    /// The target of SET, RESET, DISCARD or PREPARE.
     Head,
     /// The text that DO executes.
     Body,
-    /// The text that EXECUTE composes in a body.
+    /// The expression of a PL/pgSQL EXECUTE.
     Composed,
-    /// What a variable is assigned, if the first word was one.
+    /// After a first word that may be the target of an assignment.
     Variable,
     /// Between `<<` and `>>` in a body.
     Label,
     /// `#variable_conflict use_column`.
     Option,
-    /// Behind COMMIT or ROLLBACK.
+    /// After COMMIT or ROLLBACK.
     End,
-    /// Nothing that matters any more.
+    /// The remainder, which is ignored.
     Rest,
 }
 
@@ -37,27 +37,27 @@ pub(super) enum At {
 pub(super) struct Statement {
     pub at: At,
     pub command: Word,
-    /// The last token, where it was a word.
+    /// The previous token, if it was a word.
     pub before: Word,
     /// Words since the first.
     pub words: u32,
-    /// Parentheses that are open.
+    /// Open parentheses.
     pub depth: u32,
     /// CASE and BEGIN ATOMIC that have no END yet.
     pub blocks: u32,
     pub any: Effects,
-    /// What follows if the statement inserts.
+    /// Effects that apply if the statement inserts.
     pub insert: Effects,
-    /// What follows if it updates or deletes.
+    /// Effects that apply if it updates or deletes.
     pub update: Effects,
     pub inserts: bool,
     pub updates: bool,
     pub temporary: bool,
-    /// What is created does what the tables do that it names.
+    /// The new object inherits the effects of the tables that it names.
     pub derived: bool,
     /// WITH HOLD.
     pub holds: bool,
-    /// A literal ended the words that say what it is about.
+    /// A literal followed the command's target.
     pub literal: bool,
     /// What kind of object is created or dropped, where that matters.
     pub kind: Word,
@@ -86,7 +86,7 @@ impl Default for Statement {
     }
 }
 
-/// A name that has to be followed, and how it was used.
+/// A reference to an unresolved name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mention {
     pub name: Box<[u8]>,
@@ -94,32 +94,31 @@ pub(super) struct Mention {
     pub updates: bool,
 }
 
-/// How a text is read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Manner {
-    /// Plain literals as without `standard_conforming_strings`.
+    /// Backslashes escape in plain literals (`standard_conforming_strings = off`).
     pub escapes: bool,
     /// The body of a function in PL/pgSQL.
     pub block: bool,
-    /// Composed by EXECUTE: parts of it are not known.
+    /// Dynamic SQL, which may contain placeholders.
     pub composed: bool,
-    /// The body of a function in SQL.
+    /// The body of a stored function, whose parameters are not the client's.
     pub body: bool,
-    /// How many texts this one is within.
+    /// Nesting level of the text.
     pub depth: u8,
 }
 
-/// No text is read that is within more others: what it does is not known.
+/// Texts nested deeper are not parsed and count as having any effect.
 const MAX_DEPTH: u8 = 8;
 
 impl Manner {
-    /// Of a text within the one that is read so. None: it is not read.
+    /// The mode of a nested text, or `None` at the nesting limit.
     pub fn within(self) -> Option<Manner> {
         (self.depth < MAX_DEPTH).then_some(Manner { depth: self.depth + 1, ..self })
     }
 }
 
-/// One statement after the other.
+/// The parser's state for one text. It is recursive, because DO and EXECUTE nest texts.
 #[derive(Debug, Default)]
 pub(super) struct Statements {
     pub reading: Reading,
@@ -128,13 +127,13 @@ pub(super) struct Statements {
     pub place: Place,
     /// Within the declarations of a block.
     pub declares: bool,
-    /// A text in it reads differently without `standard_conforming_strings`.
+    /// The text or a nested one depends on `standard_conforming_strings`.
     pub ambiguous: bool,
     pub head: Vec<u8>,
     pub calls: Vec<Call>,
-    /// Names of the statement to which more belongs than effects.
+    /// Names in the current statement that change settings or are unresolved.
     pub named: Vec<Box<[u8]>>,
-    /// Names that lead to more than is known yet, while a catalog is made.
+    /// Unresolved names, collected while a catalog is built.
     pub mentions: Vec<Mention>,
     /// The text that DO executes.
     pub inner: Option<Box<Inner>>,
@@ -147,7 +146,7 @@ impl Statements {
         Statements { manner, ..Statements::default() }
     }
 
-    /// What a text within this one does, this one does.
+    /// Adds the results of a nested text.
     pub fn take(&mut self, inner: Statements) {
         self.reading.join(inner.reading);
         self.ambiguous |= inner.ambiguous;
@@ -155,10 +154,10 @@ impl Statements {
     }
 }
 
-/// Names that are remembered of one text. PostgreSQL has fewer settings of its own.
+/// Names recorded per text; more than PostgreSQL has built-in settings.
 pub const MAX_NAMES: usize = 512;
 
-/// Adds a name, unless there are too many already: false.
+/// Adds a name unless it is present. Returns false if the list is full.
 #[must_use]
 pub fn add_name(list: &mut Vec<Box<[u8]>>, name: &[u8]) -> bool {
     if list.iter().any(|known| **known == *name) {

@@ -90,7 +90,7 @@ fn what_others_do() {
         ("discard plans", E::NONE),
         ("select e'\\'; listen x; ' ; select 1", E::NONE),
         ("select e'\\\\'; listen x; select ''", E::LISTEN),
-        // One of both readings has it.
+        // LISTEN is a statement under one value of `standard_conforming_strings`.
         ("select '\\'; listen x; select ''", E::LISTEN),
         ("select '\\'', '; listen x; select '''", E::LISTEN),
         ("create function f() returns int begin atomic select case when a then 1 end; select 2; end", makes),
@@ -226,7 +226,7 @@ fn without_a_catalog() {
     }
 }
 
-/// What means something to the lexer or to the reader, in any order.
+/// Fragments that matter to the lexer or parser, to be combined at random.
 const PIECES: &[&str] = &[
     "select ",
     "set ",
@@ -302,7 +302,7 @@ proptest::proptest! {
     }
 }
 
-/// Whoever reads has one stack, and others to serve.
+/// Deep nesting must neither overflow the stack nor stall the worker.
 #[test]
 fn what_has_no_end_is_not_read_to_it() {
     let nested: String = (0..10_000).map(|level| format!("do $a{level}$")).collect();

@@ -1,4 +1,4 @@
-//! Reads a text as a whole, one that comes in pieces, and one within another.
+//! Entry points that analyse a complete or a streamed text.
 
 use super::lexer::Lexer;
 use super::reader::Reader;
@@ -6,7 +6,7 @@ use super::statement::{Manner, Statements};
 use super::{Catalog, Effects, Reading};
 use std::sync::Arc;
 
-/// Reads the text of a statement, or of several. Without a catalog only what needs none is harmless.
+/// Analyses one or more statements. Without a catalog, any name or operator may have any effect.
 pub fn read(text: &[u8], catalog: Option<&Catalog>) -> Reading {
     let (mut lexer, mut statements) = (Lexer::new(false), Statements::default());
     let mut reader = Reader::new(&mut statements, catalog);
@@ -18,7 +18,7 @@ pub fn read(text: &[u8], catalog: Option<&Catalog>) -> Reading {
     statements.reading
 }
 
-/// The same where `standard_conforming_strings` is known to be on: a backslash escapes nothing.
+/// Like [`analyse`], when `standard_conforming_strings` is known to be on.
 pub fn read_standard(text: &[u8], catalog: Option<&Catalog>) -> Reading {
     let (mut lexer, mut statements) = (Lexer::new(false), Statements::default());
     let mut reader = Reader::new(&mut statements, catalog);
@@ -44,12 +44,12 @@ pub(super) fn read_as(text: &[u8], catalog: Option<&Catalog>, manner: Manner) ->
     usual
 }
 
-/// A text that is being read: in pieces, or within another one.
+/// A text that is fed in pieces, because it is streamed or nested in a literal.
 #[derive(Debug)]
 pub(super) struct Inner {
     lexer: Lexer,
     statements: Statements,
-    /// In the literal that is a part of it a backslash escapes the next byte, and the last byte was one.
+    /// Backslashes escape in the enclosing literal; `escaped` is set right after one.
     escapes: bool,
     escaped: bool,
 }
@@ -64,7 +64,7 @@ impl Inner {
         self.lexer.feed(piece, &mut Reader::new(&mut self.statements, catalog));
     }
 
-    /// A part of the text is a literal, in which backslashes may escape.
+    /// Starts a literal whose content is part of this text.
     pub fn begin_literal(&mut self, escapes: bool) {
         (self.escapes, self.escaped) = (escapes, false);
     }
@@ -81,7 +81,7 @@ impl Inner {
                 match byte {
                     b'n' | b't' | b'r' | b'b' | b'f' => self.feed(b" ", catalog),
                     b'\\' | b'\'' | b'"' => self.feed(&[*byte], catalog),
-                    // A character by its number.
+                    // A numeric escape.
                     _ => self.statements.reading.effects = Effects::UNKNOWN,
                 }
                 part = rest;
@@ -103,11 +103,12 @@ impl Inner {
     }
 }
 
-/// Reads a text that comes in pieces as [`read`] reads the whole of it, and keeps none of it.
+/// Like [`analyse`] for a text that arrives in pieces, without buffering it.
 #[derive(Debug)]
 pub struct TextReader {
     catalog: Option<Arc<Catalog>>,
-    /// With `standard_conforming_strings` and without: which it is shows late, if at all.
+    /// One parse with `standard_conforming_strings` on and one with it off, since the text cannot be read
+    /// twice.
     ways: [Inner; 2],
 }
 

@@ -1,5 +1,5 @@
-//! Variables of an application's own (`app.tenant`) that a definition mentions: known as soon as its text has passed, before
-//! the catalog tells what it does.
+//! Finds the custom settings (`app.tenant`) that a definition mentions, so that they are known before the
+//! catalog is read again.
 
 use super::Effects;
 use super::catalog::Catalog;
@@ -7,15 +7,15 @@ use super::settings::is_name;
 use super::statement::add_name;
 use super::words::hash;
 
-/// Stands among the names for any: one that is put together when the definition is used. No variable is called so.
+/// Stands for a name computed at run time. It is not a valid setting name.
 pub const ANY_VARIABLE: &[u8] = b"?";
 
 fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | b'.') || byte >= 0x80
 }
 
-/// Names, in small letters, behind SET and in calls of `set_config`, at whatever depth of quotes. More than there are do no
-/// harm: the server is only asked for them. [`ANY_VARIABLE`] is among them where a name does not stand there.
+/// Lowercase names after SET and in `set_config` calls, at any depth of quoting; [`ANY_VARIABLE`] for a
+/// computed name. False positives are harmless: the backend is only queried for them.
 pub fn mentioned(text: &[u8]) -> Vec<Box<[u8]>> {
     let mut names = Vec::new();
     let mut rest = text;
@@ -47,7 +47,7 @@ pub fn mentioned(text: &[u8]) -> Vec<Box<[u8]>> {
     names
 }
 
-/// Whether a text uses a function or relation that may set variables of any name, as far as the catalog tells.
+/// Whether the text uses a function or relation that, according to the catalog, may change any setting.
 pub fn uses_any_variable(text: &[u8], catalog: &Catalog) -> bool {
     text.split(|byte| !is_word(*byte) || *byte == b'.').filter(|word| !word.is_empty()).any(|word| {
         let uses = catalog.find(word, hash(word));
@@ -59,13 +59,13 @@ fn is_quote(byte: u8) -> bool {
     matches!(byte, b'\'' | b'"' | b'\\')
 }
 
-/// Whether the first argument is one literal, and not put together.
+/// Whether the first argument is a single literal.
 fn is_literal(argument: &[u8]) -> bool {
     let Some(inner) = argument.strip_prefix(b"'").or_else(|| argument.strip_prefix(b"\\'")) else {
         return false;
     };
     let inner = inner.trim_ascii_start();
-    // Quotes of texts within texts are doubled.
+    // Quotes in nested texts are doubled.
     let inner = &inner[inner.iter().take_while(|byte| is_quote(**byte)).count()..];
     let end = inner.iter().position(|byte| is_quote(*byte)).unwrap_or(inner.len());
     let behind = &inner[end..];
@@ -73,7 +73,7 @@ fn is_literal(argument: &[u8]) -> bool {
     behind.first().is_none_or(|byte| *byte == b',')
 }
 
-/// Whether a command to set something is put together: `'SET ' || name`, `format('SET %I = …')`.
+/// Whether the name after SET is computed: `'SET ' || name`, `format('SET %I = …')`.
 fn is_composed(behind: &[u8]) -> bool {
     let behind = behind.trim_ascii_start();
     let quotes = behind.iter().take_while(|byte| is_quote(**byte)).count();
@@ -81,7 +81,7 @@ fn is_composed(behind: &[u8]) -> bool {
     rest.starts_with(b"%") || quotes > 0 && rest.starts_with(b"||")
 }
 
-/// The first argument of a call, from its quotes on.
+/// The text of a call from its first argument on, without an `E` prefix.
 fn argument(call: &[u8]) -> &[u8] {
     let inner = call.trim_ascii_start();
     let inner = inner.strip_prefix(b"(").unwrap_or(inner).trim_ascii_start();

@@ -1,22 +1,22 @@
-//! The words that mean something to a session, wherever they stand.
+//! Keywords and built-in names that matter for session state.
 
 use super::Effects;
 
-/// What a word is. Keywords may also be names of something: those are looked up in the catalog as well.
+/// The class of a word. A keyword can also be an object's name, so it is looked up in the catalog too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
-    /// None of these.
     Other,
-    /// SELECT, VALUES, TABLE, WITH, CALL: does what the names in it do.
+    /// SELECT, VALUES, WITH, CALL: only the names in them have effects.
     Query,
     Insert,
     /// UPDATE, DELETE.
     Update,
     Merge,
-    /// COPY, TRUNCATE, VACUUM, ANALYZE, REINDEX, CLUSTER, REFRESH: write, and are no words of a query.
+    /// COPY, TRUNCATE, VACUUM, ANALYZE, REINDEX, CLUSTER, REFRESH: count as writes, but only as the first
+    /// word.
     Maintain,
     Explain,
-    /// Commands in which nothing is executed that could do something to a session.
+    /// Commands that cannot change session state.
     Harmless,
     /// COMMIT and ROLLBACK, of a prepared transaction too.
     End,
@@ -36,7 +36,7 @@ pub(super) enum Word {
     Create,
     Alter,
     Drop,
-    /// Other commands that change what is defined.
+    /// Other DDL commands.
     Define,
     Into,
     Temporary,
@@ -47,40 +47,40 @@ pub(super) enum Word {
     Relation,
     Default,
     True,
-    /// Types and options of columns that make a sequence.
+    /// Column types and options that create a sequence.
     Serial,
     /// INCLUDING, INHERITS, OF: a new table takes more than columns from another.
     Derived,
     SetConfig,
     /// A relation whose rows are the session's settings.
     PgSettings,
-    /// A built-in function that does this.
+    /// A built-in function with these effects.
     Function(Effects),
     /// VIEW, SEQUENCE, MATERIALIZED.
     View,
     Extension,
-    /// What may stand between CREATE or INTO and TEMPORARY.
+    /// Words allowed between CREATE or INTO and TEMPORARY.
     Local,
     Atomic,
     Case,
-    /// BEGIN, which in a body is no command.
+    /// BEGIN, which opens a block in PL/pgSQL.
     Begin,
-    /// END, likewise.
+    /// END, which closes a block in PL/pgSQL.
     Finish,
-    /// Statements of PL/pgSQL that do what the names in them do, and words that other statements follow.
+    /// PL/pgSQL statements in which only the names have effects.
     Step,
     /// THEN, ELSE, LOOP: another statement follows.
     Then,
     Loop,
     Using,
     Language,
-    /// Needs no catalog to be known as harmless.
+    /// Harmless even without a catalog.
     Plain,
 }
 
 use Word::*;
 
-/// Functions that execute a text, or leave something in the session that it cannot be asked for.
+/// Functions that execute SQL text, or leave session state that cannot be queried.
 const ANYTHING: Word = Function(Effects::UNKNOWN);
 
 const WORDS: &[(&str, Word)] = &[
@@ -218,8 +218,8 @@ const WORDS: &[(&str, Word)] = &[
     ("database_to_xml", ANYTHING),
     ("database_to_xmlschema", ANYTHING),
     ("database_to_xml_and_xmlschema", ANYTHING),
-    // Of the extensions tablefunc and xml2; they are no volatile ones.
-    // Of the extension isn: declared immutable, it changes how the session checks what it reads.
+    // Extension functions that are not declared volatile: isn's changes how the session validates input;
+    // those of tablefunc and xml2 execute SQL text.
     ("isn_weak", ANYTHING),
     ("crosstab", ANYTHING),
     ("crosstab2", ANYTHING),
@@ -229,7 +229,7 @@ const WORDS: &[(&str, Word)] = &[
     ("xpath_table", ANYTHING),
     ("ts_stat", ANYTHING),
     ("ts_rewrite", ANYTHING),
-    // Of a session, until it ends.
+    // These may leave state that lasts until the session ends.
     ("pg_backup_start", ANYTHING),
     ("pg_backup_stop", ANYTHING),
     ("pg_create_physical_replication_slot", ANYTHING),
@@ -242,7 +242,7 @@ const WORDS: &[(&str, Word)] = &[
 
 const SLOTS: usize = 4096;
 
-/// Where each word is in the list, counted from 1, by its hash and the next free places behind it.
+/// Hash table with linear probing. Entries are one-based indexes into `WORDS`.
 static TABLE: [u8; SLOTS] = {
     assert!(WORDS.len() < 256);
     let mut table = [0u8; SLOTS];
@@ -258,7 +258,7 @@ static TABLE: [u8; SLOTS] = {
     table
 };
 
-/// The same for small and for capital letters.
+/// A case-insensitive hash.
 pub(super) const fn hash(word: &[u8]) -> u32 {
     let mut hash = word.len() as u64;
     let mut rest = word;
@@ -266,7 +266,7 @@ pub(super) const fn hash(word: &[u8]) -> u32 {
         hash = mix(hash, u64::from_le_bytes(*chunk));
         rest = more;
     }
-    // What is left is read from both ends.
+    // The tail is read from both ends.
     let left = match (rest.first_chunk::<4>(), rest.last_chunk::<4>(), rest) {
         (Some(first), Some(last), _) => {
             (u32::from_le_bytes(*first) as u64) << 32 | u32::from_le_bytes(*last) as u64
@@ -284,7 +284,7 @@ const fn mix(hash: u64, part: u64) -> u64 {
     (hash.rotate_left(5) ^ (part | SMALL)).wrapping_mul(0x517c_c1b7_2722_0a95)
 }
 
-/// What the word with that hash is.
+/// Classifies a word, given its [`hash`].
 pub(super) fn find(word: &[u8], hash: u32) -> Word {
     let mut slot = hash as usize % SLOTS;
     loop {

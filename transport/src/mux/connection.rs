@@ -1,4 +1,4 @@
-//! One connection and its streams' state, behind one lock, which nobody holds across an await.
+//! A multiplexed connection and its streams' state, under one lock that is never held across an await.
 
 use super::frame::{self, Frame, MAX_DATA_BYTES, malformed};
 use super::stream::MuxStream;
@@ -16,18 +16,18 @@ use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-/// Bytes of one stream that may be under way in a direction or wait for its reader.
+/// Bytes per stream and direction that may be in flight or unread.
 pub(super) const WINDOW_BYTES: usize = 128 * 1024;
-/// The reader's side grants more when so much was read.
+/// The receiver sends a window update after consuming this much.
 const GRANT_BYTES: usize = WINDOW_BYTES / 2;
-/// While more than that waits to be sent, streams wait.
+/// Writers wait while this much is queued for sending.
 const MAX_OUT_BYTES: usize = 256 * 1024;
-/// An empty buffer that grew larger than that is given back.
+/// An empty send buffer larger than this is freed.
 const IDLE_OUT_BYTES: usize = 32 * 1024;
 const IN_BYTES: usize = 128 * 1024;
-/// Streams of one connection at a time.
+/// Concurrent streams per connection.
 pub(crate) const MAX_STREAMS: usize = 65_536;
-/// Reads before other tasks have their turn.
+/// Reads before the driver yields.
 const READS_PER_POLL: u32 = 8;
 
 pub(crate) struct Connection {
@@ -37,35 +37,34 @@ pub(crate) struct Connection {
 struct Inner {
     tls: TlsStream<ReadAhead>,
     received: Box<[u8]>,
-    /// `start..end` of it is not understood yet.
+    /// `received[start..end]` is not parsed yet.
     start: usize,
     end: usize,
-    /// Frames that are to be sent, from `sent` on.
+    /// Outgoing frames; `out[sent..]` is unsent.
     out: Vec<u8>,
     sent: usize,
-    /// TLS took bytes that it may still hold back.
+    /// TLS may still buffer written bytes.
     unflushed: bool,
     streams: HashMap<u32, Half>,
     last: u32,
     broken: Option<(io::ErrorKind, String)>,
-    /// No more streams: it ends with the last of them.
+    /// The connection accepts no new streams and closes after its last one.
     retired: bool,
-    /// Of the task that drives it.
     driver: Option<Waker>,
-    /// The driver was told that something is to be sent.
+    /// The driver has been woken to send.
     told: bool,
     /// Writers that wait for room in `out`.
     crowd: Vec<Waker>,
 }
 
-/// This side's half of a stream.
+/// The local state of a stream.
 struct Half {
     input: Vec<u8>,
-    /// So much of `input` was read.
+    /// Bytes of `input` already read.
     taken: usize,
-    /// Read since the last grant.
+    /// Bytes read since the last window update.
     ungranted: usize,
-    /// How much the other side takes.
+    /// Bytes that the peer will still accept.
     credit: usize,
     their_end: Option<End>,
     our_end: bool,
@@ -78,7 +77,7 @@ enum End {
     Reset(String),
 }
 
-/// What the driver of a connection that was accepted has to do.
+/// A stream that the peer has opened.
 pub(crate) struct Opened {
     pub(crate) kind: u8,
     pub(crate) hello: Bytes,
@@ -126,7 +125,7 @@ impl Connection {
         })
     }
 
-    /// A new stream, if the connection takes any more.
+    /// Opens a stream, unless the connection is retired, broken or full.
     pub(crate) fn open(self: &Arc<Self>, kind: u8, hello: &[u8]) -> Option<MuxStream> {
         let mut inner = locked(&self.inner);
         let id = inner.last.checked_add(1)?;
@@ -145,7 +144,7 @@ impl Connection {
         !inner.retired && inner.broken.is_none() && inner.last < u32::MAX && inner.streams.len() < MAX_STREAMS
     }
 
-    /// It takes no more streams, and ends with the last one.
+    /// Refuses new streams and closes the connection after its last one.
     pub(crate) fn retire(&self) {
         let mut inner = locked(&self.inner);
         inner.retired = true;
@@ -218,13 +217,13 @@ impl Connection {
         Poll::Ready(Ok(bytes))
     }
 
-    /// What a lone stream wrote leaves at once; that of several is gathered by the driver.
+    /// Sends at once if there is only one stream. Otherwise the driver batches the writes.
     pub(super) fn flush(&self) {
         let mut inner = locked(&self.inner);
         if inner.streams.len() == 1 && inner.has_to_send() {
             let sent = inner.poll_send(&mut Context::from_waker(Waker::noop()));
             if !matches!(sent, Poll::Ready(Ok(()))) {
-                // It waits for the socket, with its own waker, or finds what broke.
+                // The driver waits for the socket with its own waker, or reports the error.
                 inner.wake_driver();
             }
         }
@@ -244,7 +243,7 @@ impl Connection {
         }
     }
 
-    /// Nobody has the stream any more.
+    /// Removes a dropped stream.
     pub(super) fn forget(&self, id: u32) {
         let mut inner = locked(&self.inner);
         let Some(half) = inner.streams.remove(&id) else { return };
@@ -258,7 +257,7 @@ impl Connection {
         }
     }
 
-    /// Whether nothing has come for the stream, as far as the kernel knows.
+    /// Whether nothing has arrived for the stream, even in the kernel.
     pub(super) fn is_silent(&self, id: u32) -> bool {
         let inner = locked(&self.inner);
         let nothing = |half: &Half| half.input.is_empty() && half.their_end.is_none();
@@ -267,7 +266,7 @@ impl Connection {
             && is_silent(inner.tls.get_ref().0.tcp())
     }
 
-    /// Whether nobody at the other side takes what is said any more.
+    /// Whether the peer has stopped accepting data.
     pub(super) fn is_reset(&self, id: u32) -> bool {
         let inner = locked(&self.inner);
         inner.broken.is_some() || inner.streams.get(&id).is_none_or(|half| half.our_end || half.is_reset())
@@ -308,7 +307,7 @@ impl Inner {
         }
     }
 
-    /// Ready: everything has left.
+    /// Ready once everything is written and flushed.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.sent < self.out.len() {
             match ready!(Pin::new(&mut self.tls).poll_write(cx, &self.out[self.sent..]))? {
@@ -329,7 +328,7 @@ impl Inner {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads what is there, and hands it out. `Err` is the connection's end.
+    /// Reads available frames and dispatches them to their streams. An error ends the connection.
     fn poll_receive(
         &mut self,
         connection: &Arc<Connection>,
@@ -385,7 +384,7 @@ impl Inner {
                 opened.push(Opened { kind, hello: Bytes::copy_from_slice(hello), stream });
                 continue;
             }
-            // What comes for a stream that is over here was sent before the other side knew.
+            // The peer may have sent this before it learnt that the stream was closed.
             let Some(half) = streams.get_mut(&id) else { continue };
             match frame {
                 Frame::Open { .. } => {}
@@ -409,7 +408,7 @@ impl Inner {
                     wake.extend(half.reader.take());
                 }
                 Frame::Reset(why) => {
-                    // Behind an end it says that nobody listens any more.
+                    // After EOF, a reset only means that the peer has stopped reading.
                     let said = matches!(half.their_end, Some(End::Said));
                     if said {
                         half.our_end = true;
@@ -443,13 +442,13 @@ fn register(place: &mut Option<Waker>, cx: &Context<'_>) {
     }
 }
 
-/// Moves what streams write and what comes for them, until the connection ends. `accept` is given the streams that the
-/// other side opens; without it none may be.
+/// Does the connection's I/O until it ends. `accept` receives the streams that the peer opens; without it,
+/// opening one is a protocol error.
 pub(crate) async fn drive(
     connection: &Arc<Connection>,
     mut accept: Option<&mut (dyn FnMut(Opened) + Send)>,
 ) -> io::Error {
-    // Also when this task is dropped, with its runtime.
+    // Fails the streams even if this task is dropped with its runtime.
     let _broken = Broken(connection);
     let mut wake = Vec::new();
     let mut opened = Vec::new();
@@ -482,7 +481,7 @@ fn poll_drive(
     }
     if inner.has_to_send() {
         if inner.streams.len() > 1 && !*gathered {
-            // Whoever is ready to run has its say first; then this task is woken.
+            // Yields once, so that other ready tasks add their writes to the batch.
             *gathered = true;
             let _ = pin!(tokio::task::yield_now()).poll(cx);
             return Poll::Pending;

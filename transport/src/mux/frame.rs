@@ -1,18 +1,18 @@
-//! The bytes of a connection that many streams share. Pure.
+//! Frames of a multiplexed connection.
 //!
 //! ```text
 //! frame  := kind u8, length of the body u24 big-endian, stream u32 big-endian, body
 //! open   := kind of stream u8, hello       only from the side that connected
 //! data   := up to MAX_DATA_BYTES
-//! window := u32 big-endian                 so much more may be sent
-//! end    := nothing                        its sender says no more; it may still listen
-//! reset  := why                            the stream is over in both directions
+//! window := u32 big-endian                 additional bytes that may be sent
+//! end    := nothing                        EOF; the sender may still read
+//! reset  := reason                         closes both directions
 //! ```
 
 use std::io;
 
 pub(super) const HEAD_BYTES: usize = 8;
-/// Longer writes become several frames, between which other streams have their turn.
+/// Longer writes are split, so that streams interleave.
 pub(super) const MAX_DATA_BYTES: usize = 16 * 1024;
 /// The largest body: that of an `Open`.
 pub(super) const MAX_BODY_BYTES: usize = 65 * 1024;
@@ -53,7 +53,7 @@ impl Frame<'_> {
     }
 }
 
-/// The frame at the front of `bytes`, its stream, and how long it is; `None` while it is not whole.
+/// Parses the first frame. Returns its stream id, the frame and its length, or `None` if it is incomplete.
 pub(super) fn front(bytes: &[u8]) -> io::Result<Option<(u32, Frame<'_>, usize)>> {
     let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() else { return Ok(None) };
     let [kind, a, b, c, stream @ ..] = *head;

@@ -1,4 +1,4 @@
-//! The connections for streams that this node has made: one for each of its threads and each other node.
+//! Outgoing multiplexed connections, one per thread and peer.
 
 use super::connection::{Connection, drive};
 use super::stream::MuxStream;
@@ -14,10 +14,10 @@ use std::thread::ThreadId;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long one attempt to connect may take: others wait for it, and the next one may find that the node is back.
+/// Limit of one connection attempt. Other streams wait for it, and a new attempt may find the node back.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One of them for each thread: its streams and the task that drives it stay on one core.
+/// Connections are per thread, so that streams and their driver stay on one core.
 #[derive(Default)]
 pub(crate) struct Places {
     places: Mutex<HashMap<(NodeId, ThreadId), Arc<Place>>>,
@@ -26,7 +26,7 @@ pub(crate) struct Places {
 #[derive(Default)]
 struct Place {
     connection: Mutex<Option<Arc<Connection>>>,
-    /// Held by whoever connects; the others wait for the outcome.
+    /// Serialises connection attempts.
     connecting: tokio::sync::Mutex<()>,
 }
 
@@ -37,7 +37,7 @@ impl Place {
 }
 
 impl Places {
-    /// A stream to the node, on a connection of this thread, which is made if there is none. The caller bounds the time.
+    /// Opens a stream on this thread's connection, connecting if needed. The caller sets the timeout.
     pub(crate) async fn open(
         &self,
         identity: &Identity,
@@ -71,7 +71,7 @@ impl Places {
         stream.ok_or_else(|| CallError::Unreachable("it takes no streams".to_owned()))
     }
 
-    /// No more streams on the connections that there are to that node: the next one makes another.
+    /// Retires all connections to the node, so that the next stream opens a new one.
     pub(crate) fn give_up(&self, node: NodeId) {
         let places: Vec<_> = {
             let places = locked(&self.places);

@@ -1,4 +1,4 @@
-//! One of the streams of a connection.
+//! The handle to one stream of a connection.
 
 use super::connection::Connection;
 use std::io;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Dropped without an end, it is reset: whoever reads at the other side gets `ConnectionReset`.
+/// Dropping it without a shutdown resets it: the peer's read fails with `ConnectionReset`.
 pub(crate) struct MuxStream {
     pub(super) connection: Arc<Connection>,
     pub(super) id: u32,
@@ -34,7 +34,7 @@ impl AsyncWrite for MuxStream {
         self.connection.poll_write(self.id, cx, buf)
     }
 
-    /// What was written is in the connection's hands, which sends it whatever becomes of the stream.
+    /// Never waits: the connection sends queued bytes even if the stream is dropped.
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.connection.flush();
         Poll::Ready(Ok(()))

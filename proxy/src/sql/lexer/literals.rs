@@ -1,4 +1,4 @@
-//! Literals, quoted names and comments: what goes on until something ends it.
+//! Delimited tokens: literals, quoted names and comments.
 
 use super::{Lexer, MAX_NAME, Place, Tokens, continues_number, end_of, find};
 
@@ -16,7 +16,8 @@ pub(super) enum Quoting {
 pub(super) struct Slashes {
     any: bool,
     odd: bool,
-    /// In some encodings of clients the second byte of a character may be a backslash.
+    /// A non-ASCII byte precedes the run. In some client encodings a character's second byte can be a
+    /// backslash.
     doubtful: bool,
 }
 
@@ -40,7 +41,8 @@ impl Lexer {
         at
     }
 
-    /// A parameter, the beginning of a dollar-quoted literal, or a mark. None: not enough of the text is there.
+    /// Reads a parameter, the start of a dollar-quoted literal, or a lone `$`. Returns `None` if more input
+    /// is needed.
     pub(super) fn at_dollar(
         &mut self,
         text: &[u8],
@@ -68,7 +70,7 @@ impl Lexer {
         } else if text.get(end) == Some(&b'$') {
             self.tag.clear();
             self.tag.extend_from_slice(&text[at..=end]);
-            // In some encodings of clients it ends elsewhere.
+            // In some client encodings the tag ends elsewhere.
             if !self.tag.is_ascii() {
                 to.unclear();
             }
