@@ -1,7 +1,5 @@
 //! The effects that a text may have on its session.
 
-use super::statement::{add, add_name};
-
 /// The kinds of session state that a statement may change or read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Effects(u32);
@@ -100,5 +98,27 @@ impl Reading {
         self.add_names(&other);
         other.named_by.into_iter().for_each(|number| add(&mut self.named_by, number));
         other.mentions.into_iter().for_each(|name| add(&mut self.mentions, name));
+    }
+}
+
+/// Names recorded per text; more than PostgreSQL has built-in settings.
+const MAX_NAMES: usize = 512;
+
+/// Adds a name unless it is present. Returns false if the list is full.
+#[must_use]
+pub fn add_name(list: &mut Vec<Box<[u8]>>, name: &[u8]) -> bool {
+    if list.iter().any(|known| **known == *name) {
+        return true;
+    }
+    let has_room = list.len() < MAX_NAMES;
+    if has_room {
+        list.push(name.into());
+    }
+    has_room
+}
+
+pub(super) fn add<T: PartialEq>(list: &mut Vec<T>, new: T) {
+    if !list.contains(&new) {
+        list.push(new);
     }
 }

@@ -5,18 +5,14 @@
 //! triggers, views, policies, defaults, operators). After any other statement, the proxy queries the backend
 //! for the session's state.
 
-mod blocks;
-mod calls;
 mod catalog;
-mod closure;
-mod commands;
-mod composed;
+mod dependencies;
 mod effects;
 pub mod guard;
 mod harmless;
 mod lexer;
 pub mod named;
-mod reader;
+mod parser;
 mod settings;
 mod statement;
 mod text;
@@ -24,11 +20,10 @@ mod variables;
 mod words;
 
 pub use catalog::{Catalog, Uses};
-pub use closure::{Definitions, Object, Source, When};
-pub use effects::{Effects, Reading};
+pub use dependencies::{Definitions, Object, Source, When};
+pub use effects::{Effects, Reading, add_name};
 pub use harmless::does_something;
 pub use named::preparing;
-pub use statement::add_name;
 pub use text::{TextReader, read, read_standard};
 pub use variables::{ANY_VARIABLE, mentioned, uses_any_variable};
 

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_where_they_stand() {
+    fn names_are_found_with_their_positions() {
         let one = |verb, name: &str, at: &str| vec![(verb, name.to_owned(), at.to_owned())];
         assert_eq!(named("/* x */ DEALLOCATE Five"), one(Verb::Deallocate, "five", "Five"));
         assert_eq!(named("deallocate prepare \"A\"\"b\";"), one(Verb::Deallocate, "A\"b", "\"A\"\"b\""));

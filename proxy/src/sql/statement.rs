@@ -1,10 +1,7 @@
 //! The parser's state within one statement, and its modes.
 
-use super::calls::Call;
-use super::composed::{Composed, Place};
-use super::text::Inner;
+use super::Effects;
 use super::words::Word;
-use super::{Effects, Reading};
 
 /// The part of a statement being parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,63 +112,5 @@ impl Manner {
     /// The mode of a nested text, or `None` at the nesting limit.
     pub fn within(self) -> Option<Manner> {
         (self.depth < MAX_DEPTH).then_some(Manner { depth: self.depth + 1, ..self })
-    }
-}
-
-/// The parser's state for one text. It is recursive, because DO and EXECUTE nest texts.
-#[derive(Debug, Default)]
-pub(super) struct Statements {
-    pub reading: Reading,
-    pub now: Statement,
-    pub manner: Manner,
-    pub place: Place,
-    /// Within the declarations of a block.
-    pub declares: bool,
-    /// The text or a nested one depends on `standard_conforming_strings`.
-    pub ambiguous: bool,
-    pub head: Vec<u8>,
-    pub calls: Vec<Call>,
-    /// Names in the current statement that change settings or are unresolved.
-    pub named: Vec<Box<[u8]>>,
-    /// Unresolved names, collected while a catalog is built.
-    pub mentions: Vec<Mention>,
-    /// The text that DO executes.
-    pub inner: Option<Box<Inner>>,
-    /// The text that EXECUTE composes.
-    pub composed: Option<Box<Composed>>,
-}
-
-impl Statements {
-    pub fn new(manner: Manner) -> Statements {
-        Statements { manner, ..Statements::default() }
-    }
-
-    /// Adds the results of a nested text.
-    pub fn take(&mut self, inner: Statements) {
-        self.reading.join(inner.reading);
-        self.ambiguous |= inner.ambiguous;
-        inner.mentions.into_iter().for_each(|mention| add(&mut self.mentions, mention));
-    }
-}
-
-/// Names recorded per text; more than PostgreSQL has built-in settings.
-pub const MAX_NAMES: usize = 512;
-
-/// Adds a name unless it is present. Returns false if the list is full.
-#[must_use]
-pub fn add_name(list: &mut Vec<Box<[u8]>>, name: &[u8]) -> bool {
-    if list.iter().any(|known| **known == *name) {
-        return true;
-    }
-    let has_room = list.len() < MAX_NAMES;
-    if has_room {
-        list.push(name.into());
-    }
-    has_room
-}
-
-pub(super) fn add<T: PartialEq>(list: &mut Vec<T>, new: T) {
-    if !list.contains(&new) {
-        list.push(new);
     }
 }

@@ -42,7 +42,7 @@ fn harmless_statements() {
 }
 
 #[test]
-fn what_others_do() {
+fn statements_with_effects() {
     use Effects as E;
     let makes = E::DEFINES.with(E::TEMPORARY);
     let mistaken =
@@ -154,7 +154,7 @@ fn settings_are_named() {
 }
 
 #[test]
-fn bodies() {
+fn plpgsql_bodies() {
     use Effects as E;
     let askable = E::UNKNOWN.without(E::LIBRARY).without(E::RANDOM);
     for (body, expected) in [
@@ -207,7 +207,7 @@ fn bodies() {
 }
 
 #[test]
-fn names_of_other_alphabets() {
+fn non_ascii_names() {
     let uses = Uses::always(Effects::LISTEN);
     let catalog = Catalog::new([("größe".as_bytes().into(), uses)].into());
     let latin = b"select gr\xf6\xdfe()";
@@ -304,7 +304,7 @@ proptest::proptest! {
 
 /// Deep nesting must neither overflow the stack nor stall the worker.
 #[test]
-fn what_has_no_end_is_not_read_to_it() {
+fn nesting_and_names_are_bounded() {
     let nested: String = (0..10_000).map(|level| format!("do $a{level}$")).collect();
     assert_eq!(effects(&nested), Effects::UNKNOWN);
     let nested: String =

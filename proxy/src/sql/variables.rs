@@ -3,8 +3,8 @@
 
 use super::Effects;
 use super::catalog::Catalog;
+use super::effects::add_name;
 use super::settings::is_name;
-use super::statement::add_name;
 use super::words::hash;
 
 /// Stands for a name computed at run time. It is not a valid setting name.

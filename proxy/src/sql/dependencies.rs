@@ -4,8 +4,8 @@
 //! objects by OID. Function bodies refer to them by name and are parsed like statements.
 
 use super::catalog::RELATIONS;
-use super::effects::{Effects, Reading};
-use super::statement::{Manner, add};
+use super::effects::{Effects, Reading, add};
+use super::statement::Manner;
 use super::text::read_as;
 use super::words::{self, Word};
 use super::{Catalog, Uses, harmless};
@@ -206,25 +206,25 @@ impl Definitions {
     pub fn catalog(mut self) -> Catalog {
         self.read_sources();
         self.close();
-        let deed = |object, when: When| -> Reading {
+        let analysis = |object, when: When| -> Reading {
             let index: Option<&usize> = self.objects.get(&object);
             index.map(|index| self.deeds[3 * index + when as usize].clone()).unwrap_or_default()
         };
-        let always = deed(Object::Implicit, When::Any).effects;
-        let defining = deed(Object::Definition, When::Any).effects;
+        let always = analysis(Object::Implicit, When::Any).effects;
+        let defining = analysis(Object::Definition, When::Any).effects;
         let mut names: HashMap<Box<[u8]>, Uses> = HashMap::with_capacity(self.names.len() + 1);
         let all = self.objects.get(&Object::Relations).copied();
         let all = all.map(|index| (RELATIONS.into(), vec![index]));
         for (name, objects) in self.names.into_iter().chain(all) {
             let mut uses = Uses::default();
             for object in objects {
-                let deeds = &self.deeds[3 * object..3 * object + 3];
-                uses.any = uses.any.with(deeds[0].effects);
-                uses.insert = uses.insert.with(deeds[1].effects);
-                uses.update = uses.update.with(deeds[2].effects);
-                for deed in deeds {
-                    deed.settings.iter().for_each(|name| add(&mut uses.settings, name.clone()));
-                    deed.placeholders.iter().for_each(|name| add(&mut uses.placeholders, name.clone()));
+                let by_access = &self.deeds[3 * object..3 * object + 3];
+                uses.any = uses.any.with(by_access[0].effects);
+                uses.insert = uses.insert.with(by_access[1].effects);
+                uses.update = uses.update.with(by_access[2].effects);
+                for analysis in by_access {
+                    analysis.settings.iter().for_each(|name| add(&mut uses.settings, name.clone()));
+                    analysis.placeholders.iter().for_each(|name| add(&mut uses.placeholders, name.clone()));
                 }
             }
             names.insert(name, uses);
@@ -264,9 +264,9 @@ impl Definitions {
                 if from == point {
                     continue;
                 }
-                let deed = self.deeds[point].clone();
+                let analysis = self.deeds[point].clone();
                 let before = self.deeds[from].clone();
-                self.deeds[from].join(deed);
+                self.deeds[from].join(analysis);
                 if self.deeds[from] != before {
                     open.push(from);
                 }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leads_to_what() {
+    fn effects_propagate_along_dependencies() {
         let mut all = Definitions::default();
         let (t, v, w, child) = (
             Object::Relation(20001),

@@ -1,9 +1,9 @@
 //! Parses `set_config` calls for the setting's name and scope.
 
-use super::Effects;
-use super::settings::{MAX_NAME, SEED, is_name};
-use super::statement::{Statements, add, add_name};
-use super::words::Word;
+use super::Statements;
+use crate::sql::effects::{Effects, add, add_name};
+use crate::sql::settings::{MAX_NAME, SEED, is_name};
+use crate::sql::words::Word;
 
 /// A call whose arguments are being read.
 #[derive(Clone, Debug)]
@@ -35,26 +35,26 @@ pub(super) enum Argument {
 }
 
 impl Statements {
-    pub fn is_calling(&self) -> bool {
+    pub(super) fn is_calling(&self) -> bool {
         !self.calls.is_empty() || self.now.before == Word::SetConfig
     }
 
-    pub fn begin_call(&mut self) {
+    pub(super) fn begin_call(&mut self) {
         self.calls.push(Call { depth: self.now.depth, argument: 0, name: Name::Missing, local: None });
     }
 
     /// Whether a comma or parenthesis at this depth belongs to the innermost call.
-    pub fn is_in_call(&self) -> bool {
+    pub(super) fn is_in_call(&self) -> bool {
         self.calls.last().is_some_and(|call| call.depth == self.now.depth)
     }
 
-    pub fn next_argument(&mut self) {
+    pub(super) fn next_argument(&mut self) {
         if let Some(call) = self.calls.last_mut() {
             call.argument += 1;
         }
     }
 
-    pub fn argue(&mut self, argument: Argument) {
+    pub(super) fn argue(&mut self, argument: Argument) {
         let inside = self.is_in_call();
         let Some(call) = self.calls.last_mut() else { return };
         match call.argument {
@@ -69,7 +69,7 @@ impl Statements {
     }
 
     /// Handles the start of a literal. Returns whether it is the setting's name.
-    pub fn argue_literal(&mut self) -> bool {
+    pub(super) fn argue_literal(&mut self) -> bool {
         let is_first = self.is_in_call()
             && self.calls.last().is_some_and(|c| c.argument == 0 && matches!(c.name, Name::Missing));
         if !is_first {
@@ -80,7 +80,7 @@ impl Statements {
         is_first
     }
 
-    pub fn name_setting(&mut self, part: &[u8]) {
+    pub(super) fn name_setting(&mut self, part: &[u8]) {
         let Some(call) = self.calls.last_mut() else { return };
         match &mut call.name {
             Name::Literal(name) if name.len() + part.len() <= MAX_NAME => name.extend_from_slice(part),
@@ -88,7 +88,7 @@ impl Statements {
         }
     }
 
-    pub fn end_call(&mut self) {
+    pub(super) fn end_call(&mut self) {
         let Some(call) = self.calls.pop() else { return };
         let local = call.local == Some(true) && call.argument == 2;
         match call.name {
@@ -102,7 +102,7 @@ impl Statements {
     }
 
     /// Records a change of a setting, for the transaction if `local`, else for the session.
-    pub fn sets(&mut self, name: &[u8], local: bool) {
+    pub(super) fn sets(&mut self, name: &[u8], local: bool) {
         if name == SEED {
             self.now.any = self.now.any.with(Effects::RANDOM);
             return;

@@ -1,12 +1,11 @@
 //! Dynamic SQL: reconstructs the text of a PL/pgSQL EXECUTE from its literals.
 
-use super::catalog::RELATIONS;
-use super::lexer::Tokens;
-use super::reader::Reader;
-use super::statement::{At, Manner, Statements};
-use super::text::Inner;
-use super::words::{self, Word};
-use super::{Catalog, Effects};
+use super::{Inner, Reader, Statements};
+use crate::sql::catalog::RELATIONS;
+use crate::sql::lexer::Tokens;
+use crate::sql::statement::{At, Manner};
+use crate::sql::words::{self, Word};
+use crate::sql::{Catalog, Effects};
 
 /// Placeholder for an unknown identifier. Neither placeholder occurs in UTF-8.
 const NAME: u8 = 0xfe;

@@ -1,16 +1,117 @@
 //! A streaming parser that splits tokens into statements and collects their effects.
 
-use super::calls::Argument;
-use super::lexer::Tokens;
-use super::statement::{At, Manner, Statement, Statements, add};
-use super::text::Inner;
+mod commands;
+mod dynamic;
+mod plpgsql;
+mod set_config;
+
+use super::effects::add;
+use super::lexer::{Lexer, Tokens};
+use super::statement::{At, Manner, Mention, Statement};
 use super::words::{self, Word};
-use super::{Catalog, Effects, settings};
+use super::{Catalog, Effects, Reading, settings};
+use dynamic::{Composed, Place};
+use set_config::{Argument, Call};
+
+/// The parser's state for one text. It is recursive, because DO and EXECUTE nest texts.
+#[derive(Debug, Default)]
+pub(super) struct Statements {
+    pub reading: Reading,
+    now: Statement,
+    manner: Manner,
+    place: Place,
+    /// Within the declarations of a block.
+    declares: bool,
+    /// The text or a nested one depends on `standard_conforming_strings`.
+    pub ambiguous: bool,
+    head: Vec<u8>,
+    calls: Vec<Call>,
+    /// Names in the current statement that change settings or are unresolved.
+    named: Vec<Box<[u8]>>,
+    /// Unresolved names, collected while a catalog is built.
+    pub mentions: Vec<Mention>,
+    /// The text that DO executes.
+    inner: Option<Box<Inner>>,
+    /// The text that EXECUTE composes.
+    composed: Option<Box<Composed>>,
+}
+
+impl Statements {
+    pub fn new(manner: Manner) -> Statements {
+        Statements { manner, ..Statements::default() }
+    }
+
+    /// Adds the results of a nested text.
+    pub fn take(&mut self, inner: Statements) {
+        self.reading.join(inner.reading);
+        self.ambiguous |= inner.ambiguous;
+        inner.mentions.into_iter().for_each(|mention| add(&mut self.mentions, mention));
+    }
+}
+
+/// A text that is fed in pieces, because it is streamed or nested in a literal.
+#[derive(Debug)]
+pub(super) struct Inner {
+    lexer: Lexer,
+    statements: Statements,
+    /// Backslashes escape in the enclosing literal; `escaped` is set right after one.
+    escapes: bool,
+    escaped: bool,
+}
+
+impl Inner {
+    pub fn new(manner: Manner) -> Inner {
+        let (lexer, statements) = (Lexer::new(manner.escapes), Statements::new(manner));
+        Inner { lexer, statements, escapes: false, escaped: false }
+    }
+
+    pub fn feed(&mut self, piece: &[u8], catalog: Option<&Catalog>) {
+        self.lexer.feed(piece, &mut Reader::new(&mut self.statements, catalog));
+    }
+
+    /// Starts a literal whose content is part of this text.
+    fn begin_literal(&mut self, escapes: bool) {
+        (self.escapes, self.escaped) = (escapes, false);
+    }
+
+    fn feed_literal(&mut self, piece: &[u8], catalog: Option<&Catalog>) {
+        if !self.escapes {
+            return self.feed(piece, catalog);
+        }
+        for mut part in piece.split_inclusive(|b| *b == b'\\') {
+            if self.escaped
+                && let Some((byte, rest)) = part.split_first()
+            {
+                self.escaped = false;
+                match byte {
+                    b'n' | b't' | b'r' | b'b' | b'f' => self.feed(b" ", catalog),
+                    b'\\' | b'\'' | b'"' => self.feed(&[*byte], catalog),
+                    // A numeric escape.
+                    _ => self.statements.reading.effects = Effects::UNKNOWN,
+                }
+                part = rest;
+            }
+            if let Some(before) = part.strip_suffix(b"\\") {
+                self.escaped = true;
+                part = before;
+            }
+            self.feed(part, catalog);
+        }
+    }
+
+    pub fn finish(mut self, catalog: Option<&Catalog>) -> Statements {
+        let mut reader = Reader::new(&mut self.statements, catalog);
+        self.lexer.finish(b"", &mut reader);
+        reader.end_statement();
+        self.statements.ambiguous |= self.lexer.ambiguous;
+        self.statements
+    }
+}
 
 /// Applies tokens to a [`TextState`].
 pub(super) struct Reader<'a> {
-    pub statements: &'a mut Statements,
-    pub catalog: Option<&'a Catalog>,
+    statements: &'a mut Statements,
+    catalog: Option<&'a Catalog>,
     /// Enables the fast path: the text is plain SQL and the catalog is known.
     plain: bool,
 }
@@ -27,7 +128,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds the effects of a word or quoted name.
-    pub(super) fn look_up(&mut self, name: &[u8], hash: u32, word: Word) {
+    fn look_up(&mut self, name: &[u8], hash: u32, word: Word) {
         let now = &mut self.statements.now;
         match word {
             Word::Function(effects) => now.any = now.any.with(effects),
@@ -98,7 +199,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Finishes the body of DO and adds its effects.
-    pub(super) fn end_body(&mut self) {
+    fn end_body(&mut self) {
         if let Some(inner) = self.statements.inner.take() {
             self.statements.take(inner.finish(self.catalog));
         }

@@ -1,10 +1,10 @@
 //! PL/pgSQL bodies: finds where statements begin and which of them are not SQL.
 
-use super::Effects;
-use super::composed::Composed;
-use super::reader::Reader;
-use super::statement::{At, Statement};
-use super::words::Word;
+use super::Reader;
+use super::dynamic::Composed;
+use crate::sql::Effects;
+use crate::sql::statement::{At, Statement};
+use crate::sql::words::Word;
 
 impl Reader<'_> {
     /// Handles the first word of a PL/pgSQL statement.

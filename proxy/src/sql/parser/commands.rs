@@ -1,10 +1,10 @@
 //! The direct effects of each SQL command.
 
-use super::Effects;
-use super::reader::Reader;
-use super::settings::{self, MAX_NAME, Named};
-use super::statement::{At, Mention, Statement, Statements, add, add_name};
-use super::words::{self, Word};
+use super::{Reader, Statements};
+use crate::sql::effects::{Effects, add, add_name};
+use crate::sql::settings::{self, MAX_NAME, Named};
+use crate::sql::statement::{At, Mention, Statement};
+use crate::sql::words::{self, Word};
 
 /// Effects that a backend cannot be queried for.
 const UNASKED: Effects = Effects::LIBRARY.with(Effects::RANDOM);
@@ -67,7 +67,7 @@ impl Reader<'_> {
     }
 
     /// Adds the effects of the current statement and starts the next.
-    pub(super) fn end_statement(&mut self) {
+    pub fn end_statement(&mut self) {
         self.end_composed();
         self.end_body();
         let s = &mut *self.statements;
