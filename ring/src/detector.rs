@@ -164,50 +164,50 @@ mod tests {
         detector
     }
 
-    fn told(detector: &mut Detector, ms: u64) -> Vec<(NodeId, u64)> {
+    fn reported(detector: &mut Detector, ms: u64) -> Vec<(NodeId, u64)> {
         detector.tick(ms * MS).into_iter().map(|s| (s.node, s.silent_ms)).collect()
     }
 
     #[test]
-    fn silence_is_told_once_until_the_node_is_heard() {
+    fn silence_is_reported_once_until_the_node_is_heard() {
         let mut detector = watching(&[A, B]);
         detector.heard(200 * MS, B);
-        assert_eq!(told(&mut detector, 299), []);
+        assert_eq!(reported(&mut detector, 299), []);
         assert_eq!(detector.next_deadline(), Some(300 * MS));
-        assert_eq!(told(&mut detector, 301), [(A, 301)]);
-        assert_eq!(told(&mut detector, 400), []);
+        assert_eq!(reported(&mut detector, 301), [(A, 301)]);
+        assert_eq!(reported(&mut detector, 400), []);
         assert!(detector.heard(410 * MS, A));
         assert!(!detector.heard(411 * MS, A), "it was not a suspect any more");
-        assert_eq!(told(&mut detector, 500), [(B, 300)]);
-        assert_eq!(told(&mut detector, 711), [(A, 300)]);
+        assert_eq!(reported(&mut detector, 500), [(B, 300)]);
+        assert_eq!(reported(&mut detector, 711), [(A, 300)]);
     }
 
     #[test]
     fn a_node_never_heard_has_a_longer_first_window() {
         let mut detector = Detector::new(0, 300 * MS);
         detector.set_neighbours(0, &BTreeSet::from([A]));
-        assert_eq!(told(&mut detector, 2_999), []);
-        assert_eq!(told(&mut detector, 3_000), [(A, 3_000)]);
+        assert_eq!(reported(&mut detector, 2_999), []);
+        assert_eq!(reported(&mut detector, 3_000), [(A, 3_000)]);
         detector.set_neighbours(10_000 * MS, &BTreeSet::from([A, B]));
-        assert_eq!(told(&mut detector, 10_299), []);
-        assert_eq!(told(&mut detector, 10_300), [(B, 300)], "later the usual window will do");
+        assert_eq!(reported(&mut detector, 10_299), []);
+        assert_eq!(reported(&mut detector, 10_300), [(B, 300)], "later the usual window will do");
     }
 
     #[test]
-    fn a_gap_gives_everybody_a_fresh_window() {
+    fn a_gap_gives_every_node_a_fresh_window() {
         let mut detector = watching(&[A, B]);
         detector.gap(30_000 * MS);
-        assert_eq!(told(&mut detector, 30_000), []);
+        assert_eq!(reported(&mut detector, 30_000), []);
         detector.heard(30_050 * MS, A);
-        assert_eq!(told(&mut detector, 30_300), [(B, 30_300)]);
+        assert_eq!(reported(&mut detector, 30_300), [(B, 30_300)]);
     }
 
     #[test]
     fn a_gap_does_not_clear_a_suspect() {
         let mut detector = watching(&[A]);
-        assert_eq!(told(&mut detector, 300), [(A, 300)]);
+        assert_eq!(reported(&mut detector, 300), [(A, 300)]);
         detector.gap(1_000 * MS);
-        assert_eq!(told(&mut detector, 1_400), []);
+        assert_eq!(reported(&mut detector, 1_400), []);
         assert!(detector.heard(1_500 * MS, A));
     }
 
@@ -215,7 +215,7 @@ mod tests {
     fn suspects_stay_watched_when_neighbours_change() {
         let mut detector = watching(&[A, B]);
         detector.heard(200 * MS, B);
-        assert_eq!(told(&mut detector, 300), [(A, 300)]);
+        assert_eq!(reported(&mut detector, 300), [(A, 300)]);
         detector.set_neighbours(310 * MS, &BTreeSet::new());
         assert!(detector.watches(A));
         assert!(!detector.watches(B), "a healthy node that is no neighbour is let go");
@@ -230,20 +230,20 @@ mod tests {
         detector.heard(0, B);
         detector.set_neighbours(250 * MS, &BTreeSet::from([A, B]));
         detector.heard(250 * MS, A);
-        assert_eq!(told(&mut detector, 549), []);
-        assert_eq!(told(&mut detector, 550), [(A, 300), (B, 550)]);
+        assert_eq!(reported(&mut detector, 549), []);
+        assert_eq!(reported(&mut detector, 550), [(A, 300), (B, 550)]);
     }
 
     #[test]
     fn doubt_shortens_the_window_and_an_answer_restores_it() {
         let mut detector = watching(&[A]);
         detector.doubt(10 * MS, A);
-        assert_eq!(told(&mut detector, 159), []);
-        assert_eq!(told(&mut detector, 160), [(A, 160)]);
+        assert_eq!(reported(&mut detector, 159), []);
+        assert_eq!(reported(&mut detector, 160), [(A, 160)]);
         detector.heard(170 * MS, A);
         detector.doubt(180 * MS, A);
         detector.heard(190 * MS, A);
-        assert_eq!(told(&mut detector, 489), []);
+        assert_eq!(reported(&mut detector, 489), []);
 
         detector.doubt(490 * MS, B);
         assert!(!detector.watches(B), "nothing is expected of a node that was never heard");
@@ -251,6 +251,6 @@ mod tests {
         detector.doubt(500 * MS, B);
         detector.set_neighbours(510 * MS, &BTreeSet::from([A]));
         assert!(detector.watches(B), "a doubt is followed to its end");
-        assert!(told(&mut detector, 650).contains(&(B, 155)));
+        assert!(reported(&mut detector, 650).contains(&(B, 155)));
     }
 }

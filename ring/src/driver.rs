@@ -4,15 +4,18 @@
 //! Each iteration waits for a deadline or a datagram. If it wakes much too late, the process was paused and
 //! queued datagrams are discarded. Otherwise it reads them before it checks for silent nodes.
 
-use crate::event::{RingEvent, RingMember};
+use crate::config::RingConfig;
+use crate::event::RingEvent;
 use crate::freshness::{Freshness, Session};
 use crate::gossip::{Gossip, GossipOutput};
-use crate::lease::{self, LeaseEntry, Leases, NodeLeaseEntry, Requests};
+use crate::lease::{self, Leases, Requests};
 use crate::metric;
-use crate::packet::{Body, Codec, Envelope, LeaseAnswer, LeaseRequest, MAX_DATAGRAM, PacketError};
-use crate::ring::{RingConfig, Shared};
+use crate::packet::{
+    Body, Codec, Envelope, LeaseAnswer, LeaseEntry, LeaseRequest, MAX_DATAGRAM, NodeLeaseEntry, PacketError,
+};
+use crate::shared::{Shared, Snapshot};
+use crate::state::{Output, Watch};
 use crate::udp::Datagrams;
-use crate::watch::{Output, Watch};
 use quorate_clock::{BootTime, boot_now, nanos};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,14 +28,6 @@ use tokio_util::sync::CancellationToken;
 pub const SCHEDULING_GAP: Duration = Duration::from_millis(100);
 /// Datagrams read per iteration.
 const BATCH: usize = 256;
-
-/// The state that the driver publishes to the handles.
-#[derive(Clone, Debug, Default)]
-pub struct Snapshot {
-    pub at: BootTime,
-    pub members: Vec<RingMember>,
-    pub suspects: BTreeSet<NodeId>,
-}
 
 pub struct Driver<D> {
     config: RingConfig,
@@ -165,7 +160,7 @@ impl<D: Datagrams> Driver<D> {
         if let Body::Answer { nonce } = body
             && session.answer(now, *nonce, incarnation, sequence)
         {
-            tracing::debug!(node = %self.config.node, peer = %from, "ring peer is there");
+            tracing::debug!(node = %self.config.node, peer = %from, "ring peer answered the challenge");
             self.with_watch(|watch, now, out| watch.receive(now, from, body, out));
             return;
         }
@@ -313,7 +308,7 @@ impl<D: Datagrams> Driver<D> {
         }
         if let Err(mpsc::error::TrySendError::Full(event)) = self.events.try_send(event) {
             metric::event_lost();
-            tracing::warn!(node = %me, ?event, "ring event lost: nobody takes them");
+            tracing::warn!(node = %me, ?event, "ring event dropped: the queue is full");
         }
     }
 
@@ -326,7 +321,7 @@ impl<D: Datagrams> Driver<D> {
             Ok(bytes) => self.udp.send(address, &bytes),
             Err(error) => {
                 metric::unsent();
-                tracing::error!(node = %self.config.node, %error, "a datagram of the ring could not be made");
+                tracing::error!(node = %self.config.node, %error, "cannot encode a ring datagram");
             }
         }
     }
@@ -336,7 +331,7 @@ impl<D: Datagrams> Driver<D> {
         let suspects = self.watch.suspects();
         metric::suspects(suspects.len());
         let members = self.watch.view(now, self.gossip.members());
-        self.shared.publish(Snapshot { at: now, members, suspects });
+        *self.shared.snapshot.lock() = Snapshot { at: now, members, suspects };
     }
 
     fn leave(&mut self) {

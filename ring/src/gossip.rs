@@ -4,7 +4,7 @@
 //! reports around broken links. Pure: the caller supplies packets and the time.
 
 use crate::packet::MAX_GOSSIP;
-use crate::verdict::Verdict;
+use crate::suspicion::Verdict;
 use bytes::Bytes;
 use foca::{
     AccumulatingRuntime, BroadcastHandler, Config, Foca, Identity, Invalidates, OwnedNotification,
@@ -241,7 +241,7 @@ impl BroadcastHandler<Member> for Handler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verdict::Word;
+    use crate::suspicion::Word;
 
     const MS: u64 = 1_000_000;
 
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_is_gone_at_once() {
+    fn a_leaving_node_is_removed_at_once() {
         let mut net = Net::new(3);
         net.run(1_500);
         let mut out = Vec::new();
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_reaches_everybody_once() {
+    fn a_report_reaches_every_node_once() {
         let mut net = Net::new(5);
         net.run(1_500);
         let verdict = Verdict {

@@ -11,10 +11,9 @@
 //! An answer counts only for the open request with its nonce. A request is forgotten when its lease would
 //! have expired, and all are forgotten after a scheduling gap.
 
-use crate::packet::{LeaseAnswer, LeaseRequest, MAX_BODY};
+use crate::packet::{LeaseAnswer, LeaseEntry, LeaseRequest, MAX_BODY};
 use quorate_clock::{BootTime, nanos};
-use quorate_model::{Configuration, DatabaseId, Epoch, NodeId, ReplicaId};
-use serde::{Deserialize, Serialize};
+use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -47,54 +46,6 @@ pub trait Leases: Send + Sync + 'static {
     fn grant(&self, database: DatabaseId, replica: Option<ReplicaId>, epoch: Epoch, until: BootTime) -> bool;
     /// The process was paused for `gap`: all held leases must be dropped.
     fn scheduling_gap(&self, gap: Duration);
-}
-
-/// One database in a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct LeaseEntry {
-    pub database: DatabaseId,
-    pub epoch: Epoch,
-    /// The replica asked to grant.
-    pub replica: ReplicaId,
-}
-
-impl LeaseEntry {
-    fn encoded_len(&self) -> usize {
-        let Epoch { data_loss, primary, config } = self.epoch;
-        [self.database.0, data_loss, primary, config, self.replica.0].map(varint_len).iter().sum()
-    }
-}
-
-/// One database in a request of release 0.1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct NodeLeaseEntry {
-    pub database: DatabaseId,
-    pub epoch: Epoch,
-}
-
-/// Size of a postcard varint: seven bits per byte.
-const fn varint_len(number: u64) -> usize {
-    let bits = 64 - (number | 1).leading_zeros() as usize;
-    bits.div_ceil(7)
-}
-
-/// Until when grants let a primary release results: in each configuration, the `k`-th latest of its voters'
-/// grants, since a takeover that does not ask the primary needs all but `k - 1` of them; of all configurations,
-/// the earliest. Grants are by replica and in the requester's time. `None` when some configuration has fewer
-/// than `k`, or when there is no configuration.
-pub fn holds_until(
-    configurations: &[Configuration],
-    grants: &BTreeMap<ReplicaId, BootTime>,
-) -> Option<BootTime> {
-    let of_one = |configuration: &Configuration| {
-        let mut until: Vec<BootTime> =
-            configuration.voters.iter().filter_map(|voter| grants.get(voter).copied()).collect();
-        until.sort_unstable_by(|a, b| b.cmp(a));
-        let kth = usize::try_from(configuration.k).ok()?.checked_sub(1)?;
-        until.get(kth).copied()
-    };
-    let each: Option<Vec<BootTime>> = configurations.iter().map(of_one).collect();
-    each?.into_iter().min()
 }
 
 /// When a lease requested at `sent` ends for the requester.
@@ -237,6 +188,7 @@ fn chunks(entries: Vec<LeaseEntry>) -> Vec<Vec<LeaseEntry>> {
 mod tests {
     use super::*;
     use crate::packet::{Body, Codec, Envelope};
+    use quorate_model::Configuration;
     use std::collections::BTreeSet;
 
     const MS: u64 = 1_000_000;
@@ -260,25 +212,16 @@ mod tests {
     }
 
     #[test]
-    fn one_grant_is_enough_for_k_1_and_the_latest_counts() {
-        let three = [configuration(&[2, 3], 1)];
-        assert_eq!(holds_until(&three, &grants(&[])), None);
-        assert_eq!(holds_until(&three, &grants(&[(2, 10)])), Some(10));
-        assert_eq!(holds_until(&three, &grants(&[(2, 10), (3, 20)])), Some(20));
-        assert_eq!(holds_until(&three, &grants(&[(1, 99), (4, 99)])), None, "neither is a voter");
-        assert_eq!(holds_until(&[], &grants(&[(2, 10)])), None);
-    }
-
-    #[test]
-    fn both_configurations_of_a_joint_have_to_hold() {
-        let joint = [configuration(&[2, 3], 1), configuration(&[3, 4], 1)];
-        assert_eq!(holds_until(&joint, &grants(&[(2, 10)])), None);
-        assert_eq!(holds_until(&joint, &grants(&[(2, 10), (4, 5)])), Some(5));
-        assert_eq!(holds_until(&joint, &grants(&[(3, 7)])), Some(7));
-        assert_eq!(
-            holds_until(&[configuration(&[2, 3, 4], 2)], &grants(&[(2, 10), (3, 20), (4, 30)])),
-            Some(20)
-        );
+    fn the_kth_latest_grant_of_a_voter_ends_the_lease() {
+        let until = |k, granted: &[(u64, u64)]| {
+            configuration(&[2, 3, 4], k).lease_until(|replica| grants(granted).get(&replica).copied())
+        };
+        assert_eq!(until(1, &[]), None);
+        assert_eq!(until(1, &[(2, 10)]), Some(10));
+        assert_eq!(until(1, &[(2, 10), (3, 20)]), Some(20));
+        assert_eq!(until(1, &[(1, 99), (5, 99)]), None, "neither is a voter");
+        assert_eq!(until(2, &[(2, 10)]), None);
+        assert_eq!(until(2, &[(2, 10), (3, 20), (4, 30)]), Some(20));
     }
 
     /// While a lease holds, no fence set without the primary can be complete unless a granter broke its promise:
@@ -294,7 +237,7 @@ mod tests {
                         .filter(|at| given >> at & 1 == 1)
                         .map(|at| (ReplicaId(2 + at), 10 + at))
                         .collect();
-                    let Some(until) = holds_until(std::slice::from_ref(&configuration), &granted) else {
+                    let Some(until) = configuration.lease_until(|r| granted.get(&r).copied()) else {
                         continue;
                     };
                     for fenced in 0..1_u32 << voters {
@@ -377,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_or_a_long_bitmap_harms_nobody() {
+    fn a_bitmap_of_the_wrong_length_is_tolerated() {
         let mut requests = Requests::new(ME, LEASE, 7);
         let (_, request) = requests.round(0, &[want(1, &[2])]).remove(0);
         let empty = LeaseAnswer { nonce: request.nonce, granted: Vec::new() };
@@ -404,12 +347,5 @@ mod tests {
         assert_eq!(requests.open.len(), MAX_OPEN);
         requests.round(400 * MS, &[]);
         assert!(requests.open.is_empty());
-    }
-
-    #[test]
-    fn sizes_are_those_of_postcard() {
-        for number in [0, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX] {
-            assert_eq!(varint_len(number), postcard::to_allocvec(&number).unwrap().len(), "{number}");
-        }
     }
 }

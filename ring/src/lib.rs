@@ -8,6 +8,7 @@
 //! Pure modules: `neighbours`, `detector`, `suspicion`, `state`, `lease`, `freshness`, `packet`, `gossip`.
 //! The I/O in `udp` and `driver` runs on a dedicated thread, so that a busy runtime cannot delay heartbeats.
 
+mod config;
 mod detector;
 mod driver;
 mod event;
@@ -15,18 +16,20 @@ mod freshness;
 mod gossip;
 pub mod lease;
 mod metric;
-mod order;
+mod neighbours;
 mod packet;
 mod ring;
+mod shared;
+mod state;
+mod suspicion;
 mod udp;
-mod verdict;
-mod watch;
 
+pub use config::RingConfig;
 pub use event::{RingEvent, RingMember};
-pub use lease::{LeaseWant, Leases, holds_until};
-pub use packet::{LeaseAnswer, LeaseRequest, MAX_DATAGRAM};
+pub use lease::{LeaseWant, Leases};
+pub use packet::{LeaseAnswer, LeaseEntry, LeaseRequest, MAX_DATAGRAM};
 pub use quorate_clock::{BootTime, boot_now};
-pub use ring::{Ring, RingConfig};
+pub use ring::Ring;
 pub use udp::Datagrams;
 
 #[cfg(test)]

@@ -15,10 +15,9 @@
 //! The tag is verified first, so unauthenticated bytes reach no parser. [`crate::freshness`] detects replays
 //! from `incarnation` and `sequence`.
 
-use crate::lease::{LeaseEntry, NodeLeaseEntry};
-use crate::verdict::Verdict;
+use crate::suspicion::Verdict;
 use hmac::{Hmac, Mac};
-use quorate_model::NodeId;
+use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
@@ -87,6 +86,35 @@ impl LeaseRequest {
     }
 }
 
+/// One database in a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LeaseEntry {
+    pub database: DatabaseId,
+    pub epoch: Epoch,
+    /// The replica asked to grant.
+    pub replica: ReplicaId,
+}
+
+impl LeaseEntry {
+    pub(crate) fn encoded_len(&self) -> usize {
+        let Epoch { data_loss, primary, config } = self.epoch;
+        [self.database.0, data_loss, primary, config, self.replica.0].map(varint_len).iter().sum()
+    }
+}
+
+/// One database in a request of release 0.1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NodeLeaseEntry {
+    pub database: DatabaseId,
+    pub epoch: Epoch,
+}
+
+/// Size of a postcard varint: seven bits per byte.
+const fn varint_len(number: u64) -> usize {
+    let bits = 64 - (number | 1).leading_zeros() as usize;
+    bits.div_ceil(7)
+}
+
 /// Bit `i` of `granted` answers entry `i` of the request with this nonce.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseAnswer {
@@ -98,7 +126,7 @@ pub struct LeaseAnswer {
 pub enum PacketError {
     #[error("a datagram of {0} bytes cannot be of this protocol")]
     Size(usize),
-    #[error("the tag does not fit: another cluster's key, or a forgery")]
+    #[error("invalid tag: another cluster's key, or a forgery")]
     Tag,
     #[error("another version of the protocol")]
     Version,
@@ -176,9 +204,8 @@ impl Codec {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::verdict::Word;
+    use crate::suspicion::Word;
     use proptest::prelude::*;
-    use quorate_model::{DatabaseId, Epoch, ReplicaId};
 
     const ENVELOPE: Envelope = Envelope { from: NodeId(1), to: NodeId(2), incarnation: 3, sequence: 4 };
 
@@ -240,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_told_apart() {
+    fn another_version_is_rejected() {
         let codec = codec();
         let mut bytes = codec.seal(&ENVELOPE, &Body::Heartbeat { reply: true }).unwrap();
         bytes[2] = 2;
@@ -251,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_not_sent() {
+    fn oversized_datagrams_are_rejected() {
         let largest = Body::Gossip(vec![0; MAX_GOSSIP]);
         assert!(codec().seal(&ENVELOPE, &largest).unwrap().len() <= MAX_DATAGRAM);
         let larger = Body::Gossip(vec![0; MAX_DATAGRAM]);
@@ -270,9 +297,16 @@ mod tests {
         assert_eq!(codec.open(&bytes), Err(PacketError::Body));
     }
 
+    #[test]
+    fn sizes_are_those_of_postcard() {
+        for number in [0, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX] {
+            assert_eq!(varint_len(number), postcard::to_allocvec(&number).unwrap().len(), "{number}");
+        }
+    }
+
     proptest! {
         #[test]
-        fn what_is_sealed_opens(body in bodies(), words in any::<[u64; 4]>()) {
+        fn seal_and_open_round_trip(body in bodies(), words in any::<[u64; 4]>()) {
             let [from, to, incarnation, sequence] = words;
             let envelope = Envelope { from: NodeId(from), to: NodeId(to), incarnation, sequence };
             let bytes = codec().seal(&envelope, &body).unwrap();

@@ -1,18 +1,18 @@
 //! The daemon's handle to the ring, and the start of the ring's thread.
 
-use crate::driver::{Driver, Snapshot};
+use crate::config::{RingConfig, check};
+use crate::driver::Driver;
 use crate::event::{RingEvent, RingMember};
 use crate::lease::Leases;
+use crate::shared::Shared;
 use crate::udp::{self, Datagrams, Udp};
 use quorate_clock::{boot_now, millis_between};
 use quorate_model::NodeId;
-use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::net::UdpSocket;
+use std::sync::Arc;
 use tokio::runtime::Runtime;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 /// Events queued for the daemon; further ones are logged and dropped.
@@ -20,45 +20,11 @@ const MAX_EVENTS: usize = 1_024;
 /// Probe requests queued for the ring; further ones are dropped.
 const MAX_DOUBTS: usize = 64;
 
-#[derive(Clone)]
-pub struct RingConfig {
-    pub node: NodeId,
-    /// UDP.
-    pub listen: SocketAddr,
-    /// Every node of the ring, this one included.
-    pub peers: BTreeMap<NodeId, SocketAddr>,
-    /// The cluster's key, which authenticates every datagram.
-    pub key: [u8; 32],
-    /// Interval between heartbeats. Default 50 ms.
-    pub heartbeat: Duration,
-    /// How long a neighbour may be silent. Default 300 ms.
-    pub suspect_after: Duration,
-    /// Duration of a lease, equal on all nodes. Default 400 ms.
-    pub lease: Duration,
-    /// Interval between lease requests. Default 75 ms.
-    pub lease_renew: Duration,
-}
-
 /// A cheaply cloned handle. The ring stops when its token is cancelled, not when its handles are dropped.
 #[derive(Clone)]
 pub struct Ring {
     shared: Arc<Shared>,
     doubts: mpsc::Sender<NodeId>,
-}
-
-pub(crate) struct Shared {
-    snapshot: Mutex<Snapshot>,
-    pub renew: Notify,
-}
-
-impl Shared {
-    pub fn publish(&self, snapshot: Snapshot) {
-        *self.snapshot() = snapshot;
-    }
-
-    fn snapshot(&self) -> MutexGuard<'_, Snapshot> {
-        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Ring {
@@ -81,7 +47,7 @@ impl Ring {
     ) -> io::Result<(Ring, mpsc::Receiver<RingEvent>)> {
         let (event_tx, events) = mpsc::channel(MAX_EVENTS);
         let (doubts, doubt_rx) = mpsc::channel(MAX_DOUBTS);
-        let shared = Arc::new(Shared { snapshot: Mutex::default(), renew: Notify::new() });
+        let shared = Arc::new(Shared::default());
         let (started_tx, started) = oneshot::channel();
         let of_thread = Arc::clone(&shared);
         std::thread::Builder::new().name("ring".into()).spawn(move || {
@@ -111,14 +77,14 @@ impl Ring {
         check(&config)?;
         let (event_tx, events) = mpsc::channel(MAX_EVENTS);
         let (doubts, doubt_rx) = mpsc::channel(MAX_DOUBTS);
-        let shared = Arc::new(Shared { snapshot: Mutex::default(), renew: Notify::new() });
+        let shared = Arc::new(Shared::default());
         let driver = Driver::new(config, datagrams, leases, event_tx, Arc::clone(&shared));
         Ok((Ring { shared, doubts }, events, driver.run(doubt_rx, stop)))
     }
 
     /// The whole ring as this node sees it.
     pub fn view(&self) -> Vec<RingMember> {
-        let snapshot = self.shared.snapshot().clone();
+        let snapshot = self.shared.snapshot.lock().clone();
         let age = millis_between(snapshot.at, boot_now());
         let mut members = snapshot.members;
         for heard in members.iter_mut().filter_map(|member| member.last_heartbeat_ms.as_mut()) {
@@ -134,7 +100,7 @@ impl Ring {
 
     /// Whether any credible reporter suspects the node.
     pub fn is_suspect(&self, node: NodeId) -> bool {
-        self.shared.snapshot().suspects.contains(&node)
+        self.shared.snapshot.lock().suspects.contains(&node)
     }
 
     /// Requests leases immediately, for a gate that is about to open.
@@ -148,21 +114,6 @@ impl Ring {
         // Losing the hint is harmless: heartbeats detect the failure too.
         let _ = self.doubts.try_send(node);
     }
-}
-
-fn check(config: &RingConfig) -> io::Result<()> {
-    let fault = if !config.peers.contains_key(&config.node) {
-        "the ring's peers do not name this node"
-    } else if config.heartbeat.is_zero() || config.lease_renew.is_zero() {
-        "a ring's heartbeat and lease_renew are more than nothing"
-    } else if config.heartbeat >= config.suspect_after {
-        "a ring's heartbeat is shorter than its suspect_after"
-    } else if config.lease_renew >= config.lease {
-        "a ring's lease_renew is shorter than its lease"
-    } else {
-        return Ok(());
-    };
-    Err(io::Error::new(io::ErrorKind::InvalidInput, fault))
 }
 
 fn attach(socket: UdpSocket) -> io::Result<(Runtime, Udp)> {

@@ -62,7 +62,7 @@ impl Datagrams for Udp {
             Ok((len, _)) => Some(&buffer[..len]),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             Err(error) => {
-                tracing::debug!(%error, "the ring's socket");
+                tracing::debug!(%error, "cannot read from the ring's socket");
                 None
             }
         }

@@ -4,10 +4,11 @@
 //! refusal changes nothing. One mutex guards both counts; it is taken when a session starts and ends, never
 //! for a query.
 
+use parking_lot::Mutex;
 use quorate_model::ServerId;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The session counts and limits of one node.
 #[derive(Debug)]
@@ -27,7 +28,7 @@ struct Counts {
 
 /// One admitted session, released on drop.
 #[derive(Debug)]
-#[must_use = "dropping a permit at once admits nobody"]
+#[must_use = "dropping the permit releases the session"]
 pub struct Permit {
     admission: Arc<Admission>,
     server: ServerId,
@@ -77,7 +78,7 @@ impl Admission {
     /// Admits a session of `server`. The server's limit is checked first, because its owner can act on that
     /// one.
     pub fn admit(self: &Arc<Self>, server: ServerId) -> Result<Permit, Full> {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         let of_server = counts.servers.get(&server).copied().unwrap_or(0);
         if of_server >= self.max_server {
             return Err(Full { scope: Scope::Server, limit: self.max_server });
@@ -92,26 +93,16 @@ impl Admission {
 
     /// Sessions admitted on this node now.
     pub fn in_use(&self) -> u32 {
-        self.counts().node
+        self.counts.lock().node
     }
 
     /// Sessions of one logical server admitted on this node now.
     pub fn in_use_by(&self, server: ServerId) -> u32 {
-        self.counts().servers.get(&server).copied().unwrap_or(0)
-    }
-
-    /// The most sessions this node admits.
-    pub fn max_node(&self) -> u32 {
-        self.max_node
-    }
-
-    /// The most sessions this node admits of one logical server.
-    pub fn max_server(&self) -> u32 {
-        self.max_server
+        self.counts.lock().servers.get(&server).copied().unwrap_or(0)
     }
 
     fn release(&self, server: ServerId) {
-        let mut counts = self.counts();
+        let mut counts = self.counts.lock();
         counts.node = counts.node.saturating_sub(1);
         if let Some(count) = counts.servers.get_mut(&server) {
             *count = count.saturating_sub(1);
@@ -119,17 +110,6 @@ impl Admission {
                 counts.servers.remove(&server);
             }
         }
-    }
-
-    /// Nothing that holds the lock can leave the counts half changed, so a panic elsewhere does not matter.
-    fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Permit {
-    pub fn server(&self) -> ServerId {
-        self.server
     }
 }
 
@@ -191,7 +171,7 @@ mod tests {
         for server in 0..1_000 {
             let _ = admission.admit(ServerId(server)).unwrap();
         }
-        assert!(admission.counts().servers.is_empty());
+        assert!(admission.counts.lock().servers.is_empty());
         assert_eq!(admission.in_use(), 0);
     }
 
@@ -222,6 +202,6 @@ mod tests {
         });
         assert!(admitted.load(Ordering::Relaxed) > 0);
         assert_eq!(admission.in_use(), 0);
-        assert!(admission.counts().servers.is_empty());
+        assert!(admission.counts.lock().servers.is_empty());
     }
 }

@@ -4,9 +4,9 @@
 //! The decisions need no I/O, clock or randomness. The proxy enforces them.
 
 mod admission;
-mod logins;
-mod turns;
+mod fair_queue;
+mod login_rate;
 
 pub use admission::{Admission, Full, Permit, Scope};
-pub use logins::{Logins, TooFast};
-pub use turns::Turns;
+pub use fair_queue::Turns;
+pub use login_rate::{Logins, TooFast};

@@ -1,9 +1,9 @@
 //! Opens a connection to another node: TCP, TLS and the preface.
 
-use crate::ahead::ReadAhead;
 use crate::frame::{read_frame, write_frame};
 use crate::identity::{Identity, server_name};
 use crate::message::Preface;
+use crate::read_ahead::ReadAhead;
 use crate::{CallError, Fault};
 use quorate_model::NodeId;
 use socket2::{SockRef, TcpKeepalive};

@@ -16,9 +16,9 @@
 //! frame      := length u32 big-endian, body
 //! ```
 
-mod ahead;
 pub mod authority;
 mod dial;
+mod error;
 mod frame;
 mod handler;
 mod identity;
@@ -27,20 +27,22 @@ mod local;
 mod message;
 mod mux;
 mod network;
+mod peer_link;
 mod peers;
-mod server;
-mod slot;
+mod read_ahead;
+mod service;
 mod stream;
 
 #[cfg(test)]
 mod tests;
 
+pub use error::{CallError, Fault};
 pub use frame::{MAX_FRAME_BYTES, decode, encode, read_frame, write_frame};
-pub use handler::{CallError, Fault, Handler, Service, StreamHandler, StreamKind};
+pub use handler::{Handler, StreamHandler};
 pub use identity::{Identity, IdentityError};
 pub use link::MAX_CALLS_IN_FLIGHT;
 pub use local::{LocalStream, is_silent};
 pub use network::PeerNetwork;
 pub use peers::Peers;
-pub use server::MAX_CONNECTIONS;
+pub use service::{Service, StreamKind};
 pub use stream::PeerStream;

@@ -1,13 +1,14 @@
 //! The calling end of one multiplexed connection: many calls in flight, answers in any order.
 
 use crate::frame::{MAX_FRAME_BYTES, put_frame, read_frame};
-use crate::handler::{CallError, Fault, Service};
 use crate::message::{Answer, Call};
+use crate::{CallError, Fault, Service};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -18,11 +19,6 @@ const WRITE_QUEUE_CALLS: usize = 256;
 /// Small frames are collected up to this size and written at once.
 pub(crate) const BUFFER_BYTES: usize = 64 * 1024;
 
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing here leaves a half-made change behind a panic.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 type Reply = oneshot::Sender<Result<Bytes, Fault>>;
 
 /// Calls that wait for their answer; `None` once the connection is broken.
@@ -31,21 +27,21 @@ struct Pending(Mutex<Option<HashMap<u64, Reply>>>);
 impl Pending {
     fn insert(&self, id: u64) -> Option<oneshot::Receiver<Result<Bytes, Fault>>> {
         let (reply, answer) = oneshot::channel();
-        locked(&self.0).as_mut()?.insert(id, reply);
+        self.0.lock().as_mut()?.insert(id, reply);
         Some(answer)
     }
 
     fn take(&self, id: u64) -> Option<Reply> {
-        locked(&self.0).as_mut()?.remove(&id)
+        self.0.lock().as_mut()?.remove(&id)
     }
 
     fn is_broken(&self) -> bool {
-        locked(&self.0).is_none()
+        self.0.lock().is_none()
     }
 
     /// Drops all senders, which fails the waiting calls.
     fn fail_all(&self) {
-        drop(locked(&self.0).take());
+        drop(self.0.lock().take());
     }
 }
 
@@ -58,6 +54,7 @@ impl Drop for ForgetOnDrop<'_> {
     }
 }
 
+/// Fails all calls when the driver ends or is dropped.
 struct FailAllOnDrop(Arc<Pending>);
 
 impl Drop for FailAllOnDrop {

@@ -1,20 +1,21 @@
 //! A node's connections to all other nodes.
 
+mod server;
+
 use crate::dial::dial;
 use crate::frame::MAX_FRAME_BYTES;
 use crate::identity::Identity;
-use crate::link::locked;
 use crate::message::{CALL_HEAD_BYTES, MAX_PREFACE_BYTES, Preface};
 use crate::mux::Places;
-use crate::server;
-use crate::slot::{Slot, Surroundings};
+use crate::peer_link::{Slot, Surroundings};
 use crate::{CallError, Fault, Handler, PeerStream, Service, StreamHandler, StreamKind};
 use bytes::Bytes;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use quorate_model::{ClusterId, NodeId};
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -63,7 +64,7 @@ impl Peers {
     /// Sets this node's cluster. New connections announce it, and nodes that announce another are refused.
     pub fn join(&self, cluster: ClusterId) {
         if self.around.identity.join(cluster) {
-            for slot in locked(&self.slots).values() {
+            for slot in self.slots.lock().values() {
                 slot.renew();
             }
         }
@@ -71,7 +72,7 @@ impl Peers {
 
     /// Adds a node or changes its address.
     pub fn set_address(&self, node: NodeId, address: String) {
-        let mut slots = locked(&self.slots);
+        let mut slots = self.slots.lock();
         match slots.get(&node) {
             Some(slot) if slot.address() == address => return,
             Some(slot) => slot.set_address(address),
@@ -83,7 +84,7 @@ impl Peers {
 
     /// Every node whose address is known.
     pub fn nodes(&self) -> Vec<NodeId> {
-        locked(&self.slots).keys().copied().collect()
+        self.slots.lock().keys().copied().collect()
     }
 
     /// Calls a node, which may be this one, and waits up to `deadline` for the response.
@@ -154,12 +155,12 @@ impl Peers {
 
     /// Installs the handler of `service`.
     pub fn register(&self, service: Service, handler: Arc<dyn Handler>) {
-        locked(&self.handlers).insert(service, handler);
+        self.handlers.lock().insert(service, handler);
     }
 
     /// Installs the handler for streams of `kind`.
     pub fn register_stream(&self, kind: StreamKind, handler: Arc<dyn StreamHandler>) {
-        locked(&self.stream_handlers).insert(kind, handler);
+        self.stream_handlers.lock().insert(kind, handler);
     }
 
     /// Serves other nodes until `stop`, then closes all incoming connections.
@@ -171,30 +172,30 @@ impl Peers {
         &self.around.identity
     }
 
-    pub(crate) fn tell_lost(&self, node: NodeId) {
+    fn tell_lost(&self, node: NodeId) {
         // There may be no subscriber.
         let _ = self.around.lost.send(node);
     }
 
     /// Lets the next call connect at once, because the node has just connected to this one.
-    pub(crate) fn heard_of(&self, node: NodeId) {
+    fn heard_of(&self, node: NodeId) {
         if let Ok(slot) = self.slot(node) {
             slot.forget_failures();
         }
     }
 
-    pub(crate) fn stream_handler(&self, kind: StreamKind) -> Option<Arc<dyn StreamHandler>> {
-        locked(&self.stream_handlers).get(&kind).cloned()
+    fn stream_handler(&self, kind: StreamKind) -> Option<Arc<dyn StreamHandler>> {
+        self.stream_handlers.lock().get(&kind).cloned()
     }
 
     /// Executes a call locally. A handler's panic becomes an error response.
-    pub(crate) fn dispatch(
+    fn dispatch(
         &self,
         from: NodeId,
         service: Option<Service>,
         body: Bytes,
     ) -> impl Future<Output = Result<Bytes, Fault>> + Send + 'static {
-        let handler = service.and_then(|service| locked(&self.handlers).get(&service).cloned());
+        let handler = service.and_then(|service| self.handlers.lock().get(&service).cloned());
         async move {
             let handler = handler.ok_or_else(|| Fault::new("this node does not offer that service (yet)"))?;
             match AssertUnwindSafe(handler.call(from, body)).catch_unwind().await {
@@ -222,7 +223,7 @@ impl Peers {
     }
 
     fn slot(&self, node: NodeId) -> Result<Arc<Slot>, CallError> {
-        let slot = locked(&self.slots).get(&node).cloned();
+        let slot = self.slots.lock().get(&node).cloned();
         slot.ok_or_else(|| CallError::Unreachable("its address is not known".to_owned()))
     }
 }

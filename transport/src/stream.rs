@@ -1,8 +1,8 @@
 //! A private byte stream between two nodes.
 
-use crate::ahead::ReadAhead;
 use crate::local::is_silent;
 use crate::mux::MuxStream;
+use crate::read_ahead::ReadAhead;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -1,7 +1,7 @@
 //! What the tests stand on: rings in this process, and a replica agent that does what it is told.
 
 use crate::lease::{LeaseWant, Leases};
-use crate::ring::{Ring, RingConfig};
+use crate::{Ring, RingConfig};
 use crate::{RingEvent, udp};
 use quorate_clock::BootTime;
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};

@@ -4,7 +4,7 @@ use super::bed::{KEY, Node, config, socket, wait};
 use crate::RingEvent;
 use crate::lease::LeaseWant;
 use crate::packet::{Body, Codec, Envelope, LeaseAnswer, MAX_DATAGRAM};
-use crate::verdict::{Verdict, Word};
+use crate::suspicion::{Verdict, Word};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};

@@ -1,17 +1,20 @@
 //! A multiplexed connection and its streams' state, under one lock that is never held across an await.
 
+mod stream;
+
+pub(crate) use stream::MuxStream;
+
 use super::frame::{self, Frame, MAX_DATA_BYTES, malformed};
-use super::stream::MuxStream;
-use crate::ahead::ReadAhead;
-use crate::link::locked;
 use crate::local::is_silent;
 use crate::message::MAX_PREFACE_BYTES;
+use crate::read_ahead::ReadAhead;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
@@ -127,7 +130,7 @@ impl Connection {
 
     /// Opens a stream, unless the connection is retired, broken or full.
     pub(crate) fn open(self: &Arc<Self>, kind: u8, hello: &[u8]) -> Option<MuxStream> {
-        let mut inner = locked(&self.inner);
+        let mut inner = self.inner.lock();
         let id = inner.last.checked_add(1)?;
         if inner.retired || inner.broken.is_some() || inner.streams.len() >= MAX_STREAMS {
             return None;
@@ -140,24 +143,19 @@ impl Connection {
     }
 
     pub(crate) fn takes_streams(&self) -> bool {
-        let inner = locked(&self.inner);
+        let inner = self.inner.lock();
         !inner.retired && inner.broken.is_none() && inner.last < u32::MAX && inner.streams.len() < MAX_STREAMS
     }
 
     /// Refuses new streams and closes the connection after its last one.
     pub(crate) fn retire(&self) {
-        let mut inner = locked(&self.inner);
+        let mut inner = self.inner.lock();
         inner.retired = true;
         inner.wake_driver();
     }
 
-    pub(super) fn poll_read(
-        &self,
-        id: u32,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let mut inner = locked(&self.inner);
+    fn poll_read(&self, id: u32, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let mut inner = self.inner.lock();
         let Inner { streams, out, broken, .. } = &mut *inner;
         let Some(half) = streams.get_mut(&id) else { return Poll::Ready(Err(gone())) };
         let bytes = buf.remaining().min(half.input.len() - half.taken);
@@ -195,8 +193,8 @@ impl Connection {
         }
     }
 
-    pub(super) fn poll_write(&self, id: u32, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let mut inner = locked(&self.inner);
+    fn poll_write(&self, id: u32, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let mut inner = self.inner.lock();
         let Inner { streams, out, sent, broken, crowd, .. } = &mut *inner;
         let Some(half) = streams.get_mut(&id) else { return Poll::Ready(Err(gone())) };
         if broken.is_some() || half.our_end || half.is_reset() {
@@ -218,8 +216,8 @@ impl Connection {
     }
 
     /// Sends at once if there is only one stream. Otherwise the driver batches the writes.
-    pub(super) fn flush(&self) {
-        let mut inner = locked(&self.inner);
+    fn flush(&self) {
+        let mut inner = self.inner.lock();
         if inner.streams.len() == 1 && inner.has_to_send() {
             let sent = inner.poll_send(&mut Context::from_waker(Waker::noop()));
             if !matches!(sent, Poll::Ready(Ok(()))) {
@@ -229,8 +227,8 @@ impl Connection {
         }
     }
 
-    pub(super) fn end(&self, id: u32) {
-        let mut inner = locked(&self.inner);
+    fn end(&self, id: u32) {
+        let mut inner = self.inner.lock();
         let Inner { streams, out, broken, .. } = &mut *inner;
         if let Some(half) = streams.get_mut(&id)
             && !half.our_end
@@ -244,8 +242,8 @@ impl Connection {
     }
 
     /// Removes a dropped stream.
-    pub(super) fn forget(&self, id: u32) {
-        let mut inner = locked(&self.inner);
+    fn forget(&self, id: u32) {
+        let mut inner = self.inner.lock();
         let Some(half) = inner.streams.remove(&id) else { return };
         let over = half.is_reset() || (half.our_end && matches!(half.their_end, Some(End::Said)));
         if inner.broken.is_none() && !over {
@@ -258,8 +256,8 @@ impl Connection {
     }
 
     /// Whether nothing has arrived for the stream, even in the kernel.
-    pub(super) fn is_silent(&self, id: u32) -> bool {
-        let inner = locked(&self.inner);
+    fn is_silent(&self, id: u32) -> bool {
+        let inner = self.inner.lock();
         let nothing = |half: &Half| half.input.is_empty() && half.their_end.is_none();
         inner.broken.is_none()
             && inner.streams.get(&id).is_some_and(nothing)
@@ -267,13 +265,13 @@ impl Connection {
     }
 
     /// Whether the peer has stopped accepting data.
-    pub(super) fn is_reset(&self, id: u32) -> bool {
-        let inner = locked(&self.inner);
+    fn is_reset(&self, id: u32) -> bool {
+        let inner = self.inner.lock();
         inner.broken.is_some() || inner.streams.get(&id).is_none_or(|half| half.our_end || half.is_reset())
     }
 
     fn break_with(&self, error: &io::Error) {
-        let mut inner = locked(&self.inner);
+        let mut inner = self.inner.lock();
         if inner.broken.is_some() {
             return;
         }
@@ -409,8 +407,8 @@ impl Inner {
                 }
                 Frame::Reset(why) => {
                     // After EOF, a reset only means that the peer has stopped reading.
-                    let said = matches!(half.their_end, Some(End::Said));
-                    if said {
+                    let after_eof = matches!(half.their_end, Some(End::Said));
+                    if after_eof {
                         half.our_end = true;
                     } else {
                         half.their_end = Some(End::Reset(reason(why)));
@@ -474,7 +472,7 @@ fn poll_drive(
     opened: &mut Vec<Opened>,
     gathered: &mut bool,
 ) -> Poll<io::Error> {
-    let mut inner = locked(&connection.inner);
+    let mut inner = connection.inner.lock();
     register(&mut inner.driver, cx);
     if let Err(error) = inner.poll_receive(connection, accepts, cx, wake, opened) {
         return Poll::Ready(error);

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_refused_by_its_head() {
+    fn invalid_headers_are_rejected() {
         for head in [[0, 0, 0, 0], [6, 0, 0, 0], [DATA, 1, 0, 0], [OPEN, 0x10, 0, 0], [OPEN, 0, 0, 0]] {
             assert!(front(&[&head[..], &[0; 4]].concat()).is_err(), "{head:?}");
         }

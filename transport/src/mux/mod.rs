@@ -12,9 +12,7 @@
 
 mod connection;
 mod frame;
-mod places;
-mod stream;
+mod pool;
 
-pub(crate) use connection::{Connection, MAX_STREAMS, Opened, drive};
-pub(crate) use places::Places;
-pub(crate) use stream::MuxStream;
+pub(crate) use connection::{Connection, MAX_STREAMS, MuxStream, Opened, drive};
+pub(crate) use pool::Places;

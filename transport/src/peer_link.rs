@@ -3,10 +3,11 @@
 use crate::CallError;
 use crate::dial::dial;
 use crate::identity::Identity;
-use crate::link::{End, Link, locked};
+use crate::link::{End, Link};
 use crate::message::Preface;
+use parking_lot::Mutex;
 use quorate_model::NodeId;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
@@ -59,12 +60,12 @@ impl Slot {
     }
 
     pub(crate) fn address(&self) -> String {
-        locked(&self.inner).address.clone()
+        self.inner.lock().address.clone()
     }
 
     /// Takes effect at once: the connection to the old address is dropped.
     pub(crate) fn set_address(&self, address: String) {
-        let mut inner = locked(&self.inner);
+        let mut inner = self.inner.lock();
         if inner.address != address {
             *inner = Inner { address, failures: 0, state: State::Idle };
         }
@@ -72,7 +73,7 @@ impl Slot {
 
     /// Makes the next call reconnect. Calls in flight finish on the old connection.
     pub(crate) fn renew(&self) {
-        let mut inner = locked(&self.inner);
+        let mut inner = self.inner.lock();
         if matches!(inner.state, State::Up(_)) {
             inner.state = State::Idle;
         }
@@ -80,7 +81,7 @@ impl Slot {
 
     /// Resets the backoff.
     pub(crate) fn forget_failures(&self) {
-        let mut inner = locked(&self.inner);
+        let mut inner = self.inner.lock();
         inner.failures = 0;
         if matches!(inner.state, State::Down { .. }) {
             inner.state = State::Idle;
@@ -88,8 +89,8 @@ impl Slot {
     }
 
     /// The link, connecting first if there is none. Concurrent callers share one attempt.
-    pub(crate) async fn link(self: &Arc<Self>, around: &Arc<Surroundings>) -> Result<Arc<Link>, CallError> {
-        let mut attempt = match self.link_or_attempt(around)? {
+    pub(crate) async fn link(self: &Arc<Self>, context: &Arc<Surroundings>) -> Result<Arc<Link>, CallError> {
+        let mut attempt = match self.link_or_attempt(context)? {
             Found::Link(link) => return Ok(link),
             Found::Attempt(attempt) => attempt,
         };
@@ -97,8 +98,8 @@ impl Slot {
         outcome.unwrap_or_else(|| Err(CallError::Unreachable("connecting was given up".to_owned())))
     }
 
-    fn link_or_attempt(self: &Arc<Self>, around: &Arc<Surroundings>) -> Result<Found, CallError> {
-        let mut inner = locked(&self.inner);
+    fn link_or_attempt(self: &Arc<Self>, context: &Arc<Surroundings>) -> Result<Found, CallError> {
+        let mut inner = self.inner.lock();
         match &inner.state {
             State::Up(link) if !link.is_broken() => return Ok(Found::Link(link.clone())),
             // A closed channel means that the attempt's runtime has shut down.
@@ -111,10 +112,10 @@ impl Slot {
         let (done, attempt) = watch::channel(None);
         inner.state = State::Connecting(attempt.clone());
         let address = inner.address.clone();
-        let (slot, around) = (self.clone(), around.clone());
-        let runtime = around.runtime.clone();
+        let (slot, context) = (self.clone(), context.clone());
+        let runtime = context.runtime.clone();
         runtime.spawn(async move {
-            let outcome = connect(slot.node, &address, &around).await;
+            let outcome = connect(slot.node, &address, &context).await;
             slot.settle(&address, &outcome);
             done.send_replace(Some(outcome));
         });
@@ -122,7 +123,7 @@ impl Slot {
     }
 
     fn settle(&self, address: &str, outcome: &Result<Arc<Link>, CallError>) {
-        let mut inner = locked(&self.inner);
+        let mut inner = self.inner.lock();
         if inner.address != address {
             return;
         }
@@ -150,14 +151,14 @@ fn backoff(failures: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << failures.min(10)).min(BACKOFF_MAX)
 }
 
-async fn connect(node: NodeId, address: &str, around: &Arc<Surroundings>) -> Result<Arc<Link>, CallError> {
-    let preface = Preface::Rpc(around.identity.cluster());
-    let dialing = dial(&around.identity, node, address, &preface);
+async fn connect(node: NodeId, address: &str, context: &Arc<Surroundings>) -> Result<Arc<Link>, CallError> {
+    let preface = Preface::Rpc(context.identity.cluster());
+    let dialing = dial(&context.identity, node, address, &preface);
     let stream = timeout(CONNECT_TIMEOUT, dialing).await.unwrap_or_else(|_| {
         Err(CallError::Unreachable(format!("no connection within {CONNECT_TIMEOUT:?}")))
     })?;
     let (link, driver) = Link::new(stream);
-    let (me, lost) = (around.identity.node(), around.lost.clone());
+    let (me, lost) = (context.identity.node(), context.lost.clone());
     tokio::spawn(async move {
         if let End::Broken(error) = driver.await {
             tracing::info!(node = %me, peer = %node, %error, "lost the connection for calls");

@@ -1,6 +1,6 @@
 //! The handle to one stream of a connection.
 
-use super::connection::Connection;
+use super::Connection;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,15 +1,14 @@
 //! Outgoing multiplexed connections, one per thread and peer.
 
-use super::connection::{Connection, drive};
-use super::stream::MuxStream;
+use super::connection::{Connection, MuxStream, drive};
 use crate::CallError;
 use crate::dial::dial;
 use crate::identity::Identity;
-use crate::link::locked;
 use crate::message::Preface;
+use parking_lot::Mutex;
 use quorate_model::NodeId;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::ThreadId;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -32,7 +31,7 @@ struct Place {
 
 impl Place {
     fn usable(&self) -> Option<Arc<Connection>> {
-        locked(&self.connection).clone().filter(|c| c.takes_streams())
+        self.connection.lock().clone().filter(|c| c.takes_streams())
     }
 }
 
@@ -59,7 +58,7 @@ impl Places {
                 .await;
         let connection = Connection::new(dialing.unwrap_or(Err(CallError::Timeout(CONNECT_TIMEOUT)))?);
         let stream = connection.open(kind, hello);
-        let former = locked(&place.connection).replace(Arc::clone(&connection));
+        let former = place.connection.lock().replace(Arc::clone(&connection));
         if let Some(former) = former {
             former.retire();
         }
@@ -74,11 +73,11 @@ impl Places {
     /// Retires all connections to the node, so that the next stream opens a new one.
     pub(crate) fn give_up(&self, node: NodeId) {
         let places: Vec<_> = {
-            let places = locked(&self.places);
+            let places = self.places.lock();
             places.iter().filter(|((to, _), _)| *to == node).map(|(_, place)| Arc::clone(place)).collect()
         };
         for place in places {
-            if let Some(connection) = locked(&place.connection).take() {
+            if let Some(connection) = place.connection.lock().take() {
                 connection.retire();
             }
         }
@@ -86,6 +85,6 @@ impl Places {
 
     fn place(&self, node: NodeId) -> Arc<Place> {
         let key = (node, std::thread::current().id());
-        Arc::clone(locked(&self.places).entry(key).or_default())
+        Arc::clone(self.places.lock().entry(key).or_default())
     }
 }

@@ -186,7 +186,7 @@ mod tests {
     const MS: u64 = 1_000_000;
     const ME: NodeId = NodeId(1);
 
-    fn book() -> Book {
+    fn table() -> Book {
         Book::new(ME, (1..=5).map(NodeId).collect(), 5_000 * MS)
     }
 
@@ -209,88 +209,88 @@ mod tests {
     }
 
     #[test]
-    fn every_reporter_is_told_and_the_last_to_withdraw_ends_it() {
-        let mut book = book();
-        assert_eq!(book.apply(0, &suspect(3, 2, 1), Source::Direct), event(3, 2));
-        assert_eq!(book.apply(1, &suspect(3, 4, 1), Source::Gossip), event(3, 4));
-        assert_eq!(book.first_report(NodeId(3)), Some((NodeId(2), 0)));
-        assert_eq!(book.apply(2, &alive(3, 2, 2), Source::Direct), None);
-        assert!(book.is_suspect(NodeId(3)));
+    fn a_suspicion_ends_when_its_last_reporter_withdraws() {
+        let mut table = table();
+        assert_eq!(table.apply(0, &suspect(3, 2, 1), Source::Direct), event(3, 2));
+        assert_eq!(table.apply(1, &suspect(3, 4, 1), Source::Gossip), event(3, 4));
+        assert_eq!(table.first_report(NodeId(3)), Some((NodeId(2), 0)));
+        assert_eq!(table.apply(2, &alive(3, 2, 2), Source::Direct), None);
+        assert!(table.is_suspect(NodeId(3)));
         assert_eq!(
-            book.apply(3, &alive(3, 4, 2), Source::Direct),
+            table.apply(3, &alive(3, 4, 2), Source::Direct),
             Some(RingEvent::Alive { node: NodeId(3) })
         );
-        assert!(!book.is_suspect(NodeId(3)));
+        assert!(!table.is_suspect(NodeId(3)));
     }
 
     #[test]
-    fn a_repetition_is_no_news() {
-        let mut book = book();
-        assert_eq!(book.apply(0, &suspect(3, 2, 1), Source::Direct), event(3, 2));
-        assert_eq!(book.apply(1, &suspect(3, 2, 1), Source::Gossip), None);
-        assert_eq!(book.apply(2, &suspect(3, 2, 2), Source::Direct), None);
-        assert_eq!(book.first_report(NodeId(3)), Some((NodeId(2), 0)));
+    fn a_repetition_emits_no_event() {
+        let mut table = table();
+        assert_eq!(table.apply(0, &suspect(3, 2, 1), Source::Direct), event(3, 2));
+        assert_eq!(table.apply(1, &suspect(3, 2, 1), Source::Gossip), None);
+        assert_eq!(table.apply(2, &suspect(3, 2, 2), Source::Direct), None);
+        assert_eq!(table.first_report(NodeId(3)), Some((NodeId(2), 0)));
     }
 
     #[test]
-    fn late_gossip_does_not_undo_a_newer_word() {
-        let mut book = book();
-        book.apply(0, &suspect(3, 2, 1), Source::Direct);
-        book.apply(1, &alive(3, 2, 2), Source::Direct);
-        assert_eq!(book.apply(2, &suspect(3, 2, 1), Source::Gossip), None);
-        assert!(!book.is_suspect(NodeId(3)));
+    fn late_gossip_does_not_undo_a_newer_report() {
+        let mut table = table();
+        table.apply(0, &suspect(3, 2, 1), Source::Direct);
+        table.apply(1, &alive(3, 2, 2), Source::Direct);
+        assert_eq!(table.apply(2, &suspect(3, 2, 1), Source::Gossip), None);
+        assert!(!table.is_suspect(NodeId(3)));
         let of_an_older_run = Verdict { incarnation: 6, number: 99, ..suspect(3, 2, 0) };
-        assert_eq!(book.apply(3, &of_an_older_run, Source::Gossip), None);
+        assert_eq!(table.apply(3, &of_an_older_run, Source::Gossip), None);
         let restarted = Verdict { incarnation: 6, number: 1, ..suspect(3, 2, 0) };
-        assert_eq!(book.apply(4, &restarted, Source::Direct), event(3, 2), "its clock was set back");
+        assert_eq!(table.apply(4, &restarted, Source::Direct), event(3, 2), "its clock was set back");
     }
 
     #[test]
-    fn what_is_not_repeated_lapses() {
-        let mut book = book();
-        book.apply(0, &suspect(3, 2, 1), Source::Direct);
-        book.apply(0, &suspect(3, 1, 1), Source::Own);
-        book.apply(0, &suspect(4, 2, 2), Source::Direct);
-        book.apply(4_000 * MS, &suspect(4, 2, 3), Source::Gossip);
-        assert_eq!(book.lapse(4_999 * MS), []);
-        assert_eq!(book.lapse(5_000 * MS), [], "our own word on 3 stands");
-        assert_eq!(book.first_report(NodeId(3)).map(|(reporter, _)| reporter), Some(ME));
-        assert_eq!(book.lapse(9_000 * MS), [RingEvent::Alive { node: NodeId(4) }]);
+    fn an_unrepeated_suspicion_expires() {
+        let mut table = table();
+        table.apply(0, &suspect(3, 2, 1), Source::Direct);
+        table.apply(0, &suspect(3, 1, 1), Source::Own);
+        table.apply(0, &suspect(4, 2, 2), Source::Direct);
+        table.apply(4_000 * MS, &suspect(4, 2, 3), Source::Gossip);
+        assert_eq!(table.lapse(4_999 * MS), []);
+        assert_eq!(table.lapse(5_000 * MS), [], "this node still suspects 3");
+        assert_eq!(table.first_report(NodeId(3)).map(|(reporter, _)| reporter), Some(ME));
+        assert_eq!(table.lapse(9_000 * MS), [RingEvent::Alive { node: NodeId(4) }]);
     }
 
     #[test]
-    fn a_gap_of_ours_lets_nothing_lapse() {
-        let mut book = book();
-        book.apply(0, &suspect(3, 2, 1), Source::Direct);
-        book.gap(30_000 * MS);
-        assert_eq!(book.lapse(30_001 * MS), []);
+    fn a_scheduling_gap_expires_nothing() {
+        let mut table = table();
+        table.apply(0, &suspect(3, 2, 1), Source::Direct);
+        table.gap(30_000 * MS);
+        assert_eq!(table.lapse(30_001 * MS), []);
     }
 
     #[test]
     fn a_suspect_is_not_believed() {
-        let mut book = book();
-        book.apply(0, &suspect(3, 2, 1), Source::Direct);
-        assert_eq!(book.apply(1, &suspect(2, 3, 1), Source::Direct), None);
-        assert_eq!(book.apply(1, &suspect(4, 3, 2), Source::Gossip), None);
-        assert!(!book.is_suspect(NodeId(2)));
-        book.apply(2, &alive(3, 2, 2), Source::Direct);
-        assert_eq!(book.apply(300 * MS, &suspect(4, 3, 2), Source::Direct), None, "it is just back");
-        assert_eq!(book.apply(403 * MS, &suspect(4, 3, 2), Source::Direct), event(4, 3), "now it is");
+        let mut table = table();
+        table.apply(0, &suspect(3, 2, 1), Source::Direct);
+        assert_eq!(table.apply(1, &suspect(2, 3, 1), Source::Direct), None);
+        assert_eq!(table.apply(1, &suspect(4, 3, 2), Source::Gossip), None);
+        assert!(!table.is_suspect(NodeId(2)));
+        table.apply(2, &alive(3, 2, 2), Source::Direct);
+        assert_eq!(table.apply(300 * MS, &suspect(4, 3, 2), Source::Direct), None, "it is just back");
+        assert_eq!(table.apply(403 * MS, &suspect(4, 3, 2), Source::Direct), event(4, 3), "now it is");
         assert_eq!(
-            book.apply(404 * MS, &alive(4, 3, 3), Source::Direct),
+            table.apply(404 * MS, &alive(4, 3, 3), Source::Direct),
             Some(RingEvent::Alive { node: NodeId(4) })
         );
     }
 
     #[test]
     fn nonsense_is_ignored() {
-        let mut book = book();
+        let mut table = table();
         for nonsense in
             [suspect(1, 2, 1), suspect(2, 2, 1), suspect(9, 2, 1), suspect(2, 9, 1), suspect(2, 1, 1)]
         {
-            assert_eq!(book.apply(0, &nonsense, Source::Direct), None);
+            assert_eq!(table.apply(0, &nonsense, Source::Direct), None);
         }
-        assert!((0..10).all(|n| !book.is_suspect(NodeId(n))));
-        assert_eq!(book.apply(0, &alive(3, 2, 1), Source::Direct), None, "nobody suspected it");
+        assert!((0..10).all(|n| !table.is_suspect(NodeId(n))));
+        assert_eq!(table.apply(0, &alive(3, 2, 1), Source::Direct), None, "nobody suspected it");
     }
 }

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_long_turns_gets_fewer_of_them() {
+    fn a_tenant_with_long_turns_gets_fewer_of_them() {
         let mut turns = Turns::default();
         for tenant in [A, B, C] {
             turns.wait(tenant);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_served_within_a_round() {
+    fn a_waiting_tenant_is_served_within_a_round() {
         let mut turns = Turns::default();
         turns.wait(A);
         serve(&mut turns, &[(A, 1)], 1_000);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn only_those_that_can_be_served_are_and_those_that_rest_are_forgotten() {
+    fn blocked_tenants_are_skipped_and_idle_ones_evicted() {
         let mut turns = Turns::default();
         assert_eq!(turns.next(|_| true), None);
         turns.wait(A);

@@ -7,9 +7,9 @@
 
 use crate::detector::Detector;
 use crate::event::{RingEvent, RingMember};
-use crate::order::{Neighbours, neighbours};
+use crate::neighbours::{Neighbours, neighbours};
 use crate::packet::Body;
-use crate::verdict::{Book, REPEAT_EVERY, Source, VERDICT_LIFETIME, Verdict, Word};
+use crate::suspicion::{Book, REPEAT_EVERY, Source, VERDICT_LIFETIME, Verdict, Word};
 use quorate_clock::{BootTime, millis_between, nanos};
 use quorate_model::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -251,5 +251,4 @@ fn next_beat(due: BootTime, now: BootTime, every: u64) -> BootTime {
 }
 
 #[cfg(test)]
-#[path = "watch_tests.rs"]
 mod tests;

@@ -4,9 +4,9 @@
 //! loop or guesses passwords must not starve the others. The algorithm is GCRA (ITU-T I.371), which stores
 //! one theoretical arrival time per active server.
 
+use parking_lot::Mutex;
 use quorate_model::ServerId;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// An idle server may use this much time's allowance at once.
@@ -46,7 +46,7 @@ impl Logins {
 
     /// Counts a login at `now`, measured from any fixed instant. Refused logins are not counted.
     pub fn admit(&self, server: ServerId, now: Duration) -> Result<(), TooFast> {
-        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut due = self.due.lock();
         if due.len() >= MAX_REMEMBERED {
             due.retain(|_, at| *at > now);
         }
@@ -71,7 +71,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_second_s_worth_comes_at_once_and_then_the_rate_holds() {
+    fn the_rate_holds_after_a_burst() {
         let logins = Logins::new(10);
         let now = 5_000 * MS;
         for _ in 0..10 {
@@ -88,11 +88,11 @@ mod tests {
     }
 
     #[test]
-    fn servers_that_rest_are_forgotten() {
+    fn idle_servers_are_evicted() {
         let logins = Logins::new(1_000);
         for server in 0..10_000 {
             logins.admit(ServerId(server), u32::try_from(server).unwrap() * MS).unwrap();
         }
-        assert!(logins.due.lock().unwrap().len() <= MAX_REMEMBERED);
+        assert!(logins.due.lock().len() <= MAX_REMEMBERED);
     }
 }

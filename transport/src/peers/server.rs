@@ -1,12 +1,12 @@
 //! Accepts and serves connections from other nodes.
 
-use crate::ahead::ReadAhead;
 use crate::dial::tune;
 use crate::frame::{MAX_FRAME_BYTES, put_frame, read_frame, write_frame};
 use crate::identity::node_of;
 use crate::link::{BUFFER_BYTES, MAX_CALLS_IN_FLIGHT};
 use crate::message::{Answer, Call, MAX_PREFACE_BYTES, Preface};
 use crate::mux::{Connection, MAX_STREAMS, Opened, drive};
+use crate::read_ahead::ReadAhead;
 use crate::{Fault, PeerStream, Peers, StreamKind};
 use bytes::Bytes;
 use quorate_model::{ClusterId, NodeId};
@@ -22,15 +22,15 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 use tokio_util::sync::CancellationToken;
 
 /// Limit of concurrent incoming connections of all kinds.
-pub const MAX_CONNECTIONS: usize = 65_536;
+const MAX_CONNECTIONS: usize = 65_536;
 /// Time allowed for the TLS handshake and the preface.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failure to accept, which is mostly a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Accepts until `stop`.
-pub(crate) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: CancellationToken) {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: CancellationToken) {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     // Dropping the set closes the remaining connections.
     let mut connections = JoinSet::new();
     loop {
@@ -47,22 +47,22 @@ pub(crate) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             tracing::warn!(node = %peers.me(), limit = MAX_CONNECTIONS, "too many connections; refused one");
             continue;
         };
         let peers = peers.clone();
         connections.spawn(async move {
-            let _place = place;
+            let _permit = permit;
             serve_connection(&peers, tcp).await;
         });
     }
 }
 
 async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
-    let welcomed = timeout(HANDSHAKE_TIMEOUT, welcome(peers, tcp)).await;
-    let (from, preface, mut stream) = match welcomed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(welcomed) => welcomed,
+    let accepted = timeout(HANDSHAKE_TIMEOUT, welcome(peers, tcp)).await;
+    let (from, preface, mut stream) = match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        Ok(accepted) => accepted,
         Err(error) => {
             tracing::info!(node = %peers.me(), %error, "refused a connection");
             return;
@@ -78,8 +78,8 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
         preface => {
             let serving = Arc::clone(peers);
             // The set aborts the spawned task when this one ends.
-            let mut there = JoinSet::new();
-            there.spawn_on(
+            let mut task = JoinSet::new();
+            task.spawn_on(
                 async move {
                     if let Err(error) = stream.get_mut().0.settle() {
                         return tracing::warn!(peer = %from, %error, "a stream cannot be served");
@@ -98,7 +98,7 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
                 },
                 peers.streams(),
             );
-            there.join_next().await;
+            task.join_next().await;
         }
     }
 }

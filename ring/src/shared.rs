@@ -1,0 +1,23 @@
+//! State shared by the ring's driver and its handles.
+
+use crate::event::RingMember;
+use parking_lot::Mutex;
+use quorate_clock::BootTime;
+use quorate_model::NodeId;
+use std::collections::BTreeSet;
+use tokio::sync::Notify;
+
+/// The state that the driver publishes to the handles.
+#[derive(Clone, Debug, Default)]
+pub struct Snapshot {
+    pub at: BootTime,
+    pub members: Vec<RingMember>,
+    pub suspects: BTreeSet<NodeId>,
+}
+
+#[derive(Default)]
+pub(crate) struct Shared {
+    pub snapshot: Mutex<Snapshot>,
+    /// Asks the driver to renew leases now.
+    pub renew: Notify,
+}

@@ -1,0 +1,46 @@
+//! The services and kinds of stream that a node offers.
+
+use serde::{Deserialize, Serialize};
+
+/// The recipient of a call. The numbers are part of the wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[repr(u8)]
+pub enum Service {
+    /// Raft's own messages, between the nodes of the partition map.
+    Raft = 1,
+    /// Requests to the map's leader: proposals, read barriers.
+    Map = 2,
+    /// Orders of a coordinator to the agents of replicas.
+    Agent = 3,
+    /// Between proxies: cancel requests.
+    Proxy = 4,
+    /// Admin requests to another node.
+    Admin = 5,
+}
+
+impl Service {
+    pub(crate) const ALL: [Service; 5] =
+        [Service::Raft, Service::Map, Service::Agent, Service::Proxy, Service::Admin];
+
+    pub(crate) fn from_wire(number: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|s| *s as u8 == number)
+    }
+}
+
+/// The purpose of a stream. The numbers are part of the wire format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[repr(u8)]
+pub enum StreamKind {
+    /// Replication between a walreceiver and a walsender.
+    Tunnel = 1,
+    /// A client session, from its entry node to the primary's gate.
+    Gate = 2,
+}
+
+impl StreamKind {
+    pub(crate) const ALL: [StreamKind; 2] = [StreamKind::Tunnel, StreamKind::Gate];
+
+    pub(crate) fn from_wire(number: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|k| *k as u8 == number)
+    }
+}
