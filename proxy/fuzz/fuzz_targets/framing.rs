@@ -1,5 +1,5 @@
-//! A stream of messages that comes in pieces of any size: the same messages are found as in the whole of it, their bytes
-//! leave as they came, and no more is held than the longest message that has to be whole.
+//! However a stream is fragmented, the same messages are found and their bytes pass unchanged. The buffer
+//! never exceeds the longest message that must be seen whole.
 
 #![no_main]
 
@@ -8,13 +8,13 @@ use quorate_proxy_fuzz::Dice;
 use quorate_proxy_fuzz::pipe::buffer::{LANE_BYTES, MAX_WHOLE_BYTES, MessageBuffer, NextMessage};
 use quorate_proxy_fuzz::codec::header::{BadLength, Header};
 
-/// Those whose texts are read.
+/// Messages whose text is inspected.
 fn whole(tag: u8) -> bool {
     matches!(tag, b'Q' | b'P' | b'B')
 }
 
-/// Messages by the book: tag, big-endian length that counts itself, at most 1 GiB.
-fn by_the_book(mut stream: &[u8]) -> (Vec<(u8, usize)>, bool) {
+/// Reference parser: a tag, then a big-endian length that includes itself and is at most 1 GiB.
+fn reference_parse(mut stream: &[u8]) -> (Vec<(u8, usize)>, bool) {
     let mut found = Vec::new();
     while stream.len() >= 5 {
         let length = u32::from_be_bytes([stream[1], stream[2], stream[3], stream[4]]) as usize;
@@ -27,7 +27,7 @@ fn by_the_book(mut stream: &[u8]) -> (Vec<(u8, usize)>, bool) {
     (found, false)
 }
 
-/// The input says which messages there are in the stream: an arbitrary tail is not often one.
+/// Builds messages from the input, since random bytes rarely form any.
 fn stream(dice: &mut Dice<'_>) -> Vec<u8> {
     let mut stream = Vec::new();
     for _ in 0..dice.byte() % 12 {
@@ -47,15 +47,15 @@ fn stream(dice: &mut Dice<'_>) -> Vec<u8> {
 fuzz_target!(|input: &[u8]| {
     let mut dice = Dice(input);
     let mut stream = stream(&mut dice);
-    // What follows is of the fuzzer's own making.
+    // The tail is raw fuzzer input.
     let cuts = dice.0.len() / 2;
     stream.extend_from_slice(&dice.0[..cuts]);
     let mut dice = Dice(&dice.0[cuts..]);
-    let (expected, ends_badly) = by_the_book(&stream);
+    let (expected, ends_badly) = reference_parse(&stream);
 
     let (mut lane, mut sent, mut seen) = (MessageBuffer::default(), Vec::new(), Vec::new());
     let (mut fed, mut shown) = (0, 0);
-    // What came may not leave at once: not before its lease is known.
+    // Received bytes may be withheld until the lease is checked.
     let hides = dice.byte() & 1 == 1;
     if hides {
         lane.show_until(0);
@@ -83,7 +83,7 @@ fuzz_target!(|input: &[u8]| {
             }
             Ok(NextMessage::Nothing) if fed == stream.len() => break false,
             Ok(NextMessage::Nothing) => {
-                // As the relay: what is judged goes out in pieces as well.
+                // As in the relay, processed bytes are sent in pieces too.
                 if lane.has_unsent() {
                     let most = lane.unsent().len();
                     let bytes = dice.piece(most);
@@ -107,7 +107,7 @@ fuzz_target!(|input: &[u8]| {
     sent.extend_from_slice(lane.unsent());
     assert_eq!(bad, ends_badly, "a length that none can have is found, and no other");
     assert_eq!(seen, expected[..seen.len()]);
-    // The last may be one of which not enough has come to be judged.
+    // The last message may be too incomplete to process.
     let unseen: usize = expected[seen.len()..].len();
     assert!(unseen <= usize::from(!bad), "{unseen} messages were not found");
     assert_eq!(sent.len() as u64, lane.judged());

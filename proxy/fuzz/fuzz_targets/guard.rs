@@ -1,4 +1,4 @@
-//! A text that is read in pieces is taken for at least what it is taken for as a whole: a large statement hides nothing.
+//! A streamed text gets at least the flags of the whole text, so a large statement cannot hide anything.
 
 #![no_main]
 
@@ -6,7 +6,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_proxy_fuzz::Dice;
 use quorate_proxy_fuzz::sql::guard::{self, Marks, StreamedText};
 
-/// Words that mean something to the guard, and what stands around them.
+/// The guard's keywords and their delimiters.
 const WORDS: [&str; 34] = [
     "synchronous_commit",
     "set_config",
@@ -56,7 +56,7 @@ fuzz_target!(|input: &[u8]| {
         text.push(if byte & 0x40 != 0 { b'\n' } else { b' ' });
     }
     let whole = guard::read(&text);
-    // Neither may it panic, nor find more than what was marked.
+    // The full check must not panic, or find anything that the prefilter missed.
     if guard::refuses(&text) {
         assert!(whole.has(Marks::SYNCHRONOUS_COMMIT));
     }

@@ -1,5 +1,5 @@
-//! What a text may do to its session is the same however it is cut, and a statement that does something is found behind
-//! whatever stands in front of it.
+//! A text's effects do not depend on how it is fragmented, and preceding text cannot hide a statement's
+//! effects.
 
 #![no_main]
 

@@ -1,5 +1,4 @@
-//! The first packet of a connection: whatever it is, it is read within its limits, and what was understood says the same
-//! when it is said again.
+//! Any startup packet is parsed within its limits, and an accepted one survives re-encoding.
 
 #![no_main]
 
@@ -8,11 +7,11 @@ use quorate_proxy_fuzz::codec::startup::{
     MAX_STARTUP_BYTES, Packet, SECRET_BYTES, body_length, cancel_request, parse, startup_message,
 };
 
-/// What a startup packet has behind its version, by the book: names and values, each ended by a zero byte.
-fn by_the_book(body: &[u8]) -> Vec<(String, String)> {
+/// Reference parser for the NUL-terminated names and values after the version.
+fn reference_parse(body: &[u8]) -> Vec<(String, String)> {
     let strings: Vec<&[u8]> = body.split(|byte| *byte == 0).collect();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    // A name in another encoding is shown as PostgreSQL shows it.
+    // A name that is not UTF-8 is escaped as PostgreSQL does.
     let value = |name: &[u8], bytes: &[u8]| match std::str::from_utf8(bytes) {
         Err(_) if name == b"application_name" => {
             bytes.iter().map(|b| if b.is_ascii() { char::from(*b) } else { '?' }).collect()
@@ -31,7 +30,7 @@ fuzz_target!(|input: &[u8]| {
     match parse(body) {
         Ok(Packet::Startup(startup)) => {
             assert!(!startup.user.is_empty() && !startup.database.is_empty());
-            let said = by_the_book(&body[4..]);
+            let said = reference_parse(&body[4..]);
             let last = |name: &str| said.iter().rfind(|(n, _)| n == name).map(|(_, value)| value.as_str());
             assert_eq!(last("user"), Some(startup.user.as_str()));
             let database = last("database").filter(|name| !name.is_empty()).unwrap_or(&startup.user);

@@ -1,11 +1,11 @@
-//! Transaction blocks: when their server opens them, and what becomes of them when it is lost.
-use crate::common::raw::{RawClient, message};
+//! When a transaction block is opened on its backend, and what happens to it when the backend is lost.
+use crate::common::raw::{RawClient, message, query};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
 use std::time::{Duration, Instant};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_in_which_nothing_was_done_is_opened_at_the_next_primary() {
+async fn an_empty_block_moves_to_the_next_primary() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
     second.admin().await.batch_execute("create table t (a int); grant all on t to demo").await.unwrap();
     for entry in [1, 2] {
@@ -16,7 +16,7 @@ async fn a_block_in_which_nothing_was_done_is_opened_at_the_next_primary() {
         cluster.gate(1).close("its Postgres died");
         cluster.elect();
         tokio::time::sleep(Duration::from_millis(50)).await;
-        // There is no primary, and none is needed for this.
+        // BEGIN needs no primary.
         soon(client.batch_execute("begin")).await.unwrap();
         cluster.promote(2);
         cluster.open(2, &second);
@@ -33,7 +33,7 @@ async fn a_block_in_which_nothing_was_done_is_opened_at_the_next_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_block_in_which_nothing_is_sent_is_open_at_its_server_soon() {
+async fn an_idle_block_is_opened_on_its_backend() {
     let postgres = Postgres::start().await;
     let admin = postgres.admin().await;
     for entry in [1, 2] {
@@ -58,34 +58,33 @@ async fn a_block_in_which_nothing_is_sent_is_open_at_its_server_soon() {
     }
 }
 
-/// A client that does not look at what it is told (a script, a queue of requests) must not have the rest of a lost block
-/// committed piece by piece: the block has failed until the client ends it, as with any error.
+/// A lost block stays failed until the client ends it. Otherwise a client that ignores errors (a script, a
+/// pipeline) would commit the rest of it statement by statement.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_that_is_lost_has_failed_until_it_is_ended() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
     for postgres in [&first, &second] {
         postgres.admin().await.batch_execute("create table t (a int); grant all on t to demo").await.unwrap();
     }
-    let query = |text: &str| message(b'Q', &[text.as_bytes(), b"\0"].concat());
     let extended = |text: &str| {
         let parse = message(b'P', &[b"\0", text.as_bytes(), b"\0\0\0"].concat());
         [parse, message(b'B', &[0; 8]), message(b'E', &[0; 5]), message(b'S', &[])].concat()
     };
-    async fn said(raw: &mut RawClient, bytes: Vec<u8>) -> String {
+    async fn exchange(raw: &mut RawClient, bytes: Vec<u8>) -> String {
         use tokio::io::AsyncWriteExt;
         raw.0.write_all(&bytes).await.unwrap();
-        let mut said = String::new();
+        let mut reply = String::new();
         for (tag, body) in raw.messages_until_ready().await {
-            said.push(tag as char);
+            reply.push(tag as char);
             let text = String::from_utf8_lossy(&body).into_owned();
             match tag {
-                b'E' => said += text.split('\0').find_map(|field| field.strip_prefix('C')).unwrap(),
-                b'C' => said += text.trim_end_matches('\0'),
-                b'Z' => said += &text,
+                b'E' => reply += text.split('\0').find_map(|field| field.strip_prefix('C')).unwrap(),
+                b'C' => reply += text.trim_end_matches('\0'),
+                b'Z' => reply += &text,
                 _ => {}
             }
         }
-        said
+        reply
     }
     for (entry, mode) in [
         (1, PoolMode::Session),
@@ -99,38 +98,38 @@ async fn a_block_that_is_lost_has_failed_until_it_is_ended() {
         let mut clients = Vec::new();
         for _ in 0..6 {
             let mut raw = RawClient::log_in(&cluster, entry).await;
-            assert_eq!(said(&mut raw, query("begin")).await, "CBEGINZT");
-            assert_eq!(said(&mut raw, query("insert into t values (1)")).await, "CINSERT 0 1ZT");
+            assert_eq!(exchange(&mut raw, query("begin")).await, "CBEGINZT");
+            assert_eq!(exchange(&mut raw, query("insert into t values (1)")).await, "CINSERT 0 1ZT");
             clients.push(raw);
         }
         fail_over(&cluster, 2, &second, true).await;
         let [simple, other, commits, rolls_back, again, mentions] = &mut clients[..] else {
             panic!("six clients")
         };
-        // A word is no command.
-        assert_eq!(said(mentions, query("update t set a = 3 as committed")).await, "E40001ZE");
-        assert_eq!(said(mentions, query("rollback to savepoint s")).await, "E3B001ZE");
+        // Neither statement ends the block, despite its keywords.
+        assert_eq!(exchange(mentions, query("update t set a = 3 as committed")).await, "E40001ZE");
+        assert_eq!(exchange(mentions, query("rollback to savepoint s")).await, "E3B001ZE");
         let insert = "insert into t values (2)";
-        assert_eq!(said(simple, query(insert)).await, "E40001ZE");
-        assert_eq!(said(simple, query(insert)).await, "E25P02ZE");
-        assert_eq!(said(simple, query("commit")).await, "CROLLBACKZI", "nothing is left to be committed");
-        assert_eq!(said(simple, query("insert into t values (3)")).await, "CINSERT 0 1ZI");
-        // What cannot fail does not, and the error is for what can.
-        assert_eq!(said(other, [message(b'C', b"Sx\0"), message(b'S', b"")].concat()).await, "3ZT");
-        assert_eq!(said(other, extended(insert)).await, "E40001ZE");
-        assert_eq!(said(other, extended(insert)).await, "E25P02ZE");
-        assert_eq!(said(other, extended("rollback")).await, "12CROLLBACKZI");
-        // What was to end the block has ended it, whatever it is told.
-        assert_eq!(said(commits, extended("commit")).await, "E40001ZI");
-        assert_eq!(said(rolls_back, query("rollback")).await, "E40001ZI");
-        // Lost again before its end: that is known already.
-        assert_eq!(said(again, query(insert)).await, "E40001ZE");
+        assert_eq!(exchange(simple, query(insert)).await, "E40001ZE");
+        assert_eq!(exchange(simple, query(insert)).await, "E25P02ZE");
+        assert_eq!(exchange(simple, query("commit")).await, "CROLLBACKZI", "nothing is left to be committed");
+        assert_eq!(exchange(simple, query("insert into t values (3)")).await, "CINSERT 0 1ZI");
+        // Close cannot fail, so the error waits for the next statement.
+        assert_eq!(exchange(other, [message(b'C', b"Sx\0"), message(b'S', b"")].concat()).await, "3ZT");
+        assert_eq!(exchange(other, extended(insert)).await, "E40001ZE");
+        assert_eq!(exchange(other, extended(insert)).await, "E25P02ZE");
+        assert_eq!(exchange(other, extended("rollback")).await, "12CROLLBACKZI");
+        // COMMIT and ROLLBACK end the block even though they fail.
+        assert_eq!(exchange(commits, extended("commit")).await, "E40001ZI");
+        assert_eq!(exchange(rolls_back, query("rollback")).await, "E40001ZI");
+        // A second loss of the same block is not reported again.
+        assert_eq!(exchange(again, query(insert)).await, "E40001ZE");
         fail_over(&cluster, 1, &first, true).await;
-        assert_eq!(said(again, query(insert)).await, "E25P02ZE");
-        assert_eq!(said(again, query("rollback")).await, "CROLLBACKZI");
+        assert_eq!(exchange(again, query(insert)).await, "E25P02ZE");
+        assert_eq!(exchange(again, query("rollback")).await, "CROLLBACKZI");
         for client in [commits, rolls_back, again] {
-            assert_eq!(said(client, query("begin")).await, "CBEGINZT");
-            assert_eq!(said(client, extended("rollback")).await, "12CROLLBACKZI");
+            assert_eq!(exchange(client, query("begin")).await, "CBEGINZT");
+            assert_eq!(exchange(client, extended("rollback")).await, "12CROLLBACKZI");
         }
         let lost = "select count(*) from t where a < 3";
         for postgres in [&first, &second] {
@@ -155,16 +154,16 @@ async fn opening_a_block_ends_the_unnamed_statement() {
         raw.until_ready().await;
         let bind = [message(b'B', &[0; 8]), message(b'E', &[0; 5]), message(b'S', &[])].concat();
         raw.0.write_all(&bind).await.unwrap();
-        let said = raw.messages_until_ready().await;
-        assert_eq!(said.iter().map(|(tag, _)| *tag).collect::<Vec<_>>(), b"EZ", "{mode:?}: {said:?}");
-        assert!(said[0].1.windows(5).any(|code| code == b"26000"), "{said:?}");
-        assert_eq!(said[1].1, b"E");
+        let reply = raw.messages_until_ready().await;
+        assert_eq!(reply.iter().map(|(tag, _)| *tag).collect::<Vec<_>>(), b"EZ", "{mode:?}: {reply:?}");
+        assert!(reply[0].1.windows(5).any(|code| code == b"26000"), "{reply:?}");
+        assert_eq!(reply[1].1, b"E");
     }
 }
 
-/// Statements are prepared again in the style in which they were read; the session keeps its own.
+/// Statements are prepared again under their original DateStyle, without changing the session's.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_setting_of_a_lost_block_is_not_there_behind_it() {
+async fn settings_of_a_lost_block_are_rolled_back() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
     for entry in [1, 2] {
         let cluster = Cluster::start().await;

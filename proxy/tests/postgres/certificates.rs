@@ -1,4 +1,4 @@
-//! Clients that show certificates, as libpq does: psql through the proxy.
+//! Client certificates, tested with psql.
 use crate::common::*;
 use quorate_model::{ClientAuth, NodeId, ServerOption};
 use quorate_transport::authority::Authority;
@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// An authority for clients, and a node's own certificate.
-struct Papers {
+struct ClientAuthority {
     directory: TempDir,
     issuer: Issuer<'static, KeyPair>,
     ca: String,
 }
 
-impl Papers {
-    fn new() -> Papers {
+impl ClientAuthority {
+    fn new() -> ClientAuthority {
         let directory = tempfile::tempdir().unwrap();
         let authority = Authority::create(&directory.path().join("ca")).unwrap();
         authority.issue(NodeId(1), directory.path()).unwrap();
@@ -24,14 +24,14 @@ impl Papers {
         params.distinguished_name.push(DnType::CommonName, "tenant");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = params.self_signed(&key).unwrap().pem();
-        Papers { directory, issuer: Issuer::new(params, key), ca }
+        ClientAuthority { directory, issuer: Issuer::new(params, key), ca }
     }
 
     fn file(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    /// A certificate for that role, and its key, as libpq wants them.
+    /// Issues a certificate and key for the role, in libpq's format.
     fn issue(&self, role: &str) -> (PathBuf, PathBuf) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -46,9 +46,9 @@ impl Papers {
     }
 }
 
-/// What psql says as that role: its output, or its error with the SQLSTATE in it.
-async fn psql(port: u16, role: &str, papers: Option<&(PathBuf, PathBuf)>, password: &str) -> String {
-    let options = match papers {
+/// Logs in with psql and returns its output or error.
+async fn psql(port: u16, role: &str, certificates: Option<&(PathBuf, PathBuf)>, password: &str) -> String {
+    let options = match certificates {
         Some((chain, key)) => format!("sslmode=require&sslcert={}&sslkey={}", escaped(chain), escaped(key)),
         None => "sslmode=require&sslcert=/nowhere".to_owned(),
     };
@@ -73,20 +73,21 @@ fn escaped(path: &Path) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_for_the_role_stands_in_for_its_password_where_the_server_says_so() {
     let postgres = Postgres::start().await;
-    let papers = Papers::new();
-    let tls = quorate_proxy::ClientTls::load(&papers.file("node.pem"), &papers.file("node.key")).unwrap();
+    let certificates = ClientAuthority::new();
+    let tls = quorate_proxy::ClientTls::load(&certificates.file("node.pem"), &certificates.file("node.key"))
+        .unwrap();
     let cluster = Cluster::with(|c| c.tls = Some(std::sync::Arc::clone(&tls))).await;
     cluster.open(1, &postgres);
-    let (own, other) = (papers.issue("demo"), papers.issue("other"));
-    let foreign = Papers::new().issue_in(&papers, "demo");
-    cluster.set_server(ServerOption::ClientCa(papers.ca.clone()));
+    let (own, other) = (certificates.issue("demo"), certificates.issue("other"));
+    let foreign = ClientAuthority::new().issue_in(&certificates, "demo");
+    cluster.set_server(ServerOption::ClientCa(certificates.ca.clone()));
     let port = |node: usize| cluster.nodes[node - 1].proxy.address().port();
     let (good, wrong) = ("in as demo\n", "password authentication failed");
     let (none, refused) =
         ("connection requires a valid client certificate", "certificate authentication failed");
     for (auth, expected) in [
-        // With the role's own, without one, with another role's, of a foreign authority; then the same without a
-        // password that is right.
+        // Certificates: the role's, none, another role's, a foreign authority's. First with the right
+        // password, then with a wrong one.
         (ClientAuth::Password, [good, good, good, good, wrong, wrong, wrong, wrong]),
         (ClientAuth::Either, [good, good, good, good, good, wrong, wrong, wrong]),
         (ClientAuth::Certificate, [good, none, refused, refused, good, none, refused, refused]),
@@ -96,27 +97,27 @@ async fn a_certificate_for_the_role_stands_in_for_its_password_where_the_server_
         let shown = [Some(&own), None, Some(&other), Some(&foreign)];
         for (i, expected) in expected.into_iter().enumerate() {
             let password = if i < shown.len() { "demo" } else { "wrong" };
-            let said = psql(port(1 + i % 2), "demo", shown[i % shown.len()], password).await;
-            assert!(said.contains(expected), "{auth:?} {i}: {said}");
+            let reply = psql(port(1 + i % 2), "demo", shown[i % shown.len()], password).await;
+            assert!(reply.contains(expected), "{auth:?} {i}: {reply}");
         }
     }
-    // Without TLS there is nothing to show.
+    // Without TLS there is no certificate.
     cluster.set_server(ServerOption::ClientAuth(ClientAuth::Certificate));
     let error = soon(connect(&cluster.config(2))).await.err().unwrap();
     assert_eq!(code(&error), "28000");
     assert!(error.as_db_error().unwrap().hint().unwrap().contains("sslcert"), "{error:?}");
-    // A role that the database does not have, and one that may not log in, are told as Postgres tells them.
+    // Unknown and NOLOGIN roles get PostgreSQL's errors.
     for (role, expected) in
         [("stranger", "role \"stranger\" does not exist"), ("nologin", "is not permitted to log in")]
     {
-        let said = psql(port(1), role, Some(&papers.issue(role)), "").await;
-        assert!(said.contains(expected), "{said}");
+        let reply = psql(port(1), role, Some(&certificates.issue(role)), "").await;
+        assert!(reply.contains(expected), "{reply}");
     }
 }
 
-impl Papers {
-    /// A certificate of this authority, in the directory of another.
-    fn issue_in(&self, home: &Papers, role: &str) -> (PathBuf, PathBuf) {
+impl ClientAuthority {
+    /// Issues a certificate into another authority's directory.
+    fn issue_in(&self, home: &ClientAuthority, role: &str) -> (PathBuf, PathBuf) {
         let (chain, key) = self.issue(role);
         let (to_chain, to_key) = (home.file("foreign.crt"), home.file("foreign.key"));
         std::fs::rename(chain, &to_chain).unwrap();

@@ -1,4 +1,5 @@
-//! No commit is told as a success that is not on a quorum, whatever a tenant sets, hides, cancels or terminates.
+//! A commit is acknowledged only when it is on a quorum, whatever a tenant sets, hides, cancels or
+//! terminates.
 use crate::common::*;
 use quorate_proxy::{Commits, Reads};
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 
 const NOBODY: &str = "ANY 1 (nobody)";
-/// Turns synchronous commits off, by a name that no text shows.
+/// Turns `synchronous_commit` off without naming it.
 const WEAK: &str = "create function weak() returns void language plpgsql as \
     $$ begin perform set_config('synchronous' || '_commit', 'off', false); end $$";
 
@@ -19,10 +20,10 @@ async fn table(postgres: &Postgres) -> Client {
     admin
 }
 
-/// A cluster in which nothing is on the quorum but what a receiver has.
+/// A cluster in which WAL is on the quorum only once a receiver has flushed it.
 async fn without_evidence() -> Cluster {
     let cluster = Cluster::start().await;
-    cluster.witness.asks_receiver.store(true, Ordering::SeqCst);
+    cluster.voters.asks_receiver.store(true, Ordering::SeqCst);
     cluster
 }
 
@@ -41,13 +42,13 @@ async fn settings_of_roles_and_databases_do_not_reach_sessions() {
     let admin = table(&postgres).await;
     let cluster = without_evidence().await;
     cluster.open(1, &postgres);
-    // The audit may find them before they are looked at here: then answers wait for evidence.
+    // If the audit finds the settings first, replies wait for the quorum.
     let _receiver = Receiver::start(&postgres).await;
-    *cluster.witness.receiver.lock().await = Some(postgres.admin().await);
+    *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
     admin.batch_execute("alter role demo set synchronous_commit = off").await.unwrap();
     admin.batch_execute("alter database app set synchronous_commit = local").await.unwrap();
     admin.batch_execute("alter role demo in database app set synchronous_commit = local").await.unwrap();
-    // Without the gate's own value they do take effect.
+    // They do affect a connection that bypasses the gate.
     let mut around = tokio_postgres::Config::new();
     around.host_path(postgres.socket()).user("demo").dbname("app");
     let shown = async |client: &Client| {
@@ -92,15 +93,15 @@ async fn the_audit_finds_what_could_weaken_commits_and_makes_the_gate_strict() {
     }
 }
 
-/// PostgreSQL's view of settings can be written to, and such a text need not show what is set.
+/// An UPDATE of `pg_settings` could change a setting without naming it.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_sets_by_way_of_the_view_of_settings() {
     let postgres = Postgres::start().await;
     let cluster = without_evidence().await;
     cluster.open(1, &postgres);
-    // Where the gate asks for evidence, it is there.
+    // Lets the gate's quorum checks succeed.
     let _receiver = Receiver::start(&postgres).await;
-    *cluster.witness.receiver.lock().await = Some(postgres.admin().await);
+    *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
     cluster.gate(1).audit("app").await;
     let client = soon(cluster.connect(2)).await;
     for value in ["name = 'work_mem'", "name like 'synch%commit'"] {
@@ -109,7 +110,7 @@ async fn nobody_sets_by_way_of_the_view_of_settings() {
     }
     assert!(!soon(client.query("select * from pg_settings", &[])).await.unwrap().is_empty());
     assert_eq!(cluster.gate(1).commits(), Commits::Guarded);
-    // A dump does not take it for the tenant's doing.
+    // The revoked privilege must not appear in the tenant's dump.
     let dump = std::process::Command::new(bin("pg_dump"))
         .args(["-U", "quorate", "-h"])
         .arg(postgres.socket())
@@ -120,7 +121,6 @@ async fn nobody_sets_by_way_of_the_view_of_settings() {
     assert!(dump.contains("PostgreSQL database dump complete") && !dump.contains("pg_settings"), "{dump}");
 }
 
-/// A proxy looks by itself, when a gate opens.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gate_that_opens_is_audited() {
     let postgres = Postgres::start().await;
@@ -156,7 +156,7 @@ async fn a_strict_gate_acknowledges_only_what_the_quorum_has() {
         ];
         cluster.gate(1).set_commits(Commits::Guarded);
         let receiver = Receiver::start(&postgres).await;
-        *cluster.witness.receiver.lock().await = Some(postgres.admin().await);
+        *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
         let mut clients = Vec::new();
         for _ in 0..texts.len() + 2 {
             let client = soon(cluster.connect(entry)).await;
@@ -164,13 +164,14 @@ async fn a_strict_gate_acknowledges_only_what_the_quorum_has() {
             clients.push(client);
         }
         drop(receiver);
-        *cluster.witness.receiver.lock().await = None;
+        *cluster.voters.receiver.lock().await = None;
         postgres.sync_names(NOBODY).await;
-        // The catalog tells what the function does: its session waits for evidence without strictness.
+        // The catalog reveals the function's effect, so this session waits for the quorum even without strict
+        // mode.
         let guarded = writing(clients.pop().unwrap(), "insert into t values (1)");
         assert!(is_held(&guarded).await);
         cluster.gate(1).set_commits(Commits::Strict);
-        // By the extended protocol the commit is told by ReadyForQuery alone.
+        // In the extended protocol only ReadyForQuery acknowledges the commit.
         let extended = clients.pop().unwrap();
         let extended = tokio::spawn(async move { extended.execute("insert into t values (6)", &[]).await });
         let held: Vec<_> = clients.into_iter().zip(texts).map(|(c, sql)| (sql, writing(c, sql))).collect();
@@ -179,27 +180,27 @@ async fn a_strict_gate_acknowledges_only_what_the_quorum_has() {
         }
         assert!(is_held(&extended).await);
         let receiver = Receiver::start(&postgres).await;
-        *cluster.witness.receiver.lock().await = Some(postgres.admin().await);
+        *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
         for (sql, task) in held {
             soon(task).await.unwrap().0.unwrap_or_else(|error| panic!("{sql}: {error}"));
         }
         assert_eq!(soon(extended).await.unwrap().unwrap(), 1);
         soon(guarded).await.unwrap().0.unwrap();
         drop(receiver);
-        *cluster.witness.receiver.lock().await = None;
+        *cluster.voters.receiver.lock().await = None;
         postgres.sync_names(NOBODY).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_that_hides_the_warning_is_told_only_what_the_quorum_has() {
+async fn a_session_that_hides_warnings_waits_for_the_quorum() {
     let postgres = Postgres::start().await;
     let admin = table(&postgres).await;
     for entry in [1, 2] {
         let cluster = without_evidence().await;
         cluster.open(1, &postgres);
         let receiver = Receiver::start(&postgres).await;
-        *cluster.witness.receiver.lock().await = Some(postgres.admin().await);
+        *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
         let mut quiet = cluster.config(entry);
         quiet.options("-c client_min_messages=error");
         let by_option = soon(connect(&quiet)).await.unwrap();
@@ -208,13 +209,13 @@ async fn a_session_that_hides_the_warning_is_told_only_what_the_quorum_has() {
         let by_value = soon(cluster.connect(entry)).await;
         let set = "select set_config($1, 'error', false)";
         by_value.execute(set, &[&"client_min_messages"]).await.unwrap();
-        // What the sessions hold now is asked for as by them, and its answer waits for the quorum too.
-        asked(&postgres, 2).await;
+        // The proxy's state queries wait for the quorum too, so they must finish first.
+        until_state_queried(&postgres, 2).await;
         for client in [&by_set, &by_value] {
             soon(client.batch_execute("select 1")).await.unwrap();
         }
         drop(receiver);
-        *cluster.witness.receiver.lock().await = None;
+        *cluster.voters.receiver.lock().await = None;
         postgres.sync_names(NOBODY).await;
         let mut held = Vec::new();
         for client in [by_option, by_set, by_value] {
@@ -231,7 +232,7 @@ async fn a_session_that_hides_the_warning_is_told_only_what_the_quorum_has() {
         }
         assert_eq!(number(&admin, waiting).await.unwrap(), 0, "the cancels took effect");
         let receiver = Receiver::start(&postgres).await;
-        *cluster.witness.receiver.lock().await = Some(postgres.admin().await);
+        *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
         for task in held {
             soon(task).await.unwrap().0.unwrap();
         }
@@ -240,14 +241,14 @@ async fn a_session_that_hides_the_warning_is_told_only_what_the_quorum_has() {
     }
 }
 
-/// What one writer was told of one insert.
-struct Told {
+/// The result of one insert, as its client saw it.
+struct InsertResult {
     begun: Instant,
     ended: Instant,
     outcome: Result<(), String>,
 }
 
-async fn write_until(cluster: &Cluster, kind: usize, done: &AtomicBool) -> Vec<Told> {
+async fn write_until(cluster: &Cluster, kind: usize, done: &AtomicBool) -> Vec<InsertResult> {
     let mut config = cluster.config(1 + kind % 2);
     if kind % 4 == 3 {
         config.options("-c client_min_messages=error");
@@ -272,14 +273,13 @@ async fn write_until(cluster: &Cluster, kind: usize, done: &AtomicBool) -> Vec<T
                 Err(error) => Err(error),
             },
         };
-        told.push(Told { begun, ended: Instant::now(), outcome: written.map_err(|e| code(&e)) });
+        told.push(InsertResult { begun, ended: Instant::now(), outcome: written.map_err(|e| code(&e)) });
         client = Some(here);
     }
     told
 }
 
-/// Hundreds of cancels and terminations, by SQL of the same tenant and by cancel requests, while the only standby
-/// stands still every other moment.
+/// The tenant cancels and terminates hundreds of its own commits while the only standby is repeatedly paused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_storm_of_cancels_never_makes_a_success_that_is_not_on_a_quorum() {
     let postgres = Postgres::start().await;
@@ -287,7 +287,7 @@ async fn a_storm_of_cancels_never_makes_a_success_that_is_not_on_a_quorum() {
     let cluster = Arc::new(without_evidence().await);
     cluster.open(1, &postgres);
     let receiver = Receiver::start(&postgres).await;
-    *cluster.witness.receiver.lock().await = Some(postgres.admin().await);
+    *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
     let done = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..12)
         .map(|kind| {
@@ -302,7 +302,7 @@ async fn a_storm_of_cancels_never_makes_a_success_that_is_not_on_a_quorum() {
             let mut round = 0;
             while !done.load(Ordering::SeqCst) {
                 round += 1;
-                // The tenant's own session: what it may do to others of the same role.
+                // A session may signal other backends of its role.
                 let Ok(client) = connect(&cluster.config(1)).await else { continue };
                 let end = if round % 5 == 0 { "pg_terminate_backend" } else { "pg_cancel_backend" };
                 let sql = format!(
@@ -314,7 +314,7 @@ async fn a_storm_of_cancels_never_makes_a_success_that_is_not_on_a_quorum() {
         }
     });
     let mut stopped = Vec::new();
-    // On a slow machine it takes longer until there were enough.
+    // A slow machine needs more rounds.
     for round in 0..60 {
         if round >= 14 && cancels.load(Ordering::SeqCst) >= 300 {
             break;
@@ -323,7 +323,7 @@ async fn a_storm_of_cancels_never_makes_a_success_that_is_not_on_a_quorum() {
         let from = Instant::now();
         tokio::time::sleep(Duration::from_millis(400)).await;
         stopped.push((from, Instant::now()));
-        receiver.go_on();
+        receiver.resume();
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     done.store(true, Ordering::SeqCst);
@@ -342,7 +342,7 @@ async fn a_storm_of_cancels_never_makes_a_success_that_is_not_on_a_quorum() {
         count("57014")
     );
     assert!(cancels >= 200 && count("40003") >= 50 && count("08007") > 0 && successes >= 50);
-    // Nothing that began after the standby stood still can be on the quorum before it went on.
+    // A commit that began and ended while the standby was paused cannot be on the quorum.
     for told in told.iter().filter(|t| t.outcome.is_ok()) {
         let lie = stopped.iter().any(|(from, to)| told.begun > *from && told.ended < *to);
         assert!(!lie, "told of a success while nobody else could have it");
@@ -376,7 +376,7 @@ async fn a_cancelled_wait_for_the_quorum_is_an_error_and_a_barrier_follows() {
         });
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(!writing.is_finished(), "a cancel does not end the wait");
-        // A superuser's is not seen by us: its effect is.
+        // A superuser's cancel bypasses the proxy, which sees only its effect.
         admin.batch_execute(&format!("select pg_cancel_backend({pid})")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(!writing.is_finished(), "the answer waits for a barrier");
@@ -390,8 +390,8 @@ async fn a_cancelled_wait_for_the_quorum_is_an_error_and_a_barrier_follows() {
     }
 }
 
-/// The postmaster's death ends the waits for the quorum, and the rows become visible to backends that are still at work
-/// (`SyncRepWaitForLSN`). Found by a thousand kills: one read told of a row that the next primary did not have.
+/// The postmaster's death ends all waits for the quorum (`SyncRepWaitForLSN`), which shows unreplicated rows
+/// to backends that are still running.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_reads_what_no_quorum_has_when_the_postmaster_is_killed() {
     for (entry, reads) in [(1, Reads::Lease), (2, Reads::Lease), (1, Reads::Confirm), (2, Reads::Confirm)] {
@@ -409,7 +409,7 @@ async fn nobody_reads_what_no_quorum_has_when_the_postmaster_is_killed() {
         table(&postgres).await.batch_execute(&looks).await.unwrap();
         let cluster = Cluster::start().await;
         cluster.gate(1).set_reads(reads);
-        cluster.witness.confirms.store(true, Ordering::SeqCst);
+        cluster.voters.confirms.store(true, Ordering::SeqCst);
         cluster.open(1, &postgres);
         let (reader, writer) = (soon(cluster.connect(entry)).await, soon(cluster.connect(entry)).await);
         postgres.sync_names(NOBODY).await;
@@ -423,7 +423,7 @@ async fn nobody_reads_what_no_quorum_has_when_the_postmaster_is_killed() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         assert_eq!(std::fs::read_to_string(&told).unwrap(), "1\n");
-        // Its gate does not know of the death yet, and nobody closes it.
+        // The gate is still open.
         let error = soon(looking).await.unwrap().expect_err("no quorum has that row");
         assert_eq!(code(&error), "08007", "by node {entry}, {reads:?}");
     }

@@ -1,4 +1,4 @@
-//! What a statement is said to do to its session, against what a real backend holds afterwards.
+//! Compares the predicted effects of statements with the state of a real backend.
 
 use crate::common::{Cluster, Postgres, SECOND};
 use quorate_proxy::read_catalog;
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-/// What the database of the tests defines.
+/// The test schema.
 const DEFINED: &str = "
     create table plain (a int, b text default 'x', c timestamptz default now());
     create table numbered (id serial primary key, a int);
@@ -75,7 +75,7 @@ const DEFINED: &str = "
     create aggregate sums(int) (sfunc = state, stype = int, initcond = '0');
 ";
 
-/// What a session holds.
+/// Session state by kind.
 type Held = BTreeMap<&'static str, BTreeSet<String>>;
 
 const HELD: [(&str, &str); 7] = [
@@ -113,10 +113,10 @@ async fn held(client: &Client) -> Held {
     held
 }
 
-/// What a statement changed and was not said to. It is carried out whatever comes of it.
-async fn unannounced(client: &Client, catalog: &Catalog, text: &str) -> Vec<String> {
+/// Executes a statement, ignoring errors, and returns the changes that were not predicted.
+async fn unpredicted(client: &Client, catalog: &Catalog, text: &str) -> Vec<String> {
     let reading = read(text.as_bytes(), Some(catalog));
-    // Its first use makes settings of its own.
+    // Loading the language defines settings.
     client.batch_execute("load 'plpgsql'").await.unwrap();
     let before = held(client).await;
     let sequence = client.batch_execute("select lastval()").await.is_ok();
@@ -161,7 +161,7 @@ async fn unannounced(client: &Client, catalog: &Catalog, text: &str) -> Vec<Stri
     found
 }
 
-/// Statements that change something, each in a session of its own.
+/// Statements that change session state; each runs in a new session.
 const CHANGE: [&str; 66] = [
     "set work_mem = '1MB'",
     "set session statement_timeout to 1000",
@@ -232,7 +232,7 @@ const CHANGE: [&str; 66] = [
 ];
 
 #[tokio::test]
-async fn whatever_changes_was_announced() {
+async fn every_change_is_predicted() {
     let postgres = Postgres::start().await;
     let admin = postgres.admin().await;
     admin.batch_execute(DEFINED).await.unwrap();
@@ -241,7 +241,7 @@ async fn whatever_changes_was_announced() {
     let mut quiet = Vec::new();
     for text in CHANGE {
         let client = postgres.admin().await;
-        found.extend(unannounced(&client, &catalog, text).await);
+        found.extend(unpredicted(&client, &catalog, text).await);
         if read(text.as_bytes(), Some(&catalog)).effects.is_none() {
             quiet.push(text);
         }
@@ -258,7 +258,7 @@ async fn whatever_changes_was_announced() {
     );
 }
 
-/// Those that lead to an effect by what the database defines are missed without its catalog, and that is noticed.
+/// Checks the comparison itself: with an empty catalog, it must report these indirect effects as missed.
 #[tokio::test]
 async fn a_planted_miss_is_caught() {
     let postgres = Postgres::start().await;
@@ -288,7 +288,7 @@ async fn a_planted_miss_is_caught() {
         "update over_settings set setting = '1MB' where name = 'work_mem'",
     ] {
         let client = postgres.admin().await;
-        assert!(!unannounced(&client, &nothing, text).await.is_empty(), "{text}");
+        assert!(!unpredicted(&client, &nothing, text).await.is_empty(), "{text}");
     }
 }
 
@@ -318,9 +318,9 @@ async fn ordinary_statements_are_harmless() {
     assert_eq!(reading.settings, [Box::from(&b"app.tenant"[..])]);
 }
 
-/// A volatile function of PostgreSQL is unknown until somebody has looked at it.
+/// A volatile built-in counts as having any effect until it is classified.
 #[tokio::test]
-async fn volatile_functions_were_looked_at() {
+async fn volatile_functions_are_classified() {
     const LEFT: &str = "currval cursor_to_xml cursor_to_xmlschema lastval nextval pg_advisory_lock \
         pg_advisory_lock_shared pg_advisory_unlock pg_advisory_unlock_all pg_advisory_unlock_shared pg_backup_start \
         pg_backup_stop pg_copy_logical_replication_slot pg_copy_physical_replication_slot \
@@ -343,7 +343,7 @@ async fn volatile_functions_were_looked_at() {
     }
 }
 
-/// The gate's own reading: there when it opens, gone while something is defined, and new afterwards.
+/// A gate reads the catalog when it opens, invalidates it during DDL, and reads it again afterwards.
 #[tokio::test]
 async fn a_gate_knows_its_catalog() {
     let postgres = Postgres::start().await;

@@ -1,4 +1,4 @@
-//! How a connection ends that the server ends: with PostgreSQL's own words, and with the end of TLS.
+//! Connections end with PostgreSQL's own message and a TLS `close_notify`.
 use crate::common::raw::{RawClient, startup};
 use crate::common::*;
 use quorate_model::NodeId;
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// A cluster that speaks TLS, and what its clients need for it.
+/// A cluster with TLS, and a matching client connector.
 struct Secure {
     cluster: Cluster,
     connector: TlsConnector,
@@ -54,20 +54,20 @@ impl Secure {
     }
 }
 
-/// What comes up to the end of the stream. A TLS stream that is only cut off is an error.
-async fn last_words(client: &mut RawClient<impl AsyncReadExt + Unpin>) -> Vec<u8> {
+/// Reads to EOF. Fails if a TLS stream ends without `close_notify`.
+async fn read_to_eof(client: &mut RawClient<impl AsyncReadExt + Unpin>) -> Vec<u8> {
     let mut rest = Vec::new();
     soon(client.0.read_to_end(&mut rest)).await.expect("an end that was announced");
     rest
 }
 
 const HELD: &[u8] = b"create temp table mine (a int)\0";
-/// Every other session of the same role: the tenant may do that.
+/// Terminates the role's other sessions, which a tenant may do.
 const TERMINATE: &str = "select pg_terminate_backend(pid) from pg_stat_activity \
      where usename = 'demo' and pid <> pg_backend_pid()";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_that_ends_with_its_server_is_told_why_by_postgres() {
+async fn a_terminated_session_gets_the_error_of_postgres() {
     let secure = Secure::start().await;
     for (held, terminate) in [
         (HELD, Some(TERMINATE)),
@@ -84,27 +84,27 @@ async fn a_session_that_ends_with_its_server_is_told_why_by_postgres() {
             client.until_ready().await;
         }
         if let Some(sql) = terminate {
-            asked(&postgres, 2).await;
+            until_state_queried(&postgres, 2).await;
             let tenant = soon(secure.cluster.connect(2)).await;
             let ended = soon(tenant.query(sql, &[])).await.unwrap();
             assert_eq!(ended.len(), 3);
         }
-        let expected = last_words(&mut direct).await;
+        let expected = read_to_eof(&mut direct).await;
         assert_eq!(expected[0], b'E');
         for client in &mut clients {
-            let told = last_words(client).await;
-            let (told, expected) =
-                (String::from_utf8_lossy(&told[5..]), String::from_utf8_lossy(&expected[5..]));
-            // Where another server would have done, it is said why it does not.
-            let added = told.strip_prefix(expected.trim_end_matches('\0')).expect("PostgreSQL's words");
+            let reply = read_to_eof(client).await;
+            let (reply, expected) =
+                (String::from_utf8_lossy(&reply[5..]), String::from_utf8_lossy(&expected[5..]));
+            // If the session could otherwise have moved, the proxy adds why it did not.
+            let added = reply.strip_prefix(expected.trim_end_matches('\0')).expect("PostgreSQL's words");
             assert_eq!(added.contains("The session held the temporary object \"mine\""), terminate.is_some());
-            assert!(terminate.is_some() || told == expected, "{told}");
+            assert!(terminate.is_some() || reply == expected, "{reply}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_crash_of_another_backend_is_told_as_postgres_tells_it() {
+async fn a_backend_crash_is_reported_as_by_postgres() {
     let secure = Secure::start().await;
     let postgres = Postgres::start().await;
     secure.cluster.open(1, &postgres);
@@ -114,19 +114,19 @@ async fn the_crash_of_another_backend_is_told_as_postgres_tells_it() {
         client.send(b'Q', HELD).await;
         client.until_ready().await;
     }
-    // To whom it is sending an answer at that moment PostgreSQL says nothing: also where the proxy has asked.
-    asked(&postgres, 2).await;
+    // A backend that is interrupted while it sends omits the warning, so the state queries must finish first.
+    until_state_queried(&postgres, 2).await;
     let victim = postgres.admin().await;
     let pid = number(&victim, "select pg_backend_pid()").await.unwrap();
     let pid = rustix::process::Pid::from_raw(pid as i32).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
-    let expected = last_words(&mut direct).await;
+    let expected = read_to_eof(&mut direct).await;
     assert!(expected[0] == b'N' && expected.windows(5).any(|w| w == b"57P02"), "it has crashed");
     for client in &mut clients {
-        let told = last_words(client).await;
-        let error = told.strip_prefix(&expected[..]).unwrap_or_else(|| {
-            let [told, expected] = [&told, &expected].map(|text| String::from_utf8_lossy(text));
-            panic!("{told} is not what PostgreSQL said: {expected}")
+        let reply = read_to_eof(client).await;
+        let error = reply.strip_prefix(&expected[..]).unwrap_or_else(|| {
+            let [reply, expected] = [&reply, &expected].map(|text| String::from_utf8_lossy(text));
+            panic!("{reply} is not what PostgreSQL said: {expected}")
         });
         let error = String::from_utf8_lossy(error).into_owned();
         assert!(error.starts_with('E') && error.contains("FATAL") && error.contains("57P02"), "{error}");
@@ -135,7 +135,7 @@ async fn the_crash_of_another_backend_is_told_as_postgres_tells_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_says_goodbye_and_reads_on_sees_the_end_of_tls() {
+async fn a_closing_client_receives_close_notify() {
     use tokio::io::AsyncWriteExt;
     let secure = Secure::start().await;
     let postgres = Postgres::start().await;
@@ -143,16 +143,16 @@ async fn a_client_that_says_goodbye_and_reads_on_sees_the_end_of_tls() {
     for node in [1, 2] {
         let mut says_so = secure.log_in(node).await;
         says_so.send(b'X', b"").await;
-        assert_eq!(last_words(&mut says_so).await, b"");
+        assert_eq!(read_to_eof(&mut says_so).await, b"");
         let mut closes = secure.log_in(node).await;
         closes.send(b'Q', b"select 40 + 2\0").await;
         closes.0.shutdown().await.unwrap();
-        assert!(last_words(&mut closes).await.windows(2).any(|w| w == b"42"));
-        // Who cancels waits for the end, too.
+        assert!(read_to_eof(&mut closes).await.windows(2).any(|w| w == b"42"));
+        // A cancelling client waits for EOF too.
         let mut cancels = secure.connect(node).await;
         let request = quorate_proxy::codec::startup::cancel_request(1, &[0; 4]);
         cancels.0.write_all(&request).await.unwrap();
-        assert_eq!(last_words(&mut cancels).await, b"");
+        assert_eq!(read_to_eof(&mut cancels).await, b"");
     }
 }
 
@@ -169,7 +169,7 @@ async fn a_session_that_moves_does_not_see_the_warning_of_an_immediate_shutdown(
         where usename = 'demo' and wait_event is distinct from 'ClientRead'";
     until("the backends are idle", async || number(&admin, busy).await.unwrap() == 0).await;
     first.stop_immediately();
-    let warning = last_words(&mut direct).await;
+    let warning = read_to_eof(&mut direct).await;
     assert!(warning[0] == b'N' && warning.windows(5).any(|w| w == b"57P01"));
     fail_over(&cluster, 2, &second, true).await;
     for client in &mut clients {

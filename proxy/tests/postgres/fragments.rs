@@ -1,19 +1,11 @@
-//! Streams of real sessions, cut anywhere: the proxy's answers are those of Postgres, byte for byte.
-use crate::common::raw::{RawClient, message};
+//! However a client's stream is fragmented, the proxy's replies equal PostgreSQL's byte for byte.
+use crate::common::raw::{RawClient, message, parse, query, sync};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-fn query(text: &str) -> Vec<u8> {
-    message(b'Q', &[text.as_bytes(), b"\0"].concat())
-}
-
-fn parse(name: &str, text: &str) -> Vec<u8> {
-    message(b'P', &[name.as_bytes(), b"\0", text.as_bytes(), b"\0\0\0"].concat())
-}
 
 /// With text parameters.
 fn bind(portal: &str, statement: &str, values: &[&str]) -> Vec<u8> {
@@ -35,10 +27,6 @@ fn named(tag: u8, kind: u8, name: &str) -> Vec<u8> {
     message(tag, &[&[kind][..], name.as_bytes(), b"\0"].concat())
 }
 
-fn sync() -> Vec<u8> {
-    message(b'S', b"")
-}
-
 fn flush() -> Vec<u8> {
     message(b'H', b"")
 }
@@ -50,7 +38,7 @@ fn function_call() -> Vec<u8> {
     message(b'F', &[&177u32.to_be_bytes()[..], &[0, 0, 0, 2], &arguments, &[0, 0]].concat())
 }
 
-/// Everything that a client may say, each ended by Terminate.
+/// Streams that cover all client messages, each ending with Terminate.
 fn streams() -> Vec<(&'static str, Vec<u8>)> {
     let large = "x".repeat(100_000);
     let copied: String = (0..3000).map(|i| format!("{i}\tsome text\n")).collect();
@@ -154,7 +142,7 @@ fn streams() -> Vec<(&'static str, Vec<u8>)> {
     all.into_iter().map(|(name, parts)| (name, [parts.concat(), message(b'X', b"")].concat())).collect()
 }
 
-/// Sends the bytes cut at the given places, and returns everything that comes back until the end.
+/// Sends the stream split at `cuts`, and reads the replies to EOF.
 async fn replay<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     client: RawClient<S>,
     stream: &[u8],
@@ -203,7 +191,7 @@ async fn streams_cut_at_random_places_have_the_answers_of_postgres() {
         let expected = replay(RawClient::direct(&postgres).await, &stream, &[], false).await;
         let again = replay(RawClient::direct(&postgres).await, &stream, &[], false).await;
         assert!(expected == again, "{name} is the same each time");
-        // By a node that is the primary's or not, with a server of the client's own or one that is shared.
+        // Local and remote entry, with and without pooling.
         for (node, mode, rounds) in [
             (1, PoolMode::Session, 12),
             (2, PoolMode::Session, 12),
@@ -215,7 +203,7 @@ async fn streams_cut_at_random_places_have_the_answers_of_postgres() {
                 let few = rng.random_range(0..30);
                 let cuts = match round {
                     0 => Vec::new(),
-                    // Byte by byte, as far as it is not too much.
+                    // Byte by byte, up to a limit.
                     1 => (1..stream.len().min(3000)).collect(),
                     // Within the first messages.
                     2 => (0..8).map(|_| rng.random_range(0..stream.len().min(60))).collect(),
@@ -237,7 +225,7 @@ async fn streams_cut_at_random_places_have_the_answers_of_postgres() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_only_listens_any_more_gets_its_answer() {
+async fn a_half_closed_client_gets_its_reply() {
     let postgres = Postgres::start().await;
     let cluster = Cluster::start().await;
     cluster.open(1, &postgres);
@@ -247,7 +235,7 @@ async fn a_client_that_only_listens_any_more_gets_its_answer() {
         client.0.shutdown().await.unwrap();
         let rest = client.rest().await;
         assert!(rest.len() > 300_000 && rest.ends_with(b"Z\0\0\0\x05I"), "{}", rest.len());
-        // One that leaves in the middle of a message ends, and its backend with it.
+        // EOF within a message ends the session and its backend.
         let mut client = RawClient::log_in(&cluster, node).await;
         client.0.write_all(b"Q\0\0\0\x40select").await.unwrap();
         client.0.shutdown().await.unwrap();

@@ -1,6 +1,6 @@
-//! The proxy in front of a real PostgreSQL: nodes of it in this process, with the drivers that applications use.
+//! Tests of in-process proxy nodes between real drivers and a real PostgreSQL.
 //!
-//! One binary, because each links everything that the proxy needs.
+//! They form one binary, so that the proxy is linked only once.
 #![allow(clippy::unwrap_used)]
 
 mod common;

@@ -1,12 +1,12 @@
-//! What becomes of a commit whose answer is lost with its primary.
+//! The outcome of a commit whose reply is lost with its primary.
 //!
-//! The second server is no copy of the first one: what its log would say of a transaction id is made up by handing out ids
-//! there, and by the horizon that its promotion recorded.
-use crate::common::raw::{RawClient, message};
+//! The second server is not a replica of the first. The tests stage a transaction's status there by consuming
+//! transaction ids and writing the promotion horizons themselves.
+use crate::common::raw::{RawClient, bind, execute, message, parse, query, sync};
 use crate::common::*;
 use std::time::Duration;
 
-/// The reign in which the first server is primary, as [`Cluster`] begins.
+/// The initial term of a [`Cluster`].
 const FIRST: (i64, i64) = (0, 1);
 
 async fn maintenance(postgres: &Postgres) -> tokio_postgres::Client {
@@ -15,7 +15,7 @@ async fn maintenance(postgres: &Postgres) -> tokio_postgres::Client {
     connect(&config).await.unwrap()
 }
 
-/// What a primary writes down of its reign.
+/// Writes the rows that primaries record for their terms.
 async fn reigns(postgres: &Postgres, rows: &[(i64, i64, Option<i64>)]) {
     let client = maintenance(postgres).await;
     client
@@ -32,8 +32,8 @@ async fn reigns(postgres: &Postgres, rows: &[(i64, i64, Option<i64>)]) {
     }
 }
 
-/// Hands out ids up to that one, whose transaction ends so; the ones before it commit.
-async fn hand_out(postgres: &Postgres, id: i64, commits: bool) {
+/// Commits transactions up to `id`, then commits or aborts `id` itself.
+async fn consume_xids(postgres: &Postgres, id: i64, commits: bool) {
     let client = maintenance(postgres).await;
     while number(&client, "select pg_snapshot_xmax(pg_current_snapshot())").await.unwrap() < id {
         number(&client, "select pg_current_xact_id()").await.unwrap();
@@ -47,67 +47,47 @@ async fn next_id(postgres: &Postgres) -> i64 {
     number(&maintenance(postgres).await, "select pg_snapshot_xmax(pg_current_snapshot())").await.unwrap()
 }
 
-fn parse(name: &str, sql: &str) -> Vec<u8> {
-    message(b'P', &[name.as_bytes(), b"\0", sql.as_bytes(), b"\0\0\0"].concat())
-}
-
-fn bind(name: &str) -> Vec<u8> {
-    message(b'B', &[b"\0", name.as_bytes(), b"\0\0\0\0\0\0\0"].concat())
-}
-
-fn execute() -> Vec<u8> {
-    message(b'E', &[0; 5])
-}
-
 fn describe() -> Vec<u8> {
     message(b'D', b"P\0")
 }
 
-fn sync() -> Vec<u8> {
-    message(b'S', b"")
-}
-
-fn query(sql: &str) -> Vec<u8> {
-    message(b'Q', &[sql.as_bytes(), b"\0"].concat())
-}
-
-/// A way to commit an insertion: what is sent and answered before, what commits, and the tags of its answer.
-struct Way {
+/// A way to commit an insert: the earlier requests, the committing request, and the tags of its reply.
+struct CommitStyle {
     name: &'static str,
     before: Vec<Vec<u8>>,
     last: Vec<u8>,
     answer: &'static [u8],
 }
 
-fn ways() -> Vec<Way> {
-    // It takes a while, for what happens to its session meanwhile.
+fn ways() -> Vec<CommitStyle> {
+    // The lock lets a `Blocker` pause the statement.
     let insert = "insert into t select 1 from pg_sleep(0.2)";
     vec![
-        Way {
+        CommitStyle {
             name: "simple",
             before: vec![query("begin"), query(insert)],
             last: query("commit"),
             answer: b"CZ",
         },
-        Way {
+        CommitStyle {
             name: "extended",
             before: vec![query("begin"), query(insert)],
             last: [parse("", "END"), bind(""), describe(), execute(), sync()].concat(),
             answer: b"12nCZ",
         },
-        Way {
+        CommitStyle {
             name: "prepared",
             before: vec![[parse("c", "commit"), sync()].concat(), query("begin"), query(insert)],
             last: [bind("c"), execute(), sync()].concat(),
             answer: b"2CZ",
         },
-        Way {
+        CommitStyle {
             name: "implicit",
             before: vec![query("select 1")],
             last: [parse("", insert), bind(""), execute(), sync()].concat(),
             answer: b"12CZ",
         },
-        Way {
+        CommitStyle {
             name: "pipelined",
             before: vec![query("select 1")],
             last: [
@@ -125,7 +105,7 @@ async fn send(raw: &mut RawClient, bytes: &[u8]) {
     tokio::io::AsyncWriteExt::write_all(&mut raw.0, bytes).await.unwrap();
 }
 
-/// The messages up to ReadyForQuery, but for what says nothing of the request.
+/// The messages up to ReadyForQuery, without notices and parameter reports.
 async fn answer(raw: &mut RawClient) -> Vec<(u8, Vec<u8>)> {
     let all = raw.messages_until_ready().await;
     all.into_iter().filter(|(tag, _)| !matches!(tag, b'S' | b'N')).collect()
@@ -141,24 +121,28 @@ fn code_of(messages: &[(u8, Vec<u8>)]) -> Option<String> {
     text.split('\0').find_map(|field| field.strip_prefix('C')).map(str::to_owned)
 }
 
-/// Has the first server lost in the middle of a commit; the second one, with what `prepare` makes it say, is the next.
-async fn lose(way: &Way, entry: usize, prepare: impl AsyncFnOnce(&Postgres, i64)) -> Vec<(u8, Vec<u8>)> {
+/// Kills the primary during a commit and fails over to a server staged by `prepare`. Returns the client's
+/// reply.
+async fn lose(
+    way: &CommitStyle,
+    entry: usize,
+    prepare: impl AsyncFnOnce(&Postgres, i64),
+) -> Vec<(u8, Vec<u8>)> {
     lose_when(Circumstance::Usual, way, entry, prepare).await
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Circumstance {
     Usual,
-    /// Nobody vouches any more for what the server says, so nothing of it has left.
+    /// The lease has expired, so the gate withholds the backend's replies.
     Lapsed,
-    /// The client entered while the map did not know yet that the primary had been elected again.
+    /// The client logged in before the map showed the primary's re-election.
     MapBehind,
 }
 
-/// As [`lose`].
 async fn lose_when(
     circumstance: Circumstance,
-    way: &Way,
+    way: &CommitStyle,
     entry: usize,
     prepare: impl AsyncFnOnce(&Postgres, i64),
 ) -> Vec<(u8, Vec<u8>)> {
@@ -175,7 +159,6 @@ async fn lose_when(
         cluster.promote(1);
     }
     first.sync_names("ANY 1 (nobody)").await;
-    // The next transaction of this server is the client's.
     let id = next_id(&first).await;
     for request in &way.before {
         send(&mut raw, request).await;
@@ -183,7 +166,7 @@ async fn lose_when(
     }
     send(&mut raw, &way.last).await;
     if circumstance == Circumstance::Lapsed {
-        // It is at the server: a request that begins without a lease waits.
+        // The request must have begun, because without a lease it would wait at the gate.
         tokio::time::sleep(Duration::from_millis(50)).await;
         cluster.gate(1).set_lease(0);
     }
@@ -201,112 +184,112 @@ async fn lose_when(
     cluster.elect();
     cluster.promote(2);
     cluster.open(2, &second);
-    let told = answer(&mut raw).await;
-    // The session goes on.
+    let reply = answer(&mut raw).await;
+    // The session survives.
     send(&mut raw, &query("select 7")).await;
     assert_eq!(tags(&answer(&mut raw).await), b"TDCZ", "{}", way.name);
-    told
+    reply
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_the_next_primary_has_is_answered_as_it_would_have_been() {
     for way in ways() {
         for entry in [1, 2] {
-            let told = lose(&way, entry, async |second, id| {
-                hand_out(second, id, true).await;
+            let reply = lose(&way, entry, async |second, id| {
+                consume_xids(second, id, true).await;
                 reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + 1))]).await;
             })
             .await;
-            assert_eq!(tags(&told), way.answer, "{}", way.name);
-            let last = &told[told.len() - 2].1;
+            assert_eq!(tags(&reply), way.answer, "{}", way.name);
+            let last = &reply[reply.len() - 2].1;
             let tag = if way.name == "implicit" { &b"INSERT 0 1\0"[..] } else { b"COMMIT\0" };
             assert_eq!(last, tag, "{}", way.name);
         }
     }
 }
 
-/// What the server said and nobody vouched for is not lost on us: its id is there, and so is what came before it.
+/// The proxy learns the transaction id, and the replies before it, even from output that the gate withholds.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_id_that_might_not_leave_is_learnt_all_the_same() {
+async fn a_transaction_id_is_learnt_from_withheld_replies() {
     for way in ways().iter().filter(|way| matches!(way.name, "implicit" | "pipelined")) {
         for entry in [1, 2] {
-            let told = lose_when(Circumstance::Lapsed, way, entry, async |second, id| {
-                hand_out(second, id, true).await;
+            let reply = lose_when(Circumstance::Lapsed, way, entry, async |second, id| {
+                consume_xids(second, id, true).await;
                 reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + 1))]).await;
             })
             .await;
-            assert_eq!(tags(&told), way.answer, "{} by {entry}", way.name);
-            let told = lose_when(Circumstance::Lapsed, way, entry, async |second, id| {
-                hand_out(second, id, true).await;
+            assert_eq!(tags(&reply), way.answer, "{} by {entry}", way.name);
+            let reply = lose_when(Circumstance::Lapsed, way, entry, async |second, id| {
+                consume_xids(second, id, true).await;
                 reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id))]).await;
             })
             .await;
-            assert_eq!(code_of(&told).as_deref(), Some("40001"), "{} by {entry}", way.name);
+            assert_eq!(code_of(&reply).as_deref(), Some("40001"), "{} by {entry}", way.name);
         }
     }
 }
 
-/// Ids of a reign are below its own horizon only by chance: one that was handed out behind it is not lost with it.
+/// An id assigned in a term lies beyond the horizon at which that term began, which does not make it lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_id_is_of_the_reign_in_which_the_gate_was_open() {
     let ways = ways();
     for entry in [1, 2] {
-        let told = lose_when(Circumstance::MapBehind, &ways[0], entry, async |second, id| {
-            hand_out(second, id, true).await;
+        let reply = lose_when(Circumstance::MapBehind, &ways[0], entry, async |second, id| {
+            consume_xids(second, id, true).await;
             reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id - 1)), (0, 3, Some(id + 1))]).await;
         })
         .await;
-        assert_eq!(tags(&told), ways[0].answer, "by {entry}: {:?}", code_of(&told));
+        assert_eq!(tags(&reply), ways[0].answer, "by {entry}: {:?}", code_of(&reply));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_it_does_not_have_is_a_failure_to_be_retried() {
+async fn a_commit_that_the_next_primary_lacks_is_retryable() {
     for way in ways() {
-        // Rolled back there, or never heard of: somebody else has its number.
+        // The new primary aborted the transaction, or never saw it and reused its id.
         for (commits, beyond) in [(false, 1), (true, 0)] {
-            let told = lose(&way, 2, async |second, id| {
-                hand_out(second, id, commits).await;
+            let reply = lose(&way, 2, async |second, id| {
+                consume_xids(second, id, commits).await;
                 reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + beyond))]).await;
             })
             .await;
-            assert_eq!(code_of(&told).as_deref(), Some("40001"), "{}", way.name);
+            assert_eq!(code_of(&reply).as_deref(), Some("40001"), "{}", way.name);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_told_is_unknown_and_the_session_goes_on() {
+async fn a_session_survives_an_unknown_outcome() {
     let ways = ways();
     let way = &ways[0];
-    // Nothing is known of the reign; of its end; of any reign.
+    // Missing in turn: the term, its end, the whole table.
     for rows in [Some(vec![(0, 2, Some(1_000_000))]), Some(vec![(0, 1, None), (0, 2, Some(-1))]), None] {
-        let told = lose(way, 1, async |second, id| {
-            hand_out(second, id, true).await;
+        let reply = lose(way, 1, async |second, id| {
+            consume_xids(second, id, true).await;
             if let Some(rows) = &rows {
                 reigns(second, rows).await;
             }
         })
         .await;
-        assert_eq!(code_of(&told).as_deref(), Some("08007"), "{rows:?}");
+        assert_eq!(code_of(&reply).as_deref(), Some("08007"), "{rows:?}");
     }
 }
 
-/// Every promotion since counts, not only the last one.
+/// Every later promotion counts, not only the last.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_id_that_was_lost_two_promotions_ago_stays_lost() {
     let ways = ways();
-    let told = lose(&ways[0], 1, async |second, id| {
-        hand_out(second, id, true).await;
+    let reply = lose(&ways[0], 1, async |second, id| {
+        consume_xids(second, id, true).await;
         reigns(second, &[(0, 1, None), (0, 2, Some(id)), (0, 3, None), (0, 4, Some(id + 9))]).await;
     })
     .await;
-    assert_eq!(code_of(&told).as_deref(), Some("40001"));
+    assert_eq!(code_of(&reply).as_deref(), Some("40001"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_has_written_nothing_is_retried() {
-    let way = Way {
+    let way = CommitStyle {
         name: "read",
         before: vec![query("begin"), query("select 1")],
         last: query("commit"),
@@ -321,7 +304,7 @@ async fn a_transaction_that_has_written_nothing_is_retried() {
             send(&mut raw, request).await;
             answer(&mut raw).await;
         }
-        // Its answer is held back by a lease that has lapsed, so both are lost.
+        // The expired lease holds the commit back until the failover.
         cluster.gate(1).set_lease(0);
         send(&mut raw, &way.last).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -329,14 +312,15 @@ async fn a_transaction_that_has_written_nothing_is_retried() {
         cluster.elect();
         cluster.promote(2);
         cluster.open(2, &second);
-        let told = answer(&mut raw).await;
-        assert_eq!(code_of(&told).as_deref(), Some("40001"));
+        let reply = answer(&mut raw).await;
+        assert_eq!(code_of(&reply).as_deref(), Some("40001"));
     }
 }
 
-/// A backend that is told to end in the wait for the quorum has committed here alone: the answer waits for the quorum.
+/// A backend terminated while waiting for the quorum has committed only locally, so the reply needs a
+/// barrier.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_commit_of_a_session_that_was_ended_is_answered_behind_a_barrier() {
+async fn a_terminated_commit_is_answered_after_a_barrier() {
     let postgres = Postgres::start().await;
     postgres.admin().await.batch_execute("create table t (a int); grant all on t to demo").await.unwrap();
     reigns(&postgres, &[(FIRST.0, FIRST.1, None)]).await;
@@ -348,8 +332,8 @@ async fn a_commit_of_a_session_that_was_ended_is_answered_behind_a_barrier() {
         client.batch_execute("begin; insert into t values (1)").await.unwrap();
         postgres.sync_names("ANY 1 (nobody)").await;
         let committing = tokio::spawn(async move {
-            let told = client.batch_execute("commit").await;
-            (told, number(&client, "select 8").await)
+            let reply = client.batch_execute("commit").await;
+            (reply, number(&client, "select 8").await)
         });
         tokio::time::sleep(Duration::from_millis(200)).await;
         let admin = postgres.admin().await;
@@ -357,14 +341,14 @@ async fn a_commit_of_a_session_that_was_ended_is_answered_behind_a_barrier() {
         tokio::time::sleep(Duration::from_millis(500)).await;
         assert!(!committing.is_finished(), "nobody knows yet that it is on a quorum");
         postgres.sync_names("").await;
-        let (told, after) = soon(committing).await.unwrap();
-        told.unwrap();
+        let (reply, after) = soon(committing).await.unwrap();
+        reply.unwrap();
         assert_eq!(after.unwrap(), 8);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_question_is_not_seen() {
+async fn the_xid_query_is_invisible_to_clients() {
     let postgres = Postgres::start().await;
     postgres
         .admin()
@@ -379,11 +363,11 @@ async fn the_question_is_not_seen() {
         query("insert into t values (1)"),
         query("commit"),
         query("end"),
-        // A transaction that has failed says so at its end.
+        // COMMIT of a failed transaction.
         query("begin"),
         query("insert into t values (1)"),
         query("commit"),
-        // Several at once, without waiting.
+        // Pipelined queries.
         [query("begin"), query("insert into t values (2)"), query("commit"), query("select 3")].concat(),
         [parse("c", "commit"), sync()].concat(),
         [bind("c"), execute(), sync()].concat(),

@@ -1,4 +1,4 @@
-//! What becomes of the servers that clients share: who gets them, when they are replaced, and where they go on.
+//! Assignment, replacement and failover of pooled backends.
 use crate::common::raw::{RawClient, startup};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_share_go_on_at_another_primary() {
+async fn pooled_clients_survive_a_failover() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
     let cluster = sharing(&first, 2).await;
     second
@@ -73,7 +73,7 @@ async fn an_idle_server_that_has_ended_is_not_used() {
                 "select count(pg_terminate_backend(pid, 5000)) from pg_stat_activity where usename = 'demo'";
             assert!(number(&postgres.admin().await, ended).await.unwrap() > 0);
             if entry == 2 {
-                // Its node is told by the gate's.
+                // The entry node learns of it from the gate's node.
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -82,7 +82,7 @@ async fn an_idle_server_that_has_ended_is_not_used() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_role_that_may_not_come_in_finds_no_server_of_others() {
+async fn idle_backends_do_not_bypass_login_checks() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 2).await;
     let client = cluster.connect(1).await;
@@ -113,11 +113,11 @@ async fn only_sessions_with_the_same_startup_parameters_share() {
         for zone in ["Asia/Tokyo", "UTC", "Europe/Berlin"] {
             let mut raw = RawClient::connect(&cluster, 1).await;
             raw.authenticate(&startup(0, &[("TimeZone", zone)])).await;
-            let told = raw.until_ready().await;
-            assert!(String::from_utf8_lossy(&told).contains(zone), "told of its own at the beginning");
+            let reply = raw.until_ready().await;
+            assert!(String::from_utf8_lossy(&reply).contains(zone), "told of its own at the beginning");
             raw.send(b'Q', b"select current_setting('timezone')\0").await;
-            let said = raw.until_ready().await;
-            assert!(String::from_utf8_lossy(&said).contains(zone));
+            let reply = raw.until_ready().await;
+            assert!(String::from_utf8_lossy(&reply).contains(zone));
             seen.insert(zone);
             assert!(servers(&postgres).await <= 2, "others make room");
         }
@@ -126,7 +126,7 @@ async fn only_sessions_with_the_same_startup_parameters_share() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_have_a_greatest_age() {
+async fn backends_have_a_maximum_lifetime() {
     let postgres = Postgres::start().await;
     let cluster = sharing_with(&postgres, 1, |config| config.server_lifetime = SECOND).await;
     let pid = "select pg_backend_pid()::text";
@@ -140,13 +140,13 @@ async fn servers_have_a_greatest_age() {
         assert_eq!(text(&client, pid).await, first, "not within a transaction");
         soon(client.batch_execute("commit")).await.unwrap();
         assert_ne!(text(&client, pid).await, first);
-        // One that nobody uses is closed too.
+        // An idle backend is closed too.
         until("it is closed", async || servers(&postgres).await == 0).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn servers_are_replaced_when_somebody_asks_for_it() {
+async fn backends_are_replaced_on_request() {
     let pid = "select pg_backend_pid()::text";
     for mode in [PoolMode::Transaction, PoolMode::Session] {
         let postgres = Postgres::start().await;
@@ -160,9 +160,9 @@ async fn servers_are_replaced_when_somebody_asks_for_it() {
             let before = text(&idle, pid).await;
             soon(works.batch_execute("begin; select 1")).await.unwrap();
             let (busy, held) = (text(&works, pid).await, text(&holds, pid).await);
-            // What a session holds is known when it was quiet for a moment.
+            // The proxy queries a session's state after a short pause.
             tokio::time::sleep(Duration::from_millis(200)).await;
-            // By the other node than that of the clients.
+            // Requested at the other node.
             let silent = soon(cluster.nodes[2 - entry].proxy.reconnecter()(cluster.database)).await;
             assert!(silent.is_empty(), "{silent:?}");
             assert_eq!(text(&works, pid).await, busy, "not within a transaction");
@@ -176,9 +176,9 @@ async fn servers_are_replaced_when_somebody_asks_for_it() {
     }
 }
 
-/// As with PostgreSQL: who was there before keeps what it has.
+/// As in PostgreSQL, existing sessions keep their values.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_connects_later_has_what_roles_and_databases_were_given_since() {
+async fn new_sessions_get_changed_role_and_database_defaults() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 2).await;
     for (number, (order, name)) in [
@@ -204,7 +204,7 @@ async fn who_connects_later_has_what_roles_and_databases_were_given_since() {
     }
 }
 
-/// Who only listens asks for nothing, and would never have another server.
+/// A listening client sends no request that would trigger a new attachment.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_listens_hears_from_the_next_primary() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
@@ -225,7 +225,7 @@ async fn a_client_that_listens_hears_from_the_next_primary() {
         tokio::time::sleep(Duration::from_millis(200)).await;
         fail_over(&cluster, 2, &second, true).await;
         let admin = second.admin().await;
-        // When it listens again is seen nowhere.
+        // The restored LISTEN cannot be observed, so the notification is repeated.
         let notifying = tokio::spawn(async move {
             while admin.batch_execute("notify news, 'hello'").await.is_ok() {
                 tokio::time::sleep(Duration::from_millis(100)).await;

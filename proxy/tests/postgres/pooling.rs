@@ -1,5 +1,5 @@
-//! What clients of a database see when they share its server connections.
-use crate::common::raw::{RawClient, message};
+//! Transaction pooling as clients see it.
+use crate::common::raw::{RawClient, bind, message, parse, sync};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_postgres::Client;
 
-/// Why sessions keep their servers, at that node.
+/// The reasons why sessions at that node are pinned.
 fn pinned(cluster: &Cluster, node: usize) -> Vec<String> {
     cluster.nodes[node - 1].proxy.pools().1.into_iter().map(|(_, why)| why.to_string()).collect()
 }
@@ -77,7 +77,7 @@ async fn many_clients_share_a_few_servers() {
     let admin = postgres.admin().await;
     assert_eq!(number(&admin, "select count(*) from t").await.unwrap(), 2 * 16 * 20);
     assert_eq!(number(&admin, "select count(distinct b) from t").await.unwrap(), 16);
-    // Where nobody shares servers any more, none is kept for it.
+    // Turning pooling off closes the pool's backends.
     cluster.set(DatabaseOption::PoolMode(PoolMode::Session));
     until("they are closed", async || servers(&postgres).await == 0).await;
 }
@@ -100,7 +100,7 @@ async fn a_client_that_is_idle_costs_no_server_and_finds_what_it_set() {
         let path = text(client, "select current_setting('search_path')").await;
         assert_eq!(path == "pg_catalog", std::ptr::eq(client, &clients[0]));
     }
-    // What a transaction takes back, and what it was told only for itself, is not the session's.
+    // Rolled-back and local settings do not persist.
     soon(clients[1].batch_execute("begin; set timezone = 'Asia/Tokyo'; rollback")).await.unwrap();
     soon(clients[1].batch_execute("begin; set local timezone = 'Asia/Tokyo'; commit")).await.unwrap();
     assert_ne!(text(&clients[1], "select current_setting('timezone')").await, "Asia/Tokyo");
@@ -109,7 +109,7 @@ async fn a_client_that_is_idle_costs_no_server_and_finds_what_it_set() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_follow_a_client_pins_it() {
+async fn unmovable_state_pins_a_client() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 2).await;
     let other = cluster.connect(1).await;
@@ -126,7 +126,7 @@ async fn what_cannot_follow_a_client_pins_it() {
         until(why, async || pinned(&cluster, 1) == [why]).await;
         let pid = text(&client, "select pg_backend_pid()::text").await;
         for _ in 0..5 {
-            // Somebody else gets the other one.
+            // The other client gets the other backend.
             assert_ne!(text(&other, "select pg_backend_pid()::text").await, pid, "{make}");
             assert_eq!(text(&client, "select pg_backend_pid()::text").await, pid, "{make}");
         }
@@ -134,7 +134,7 @@ async fn what_cannot_follow_a_client_pins_it() {
         until(end, async || pinned(&cluster, 1).is_empty()).await;
         until("free again", async || cluster.nodes[0].proxy.pools().0[0].used == 0).await;
     }
-    // A session that ends takes its server with it: what it held must not be found by others.
+    // A pinned backend is closed with its session, so that no other client inherits its state.
     let client = cluster.connect(1).await;
     soon(client.batch_execute("create temp table mine (a int)")).await.unwrap();
     drop(client);
@@ -145,7 +145,8 @@ async fn what_cannot_follow_a_client_pins_it() {
     }
 }
 
-/// Before the catalog was read again nobody knows what the function does, and PostgreSQL lists such settings nowhere.
+/// The function's effect is unknown until the catalog is read again, and PostgreSQL does not list custom
+/// settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_setting_that_a_new_function_named_stays_with_its_client() {
     let postgres = Postgres::start().await;
@@ -154,7 +155,7 @@ async fn a_setting_that_a_new_function_named_stays_with_its_client() {
     for (round, body) in [
         "select set_config(a, '16', false)",
         "select set_config('my.' || substr(a, 4), '16', false)",
-        // By the function of the first round.
+        // Calls the function of the first round.
         "select f0(a)",
     ]
     .into_iter()
@@ -209,7 +210,6 @@ async fn a_transaction_keeps_its_server_and_others_wait_in_line() {
     }
     let order = "select string_agg(b, ',' order by ctid) from t where a = 2";
     assert_eq!(text(&first, order).await, "0,1,2", "in the order in which they came");
-    // Not for ever, and the session goes on.
     soon(first.batch_execute("begin; select 1")).await.unwrap();
     let late = cluster.connect(1).await;
     let error = soon(late.batch_execute("select 1")).await.unwrap_err();
@@ -217,7 +217,7 @@ async fn a_transaction_keeps_its_server_and_others_wait_in_line() {
     assert!(error.as_db_error().unwrap().hint().unwrap().contains("SHOW POOLS"));
     soon(first.batch_execute("commit")).await.unwrap();
     soon(late.batch_execute("select 1")).await.unwrap();
-    // Who goes while it waits is forgotten.
+    // A client that disconnects leaves the queue.
     let mut raw = RawClient::log_in(&cluster, 1).await;
     soon(first.batch_execute("begin; select 1")).await.unwrap();
     raw.send(b'Q', b"insert into t values (3, 'gone')\0").await;
@@ -229,7 +229,7 @@ async fn a_transaction_keeps_its_server_and_others_wait_in_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_long_is_told() {
+async fn a_long_wait_sends_a_notice() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 1).await;
     let mut raw = RawClient::log_in(&cluster, 1).await;
@@ -242,16 +242,12 @@ async fn who_waits_long_is_told() {
     assert!(raw.until_ready().await.ends_with(b"I"));
 }
 
-/// Names of statements and of values that every step of two clients was given, on servers that change under them.
+/// Each client sees only its own prepared statements, while its backend changes.
 #[tokio::test(flavor = "multi_thread")]
-async fn statements_of_clients_do_not_meet() {
+async fn prepared_statements_are_private_to_each_client() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 2).await;
-    let parse =
-        |name: &str, sql: &str| message(b'P', &[name.as_bytes(), b"\0", sql.as_bytes(), b"\0\0\0"].concat());
-    let bind = |name: &str| message(b'B', &[b"\0", name.as_bytes(), &[0; 7]].concat());
     let execute = || [message(b'E', &[0; 5]), message(b'S', &[])].concat();
-    let sync = || message(b'S', &[]);
     async fn rows(raw: &mut RawClient, bytes: Vec<u8>) -> (String, Vec<u8>) {
         use tokio::io::AsyncWriteExt;
         raw.0.write_all(&bytes).await.unwrap();
@@ -267,7 +263,7 @@ async fn statements_of_clients_do_not_meet() {
         }
         (tags, value)
     }
-    // The same name, and the unnamed one, for another thing each.
+    // All clients use the same names for different statements.
     let mut clients = Vec::new();
     for number in 0..4 {
         let mut raw = RawClient::log_in(&cluster, 1 + number % 2).await;
@@ -278,7 +274,7 @@ async fn statements_of_clients_do_not_meet() {
         clients.push(raw);
     }
     for round in 0..3 {
-        // One of the two servers is in use, by another one each time.
+        // Each client in turn opens a transaction.
         for busy in 0..4 {
             use tokio::io::AsyncWriteExt;
             clients[busy].0.write_all(&message(b'Q', b"begin\0")).await.unwrap();
@@ -288,7 +284,7 @@ async fn statements_of_clients_do_not_meet() {
                 let (tags, value) = rows(raw, [bind("s"), execute()].concat()).await;
                 assert_eq!((tags.as_str(), value), ("2DCZ", number.to_string().into_bytes()));
                 if round > 0 || busy > 0 {
-                    // A query of its own ends it.
+                    // A simple query may have destroyed the unnamed statement.
                     continue;
                 }
                 let unnamed = rows(raw, [bind(""), execute()].concat()).await;
@@ -326,7 +322,7 @@ async fn statements_of_clients_do_not_meet() {
 async fn a_statement_prepared_after_a_change_of_its_table_works_everywhere() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 2).await;
-    // A pool whose servers both know the statement as it was.
+    // Prepares the statement on both backends before the change.
     let (old, other) = (cluster.connect(1).await, cluster.connect(1).await);
     let sql = "select * from t";
     let before = soon(old.prepare(sql)).await.unwrap();
@@ -370,21 +366,21 @@ async fn more_statements_than_are_remembered_pin_a_client() {
     for n in [0, 599, 1_100, 1_199] {
         let bind = message(b'B', &[b"\0s", n.to_string().as_bytes(), &[0; 7]].concat());
         raw.0.write_all(&[bind, message(b'E', &[0; 5]), message(b'S', b"")].concat()).await.unwrap();
-        let said = raw.messages_until_ready().await;
-        assert!(said[1].0 == b'D' && said[1].1.ends_with(n.to_string().as_bytes()), "{said:?}");
+        let reply = raw.messages_until_ready().await;
+        assert!(reply[1].0 == b'D' && reply[1].1.ends_with(n.to_string().as_bytes()), "{reply:?}");
     }
     raw.send(b'Q', b"deallocate all\0").await;
     raw.until_ready().await;
     until("free again", async || pinned(&cluster, 1).is_empty()).await;
-    // And there is an end to it.
+    // There is a hard limit too.
     let (mut read, mut write) = raw.0.into_split();
     let batch: Vec<u8> = (0..20_000).flat_map(parse).chain(message(b'S', b"")).collect();
     let writing = tokio::spawn(async move { write.write_all(&batch).await });
-    let mut told = Vec::new();
-    // It may be cut off with what it goes on to send.
-    let _ = soon(tokio::io::AsyncReadExt::read_to_end(&mut read, &mut told)).await;
+    let mut reply = Vec::new();
+    // The connection may be reset, because the client is still sending.
+    let _ = soon(tokio::io::AsyncReadExt::read_to_end(&mut read, &mut reply)).await;
     drop(soon(writing).await.unwrap());
-    assert!(told.windows(5).any(|w| w == b"08P01"), "{} bytes", told.len());
+    assert!(reply.windows(5).any(|w| w == b"08P01"), "{} bytes", reply.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -408,8 +404,8 @@ async fn a_late_cancel_hits_nobody_else() {
         }
         let mut cancelled = 0;
         for _ in 0..150 {
-            // Both use the one server in turn, and only one of them is ever cancelled.
-            // The first is waited for, however slow the machine is.
+            // The clients alternate on one backend, and only one of them may be cancelled. Its statement is
+            // long until the first cancel has hit.
             let text = if cancelled == 0 { "select pg_sleep(1)" } else { "select pg_sleep(0.003)" };
             cancelled += u32::from(soon(asks.batch_execute(text)).await.is_err());
             soon(victim.batch_execute("select pg_sleep(0.001)")).await.unwrap();
@@ -422,7 +418,7 @@ async fn a_late_cancel_hits_nobody_else() {
     }
 }
 
-/// What is prepared again in the middle of a transaction neither keeps its local settings nor ends it.
+/// Preparing a statement again within a transaction neither aborts it nor makes its local settings persist.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_local_setting_ends_with_its_transaction_whatever_is_prepared_within() {
     let postgres = Postgres::start().await;
@@ -431,7 +427,7 @@ async fn a_local_setting_ends_with_its_transaction_whatever_is_prepared_within()
     let day = soon(client.prepare("select '03/04/2024'::date::text")).await.unwrap();
     let _gone = soon(client.prepare("select '03/04/2024'::date, a from t")).await.unwrap();
     postgres.admin().await.batch_execute("drop table t").await.unwrap();
-    // At another server nothing is prepared yet.
+    // Each round gets a new backend with nothing prepared.
     for _ in 0..3 {
         client.batch_execute("begin; set local datestyle = 'SQL, DMY'").await.unwrap();
         assert_eq!(soon(client.query_one(&day, &[])).await.unwrap().get::<_, &str>(0), "04/03/2024");

@@ -105,7 +105,6 @@ async fn a_cancel_reaches_the_backend_from_any_node() {
                 token.cancel_query_raw(stream, NoTls).await.unwrap();
             };
             cancel(&token).await;
-            // The driver does not wait until it is taken.
             tokio::time::sleep(Duration::from_millis(200)).await;
             assert_eq!(number(&client, "select 1 from pg_sleep(0.2)").await.unwrap(), 1);
             let running = client.batch_execute("select pg_sleep(60)");
@@ -144,7 +143,7 @@ async fn a_login_waits_until_the_gate_opens_and_not_for_ever() {
     }
 }
 
-/// Protocol 3.2, and what is newer than what is spoken.
+/// Protocol 3.2, and versions newer than the proxy supports.
 #[tokio::test(flavor = "multi_thread")]
 async fn versions_are_negotiated_and_long_keys_cancel() {
     use crate::common::raw::{RawClient, startup};
@@ -176,7 +175,7 @@ async fn versions_are_negotiated_and_long_keys_cancel() {
         };
         client.send(b'Q', b"select pg_sleep(1)\0").await;
         tokio::time::sleep(Duration::from_millis(200)).await;
-        // The right beginning is not enough, nor is one that is too long.
+        // A key with only the right prefix is ignored, and so is an overlong one.
         let mut wrong = secret.to_vec();
         wrong[bytes - 1] ^= 1;
         cancel(&wrong).await;
@@ -189,7 +188,7 @@ async fn versions_are_negotiated_and_long_keys_cancel() {
     }
 }
 
-/// TLS without asking first, and routing by the host name in it.
+/// TLS without an SSLRequest.
 #[tokio::test(flavor = "multi_thread")]
 async fn direct_tls_needs_its_protocol_named() {
     use crate::common::raw::{RawClient, startup};
@@ -225,7 +224,7 @@ async fn direct_tls_needs_its_protocol_named() {
     client.until_ready().await;
     client.send(b'Q', b"select 40 + 2\0").await;
     assert!(client.until_ready().await.windows(2).any(|w| w == b"42"));
-    // Another protocol is refused by TLS, and none at all by the proxy.
+    // TLS refuses a wrong ALPN protocol; the proxy refuses a missing one.
     assert!(connect(&[b"http/1.1"]).await.is_err());
     let mut nameless = connect(&[]).await.unwrap();
     tokio::io::AsyncWriteExt::write_all(&mut nameless, &startup(0, &[])).await.unwrap();
@@ -235,13 +234,13 @@ async fn direct_tls_needs_its_protocol_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_offered_is_refused_with_a_reason() {
+async fn unsupported_features_are_refused_with_a_reason() {
     use crate::common::raw::{RawClient, startup};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let postgres = Postgres::start().await;
     let cluster = Cluster::start().await;
     cluster.open(1, &postgres);
-    // GSSAPI, then TLS, then in plain words: on one connection.
+    // GSSAPI, then TLS, then plaintext, on one connection.
     let mut client = RawClient::connect(&cluster, 1).await;
     for code in [80_877_104u32, 80_877_103] {
         let request = [&8u32.to_be_bytes()[..], &code.to_be_bytes()].concat();
@@ -253,8 +252,8 @@ async fn what_is_not_offered_is_refused_with_a_reason() {
     for value in ["true", "database", "1"] {
         let mut client = RawClient::connect(&cluster, 1).await;
         client.0.write_all(&startup(0, &[("replication", value)])).await.unwrap();
-        let told = String::from_utf8_lossy(&client.rest().await).into_owned();
-        assert!(told.contains("0A000") && told.contains("replication"), "{told}");
+        let reply = String::from_utf8_lossy(&client.rest().await).into_owned();
+        assert!(reply.contains("0A000") && reply.contains("replication"), "{reply}");
     }
 }
 
@@ -293,11 +292,11 @@ async fn clients_come_from_where_their_server_allows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_that_come_too_fast_are_told_when_to_come_again() {
+async fn rate_limited_logins_get_a_retry_hint() {
     let postgres = Postgres::start().await;
     let cluster = Cluster::with(|config| config.logins_per_second = 1).await;
     cluster.open(1, &postgres);
-    // Whether or not they know the password.
+    // Failed logins count too.
     let mut wrong = cluster.config(2);
     wrong.password("wrong");
     let refused = loop {
@@ -308,7 +307,7 @@ async fn logins_that_come_too_fast_are_told_when_to_come_again() {
     };
     assert_eq!(code(&refused), "53400");
     assert!(refused.as_db_error().unwrap().hint().unwrap().contains("milliseconds"));
-    // The limit is a node's.
+    // The limit is per node.
     soon(cluster.connect(1)).await;
     let until = std::time::Instant::now() + 10 * SECOND;
     while connect(&cluster.config(2)).await.is_err() {
@@ -337,7 +336,7 @@ async fn statements_that_weaken_commits_are_refused_in_their_place() {
         assert_eq!(code(&error), "0A000");
         let shown = client.query_one("show synchronous_commit", &[]).await.unwrap();
         assert_eq!(shown.get::<_, &str>(0), "on");
-        // Inside a transaction it fails it, as any error does.
+        // Like any error, it aborts the transaction.
         client.batch_execute("begin").await.unwrap();
         assert_eq!(code(&client.batch_execute("set synchronous_commit = off").await.unwrap_err()), "0A000");
         assert_eq!(code(&client.batch_execute("select 1").await.unwrap_err()), "25P02");
@@ -413,7 +412,7 @@ async fn malformed_streams_end_with_a_reason() {
         soon(stream.read_to_end(&mut rest)).await.unwrap();
         assert_eq!(rest.first(), Some(&b'E'), "{bytes:?}");
     }
-    // Byte by byte, nothing is different.
+    // A message may arrive byte by byte.
     let mut raw = RawClient::log_in(&cluster, 1).await;
     for byte in b"Q\0\0\0\x0dselect 1\0" {
         raw.0.write_all(&[*byte]).await.unwrap();

@@ -1,5 +1,5 @@
-//! Settings of clients that share servers, and of sessions that move while they are at work.
-use crate::common::raw::{RawClient, message};
+//! Settings of pooled clients, and of busy sessions that move.
+use crate::common::raw::{RawClient, message, parse};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ async fn sharing_a_sequence(postgres: &Postgres) -> Cluster {
     sharing(postgres, 1).await
 }
 
-/// With a name of its own each server is told something in the same write as the client's first request.
+/// Distinct application names make the proxy send settings in the same write as each client's first request.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_set_in_the_first_request_stays_with_its_client() {
     let postgres = Postgres::start().await;
@@ -33,13 +33,13 @@ async fn what_is_set_in_the_first_request_stays_with_its_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_last_value_is_nobody_elses() {
+async fn lastval_does_not_leak_between_clients() {
     let postgres = Postgres::start().await;
     let cluster = sharing_a_sequence(&postgres).await;
     for entry in [1, 2] {
         let (moves, asks) = (cluster.connect(entry).await, cluster.connect(entry).await);
         soon(moves.batch_execute("insert into counted (a) values (1)")).await.unwrap();
-        // Later transactions at the same server do not take it away.
+        // The backend keeps the value through later transactions.
         soon(moves.batch_execute("select 1")).await.unwrap();
         soon(moves.batch_execute("begin; select 2; commit")).await.unwrap();
         let error = soon(asks.batch_execute("select lastval()")).await.unwrap_err();
@@ -48,7 +48,7 @@ async fn a_last_value_is_nobody_elses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reset_and_what_is_set_behind_it_are_told_apart() {
+async fn resets_and_sets_apply_in_order() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 1).await;
     for entry in [1, 2] {
@@ -62,7 +62,7 @@ async fn a_reset_and_what_is_set_behind_it_are_told_apart() {
             ("set search_path to default", "CET", "public"),
             ("unlisten *; set timezone = 'UTC'", "UTC", "public"),
             ("discard all", "CET", "public"),
-            // It keeps its server from here on.
+            // LISTEN pins the session.
             ("listen jobs; reset timezone", "CET", "public"),
         ] {
             soon(client.batch_execute(sql)).await.unwrap();
@@ -76,7 +76,7 @@ async fn a_reset_and_what_is_set_behind_it_are_told_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_role_is_not_the_role_that_others_start_with() {
+async fn role_none_differs_from_the_default_role() {
     let postgres = Postgres::start().await;
     let roles = "create role owner; grant owner to demo; alter role demo set role = 'owner'";
     postgres.admin().await.batch_execute(roles).await.unwrap();
@@ -91,19 +91,17 @@ async fn no_role_is_not_the_role_that_others_start_with() {
     }
 }
 
-/// A driver sends several requests without waiting, and uses or ends a statement behind the first of them.
+/// A pipeline may use or deallocate a statement after its first request.
 #[tokio::test(flavor = "multi_thread")]
 async fn statements_are_found_behind_the_beginning_of_a_batch() {
     use tokio::io::AsyncWriteExt;
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 1).await;
-    let parse =
-        |name: &str, sql: &str| message(b'P', &[name.as_bytes(), b"\0", sql.as_bytes(), b"\0\0\0"].concat());
     let run = |name: &str| {
         [message(b'B', &[b"\0", name.as_bytes(), &[0; 7]].concat()), message(b'E', &[0; 5])].concat()
     };
     let at_once = |sql: &str| [parse("", sql), run("")].concat();
-    async fn said(raw: &mut RawClient, bytes: &[u8]) -> (String, String) {
+    async fn exchange(raw: &mut RawClient, bytes: &[u8]) -> (String, String) {
         raw.0.write_all(&[bytes, &message(b'S', b"")].concat()).await.unwrap();
         let messages = raw.messages_until_ready().await;
         let tags = messages.iter().map(|(tag, _)| *tag as char).collect();
@@ -114,33 +112,36 @@ async fn statements_are_found_behind_the_beginning_of_a_batch() {
         let mut raw = RawClient::log_in(&cluster, entry).await;
         let other = cluster.connect(entry).await;
         let mut alike = RawClient::log_in(&cluster, entry).await;
-        assert_eq!(said(&mut alike, &parse("x", "select 3")).await.0, "1Z");
+        assert_eq!(exchange(&mut alike, &parse("x", "select 3")).await.0, "1Z");
         let prepared = [parse("a", "select 1"), parse("day", "select '2024-01-01 00:00'::timestamptz::text")];
-        assert_eq!(said(&mut raw, &prepared.concat()).await.0, "11Z");
+        assert_eq!(exchange(&mut raw, &prepared.concat()).await.0, "11Z");
         // Another server, which has neither.
         soon(other.batch_execute("set app.x = 'x'; select 1")).await.unwrap();
-        let (tags, error) = said(&mut raw, &[at_once("select 2"), at_once("deallocate a")].concat()).await;
+        let (tags, error) =
+            exchange(&mut raw, &[at_once("select 2"), at_once("deallocate a")].concat()).await;
         assert_eq!(tags, "12DC12CZ", "entered at {entry}: {error}");
-        assert_eq!(said(&mut raw, &run("a")).await.0, "EZ", "it is gone");
+        assert_eq!(exchange(&mut raw, &run("a")).await.0, "EZ", "it is gone");
         // In the same batch as its Parse.
         let all =
             [parse("b", "select 3"), run("b"), at_once("deallocate b"), parse("b", "select 4"), run("b")];
-        let (tags, rows) = said(&mut raw, &all.concat()).await;
+        let (tags, rows) = exchange(&mut raw, &all.concat()).await;
         assert_eq!(tags, "12DC12C12DCZ", "entered at {entry}: {rows}");
-        assert_eq!(said(&mut alike, &run("x")).await.0, "2DCZ", "who has prepared the same still has it");
-        // One that was not carried out has ended nothing.
-        let (tags, _) = said(&mut raw, &[at_once("select nonsense"), at_once("deallocate b")].concat()).await;
+        assert_eq!(exchange(&mut alike, &run("x")).await.0, "2DCZ", "who has prepared the same still has it");
+        // A skipped DEALLOCATE has no effect.
+        let (tags, _) =
+            exchange(&mut raw, &[at_once("select nonsense"), at_once("deallocate b")].concat()).await;
         assert_eq!(tags, "EZ");
-        assert_eq!(said(&mut raw, &run("b")).await.0, "2DCZ");
-        // Its literal is read as when it was prepared.
-        said(&mut raw, &at_once("set timezone = 'Asia/Tokyo'")).await;
+        assert_eq!(exchange(&mut raw, &run("b")).await.0, "2DCZ");
+        // The literal keeps the time zone in which it was prepared.
+        exchange(&mut raw, &at_once("set timezone = 'Asia/Tokyo'")).await;
         soon(other.batch_execute("select 1")).await.unwrap();
-        let (tags, rows) = said(&mut raw, &[at_once("begin"), run("day"), at_once("commit")].concat()).await;
+        let (tags, rows) =
+            exchange(&mut raw, &[at_once("begin"), run("day"), at_once("commit")].concat()).await;
         assert_eq!(tags, "12C2DC12CZ", "entered at {entry}: {rows}");
     }
 }
 
-/// It does not pause for long enough to be asked what it holds, and is at work when its primary is moved.
+/// The session is never idle long enough for a state query before its primary moves.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_session_takes_along_what_it_has_just_set() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);

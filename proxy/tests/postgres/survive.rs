@@ -54,7 +54,7 @@ async fn sessions_between_transactions_go_on_at_another_primary() {
     }
 }
 
-/// As libpq does in pipelines: a Flush behind the Sync, which begins nothing and is answered by nothing.
+/// libpq pipelines send a Flush after Sync; it has no reply.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_behind_a_sync_is_not_a_request() {
     use tokio::io::AsyncWriteExt;
@@ -87,7 +87,7 @@ async fn a_flush_behind_a_sync_is_not_a_request() {
     }
 }
 
-/// As Go's pq does: Parse, a look at the answer, and then Bind.
+/// Go's pq waits for the reply to Parse before it sends Bind.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unnamed_statement_is_bound_at_another_primary() {
     use tokio::io::AsyncWriteExt;
@@ -106,12 +106,8 @@ async fn an_unnamed_statement_is_bound_at_another_primary() {
     }
 }
 
-async fn text(client: &tokio_postgres::Client, sql: &str) -> String {
-    soon(client.query_one(sql, &[])).await.unwrap().get(0)
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_session_holds_is_made_anew_at_another_primary() {
+async fn session_state_is_restored_on_the_next_primary() {
     for entry in [1, 2] {
         let (first, second) = (Postgres::start().await, Postgres::start().await);
         for postgres in [&first, &second] {
@@ -127,23 +123,23 @@ async fn what_a_session_holds_is_made_anew_at_another_primary() {
         for client in [&idle, &open] {
             client
                 .batch_execute(
-                    // A function sets one that no text names.
+                    // The function changes a setting that this text does not name.
                     "select quiet(); set work_mem = '7MB'; set app.who = 'O''Hara \\'; set timezone = 'Asia/Tokyo'; listen \"a \"\"b\"; \
                      prepare p as select 40 + $1::int; set local_preload_libraries = ''; set role reader",
                 )
                 .await
                 .unwrap();
             statements.push(soon(client.prepare("select $1::int + 1")).await.unwrap());
-            // Something to be asked for behind that, whenever the rest was.
+            // Triggers a state query after the Parse.
             soon(client.batch_execute("set extra_float_digits = 2")).await.unwrap();
         }
-        asked(&first, 2).await;
+        until_state_queried(&first, 2).await;
         open.batch_execute(
             "begin; set work_mem = '1MB'; set app.who = 'nobody'; unlisten *; create temp table t (a int)",
         )
         .await
         .unwrap();
-        answered(&idle).await;
+        round_trip(&idle).await;
         fail_over(&cluster, 2, &second, true).await;
         let error = soon(open.batch_execute("select 1")).await.unwrap_err();
         assert_eq!(code(&error), "40001", "what the transaction did is undone, so nothing is lost");
@@ -162,7 +158,7 @@ async fn what_a_session_holds_is_made_anew_at_another_primary() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_gone_by_itself_does_not_hold_a_session() {
+async fn released_state_does_not_prevent_a_move() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
     let cluster = Cluster::start().await;
     cluster.open(1, &first);
@@ -173,16 +169,16 @@ async fn what_is_gone_by_itself_does_not_hold_a_session() {
         )
         .await
         .unwrap();
-    asked(&first, 1).await;
+    until_state_queried(&first, 1).await;
     client.batch_execute("drop table pg_temp.t").await.unwrap();
     client.batch_execute("select pg_advisory_unlock(7)").await.unwrap();
-    asked(&first, 1).await;
+    until_state_queried(&first, 1).await;
     let gone = soon(client.prepare("select 1")).await.unwrap();
     drop(gone);
     let twice = soon(client.prepare("select 3")).await.unwrap();
     soon(client.batch_execute("deallocate all")).await.unwrap();
-    asked(&first, 1).await;
-    answered(&client).await;
+    until_state_queried(&first, 1).await;
+    round_trip(&client).await;
     fail_over(&cluster, 2, &second, true).await;
     assert_eq!(text(&client, "show search_path").await, "pg_catalog");
     let error = soon(client.query(&twice, &[])).await.unwrap_err();
@@ -190,23 +186,23 @@ async fn what_is_gone_by_itself_does_not_hold_a_session() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_error_names_what_was_kept() {
+async fn the_error_names_the_lost_state() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
     first.admin().await.batch_execute("create role reader; grant reader to demo").await.unwrap();
     for (sql, what) in [
         ("create temp table mine (a int)", "the temporary object \"mine\""),
         ("select pg_advisory_lock(1, 2)", "the advisory lock \"1, 2\""),
         ("begin; declare c cursor with hold for select 1; commit", "the cursor \"c\""),
-        // There is no such role at the second one.
+        // The role does not exist on the second server.
         ("set role reader", "its settings (role)"),
     ] {
         let cluster = Cluster::start().await;
         cluster.open(1, &first);
-        // A raw client, to see the words of a session that is idle.
+        // A raw client sees the error sent to an idle session.
         let mut raw = RawClient::log_in(&cluster, 2).await;
         raw.send(b'Q', &[sql.as_bytes(), b"\0"].concat()).await;
         raw.until_ready().await;
-        asked(&first, 1).await;
+        until_state_queried(&first, 1).await;
         raw.send(b'S', b"").await;
         raw.until_ready().await;
         fail_over(&cluster, 2, &second, true).await;
@@ -217,7 +213,7 @@ async fn the_error_names_what_was_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_statement_in_flight_ends_as_what_is_known_of_it() {
+async fn a_statement_in_flight_fails_as_retryable_or_unknown() {
     for entry in [1, 2] {
         let (mut first, second) = (Postgres::start().await, Postgres::start().await);
         let cluster = Cluster::start().await;
@@ -286,9 +282,10 @@ async fn a_held_gate_holds_requests_and_a_remote_one_gives_them_back() {
     }
 }
 
-/// What is made anew for a session, and what others sent who had its server before, stands in the stream to the gate too.
+/// Positions in the stream to the gate also count restore requests and the requests of earlier pooled
+/// clients.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_gate_has_not_read_is_sent_again_by_sessions_that_have_moved_and_that_share() {
+async fn moved_and_pooled_sessions_replay_undelivered_requests() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
     for mode in [PoolMode::Session, PoolMode::Transaction] {
         let cluster = Cluster::start().await;
@@ -312,15 +309,15 @@ async fn what_a_gate_has_not_read_is_sent_again_by_sessions_that_have_moved_and_
     }
 }
 
-/// The map is faster than the gate: what the gate has not delivered is not lost.
+/// The map may change before the old gate reports which requests it did not deliver.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_word_of_a_former_gate_is_waited_for_and_not_for_long() {
+async fn the_wait_for_a_former_gate_is_bounded() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
     for speaks in [true, false] {
         let cluster = Cluster::start().await;
         cluster.open(1, &first);
         let client = soon(cluster.connect(2)).await;
-        // Its Postgres has ended; the request that comes before the map knows stays in the gate.
+        // The request waits at the held gate.
         cluster.gate(1).hold();
         let asking = tokio::spawn(async move { number(&client, "select 7").await });
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -339,8 +336,7 @@ async fn the_last_word_of_a_former_gate_is_waited_for_and_not_for_long() {
     }
 }
 
-/// Found by the ledger: a COMMIT that a former gate never delivered was sent to the new primary, which knew of no
-/// transaction and answered it with success. Nothing of that transaction was anywhere.
+/// An undelivered COMMIT must not be replayed: the new primary has no transaction and would report success.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_was_never_delivered_is_no_success_elsewhere() {
     let (first, second) = (Postgres::start().await, Postgres::start().await);
@@ -358,8 +354,8 @@ async fn a_commit_that_was_never_delivered_is_no_success_elsewhere() {
         cluster.open(2, &second);
         tokio::time::sleep(Duration::from_millis(50)).await;
         cluster.gate(1).close("another replica is primary now");
-        let told = soon(asking).await.unwrap();
-        assert!(told.is_err(), "{last}: told success of a transaction that is gone");
+        let reply = soon(asking).await.unwrap();
+        assert!(reply.is_err(), "{last}: told success of a transaction that is gone");
     }
 }
 
@@ -397,7 +393,7 @@ async fn results_wait_for_the_lease() {
         let cluster = Cluster::start().await;
         cluster.open(1, &first);
         let client = soon(cluster.connect(entry)).await;
-        // A request that comes when the lease has lapsed has not begun: another primary answers it.
+        // Without a lease the request does not begin, so the next primary answers it.
         cluster.gate(1).drop_lease();
         let asking = tokio::spawn(async move { number(&client, "select 7").await });
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -419,7 +415,7 @@ async fn parking_moves_idle_sessions_and_waits_for_transactions() {
             soon(cluster.connect(entry)).await,
             soon(cluster.connect(entry)).await,
         );
-        // One that has only been opened would move.
+        // An empty transaction would simply move.
         short.batch_execute("begin; select 1").await.unwrap();
         long.batch_execute("begin; select 1").await.unwrap();
         clients.push((idle, short, long));

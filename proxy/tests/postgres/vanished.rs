@@ -1,5 +1,5 @@
-//! What runs for clients that are gone, and what is still done for those that said goodbye or only listen.
-use crate::common::raw::{RawClient, message};
+//! Requests of clients that have vanished, sent Terminate, or half-closed their connection.
+use crate::common::raw::{RawClient, message, query};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
 use std::process::{Child, Command, Stdio};
@@ -42,13 +42,13 @@ fn kill(clients: Vec<Child>) {
 const SERVERS: &str = "select count(*) from pg_stat_activity where usename = 'demo'";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_nobody_waits_for_is_cancelled() {
+async fn statements_of_vanished_clients_are_cancelled() {
     for mode in [PoolMode::Session, PoolMode::Transaction] {
         let postgres = Postgres::start().await;
         let cluster = cluster(&postgres, mode).await;
         let admin = postgres.admin().await;
         for entry in [1, 2] {
-            // More than once, so that places which were lost for good would be missed.
+            // The second round would hang if pool slots leaked.
             for _ in 0..2 {
                 let clients = (0..SIZE).map(|_| psql(&cluster, entry, "select pg_sleep(600)")).collect();
                 let running = format!("{SERVERS} and state = 'active' and query like '%pg_sleep(600)%'");
@@ -72,9 +72,9 @@ async fn what_nobody_waits_for_is_cancelled() {
     }
 }
 
-/// A commit that waits for its quorum is not cancelled, whoever is gone: its server keeps its place.
+/// A commit that waits for its quorum is never cancelled, so its backend keeps its pool slot.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_place_is_free_when_its_server_is() {
+async fn a_pool_slot_is_held_until_its_backend_ends() {
     let postgres = Postgres::start().await;
     let cluster = cluster(&postgres, PoolMode::Transaction).await;
     let admin = postgres.admin().await;
@@ -102,19 +102,15 @@ async fn a_place_is_free_when_its_server_is() {
     }
 }
 
-fn query(sql: &str) -> Vec<u8> {
-    message(b'Q', &[sql.as_bytes(), b"\0"].concat())
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn who_says_goodbye_behind_requests_has_them_carried_out() {
+async fn requests_before_terminate_are_executed() {
     for mode in [PoolMode::Session, PoolMode::Transaction] {
         let postgres = Postgres::start().await;
         let cluster = cluster(&postgres, mode).await;
         let admin = postgres.admin().await;
         for entry in [1, 2] {
             let mut raw = RawClient::log_in(&cluster, entry).await;
-            // Of a pool that is in use, it has no server.
+            // Exhausts the pool.
             let mut busy = Vec::new();
             for _ in 0..SIZE {
                 let client = cluster.connect(entry).await;
@@ -138,7 +134,7 @@ async fn who_says_goodbye_behind_requests_has_them_carried_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_only_listens_waits_for_a_server_too() {
+async fn a_half_closed_client_waits_for_a_backend() {
     let postgres = Postgres::start().await;
     let cluster = cluster(&postgres, PoolMode::Transaction).await;
     for entry in [1, 2] {
@@ -161,9 +157,8 @@ async fn who_only_listens_waits_for_a_server_too() {
     }
 }
 
-/// Nobody wants it any more: it is not carried out when there is a server.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_cancelled_while_it_waits_for_a_server_is_not_carried_out() {
+async fn a_request_cancelled_while_queued_is_not_executed() {
     let postgres = Postgres::start().await;
     let cluster = sharing(&postgres, 1).await;
     let busy = cluster.connect(1).await;
@@ -181,7 +176,7 @@ async fn what_is_cancelled_while_it_waits_for_a_server_is_not_carried_out() {
     cancelled(&shares).await;
     soon(busy.batch_execute("commit")).await.unwrap();
     soon(shares.batch_execute("insert into t values (2, 'kept')")).await.unwrap();
-    // Nor where there is no primary.
+    // The same while waiting for a primary.
     cluster.set(DatabaseOption::PoolMode(PoolMode::Session));
     let alone = Arc::new(cluster.connect(1).await);
     cluster.gate(1).close("its Postgres died");

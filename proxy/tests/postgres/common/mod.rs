@@ -1,4 +1,4 @@
-//! A real PostgreSQL in a temporary directory, and nodes of a proxy in this process around it.
+//! A PostgreSQL in a temporary directory, and in-process proxy nodes in front of it.
 
 pub mod raw;
 
@@ -58,7 +58,7 @@ fn give_to_postgres(path: &Path) {
 
 const TEMPLATE_PREFIX: &str = "qp-template-";
 
-/// A template lives as long as its process; those of earlier ones are in nobody's way but the disk's.
+/// Removes the templates of test processes that have exited.
 fn remove_left_templates() {
     for entry in std::fs::read_dir(std::env::temp_dir()).unwrap().flatten() {
         let name = entry.file_name();
@@ -69,7 +69,7 @@ fn remove_left_templates() {
     }
 }
 
-/// A data directory with the roles and the database in it, made once.
+/// A data directory with the test roles and database, created once per process.
 fn template() -> &'static Path {
     static TEMPLATE: OnceLock<PathBuf> = OnceLock::new();
     TEMPLATE.get_or_init(|| {
@@ -161,19 +161,18 @@ impl Postgres {
         Ok(client)
     }
 
-    /// A superuser's connection around the proxy. Define objects with it before a gate opens: an open gate notices
-    /// definitions that bypass it only at its next periodic reading of the catalog.
+    /// A superuser connection that bypasses the proxy. Define objects with it before a gate opens: an open
+    /// gate notices them only at its next periodic reading of the catalog.
     pub async fn admin(&self) -> Client {
         self.try_admin().await.unwrap()
     }
 
-    /// What commits wait for, from now on in every backend.
+    /// Sets `synchronous_standby_names` and waits until it applies to every new statement.
     pub async fn sync_names(&self, names: &str) {
         let admin = self.admin().await;
         let alter = format!("alter system set synchronous_standby_names = '{names}'");
         admin.batch_execute(&alter).await.unwrap();
         admin.batch_execute("select pg_reload_conf()").await.unwrap();
-        // Backends obey in their own time.
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
 
@@ -195,7 +194,7 @@ impl Postgres {
     }
 }
 
-/// `pg_receivewal`, the smallest synchronous standby there is.
+/// `pg_receivewal` as a minimal synchronous standby.
 pub struct Receiver {
     child: Child,
     _directory: TempDir,
@@ -227,7 +226,7 @@ impl Receiver {
         receiver
     }
 
-    /// Stops it in its tracks, and returns when it stands still.
+    /// Sends SIGSTOP and waits until it has taken effect.
     pub fn stop(&self) {
         self.signal(rustix::process::Signal::STOP);
         let path = format!("/proc/{}/stat", self.child.id());
@@ -238,7 +237,7 @@ impl Receiver {
         }
     }
 
-    pub fn go_on(&self) {
+    pub fn resume(&self) {
         self.signal(rustix::process::Signal::CONT);
     }
 
@@ -261,21 +260,21 @@ impl Drop for Postgres {
     }
 }
 
-/// Stands for the voters of the database: confirms, and knows what is on the quorum.
+/// Stands in for the database's voters in confirmations and quorum checks.
 #[derive(Default)]
-pub struct Witness {
+pub struct FakeVoters {
     pub confirms: AtomicBool,
     /// How long a confirmation takes.
     pub delay_ms: AtomicU64,
     pub confirmations: AtomicU64,
-    /// Only what a receiver has is on the quorum: otherwise everything is.
+    /// If set, only WAL that the receiver has flushed is on the quorum; otherwise all is.
     pub asks_receiver: AtomicBool,
-    /// Asks this Postgres how far its receiver has flushed, when it is set.
+    /// The connection on which to query the receiver's flush position.
     pub receiver: tokio::sync::Mutex<Option<Client>>,
 }
 
 #[async_trait::async_trait]
-impl Evidence for Witness {
+impl Evidence for FakeVoters {
     async fn confirm(&self, _: DatabaseId, _: Epoch) -> bool {
         self.confirmations.fetch_add(1, Ordering::SeqCst);
         tokio::time::sleep(Duration::from_millis(self.delay_ms.load(Ordering::SeqCst))).await;
@@ -315,7 +314,7 @@ pub struct Cluster {
     pub map: watch::Sender<Arc<PartitionMap>>,
     pub database: DatabaseId,
     pub nodes: Vec<Node>,
-    pub witness: Arc<Witness>,
+    pub voters: Arc<FakeVoters>,
     pub stop: CancellationToken,
     _identities: TempDir,
 }
@@ -372,7 +371,7 @@ impl Cluster {
             listeners.push(listener);
         }
         let stop = CancellationToken::new();
-        let witness = Arc::new(Witness::default());
+        let voters = Arc::new(FakeVoters::default());
         let mut nodes = Vec::new();
         for (id, listener) in (1..=2).map(NodeId).zip(listeners) {
             let directory = identities.path().join(id.to_string());
@@ -380,7 +379,7 @@ impl Cluster {
             let peers = Peers::new(Identity::load(id, &directory).unwrap(), addresses.clone());
             tokio::spawn(Arc::clone(&peers).serve(listener, stop.clone()));
             let gates = Gates::new();
-            gates.set_evidence(witness.clone());
+            gates.set_evidence(voters.clone());
             let mut config = ProxyConfig::new(id, "127.0.0.1:0".parse().unwrap());
             config.workers = 1;
             change(&mut config);
@@ -396,7 +395,7 @@ impl Cluster {
             .unwrap();
             nodes.push(Node { gates, proxy });
         }
-        let cluster = Cluster { map, database, nodes, stop, witness, _identities: identities };
+        let cluster = Cluster { map, database, nodes, stop, voters, _identities: identities };
         cluster.change(Change::Stabilize { lineage: None });
         cluster
     }
@@ -408,7 +407,7 @@ impl Cluster {
         self.map.send_replace(Arc::new(map));
     }
 
-    /// From where the clients of its server may come.
+    /// Sets the logical server's allowed client addresses.
     pub fn allow(&self, from: &str) {
         let allow = AllowList::parse(from).unwrap();
         self.set_server(ServerOption::Allow(allow));
@@ -485,17 +484,17 @@ pub async fn connect(config: &tokio_postgres::Config) -> Result<Client, tokio_po
     Ok(client)
 }
 
-/// The SQLSTATE, for whatever failed.
+/// The error's SQLSTATE, or its text if it has none.
 pub fn code(error: &tokio_postgres::Error) -> String {
     error.code().map_or_else(|| format!("no code: {error}"), |c| c.code().to_owned())
 }
 
-/// What is asked waits for the answer to what the proxy asked before it. An empty statement changes nothing.
-pub async fn answered(client: &tokio_postgres::Client) {
+/// Makes an empty round trip, after which the proxy has the reply to any query of its own.
+pub async fn round_trip(client: &tokio_postgres::Client) {
     soon(client.simple_query("")).await.unwrap();
 }
 
-/// A result that has to come in time.
+/// Fails the test if the future hangs.
 pub async fn soon<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(20 * SECOND, what).await.expect("in time")
 }
@@ -513,9 +512,9 @@ pub async fn number(client: &Client, sql: &str) -> Result<i64, tokio_postgres::E
     Ok(value.and_then(|v| v.parse().ok()).unwrap_or(-1))
 }
 
-/// Waits until so many sessions of clients have last been asked what they hold. Their servers have answered by then; a
-/// session that is [`answered`] has the answer, too.
-pub async fn asked(postgres: &Postgres, sessions: i64) {
+/// Waits until exactly `sessions` backends are idle after a state query. Follow with [`round_trip`] to ensure
+/// that the proxy has processed the reply.
+pub async fn until_state_queried(postgres: &Postgres, sessions: i64) {
     let admin = postgres.admin().await;
     let until = Instant::now() + 10 * SECOND;
     let sql = "select count(*) from pg_stat_activity where wait_event = 'ClientRead' and usename = 'demo' and query like '%what this session holds%'";
@@ -529,7 +528,7 @@ pub async fn asked(postgres: &Postgres, sessions: i64) {
     }
 }
 
-/// A failover to the other node's Postgres: with the old gate closed, or without a word from it.
+/// Fails over to node `to`. Unless `close` is set, the old gate stays open, as in a partition.
 pub async fn fail_over(cluster: &Cluster, to: usize, postgres: &Postgres, close: bool) {
     if close {
         cluster.gate(3 - to).close("its Postgres died");
@@ -540,7 +539,7 @@ pub async fn fail_over(cluster: &Cluster, to: usize, postgres: &Postgres, close:
     cluster.open(to, postgres);
 }
 
-/// A cluster whose clients share `size` servers a node, and `demo.t` in its database.
+/// A cluster with transaction pooling, `size` backends per node, and a table `t`.
 pub async fn sharing(postgres: &Postgres, size: u16) -> Cluster {
     sharing_with(postgres, size, |_| {}).await
 }
@@ -555,27 +554,27 @@ pub async fn sharing_with(postgres: &Postgres, size: u16, change: impl Fn(&mut P
     cluster
 }
 
-/// The one value that a query has.
+/// The single value that a query returns.
 pub async fn text(client: &Client, sql: &str) -> String {
     soon(client.query_one(sql, &[])).await.unwrap().get(0)
 }
 
-/// Server processes of clients.
+/// The number of client backends.
 pub async fn servers(postgres: &Postgres) -> i64 {
     let sql = "select count(*) from pg_stat_activity where usename = 'demo'";
     number(&postgres.admin().await, sql).await.unwrap()
 }
 
-/// Waits for it, for ten seconds at most.
-pub async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+/// Polls until the condition holds, or fails the test.
+pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let limit = Instant::now() + 10 * SECOND;
-    while !is_so().await {
+    while !condition().await {
         assert!(Instant::now() < limit, "in time: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// One after another.
+/// Awaits the futures in sequence.
 pub async fn soon_all<T>(all: Vec<impl Future<Output = T>>) -> Vec<T> {
     let mut done = Vec::new();
     for one in all {

@@ -1,4 +1,4 @@
-//! A client that says and sees every byte.
+//! A client that sends and receives raw protocol messages.
 
 use super::{Cluster, Postgres, soon};
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
@@ -8,9 +8,28 @@ use tokio::net::{TcpStream, UnixStream};
 
 pub struct RawClient<S = TcpStream>(pub S);
 
-/// One message.
 pub fn message(tag: u8, body: &[u8]) -> Vec<u8> {
     [&[tag][..], &(body.len() as u32 + 4).to_be_bytes(), body].concat()
+}
+
+pub fn query(sql: &str) -> Vec<u8> {
+    message(b'Q', &[sql.as_bytes(), b"\0"].concat())
+}
+
+pub fn parse(name: &str, sql: &str) -> Vec<u8> {
+    message(b'P', &[name.as_bytes(), b"\0", sql.as_bytes(), b"\0\0\0"].concat())
+}
+
+pub fn bind(name: &str) -> Vec<u8> {
+    message(b'B', &[b"\0", name.as_bytes(), b"\0\0\0\0\0\0\0"].concat())
+}
+
+pub fn execute() -> Vec<u8> {
+    message(b'E', &[0; 5])
+}
+
+pub fn sync() -> Vec<u8> {
+    message(b'S', b"")
 }
 
 /// A startup packet of protocol 3 with that minor version.
@@ -35,7 +54,7 @@ impl RawClient {
 }
 
 impl RawClient<UnixStream> {
-    /// Around the proxy.
+    /// Bypasses the proxy.
     pub async fn direct(postgres: &Postgres) -> RawClient<UnixStream> {
         let mut raw = RawClient(UnixStream::connect(postgres.socket().join(".s.PGSQL.5432")).await.unwrap());
         raw.0.write_all(&startup(0, &[])).await.unwrap();
@@ -45,7 +64,7 @@ impl RawClient<UnixStream> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RawClient<S> {
-    /// Up to the end of SCRAM, without a channel binding. Returns what came before it.
+    /// Runs SCRAM without channel binding. Returns the messages that preceded it.
     pub async fn authenticate(&mut self, startup: &[u8]) -> Vec<(u8, Vec<u8>)> {
         self.0.write_all(startup).await.unwrap();
         let mut scram = ScramSha256::new(b"demo", ChannelBinding::unsupported());
