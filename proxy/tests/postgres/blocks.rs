@@ -2,7 +2,7 @@
 use crate::common::raw::{RawClient, message, query};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_block_moves_to_the_next_primary() {
@@ -15,6 +15,7 @@ async fn an_empty_block_moves_to_the_next_primary() {
         client.batch_execute("select 1").await.unwrap();
         cluster.gate(1).close("its Postgres died");
         cluster.elect();
+        cluster.until_gate_empty(1).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
         // BEGIN needs no primary.
         soon(client.batch_execute("begin")).await.unwrap();
@@ -35,20 +36,13 @@ async fn an_empty_block_moves_to_the_next_primary() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_block_is_opened_on_its_backend() {
     let postgres = Postgres::start().await;
-    let admin = postgres.admin().await;
     for entry in [1, 2] {
         let cluster = Cluster::start().await;
         cluster.open(1, &postgres);
         let client = soon(cluster.connect(entry)).await;
         client.batch_execute("set application_name = 'waiting'; select 1").await.unwrap();
         client.batch_execute("begin").await.unwrap();
-        let open = "select count(*) from pg_stat_activity where application_name = 'waiting' \
-                    and state = 'idle in transaction'";
-        let until = Instant::now() + 10 * SECOND;
-        while number(&admin, open).await.unwrap() == 0 {
-            assert!(Instant::now() < until, "its block is not opened");
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        until_backends(&postgres, 1, "application_name = 'waiting' and state = 'idle in transaction'").await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         let ago = "select now() < clock_timestamp() - interval '300 ms'";
         assert!(client.query_one(ago, &[]).await.unwrap().get::<_, bool>(0), "its time is that of its BEGIN");

@@ -1,7 +1,8 @@
 //! A commit is acknowledged only when it is on a quorum, whatever a tenant sets, hides, cancels or
 //! terminates.
 use crate::common::*;
-use quorate_proxy::{Commits, Reads};
+use quorate_model::{DatabaseId, Epoch};
+use quorate_proxy::{Commits, Gates, Reads};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -70,9 +71,9 @@ async fn settings_of_roles_and_databases_do_not_reach_sessions() {
 async fn the_audit_finds_what_could_weaken_commits_and_makes_the_gate_strict() {
     let postgres = Postgres::start().await;
     let admin = table(&postgres).await;
-    let cluster = Cluster::start().await;
-    cluster.open(1, &postgres);
-    let gate = cluster.gate(1);
+    // No proxy runs, whose background audit could overwrite a newer result.
+    let gate = Gates::new().gate(DatabaseId(1));
+    gate.open(Epoch::default(), postgres.socket());
     gate.audit("app").await;
     assert_eq!(gate.commits(), Commits::Guarded);
     for (make, unmake) in [
@@ -128,11 +129,7 @@ async fn a_gate_that_opens_is_audited() {
     admin.batch_execute("alter role demo set synchronous_commit = off").await.unwrap();
     let cluster = Cluster::start().await;
     cluster.open(1, &postgres);
-    let until = Instant::now() + 10 * SECOND;
-    while cluster.gate(1).commits() != Commits::Strict {
-        assert!(Instant::now() < until, "the setting is found");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the setting is found", async || cluster.gate(1).commits() == Commits::Strict).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,6 +198,8 @@ async fn a_session_that_hides_warnings_waits_for_the_quorum() {
         cluster.open(1, &postgres);
         let receiver = Receiver::start(&postgres).await;
         *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
+        cluster.until_catalog_read().await;
+        until_backends(&postgres, 0, "true").await;
         let mut quiet = cluster.config(entry);
         quiet.options("-c client_min_messages=error");
         let by_option = soon(connect(&quiet)).await.unwrap();
@@ -221,16 +220,14 @@ async fn a_session_that_hides_warnings_waits_for_the_quorum() {
         for client in [by_option, by_set, by_value] {
             held.push(writing(client, "insert into t values (1)"));
         }
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        let waiting =
-            "select count(*) from pg_stat_activity where usename = 'demo' and wait_event = 'SyncRep'";
-        assert_eq!(number(&admin, waiting).await.unwrap(), 3);
+        until_waiting(&postgres, 3, "SyncRep").await;
         let cancel = "select count(pg_cancel_backend(pid)) from pg_stat_activity where usename = 'demo'";
         admin.batch_execute(cancel).await.unwrap();
+        until_waiting(&postgres, 0, "SyncRep").await;
         for task in &held {
             assert!(is_held(task).await, "without the warning, success would be told");
         }
-        assert_eq!(number(&admin, waiting).await.unwrap(), 0, "the cancels took effect");
+
         let receiver = Receiver::start(&postgres).await;
         *cluster.voters.receiver.lock().await = Some(postgres.admin().await);
         for task in held {
@@ -315,7 +312,7 @@ async fn a_storm_of_cancels_never_makes_a_success_that_is_not_on_a_quorum() {
     });
     let mut stopped = Vec::new();
     // A slow machine needs more rounds.
-    for round in 0..60 {
+    for round in 0..200 {
         if round >= 14 && cancels.load(Ordering::SeqCst) >= 300 {
             break;
         }
@@ -367,7 +364,7 @@ async fn a_cancelled_wait_for_the_quorum_is_an_error_and_a_barrier_follows() {
             let first = client.batch_execute("insert into t values (1)").await;
             (first, number(&client, "select 9").await)
         });
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        until_waiting(&postgres, 1, "SyncRep").await;
         // The client's own cancel is held.
         let port = cluster.nodes[0].proxy.address().port();
         let cancelling = tokio::spawn(async move {
@@ -415,6 +412,8 @@ async fn nobody_reads_what_no_quorum_has_when_the_postmaster_is_killed() {
         postgres.sync_names(NOBODY).await;
         let looking = tokio::spawn(async move { number(&reader, "select looks()").await });
         let committing = writing(writer, "insert into t values (1)");
+        until_waiting(&postgres, 1, "SyncRep").await;
+        until_backends(&postgres, 1, "state = 'active' and query = 'select looks()'").await;
         assert!(is_held(&committing).await && !told.exists(), "nobody sees it while it waits");
         postgres.kill();
         let until = Instant::now() + Duration::from_secs(15);

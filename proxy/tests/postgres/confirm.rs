@@ -53,10 +53,9 @@ async fn a_primary_that_nobody_confirms_releases_nothing() {
         let cluster = confirming(&first).await;
         let client = soon(cluster.connect(entry)).await;
         // Confirmations fail from the middle of the statement on, so its result is withheld.
-        let running =
-            tokio::spawn(async move { (number(&client, "select 6 from pg_sleep(0.2)").await, client) });
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        cluster.voters.confirms.store(false, Ordering::SeqCst);
+        let blocker = Blocker::new(&first).await;
+        let running = tokio::spawn(async move { (number(&client, BLOCKABLE).await, client) });
+        blocker.release_after(|| cluster.voters.confirms.store(false, Ordering::SeqCst)).await;
         pause().await;
         assert!(!running.is_finished());
         cluster.voters.confirms.store(true, Ordering::SeqCst);
@@ -64,9 +63,9 @@ async fn a_primary_that_nobody_confirms_releases_nothing() {
         assert_eq!(answer.unwrap(), 6);
         round_trip(&client).await;
         // A result that is never confirmed is never seen.
-        let running = tokio::spawn(async move { number(&client, "select 6 from pg_sleep(0.2)").await });
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        cluster.voters.confirms.store(false, Ordering::SeqCst);
+        let blocker = Blocker::new(&first).await;
+        let running = tokio::spawn(async move { number(&client, BLOCKABLE).await });
+        blocker.release_after(|| cluster.voters.confirms.store(false, Ordering::SeqCst)).await;
         pause().await;
         assert!(!running.is_finished());
         cluster.gate(1).close("fenced");
@@ -77,16 +76,14 @@ async fn a_primary_that_nobody_confirms_releases_nothing() {
         let (seen, client) = (soon(cluster.connect(entry)).await, soon(cluster.connect(entry)).await);
         cluster.voters.confirms.store(false, Ordering::SeqCst);
         // Once a confirmation has failed, new requests wait at the gate and the next primary answers them.
+        let rounds = || cluster.voters.confirmations.load(Ordering::SeqCst);
+        let before = rounds();
         let found = tokio::spawn(async move { number(&seen, "select 1").await });
-        pause().await;
+        until("a failed confirmation is retried", async || rounds() >= before + 2).await;
         let asking = tokio::spawn(async move { number(&client, "select 7").await });
         pause().await;
         assert!(!asking.is_finished());
-        cluster.gate(1).close("its Postgres died");
-        cluster.elect();
-        pause().await;
-        cluster.promote(2);
-        cluster.open(2, &second);
+        fail_over(&cluster, 2, &second, true).await;
         assert_eq!(soon(asking).await.unwrap().unwrap(), 7);
         assert!(soon(found).await.unwrap().is_err());
     }
@@ -102,8 +99,11 @@ async fn waiting_sessions_share_a_confirmation() {
     }
     cluster.voters.delay_ms.store(100, Ordering::SeqCst);
     let before = cluster.voters.confirmations.load(Ordering::SeqCst);
+    let paused = cluster.voters.pause.lock().await;
     let asking: Vec<_> =
         clients.into_iter().map(|c| tokio::spawn(async move { number(&c, "select 3").await })).collect();
+    until_backends(&postgres, 16, "wait_event = 'ClientRead' and query = 'select 3'").await;
+    drop(paused);
     for answer in asking {
         assert_eq!(soon(answer).await.unwrap().unwrap(), 3);
     }

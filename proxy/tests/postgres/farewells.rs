@@ -41,6 +41,7 @@ impl Secure {
     }
 
     async fn connect(&self, node: usize) -> RawClient<TlsStream<TcpStream>> {
+        self.cluster.until_catalog_read().await;
         let tcp = TcpStream::connect(self.cluster.nodes[node - 1].proxy.address()).await.unwrap();
         let name = ServerName::try_from("n1.quorate").unwrap();
         RawClient(self.connector.connect(name, tcp).await.unwrap())

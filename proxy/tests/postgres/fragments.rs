@@ -241,10 +241,5 @@ async fn a_half_closed_client_gets_its_reply() {
         client.0.shutdown().await.unwrap();
         assert_eq!(client.rest().await, b"");
     }
-    let admin = postgres.admin().await;
-    let until = std::time::Instant::now() + 10 * SECOND;
-    while number(&admin, "select count(*) from pg_stat_activity where usename = 'demo'").await.unwrap() > 0 {
-        assert!(std::time::Instant::now() < until, "no backend is left behind");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until_backends(&postgres, 0, "true").await;
 }

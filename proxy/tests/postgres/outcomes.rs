@@ -43,10 +43,6 @@ async fn consume_xids(postgres: &Postgres, id: i64, commits: bool) {
     client.batch_execute(if commits { "commit" } else { "rollback" }).await.unwrap();
 }
 
-async fn next_id(postgres: &Postgres) -> i64 {
-    number(&maintenance(postgres).await, "select pg_snapshot_xmax(pg_current_snapshot())").await.unwrap()
-}
-
 fn describe() -> Vec<u8> {
     message(b'D', b"P\0")
 }
@@ -61,7 +57,7 @@ struct CommitStyle {
 
 fn ways() -> Vec<CommitStyle> {
     // The lock lets a `Blocker` pause the statement.
-    let insert = "insert into t select 1 from pg_sleep(0.2)";
+    let insert = "insert into t select 1 from pg_advisory_xact_lock_shared(1)";
     vec![
         CommitStyle {
             name: "simple",
@@ -150,6 +146,7 @@ async fn lose_when(
     first.admin().await.batch_execute("create table t (a int); grant all on t to demo").await.unwrap();
     let cluster = Cluster::start().await;
     cluster.open(1, &first);
+    cluster.until_catalog_read().await;
     if circumstance == Circumstance::MapBehind {
         cluster.gate(1).open(quorate_model::Epoch::new(0, 2, 0), first.socket());
     }
@@ -159,25 +156,24 @@ async fn lose_when(
         cluster.promote(1);
     }
     first.sync_names("ANY 1 (nobody)").await;
-    let id = next_id(&first).await;
+
     for request in &way.before {
         send(&mut raw, request).await;
         answer(&mut raw).await;
     }
-    send(&mut raw, &way.last).await;
     if circumstance == Circumstance::Lapsed {
         // The request must have begun, because without a lease it would wait at the gate.
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        cluster.gate(1).set_lease(0);
+        let blocker = Blocker::new(&first).await;
+        send(&mut raw, &way.last).await;
+        blocker.release_after(|| cluster.gate(1).set_lease(0)).await;
+    } else {
+        send(&mut raw, &way.last).await;
     }
-    let admin = first.admin().await;
-    let waits = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'";
-    soon(async {
-        while number(&admin, waits).await.unwrap() == 0 {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    })
-    .await;
+    until_waiting(&first, 1, "SyncRep").await;
+    // The id cannot be predicted, because the gate's audit consumes one in the background.
+    let waiting =
+        "select backend_xid from pg_stat_activity where usename = 'demo' and wait_event = 'SyncRep'";
+    let id = number(&first.admin().await, waiting).await.unwrap();
     prepare(&second, id).await;
     first.kill();
     cluster.gate(1).close("its Postgres died");
@@ -335,7 +331,7 @@ async fn a_terminated_commit_is_answered_after_a_barrier() {
             let reply = client.batch_execute("commit").await;
             (reply, number(&client, "select 8").await)
         });
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        until_waiting(&postgres, 1, "SyncRep").await;
         let admin = postgres.admin().await;
         admin.batch_execute(&format!("select pg_terminate_backend({pid})")).await.unwrap();
         tokio::time::sleep(Duration::from_millis(500)).await;

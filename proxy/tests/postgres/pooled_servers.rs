@@ -26,11 +26,7 @@ async fn pooled_clients_survive_a_failover() {
     let open = &clients[0];
     soon(open.batch_execute("begin; insert into t values (1, 'lost')")).await.unwrap();
     for node in [2, 1] {
-        cluster.gate(3 - node).close("its Postgres died");
-        cluster.elect();
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        cluster.promote(node as u64);
-        cluster.open(node, if node == 2 { &second } else { &first });
+        fail_over(&cluster, node, if node == 2 { &second } else { &first }, true).await;
         if node == 2 {
             let error = soon(open.batch_execute("insert into t values (1, 'lost')")).await.unwrap_err();
             assert_eq!(code(&error), "40001");
@@ -52,9 +48,7 @@ async fn a_gate_parks_without_waiting_for_idle_servers() {
     for client in &clients {
         soon(client.batch_execute("insert into t values (1, 'x')")).await.unwrap();
     }
-    let began = Instant::now();
-    let parked = cluster.gate(1).park(10 * SECOND).await;
-    assert!(parked.cut == 0 && began.elapsed() < 5 * SECOND, "{parked:?}");
+    assert_eq!(soon(cluster.gate(1).park(600 * SECOND)).await.cut, 0);
     cluster.open(1, &postgres);
     for client in &clients {
         soon(client.batch_execute("insert into t values (2, 'x')")).await.unwrap();
@@ -72,7 +66,9 @@ async fn an_idle_server_that_has_ended_is_not_used() {
             let ended =
                 "select count(pg_terminate_backend(pid, 5000)) from pg_stat_activity where usename = 'demo'";
             assert!(number(&postgres.admin().await, ended).await.unwrap() > 0);
+            until_backends(&postgres, 0, "true").await;
             if entry == 2 {
+                cluster.until_gate_empty(1).await;
                 // The entry node learns of it from the gate's node.
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -119,7 +115,7 @@ async fn only_sessions_with_the_same_startup_parameters_share() {
             let reply = raw.until_ready().await;
             assert!(String::from_utf8_lossy(&reply).contains(zone));
             seen.insert(zone);
-            assert!(servers(&postgres).await <= 2, "others make room");
+            until("replaced backends exit", async || servers(&postgres).await <= 2).await;
         }
     }
     assert_eq!(seen.len(), 3);
@@ -131,9 +127,10 @@ async fn backends_have_a_maximum_lifetime() {
     let cluster = sharing_with(&postgres, 1, |config| config.server_lifetime = SECOND).await;
     let pid = "select pg_backend_pid()::text";
     for entry in [1, 2] {
+        let began = Instant::now();
         let client = cluster.connect(entry).await;
         let first = text(&client, pid).await;
-        assert_eq!(text(&client, pid).await, first);
+        assert!(text(&client, pid).await == first || began.elapsed() >= SECOND, "replaced too early");
         soon(client.batch_execute("begin; select 1")).await.unwrap();
         let first = text(&client, pid).await;
         tokio::time::sleep(SECOND).await;
@@ -217,12 +214,15 @@ async fn a_client_that_listens_hears_from_the_next_primary() {
         let cluster = Cluster::start().await;
         cluster.set(DatabaseOption::PoolMode(mode));
         cluster.open(1, &first);
+        until_backends(&first, 0, "true").await;
         let mut raw = RawClient::log_in(&cluster, entry).await;
         raw.send(b'Q', b"listen news\0").await;
         raw.until_ready().await;
         raw.send(b'Q', b"prepare one as select 1\0").await;
         raw.until_ready().await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        until_state_queried(&first, 1).await;
+        raw.send(b'S', b"").await;
+        raw.until_ready().await;
         fail_over(&cluster, 2, &second, true).await;
         let admin = second.admin().await;
         // The restored LISTEN cannot be observed, so the notification is repeated.

@@ -66,8 +66,7 @@ async fn many_clients_share_a_few_servers() {
         while let Some(client) = clients.join_next().await {
             client.unwrap();
         }
-        let count = servers(&postgres).await;
-        assert!((1..=6).contains(&count), "{count} servers");
+        until("replaced backends exit", async || (1..=6).contains(&servers(&postgres).await)).await;
         until("all servers are idle", async || {
             let rows = cluster.nodes[entry - 1].proxy.pools().0;
             rows.len() == 1 && rows[0].used == 0 && rows[0].idle <= 3 && rows[0].waiting == 0
@@ -140,9 +139,12 @@ async fn unmovable_state_pins_a_client() {
     drop(client);
     until("its server is gone", async || cluster.nodes[0].proxy.pools().0.iter().all(|row| row.used == 0))
         .await;
+    // The backend drops the table as it exits, which may be after its slot is free.
     for _ in 0..4 {
-        assert_eq!(number(&other, "select count(*) from pg_class where relname = 'mine'").await.unwrap(), 0);
+        assert_eq!(code(&soon(other.batch_execute("table mine")).await.unwrap_err()), "42P01");
     }
+    let tables = "select count(*) from pg_class where relname = 'mine'";
+    until("the table is dropped", async || number(&other, tables).await.unwrap() == 0).await;
 }
 
 /// The function's effect is unknown until the catalog is read again, and PostgreSQL does not list custom
@@ -192,7 +194,7 @@ async fn notifications_come_while_a_client_listens() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_keeps_its_server_and_others_wait_in_line() {
     let postgres = Postgres::start().await;
-    let cluster = Arc::new(sharing_with(&postgres, 1, |config| config.hold = 2 * SECOND).await);
+    let cluster = sharing(&postgres, 1).await;
     let first = cluster.connect(1).await;
     soon(first.batch_execute("begin; insert into t values (1, 'first')")).await.unwrap();
     let mut line = JoinSet::new();
@@ -210,13 +212,6 @@ async fn a_transaction_keeps_its_server_and_others_wait_in_line() {
     }
     let order = "select string_agg(b, ',' order by ctid) from t where a = 2";
     assert_eq!(text(&first, order).await, "0,1,2", "in the order in which they came");
-    soon(first.batch_execute("begin; select 1")).await.unwrap();
-    let late = cluster.connect(1).await;
-    let error = soon(late.batch_execute("select 1")).await.unwrap_err();
-    assert_eq!(code(&error), "53300");
-    assert!(error.as_db_error().unwrap().hint().unwrap().contains("SHOW POOLS"));
-    soon(first.batch_execute("commit")).await.unwrap();
-    soon(late.batch_execute("select 1")).await.unwrap();
     // A client that disconnects leaves the queue.
     let mut raw = RawClient::log_in(&cluster, 1).await;
     soon(first.batch_execute("begin; select 1")).await.unwrap();
@@ -225,7 +220,21 @@ async fn a_transaction_keeps_its_server_and_others_wait_in_line() {
     drop(raw);
     until("it is forgotten", async || cluster.nodes[0].proxy.pools().0[0].waiting == 0).await;
     soon(first.batch_execute("commit")).await.unwrap();
-    assert_eq!(number(&late, "select count(*) from t where a = 3").await.unwrap(), 0);
+    assert_eq!(number(&first, "select count(*) from t where a = 3").await.unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wait_for_a_backend_times_out_and_the_session_survives() {
+    let postgres = Postgres::start().await;
+    let cluster = sharing_with(&postgres, 1, |config| config.hold = 4 * SECOND).await;
+    let first = cluster.connect(1).await;
+    soon(first.batch_execute("begin; select 1")).await.unwrap();
+    let late = cluster.connect(1).await;
+    let error = soon(late.batch_execute("select 1")).await.unwrap_err();
+    assert_eq!(code(&error), "53300");
+    assert!(error.as_db_error().unwrap().hint().unwrap().contains("SHOW POOLS"));
+    soon(first.batch_execute("commit")).await.unwrap();
+    soon(late.batch_execute("select 1")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,6 @@
 //! Unusual messages, texts and orderings, which must be answered as PostgreSQL answers them.
 use crate::common::raw::{RawClient, bind, execute, message, parse, query, startup, sync};
 use crate::common::*;
-use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
 /// Sends `bytes` and reads `ready` ReadyForQuery messages. Returns the tags and the last value or error.
@@ -42,7 +41,7 @@ async fn deeply_nested_texts_are_survived() {
     );
     soon(client.batch_execute(&define)).await.unwrap();
     // The gate parses the function when it reads the catalog.
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    until("the catalog is read", async || cluster.gate(1).catalog.current().1.is_some()).await;
     soon(cluster.connect(1).await.batch_execute("select 1; drop function nested()")).await.unwrap();
 }
 

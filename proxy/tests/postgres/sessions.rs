@@ -1,5 +1,5 @@
 //! Logins, protocols and cancels, through either node.
-use crate::common::raw::RawClient;
+use crate::common::raw::{RawClient, query};
 use crate::common::*;
 use bytes::Bytes;
 use futures::{SinkExt, TryStreamExt};
@@ -99,17 +99,17 @@ async fn a_cancel_reaches_the_backend_from_any_node() {
             assert!(pid > 0);
             let token = client.cancel_token();
             // A cancel while nothing runs does not hit what comes next.
-            let port = cluster.nodes[asked - 1].proxy.address().port();
             let cancel = async |token: &tokio_postgres::CancelToken| {
-                let stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-                token.cancel_query_raw(stream, NoTls).await.unwrap();
+                let mut raw = RawClient::connect(&cluster, asked).await;
+                token.cancel_query_raw(&mut raw.0, NoTls).await.unwrap();
+                // The proxy closes the connection when it has processed the request.
+                raw.rest().await;
             };
             cancel(&token).await;
-            tokio::time::sleep(Duration::from_millis(200)).await;
             assert_eq!(number(&client, "select 1 from pg_sleep(0.2)").await.unwrap(), 1);
             let running = client.batch_execute("select pg_sleep(60)");
             let cancelling = async {
-                tokio::time::sleep(Duration::from_millis(200)).await;
+                until_waiting(&postgres, 1, "PgSleep").await;
                 cancel(&token).await;
             };
             let (result, ()) = soon(async { tokio::join!(running, cancelling) }).await;
@@ -131,6 +131,8 @@ async fn a_login_waits_until_the_gate_opens_and_not_for_ever() {
         assert!(error.detail().unwrap().contains("electing"), "{:?}", error.detail());
         assert!(error.hint().is_some());
     }
+    let cluster = Cluster::start().await;
+    cluster.elect();
     let configs = [cluster.config(1), cluster.config(2)];
     let waiting = configs.map(|c| tokio::spawn(async move { connect(&c).await }));
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -173,16 +175,18 @@ async fn versions_are_negotiated_and_long_keys_cancel() {
             other.0.write_all(&cancel_request(i32::from_be_bytes(*pid), secret)).await.unwrap();
             assert_eq!(other.rest().await, b"");
         };
-        client.send(b'Q', b"select pg_sleep(1)\0").await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        let blocker = Blocker::new(&postgres).await;
+        client.0.write_all(&query(BLOCKABLE)).await.unwrap();
+        until_waiting(&postgres, 1, "advisory").await;
         // A key with only the right prefix is ignored, and so is an overlong one.
         let mut wrong = secret.to_vec();
         wrong[bytes - 1] ^= 1;
         cancel(&wrong).await;
         cancel(&[secret, &[0]].concat()).await;
+        blocker.release_after(|| ()).await;
         assert!(!client.until_ready().await.windows(5).any(|w| w == b"57014"));
         client.send(b'Q', b"select pg_sleep(60)\0").await;
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        until_waiting(&postgres, 1, "PgSleep").await;
         cancel(secret).await;
         assert!(client.until_ready().await.windows(5).any(|w| w == b"57014"));
     }

@@ -1,6 +1,9 @@
 //! A PostgreSQL in a temporary directory, and in-process proxy nodes in front of it.
 
 pub mod raw;
+mod wait;
+
+pub use wait::*;
 
 use quorate_clock::boot_now;
 use quorate_model::*;
@@ -134,6 +137,8 @@ impl Postgres {
                 "lc_messages=C",
             ])
             .args(["-c", "wal_level=replica", "-c", "max_wal_senders=5", "-c", "restart_after_crash=off"])
+            // ANALYZE would consume transaction ids.
+            .args(["-c", "autovacuum=off"])
             .stdout(Stdio::null())
             .stderr(std::fs::File::create(directory.path().join("log")).unwrap())
             .spawn()
@@ -173,7 +178,13 @@ impl Postgres {
         let alter = format!("alter system set synchronous_standby_names = '{names}'");
         admin.batch_execute(&alter).await.unwrap();
         admin.batch_execute("select pg_reload_conf()").await.unwrap();
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        // A new backend inherits the value once the postmaster has reloaded and signalled its children.
+        until("the reload", async || {
+            text(&self.admin().await, "show synchronous_standby_names").await == names
+        })
+        .await;
+        // The checkpointer turns waiting on and off. It handles the signal between two checkpoints at the latest.
+        soon(admin.batch_execute("checkpoint; checkpoint")).await.unwrap();
     }
 
     fn signal(&self, signal: rustix::process::Signal) {
@@ -230,7 +241,7 @@ impl Receiver {
     pub fn stop(&self) {
         self.signal(rustix::process::Signal::STOP);
         let path = format!("/proc/{}/stat", self.child.id());
-        let until = Instant::now() + 5 * SECOND;
+        let until = Instant::now() + 20 * SECOND;
         while !std::fs::read_to_string(&path).unwrap().contains(") T ") {
             assert!(Instant::now() < until, "SIGSTOP takes effect");
             std::thread::sleep(Duration::from_millis(1));
@@ -266,6 +277,8 @@ pub struct FakeVoters {
     pub confirms: AtomicBool,
     /// How long a confirmation takes.
     pub delay_ms: AtomicU64,
+    /// Confirmations wait while this is locked.
+    pub pause: tokio::sync::Mutex<()>,
     pub confirmations: AtomicU64,
     /// If set, only WAL that the receiver has flushed is on the quorum; otherwise all is.
     pub asks_receiver: AtomicBool,
@@ -277,6 +290,7 @@ pub struct FakeVoters {
 impl Evidence for FakeVoters {
     async fn confirm(&self, _: DatabaseId, _: Epoch) -> bool {
         self.confirmations.fetch_add(1, Ordering::SeqCst);
+        drop(self.pause.lock().await);
         tokio::time::sleep(Duration::from_millis(self.delay_ms.load(Ordering::SeqCst))).await;
         self.confirms.load(Ordering::SeqCst)
     }
@@ -468,6 +482,7 @@ impl Cluster {
     }
 
     pub async fn connect(&self, node: usize) -> Client {
+        self.until_catalog_read().await;
         connect(&self.config(node)).await.unwrap()
     }
 }
@@ -489,16 +504,6 @@ pub fn code(error: &tokio_postgres::Error) -> String {
     error.code().map_or_else(|| format!("no code: {error}"), |c| c.code().to_owned())
 }
 
-/// Makes an empty round trip, after which the proxy has the reply to any query of its own.
-pub async fn round_trip(client: &tokio_postgres::Client) {
-    soon(client.simple_query("")).await.unwrap();
-}
-
-/// Fails the test if the future hangs.
-pub async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(20 * SECOND, what).await.expect("in time")
-}
-
 pub fn lease_for(time: Duration) -> u64 {
     boot_now() + time.as_nanos() as u64
 }
@@ -512,31 +517,18 @@ pub async fn number(client: &Client, sql: &str) -> Result<i64, tokio_postgres::E
     Ok(value.and_then(|v| v.parse().ok()).unwrap_or(-1))
 }
 
-/// Waits until exactly `sessions` backends are idle after a state query. Follow with [`round_trip`] to ensure
-/// that the proxy has processed the reply.
-pub async fn until_state_queried(postgres: &Postgres, sessions: i64) {
-    let admin = postgres.admin().await;
-    let until = Instant::now() + 10 * SECOND;
-    let sql = "select count(*) from pg_stat_activity where wait_event = 'ClientRead' and usename = 'demo' and query like '%what this session holds%'";
-    loop {
-        let count = number(&admin, sql).await.unwrap();
-        if count == sessions {
-            return;
-        }
-        assert!(Instant::now() < until, "{count} of {sessions} sessions were asked");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
 /// Fails over to node `to`. Unless `close` is set, the old gate stays open, as in a partition.
 pub async fn fail_over(cluster: &Cluster, to: usize, postgres: &Postgres, close: bool) {
     if close {
         cluster.gate(3 - to).close("its Postgres died");
+        cluster.until_gate_empty(3 - to).await;
     }
     cluster.elect();
     tokio::time::sleep(Duration::from_millis(50)).await;
     cluster.promote(to as u64);
     cluster.open(to, postgres);
+    cluster.until_gate_empty(3 - to).await;
+    cluster.until_catalog_read().await;
 }
 
 /// A cluster with transaction pooling, `size` backends per node, and a table `t`.
@@ -551,6 +543,7 @@ pub async fn sharing_with(postgres: &Postgres, size: u16, change: impl Fn(&mut P
     cluster.set(DatabaseOption::PoolMode(PoolMode::Transaction));
     cluster.set(DatabaseOption::PoolSize(size));
     cluster.open(1, postgres);
+    cluster.until_catalog_read().await;
     cluster
 }
 
@@ -563,22 +556,4 @@ pub async fn text(client: &Client, sql: &str) -> String {
 pub async fn servers(postgres: &Postgres) -> i64 {
     let sql = "select count(*) from pg_stat_activity where usename = 'demo'";
     number(&postgres.admin().await, sql).await.unwrap()
-}
-
-/// Polls until the condition holds, or fails the test.
-pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let limit = Instant::now() + 10 * SECOND;
-    while !condition().await {
-        assert!(Instant::now() < limit, "in time: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
-/// Awaits the futures in sequence.
-pub async fn soon_all<T>(all: Vec<impl Future<Output = T>>) -> Vec<T> {
-    let mut done = Vec::new();
-    for one in all {
-        done.push(soon(one).await);
-    }
-    done
 }

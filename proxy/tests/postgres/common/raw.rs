@@ -42,6 +42,7 @@ pub fn startup(minor: u8, parameters: &[(&str, &str)]) -> Vec<u8> {
 
 impl RawClient {
     pub async fn connect(cluster: &Cluster, node: usize) -> RawClient {
+        cluster.until_catalog_read().await;
         RawClient(TcpStream::connect(cluster.nodes[node - 1].proxy.address()).await.unwrap())
     }
 
