@@ -94,8 +94,8 @@ impl Ring {
     }
 
     #[cfg(test)]
-    pub(crate) fn published_at(&self) -> crate::clock::BootTime {
-        self.shared.snapshot().at
+    pub(crate) fn published_at(&self) -> quorate_clock::BootTime {
+        self.shared.snapshot.lock().at
     }
 
     /// Whether any credible reporter suspects the node.

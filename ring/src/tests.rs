@@ -1,5 +1,4 @@
-//! Rings on real sockets: several in one process on the loopback, a peer played by the test, and a process that
-//! is really stopped.
+//! Rings on loopback sockets: in this process, against a scripted peer, and in a child that is paused.
 
 mod bed;
 mod freeze;

@@ -23,7 +23,7 @@ const LONG: Duration = Duration::from_secs(30);
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 
-/// Says who called and what; "sleep" never answers, "fault" refuses, "panic" panics.
+/// Echoes the caller and body; "sleep" never answers, "fault" fails, "panic" panics.
 struct Echo;
 
 #[async_trait]
@@ -158,7 +158,7 @@ async fn large_bodies_pass_and_too_large_ones_are_refused_unsent() {
 }
 
 #[tokio::test]
-async fn a_broken_connection_fails_pending_calls_at_once_and_tells_of_the_loss() {
+async fn a_broken_connection_fails_pending_calls_at_once_and_reports_the_loss() {
     let (one, two, _dir) = pair().await;
     one.ask(N2, b"hello").await.unwrap();
     let mut lost = one.peers.on_lost();
@@ -300,7 +300,7 @@ async fn an_identity_is_only_loaded_by_its_node_and_keys_are_private() {
         let mode = std::fs::metadata(dir.path().join(key)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{key}");
     }
-    // What a loaded authority signs is believed like what the first one signed.
+    // Certificates from the reloaded authority are trusted too.
     let again = Authority::load(dir.path()).unwrap();
     let one = Node::start(Identity::load(N1, &dir.path().join("n1")).unwrap()).await;
     let two = Node::start(identity(&again, N2, dir.path())).await;

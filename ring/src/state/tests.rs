@@ -1,4 +1,4 @@
-//! Whole rings without sockets: time is a number, datagrams take a millisecond, and every run is the same.
+//! Deterministic rings without sockets: time is simulated and a datagram takes one millisecond.
 
 use super::*;
 
@@ -9,9 +9,9 @@ struct Net {
     now: u64,
     ids: BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, Watch>,
-    /// They exist, but do not run: what is sent to them is lost, as it is when a queue is emptied after a gap.
+    /// Paused nodes. Their datagrams are lost, as when the queue is drained after a scheduling gap.
     frozen: BTreeSet<NodeId>,
-    /// Ordered pairs between which nothing passes.
+    /// Broken links, as (from, to).
     cut: BTreeSet<(NodeId, NodeId)>,
     flying: Vec<(NodeId, NodeId, Body)>,
     events: Vec<(u64, NodeId, RingEvent)>,
@@ -88,7 +88,7 @@ impl Net {
         }
     }
 
-    /// Who was told that `node` is suspect, how often, and the latest moment.
+    /// The observers and the reporters of suspicions of `node`.
     fn suspicions(&self, node: u64) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let mut told = BTreeSet::new();
         let mut reporters = BTreeSet::new();
@@ -247,7 +247,7 @@ fn a_suspicion_outlives_its_reporters() {
 
 /// One direction of one link is dead: one neighbour reports, the rest keep working, and it heals.
 #[test]
-fn half_a_link_is_reported_by_the_one_that_does_not_hear() {
+fn a_one_way_failure_is_reported_by_the_receiver() {
     let mut net = Net::new(4);
     net.cut.insert((NodeId(1), NodeId(2)));
     net.run(3_000);
@@ -273,7 +273,7 @@ fn a_lost_alive_is_repeated() {
 }
 
 #[test]
-fn doubt_finds_a_dead_node_in_half_the_time_and_a_live_one_innocent() {
+fn a_probe_finds_a_dead_node_in_half_the_time_and_spares_a_live_one() {
     let mut net = Net::new(5);
     net.kill(3);
     net.run(STEP_MS);

@@ -1,18 +1,19 @@
-//! What the tests stand on: rings in this process, and a replica agent that does what it is told.
+//! Test fixtures: in-process rings and a scripted replica agent.
 
 use crate::lease::{LeaseWant, Leases};
 use crate::{Ring, RingConfig};
 use crate::{RingEvent, udp};
+use parking_lot::Mutex;
 use quorate_clock::BootTime;
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How long anything may take that is expected to happen; far more than it does.
+/// A generous limit for expected events.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 pub const KEY: [u8; 32] = [42; 32];
 
@@ -22,12 +23,12 @@ pub struct Agent {
     /// How often the ring has read `wants`.
     pub rounds: AtomicUsize,
     pub unwilling: AtomicBool,
-    /// Takes the others for daemons of release 0.1.
+    /// Treats the other nodes as release 0.1.
     pub asks_nodes: AtomicBool,
     pub granted: Mutex<Vec<Grant>>,
     pub promised: Mutex<Vec<Grant>>,
     pub gaps: Mutex<Vec<Duration>>,
-    /// Holds the ring's thread up once, as a machine that does not schedule it does.
+    /// Blocks the ring's thread once, to cause a scheduling gap.
     pub stall: Mutex<Option<Duration>>,
 }
 
@@ -35,17 +36,17 @@ pub struct Agent {
 pub struct Grant {
     pub database: DatabaseId,
     pub epoch: Epoch,
-    /// Whose word it is; none when it was asked of the node.
+    /// The granting replica; `None` if the request named only the node.
     pub replica: Option<ReplicaId>,
     pub until: BootTime,
 }
 
 impl Leases for Agent {
     fn wants(&self) -> Vec<LeaseWant> {
-        if let Some(stall) = self.stall.lock().unwrap().take() {
+        if let Some(stall) = self.stall.lock().take() {
             std::thread::sleep(stall);
         }
-        let wants = self.wants.lock().unwrap().clone();
+        let wants = self.wants.lock().clone();
         self.rounds.fetch_add(1, Ordering::SeqCst);
         wants
     }
@@ -55,25 +56,25 @@ impl Leases for Agent {
     }
 
     fn granted(&self, database: DatabaseId, epoch: Epoch, by: ReplicaId, until: BootTime) {
-        self.granted.lock().unwrap().push(Grant { database, epoch, replica: Some(by), until });
+        self.granted.lock().push(Grant { database, epoch, replica: Some(by), until });
     }
 
     fn grant(&self, database: DatabaseId, replica: Option<ReplicaId>, epoch: Epoch, until: BootTime) -> bool {
         if self.unwilling.load(Ordering::SeqCst) {
             return false;
         }
-        self.promised.lock().unwrap().push(Grant { database, epoch, replica, until });
+        self.promised.lock().push(Grant { database, epoch, replica, until });
         true
     }
 
     fn scheduling_gap(&self, gap: Duration) {
-        self.gaps.lock().unwrap().push(gap);
+        self.gaps.lock().push(gap);
     }
 }
 
 pub type Events = Arc<Mutex<Vec<RingEvent>>>;
 
-/// A ring that runs.
+/// A running ring.
 pub struct Node {
     pub ring: Ring,
     pub agent: Arc<Agent>,
@@ -95,7 +96,7 @@ impl Node {
         let list = Arc::clone(&events);
         let ended = tokio::spawn(async move {
             while let Some(event) = incoming.recv().await {
-                list.lock().unwrap().push(event);
+                list.lock().push(event);
             }
         });
         Node { ring, agent, events, stop, ended }
@@ -112,12 +113,12 @@ impl Node {
             RingEvent::Suspect { node, reporter, .. } => Some((node.0, reporter.0)),
             RingEvent::Alive { .. } => None,
         };
-        self.events.lock().unwrap().iter().filter_map(told).collect()
+        self.events.lock().iter().filter_map(told).collect()
     }
 
-    /// How often its thread was held up. Each time it discards the datagrams that wait.
+    /// The number of scheduling gaps, each of which discards the queued datagrams.
     pub fn gaps(&self) -> usize {
-        self.agent.gaps.lock().unwrap().len()
+        self.agent.gaps.lock().len()
     }
 
     pub fn state(&self, node: u64) -> &'static str {
@@ -157,7 +158,7 @@ impl Bed {
         self.nodes.insert(id, node);
     }
 
-    /// Nobody but `suspect` was accused, except nodes that a busy machine really did not run, by their own account.
+    /// Asserts that only `suspect` was reported, apart from nodes that had a scheduling gap.
     pub async fn assert_only(&self, suspect: u64) {
         for (subject, reporter) in self.nodes.values().flat_map(Node::suspicions).filter(|s| s.0 != suspect) {
             wait(&format!("a reason why {reporter} accused {subject}"), || self.nodes[&subject].gaps() > 0)

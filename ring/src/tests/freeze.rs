@@ -1,12 +1,13 @@
-//! A process that is stopped by a signal and goes on later: it must not blame the others for its absence.
+//! A process resumed after SIGSTOP must not suspect the other nodes.
 
 use super::bed::{Bed, Node, config, wait};
+use parking_lot::Mutex;
 use quorate_model::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// `2@127.0.0.1:1 1@127.0.0.1:2 …`: the node that the child is, and all peers.
@@ -37,11 +38,11 @@ async fn child() {
     let mut told = 0;
     loop {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        for event in node.events.lock().unwrap().iter().skip(told) {
+        for event in node.events.lock().iter().skip(told) {
             told += 1;
             eprintln!("event {event:?}");
         }
-        for gap in node.agent.gaps.lock().unwrap().drain(..) {
+        for gap in node.agent.gaps.lock().drain(..) {
             eprintln!("gap {}", gap.as_millis());
         }
     }
@@ -70,7 +71,7 @@ async fn a_frozen_process_blames_nobody_when_it_goes_on() {
     let list = Arc::clone(&lines);
     std::thread::spawn(move || {
         for line in std::io::BufRead::lines(std::io::BufReader::new(stderr)).map_while(Result::ok) {
-            list.lock().unwrap().push(line);
+            list.lock().push(line);
         }
     });
     let is_alive =
@@ -84,15 +85,14 @@ async fn a_frozen_process_blames_nobody_when_it_goes_on() {
     kill_process(pid, Signal::CONT).unwrap();
     bed.wait("its return", is_alive).await;
     wait("its own notice", || {
-        let lines = lines.lock().unwrap();
+        let lines = lines.lock();
         let gap = |line: &String| line.strip_prefix("gap ").and_then(|ms| ms.parse::<u128>().ok());
         lines.iter().filter_map(gap).any(|ms| ms >= FROZEN_FOR.as_millis() / 2)
     })
     .await;
-    // Several windows of silence later it still has nothing to say against anybody.
+    // Several windows later it still suspects no node.
     tokio::time::sleep(Duration::from_millis(900)).await;
-    let blames: Vec<String> =
-        lines.lock().unwrap().iter().filter(|l| l.starts_with("event")).cloned().collect();
+    let blames: Vec<String> = lines.lock().iter().filter(|l| l.starts_with("event")).cloned().collect();
     let is_justified = || blames.is_empty() || bed.nodes.values().any(|node| node.gaps() > 0);
     wait(&format!("a reason for {blames:?}"), is_justified).await;
     bed.assert_only(2).await;

@@ -20,7 +20,7 @@ fn replica_on(node: u64) -> ReplicaId {
 
 /// The latest grant of the replica on `by` to `node`.
 fn latest(node: &Node, database: u64, by: u64) -> Option<Grant> {
-    let granted = node.agent.granted.lock().unwrap();
+    let granted = node.agent.granted.lock();
     granted.iter().rev().find(|g| g.database.0 == database && g.replica == Some(replica_on(by))).copied()
 }
 
@@ -32,16 +32,15 @@ fn holds(node: &Node, database: u64, by: u64) -> bool {
 async fn leases_are_granted_refused_and_expire() {
     let mut bed = Bed::start(3).await;
     bed.nodes[&3].agent.unwilling.store(true, Ordering::SeqCst);
-    *bed.nodes[&1].agent.wants.lock().unwrap() =
-        (1..=300).map(|database| want(database, &[1, 2, 3])).collect();
+    *bed.nodes[&1].agent.wants.lock() = (1..=300).map(|database| want(database, &[1, 2, 3])).collect();
     bed.wait("all leases", |bed| (1..=300).all(|database| holds(&bed.nodes[&1], database, 2))).await;
     assert!(latest(&bed.nodes[&1], 1, 3).is_none(), "3 refuses");
     assert!(latest(&bed.nodes[&1], 1, 1).is_none(), "nobody grants to itself");
 
     // Every lease ends here before the promise ends there.
-    let granted = bed.nodes[&1].agent.granted.lock().unwrap().clone();
+    let granted = bed.nodes[&1].agent.granted.lock().clone();
     // Read second: renewals go on, and each promise precedes its grant.
-    let promised = bed.nodes[&2].agent.promised.lock().unwrap().clone();
+    let promised = bed.nodes[&2].agent.promised.lock().clone();
     for grant in &granted {
         assert_eq!(grant.epoch, EPOCH);
         assert!(
@@ -68,12 +67,12 @@ async fn a_node_of_release_0_1_is_asked_without_a_replica() {
     let bed = Bed::start(2).await;
     let (asks, grants) = (&bed.nodes[&1].agent, &bed.nodes[&2].agent);
     asks.asks_nodes.store(true, Ordering::SeqCst);
-    *asks.wants.lock().unwrap() = vec![want(1, &[2])];
+    *asks.wants.lock() = vec![want(1, &[2])];
     bed.wait("the lease", |bed| holds(&bed.nodes[&1], 1, 2)).await;
-    assert!(grants.promised.lock().unwrap().iter().all(|promise| promise.replica.is_none()));
+    assert!(grants.promised.lock().iter().all(|promise| promise.replica.is_none()));
 }
 
-/// With a renewal every ten minutes, only an order can bring a lease.
+/// With a renewal every ten minutes, only `renew_now` can bring a lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renew_now_asks_at_once() {
     let sockets = [socket(), socket()];
@@ -87,7 +86,7 @@ async fn renew_now_asks_at_once() {
     }
     super::bed::wait("a meeting", || nodes[0].state(2) == "alive" && nodes[1].state(1) == "alive").await;
     super::bed::wait("the first round", || nodes[0].agent.rounds.load(Ordering::SeqCst) > 0).await;
-    *nodes[0].agent.wants.lock().unwrap() = vec![want(1, &[2])];
+    *nodes[0].agent.wants.lock() = vec![want(1, &[2])];
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(latest(&nodes[0], 1, 2).is_none());
     // A ring that was held up discards the request or its answer.

@@ -1,4 +1,4 @@
-//! Who is seen, missed, and seen again.
+//! Detection of nodes that fail and return.
 
 use super::bed::{Bed, Node, config, socket};
 use crate::{Ring, RingEvent};
@@ -31,10 +31,10 @@ async fn a_lost_node_is_reported_by_both_neighbours_to_everybody_and_returns() {
         bed.nodes.values().all(|node| !node.ring.is_suspect(NodeId(3)) && node.state(3) == "alive")
     })
     .await;
-    // The ring's view comes first, its event on a way of its own.
+    // Events arrive later than the view changes.
     bed.wait("everybody to be told", |bed| {
         let told = |node: &Node| {
-            let events = node.events.lock().unwrap();
+            let events = node.events.lock();
             let of_three = |event: &&RingEvent| {
                 matches!(event, RingEvent::Alive { node } | RingEvent::Suspect { node, .. } if node.0 == 3)
             };
@@ -80,20 +80,18 @@ async fn a_node_that_never_started_is_down() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_ring_blames_nobody() {
     let bed = Bed::start(3).await;
-    *bed.nodes[&2].agent.stall.lock().unwrap() = Some(Duration::from_secs(2));
+    *bed.nodes[&2].agent.stall.lock() = Some(Duration::from_secs(2));
     bed.wait("the others to miss it", |bed| bed.nodes[&1].suspicions().contains(&(2, 1))).await;
-    bed.wait("its own notice", |bed| {
-        bed.nodes[&2].agent.gaps.lock().unwrap().iter().any(|gap| gap.as_secs() >= 1)
-    })
-    .await;
+    bed.wait("its own notice", |bed| bed.nodes[&2].agent.gaps.lock().iter().any(|gap| gap.as_secs() >= 1))
+        .await;
     bed.wait("its return", |bed| bed.nodes.values().all(|node| !node.ring.is_suspect(NodeId(2)))).await;
     bed.assert_only(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_doubt_is_settled_by_the_node_that_has_it() {
+async fn a_probing_node_reports_a_dead_non_neighbour() {
     let mut bed = Bed::start(4).await;
-    // A node that is known only by gossip cannot be doubted.
+    // A node that is known only by gossip cannot be probed.
     bed.wait("a datagram from 3", |bed| bed.nodes[&1].ring.view()[2].last_heartbeat_ms.is_some()).await;
     bed.nodes[&1].ring.doubt(NodeId(3));
     bed.stop(3).await;
@@ -104,7 +102,7 @@ async fn a_doubt_is_settled_by_the_node_that_has_it() {
 }
 
 #[tokio::test]
-async fn faults_of_configuration_are_told() {
+async fn invalid_configurations_are_rejected() {
     let taken = socket();
     let peers = [(NodeId(1), taken.local_addr().unwrap())].into();
     let good = config(1, &peers);

@@ -1,4 +1,4 @@
-//! A peer played by the test: what counts, and what is a recording or a forgery.
+//! Tests against a scripted peer, including replayed and forged datagrams.
 
 use super::bed::{KEY, Node, config, socket, wait};
 use crate::RingEvent;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 const ME: NodeId = NodeId(2);
 const RING: NodeId = NodeId(1);
 
-/// Node 2, in the hands of the test. Node 3 exists in the configuration only.
+/// Node 2, played by the test. Node 3 exists in the configuration only.
 struct Peer {
     socket: UdpSocket,
     codec: Codec,
@@ -69,7 +69,7 @@ impl Peer {
         }
     }
 
-    /// Becomes a peer that is believed.
+    /// Answers the ring's challenge.
     fn introduce(&mut self, node: &Node) {
         self.until("the introduction", |peer, body| {
             match body {
@@ -98,7 +98,7 @@ fn heard(node: &Node) -> Option<u64> {
     node.ring.view()[1].last_heartbeat_ms
 }
 
-/// Sends again and again, and sees that it never counts as a sign of life.
+/// Sends repeatedly and asserts that nothing counts as a heartbeat.
 async fn counts_for_nothing(node: &Node, send: impl Fn()) {
     let (before, begun) = (heard(node), Instant::now());
     for _ in 0..40 {
@@ -112,7 +112,7 @@ async fn counts_for_nothing(node: &Node, send: impl Fn()) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_who_answers_the_challenge_is_heard() {
+async fn a_peer_counts_only_after_answering_the_challenge() {
     let (mut peer, node) = Peer::start().await;
     let recorded = peer.seal(&Body::Heartbeat { reply: false });
     counts_for_nothing(&node, || peer.send_raw(&recorded)).await;
@@ -127,7 +127,7 @@ async fn recordings_forgeries_and_fragments_count_for_nothing() {
     peer.introduce(&node);
     let genuine = peer.settle();
     // The view is published at intervals.
-    let settled = crate::clock::boot_now();
+    let settled = quorate_clock::boot_now();
     wait("the view", || node.ring.published_at() > settled).await;
     counts_for_nothing(&node, || peer.send_raw(&genuine)).await;
 
@@ -149,7 +149,7 @@ async fn recordings_forgeries_and_fragments_count_for_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_heartbeat_is_answered_and_a_verdict_is_told() {
+async fn a_heartbeat_is_answered_and_a_report_becomes_an_event() {
     let (mut peer, node) = Peer::start().await;
     peer.introduce(&node);
     peer.until("a heartbeat", |_, body| (body == Some(Body::Heartbeat { reply: true })).then_some(()));
@@ -161,7 +161,7 @@ async fn a_heartbeat_is_answered_and_a_verdict_is_told() {
         number += 1;
         peer.send(&Body::Verdict(Verdict { reporter: NodeId(3), subject: ME, number, ..verdict }));
         peer.send(&Body::Verdict(Verdict { number, ..verdict }));
-        node.events.lock().unwrap().contains(&event).then_some(())
+        node.events.lock().contains(&event).then_some(())
     });
     assert!(!node.suspicions().contains(&(2, 3)), "a word in another's name is none");
 }
@@ -175,7 +175,7 @@ async fn a_grant_counts_once_and_only_for_its_request() {
         epoch: Epoch::new(0, 1, 0),
         voters: [(ReplicaId(1), ME)].into(),
     };
-    *node.agent.wants.lock().unwrap() = vec![want];
+    *node.agent.wants.lock() = vec![want];
     let request = |body| match body {
         Some(Body::LeaseRequest(request)) => Some(request),
         _ => None,
@@ -183,7 +183,7 @@ async fn a_grant_counts_once_and_only_for_its_request() {
     let first = peer.until("a request", |_, body| request(body));
     assert_eq!((first.lease_us, first.entries[0].database), (400_000, DatabaseId(9)));
     let granted = |nonce| Body::LeaseAnswer(LeaseAnswer { nonce, granted: vec![1] });
-    let ends = || node.agent.granted.lock().unwrap().iter().map(|grant| grant.until).collect::<Vec<_>>();
+    let ends = || node.agent.granted.lock().iter().map(|grant| grant.until).collect::<Vec<_>>();
     peer.send(&granted(first.nonce.wrapping_add(1_000_000)));
     peer.settle();
     assert!(ends().is_empty());
@@ -193,7 +193,7 @@ async fn a_grant_counts_once_and_only_for_its_request() {
         let nonce = request(body)?.nonce;
         assert_ne!(nonce, first.nonce);
         let bytes = peer.send(&granted(nonce));
-        // The same again: as a recording, and in a fresh datagram.
+        // The same again: as a replay, and in a fresh datagram.
         peer.send_raw(&bytes);
         peer.send(&granted(nonce));
         (ends().len() >= 2).then_some(())

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-/// Carries connections to a node, counts them, and can break them.
+/// A TCP relay that counts connections and can break them.
 struct Wire {
     address: String,
     made: Arc<AtomicUsize>,
@@ -59,7 +59,7 @@ impl Wire {
     }
 }
 
-/// Does what the hello says, and tells how its stream ended.
+/// Acts as the hello instructs and reports how its stream ended.
 struct Script {
     ends: mpsc::Sender<(usize, io::Result<()>)>,
     /// Until then "deaf" does not read.
@@ -121,7 +121,7 @@ impl Scene {
     }
 }
 
-/// Sends `bytes` of a sequence of its own in uneven pieces, and compares what comes back.
+/// Sends a seeded sequence in uneven pieces and checks the echo.
 async fn echo(stream: &mut PeerStream, seed: u32, bytes: usize) {
     let sent: Vec<u8> = (0..bytes as u32).map(|i| (i.wrapping_mul(seed) >> 5) as u8).collect();
     let (mut reader, mut writer) = tokio::io::split(stream);
@@ -178,7 +178,7 @@ async fn a_lone_stream_carries_more_than_sockets_hold() {
 }
 
 #[tokio::test]
-async fn whoever_does_not_read_holds_up_itself_alone() {
+async fn a_slow_reader_blocks_only_its_own_stream() {
     let mut scene = scene().await;
     let mut flood = scene.open("flood").await;
     let mut deaf = scene.open("deaf").await;
@@ -197,7 +197,7 @@ async fn whoever_does_not_read_holds_up_itself_alone() {
     assert!(scene.end().await.1.is_err(), "the echo was dropped");
     assert!(wrote.load(Ordering::SeqCst) < 200_000, "bounded");
     assert!(!writing.is_finished());
-    // What waited all the time is there, and goes on.
+    // The blocked stream resumes without loss.
     scene.hear.send(true).unwrap();
     timeout(LONG, writing).await.unwrap().unwrap();
     let (heard, end) = scene.end().await;
@@ -213,7 +213,7 @@ async fn an_end_is_seen_behind_the_last_bytes_and_a_drop_is_a_reset() {
     let mut scene = scene().await;
     let mut farewell = scene.open("farewell").await;
     echo(&mut scene.open("echo").await, 3, 100_000).await;
-    // It has ended and dropped its side long ago.
+    // The peer has already closed and dropped its side.
     let mut said = Vec::new();
     timeout(LONG, farewell.read_to_end(&mut said)).await.unwrap().unwrap();
     assert_eq!(said, [9; 100_000]);
@@ -263,7 +263,7 @@ async fn a_broken_connection_ends_its_streams_at_both_ends_and_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_connection_that_was_given_up_ends_with_its_last_stream() {
+async fn a_retired_connection_ends_with_its_last_stream() {
     let scene = scene().await;
     let mut old = scene.open("echo").await;
     echo(&mut old, 1, 1000).await;
@@ -293,7 +293,7 @@ async fn streams_of_each_thread_have_a_connection_of_their_own() {
     });
     let mut orphan = tokio::task::spawn_blocking(|| other.join().unwrap()).await.unwrap();
     assert_eq!(scene.wire.made(), 2);
-    // Its runtime is gone, and with it whoever would have read for it.
+    // The connection's driver ended with its runtime.
     assert!(timeout(LONG, orphan.read(&mut [0; 9])).await.unwrap().is_err());
 }
 
@@ -328,7 +328,7 @@ async fn a_node_that_breaks_the_protocol_loses_its_connection_and_harms_nobody()
         ("a number twice", vec![open(1), open(1)]),
         ("a smaller number", vec![open(2), open(1)]),
         ("a window that is too large", vec![open(1), window]),
-        // The echo of it is not read, so its window is never granted anew.
+        // The echo is never read, so the window is never replenished.
         ("data that were not granted", [vec![open(1)], vec![data; 40]].concat()),
     ];
     for (case, frames) in cases {
