@@ -9,6 +9,8 @@ use super::error::InstanceError;
 use super::files;
 use super::paths::{Paths, SOCKET_NAME};
 use rustix::process::{Pid, Signal};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -33,6 +35,10 @@ pub fn clear(paths: &Paths) -> Result<(), InstanceError> {
     let left = wait_until_gone(&data, KILL_GRACE, &[Signal::KILL]);
     if !left.is_empty() {
         return Err(InstanceError::Leftovers { pids: left });
+    }
+    // A postmaster that may be ours is neither killed nor deprived of its lock.
+    if let Some(pid) = postmaster.filter(|pid| inspect(*pid, &data).is_none()) {
+        return Err(InstanceError::Leftovers { pids: vec![pid] });
     }
     remove_stale_locks(paths, postmaster)
 }
@@ -81,10 +87,49 @@ fn processes_on(data: &Path) -> Vec<i32> {
         .collect()
 }
 
-/// A zombie has neither link and does not count: it holds nothing.
 fn works_on(pid: i32, data: &Path) -> bool {
-    let link = |name: &str| std::fs::read_link(format!("/proc/{pid}/{name}")).ok();
-    link("cwd").is_some_and(|cwd| cwd == data) && link("exe").is_some_and(|exe| is_postgres(&exe))
+    inspect(pid, data) == Some(true)
+}
+
+/// Whether this is a PostgreSQL process on `data`. None: it may be, and its links cannot be read. A zombie has neither
+/// link and does not count: it holds nothing.
+fn inspect(pid: i32, data: &Path) -> Option<bool> {
+    let process = PathBuf::from(format!("/proc/{pid}"));
+    let by_links =
+        || Ok(process.join("cwd").read_link()? == data && is_postgres(&process.join("exe").read_link()?));
+    let decided = |answer: io::Result<bool>| match answer {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
+        answer => Some(answer.unwrap_or(false)),
+    };
+    decided(by_links()).or_else(|| match owner_of_candidate(&process, data) {
+        Some(owner) => decided(as_user(owner, by_links)?),
+        None => Some(false),
+    })
+}
+
+/// The uid and gid of a live process that is called postgres and belongs to the owner of `data`. Anybody may read these.
+fn owner_of_candidate(process: &Path, data: &Path) -> Option<(u32, u32)> {
+    let name = std::fs::read_to_string(process.join("comm")).ok()?;
+    let owner = process.metadata().ok()?;
+    let matches = is_postgres(Path::new(name.trim_end()))
+        && owner.uid() == data.metadata().ok()?.uid()
+        && !std::fs::read(process.join("cmdline")).ok()?.is_empty();
+    matches.then(|| (owner.uid(), owner.gid()))
+}
+
+/// Runs `read` with that user's file system identity. Without CAP_SYS_PTRACE, as in most containers, even root may read
+/// the links of a process only with the identity of its owner (proc(5)).
+fn as_user<T: Send>((uid, gid): (u32, u32), read: impl FnOnce() -> T + Send) -> Option<T> {
+    // The identity belongs to the thread, and ends with it.
+    let switched = move || {
+        // SAFETY: both calls take a number and touch no memory. If they are refused, `read` is denied again.
+        unsafe {
+            libc::setfsgid(gid);
+            libc::setfsuid(uid);
+        }
+        read()
+    };
+    std::thread::scope(|scope| std::thread::Builder::new().spawn_scoped(scope, switched).ok()?.join().ok())
 }
 
 /// A program that was replaced by an upgrade is shown with ` (deleted)` behind its name.
@@ -121,6 +166,58 @@ fn remove_stale_locks(paths: &Paths, postmaster: Option<i32>) -> Result<(), Inst
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::instance::OsUser;
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+    use std::io::Read;
+    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::process::{CommandExt, ExitStatusExt};
+    use std::process::{Child, Command, Stdio};
+
+    /// A shell called postgres that works in a replica's data directory until its input is closed.
+    fn orphan(home: &Path, replica: u64) -> (Paths, Child) {
+        let user = OsUser::for_instances().unwrap();
+        let paths = Paths::new(home, home, quorate_model::ReplicaId(replica)).unwrap();
+        paths.prepare(&user).unwrap();
+        let program = paths.root.join("postgres");
+        assert!(Command::new("install").arg("/bin/sh").arg(&program).status().unwrap().success());
+        let mut command = Command::new(program);
+        command
+            .args(["-c", "ulimit -c 0; echo $$ > postmaster.pid; echo; read line"])
+            .current_dir(&paths.data);
+        if let Some((uid, gid)) = user.switch() {
+            command.uid(uid).gid(gid);
+        }
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        (paths, child)
+    }
+
+    /// Capabilities belong to a thread, so other tests keep theirs.
+    fn clear_without(dropped: CapabilitySet, paths: &Paths) -> Result<(), InstanceError> {
+        let paths = paths.clone();
+        let thread = std::thread::spawn(move || {
+            let mut sets = capabilities(None).unwrap();
+            sets.effective.remove(dropped);
+            set_capabilities(None, sets).unwrap();
+            clear(&paths)
+        });
+        thread.join().unwrap()
+    }
+
+    #[test]
+    fn orphans_are_found_without_cap_sys_ptrace() {
+        let home = tempfile::tempdir_in("/tmp").unwrap();
+        std::fs::set_permissions(&home, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let [(paths, mut ours), (_, mut other)] = [1, 2].map(|replica| orphan(home.path(), replica));
+        if rustix::process::geteuid().is_root() {
+            let hidden = clear_without(CapabilitySet::SYS_PTRACE | CapabilitySet::SETUID, &paths);
+            assert!(hidden.is_err() && paths.data.join("postmaster.pid").exists(), "{hidden:?}");
+        }
+        clear_without(CapabilitySet::SYS_PTRACE, &paths).unwrap();
+        // Waiting closes the input, so a shell that was not signalled exits by itself.
+        assert!(ours.wait().unwrap().signal().is_some());
+        assert!(other.wait().unwrap().signal().is_none());
+    }
 
     #[test]
     fn only_postgres_is_taken_for_postgres() {
