@@ -1,18 +1,26 @@
 //! The http port: is this node well, and its metrics. Read-only and without secrets, as it asks nobody who is
 //! asking.
 
+mod limits;
+
 use crate::health::{Standing, warnings};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use limits::LimitedListener;
 use metrics_exporter_prometheus::PrometheusHandle;
 use quorate_reconfig_agent::agent::Disks;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+const MAX_CONNECTIONS: usize = 128;
+/// How long a connection may stay open without completing a request.
+const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
 /// What the port tells of. It answers from the first moment of the daemon's start.
 #[derive(Clone)]
@@ -29,6 +37,7 @@ pub async fn serve(listener: TcpListener, health: Health, stop: CancellationToke
         .route("/healthz", get(healthz))
         .route("/metrics", get(metrics))
         .with_state(health);
+    let listener = LimitedListener::new(listener, MAX_CONNECTIONS, IDLE_LIMIT);
     if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await {
         tracing::warn!(%error, "the http port ended");
     }
