@@ -3,6 +3,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 use clap::{Parser, Subcommand};
+use quorate_node::exclusive::ExclusiveUse;
 use quorate_node::{app, config, demo, telemetry};
 use rustix::process::{Resource, Rlimit};
 use std::path::PathBuf;
@@ -40,7 +41,8 @@ fn main() -> ExitCode {
     allow_descriptors();
     let outcome = match cli.command {
         Command::Node { config } => match config::Config::load(&config) {
-            Ok(config) => on(tokio::runtime::Builder::new_multi_thread(), app::run(config)),
+            Ok(config) => ExclusiveUse::acquire(&config)
+                .and_then(|_held| on(tokio::runtime::Builder::new_multi_thread(), app::run(config))),
             Err(error) => return fail(&error.into(), BAD_CONFIG),
         },
         // One thread: the nodes' death signal belongs to the thread that started them, and this one lives longest.

@@ -32,6 +32,7 @@ mod released;
 mod resume;
 mod rewind;
 mod savepoints;
+mod second_daemon;
 mod session_state;
 mod strict;
 mod switchover;
