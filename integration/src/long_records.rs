@@ -5,7 +5,10 @@ use crate::Endpoint;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-const RECORD: &str = "SELECT pg_logical_emit_message(false, 'test', repeat('x', 3500000))";
+/// Such a message waits for no replica, so it is written only while no slot is more than 16 MiB behind. Otherwise the
+/// backlog grows without bound on a busy machine, and every commit queues behind it.
+const RECORD: &str = "SELECT pg_logical_emit_message(false, 'test', repeat('x', 3500000)) \
+    WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE pg_current_wal_insert_lsn() - restart_lsn > 16777216)";
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Writes until it is dropped.

@@ -6,7 +6,7 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::Plan;
 use quorate_integration::long_records::LongRecords;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, logs, nemesis, with_cluster,
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, logs, nemesis, wait, with_cluster,
 };
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use std::time::Duration;
 const MAX_ROUNDS: usize = 20;
 /// So many have to have left a standby with a part of one.
 const TORN: usize = 1;
-const GAP_LIMIT: Duration = Duration::from_secs(15);
+/// This much log shows that the load is running.
+const WARM_BYTES: u64 = 8 << 20;
 /// What the agent says of such a log.
 const TAKEN_OFF: &str = "the log ends inside a record that the history does not hold";
 /// What PostgreSQL says when it has streamed from behind a hole, and comes to it.
@@ -25,15 +26,20 @@ fn a_record_that_was_cut_between_segments_stops_nobody() {
     with_cluster(Options::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let ledger = Ledger::begin(Plan::over(&ports, 4)).await?;
-        let writer = LongRecords::begin(ports[0].clone());
         let mut rounds = 0;
         while told(cluster, TAKEN_OFF) < TORN {
             rounds += 1;
             ensure!(rounds <= MAX_ROUNDS, "no kill left a torn log");
-            let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-            ledger.progress(50, GAP_LIMIT).await?;
+            // The load rests between rounds, so that the killed copy can catch up.
+            let start = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.flushed()?;
+            let _writer = LongRecords::begin(ports[0].clone());
+            let before = wait::until("long records in the log", HEAL_LIMIT, async || {
+                let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+                Ok(if view.primary()?.flushed()?.since(start) > WARM_BYTES { Ok(view) } else { Err(view) })
+            })
+            .await?;
             let harm = nemesis::kill_postmaster(before.primary()?)?;
-            ledger.progress(50, GAP_LIMIT).await?;
+            ledger.progress(50, HEAL_LIMIT).await?;
             let gap = Duration::from_micros(ledger.now() - ledger.at(harm.at));
             ensure!(told(cluster, PANIC) == 0, "a standby streamed from behind a hole in its log");
             eprintln!(
@@ -41,7 +47,6 @@ fn a_record_that_was_cut_between_segments_stops_nobody() {
                 told(cluster, TAKEN_OFF)
             );
         }
-        drop(writer);
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
         verdict.kept()?;
