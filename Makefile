@@ -18,6 +18,8 @@ N ?=
 PATRONI_N ?=
 T ?=
 SEED ?=
+# make faults MINUTES=60
+MINUTES ?=
 # make model BOUND=medium
 BOUND ?= small
 # make sim SEEDS=100 FROM=1
@@ -68,10 +70,10 @@ lint: ## formatting and clippy, warnings are errors
 	$(CARGO) fmt --check --manifest-path proxy/fuzz/Cargo.toml
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 
-faults: ## N random faults against a real cluster, with a ledger of what clients were told (N=20 SEED=7 ARGS=--long-records)
+faults: ## N random faults against a real cluster, with a ledger of what clients were told (N=20 or MINUTES=60, SEED=7 ARGS=--long-records)
 	@scripts/setup --no-python
 	$(CARGO) build --workspace --bins
-	$(CARGO_TARGET_DIR)/debug/faults $(if $(N),--count $(N)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+	$(CARGO_TARGET_DIR)/debug/faults $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 sessions: ## SEEDS programs of random sessions, through Quorate and on plain PostgreSQL (SEEDS=100 FROM=1 ARGS='--mode session')
 	@scripts/setup --no-python

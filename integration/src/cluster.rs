@@ -382,6 +382,12 @@ impl Cluster {
 
     /// Starts a node again whose process is gone.
     pub async fn start_node(&mut self, name: &str) -> anyhow::Result<()> {
+        self.launch_node(name)?;
+        self.until_alive(name).await
+    }
+
+    /// As [`Cluster::start_node`], without waiting for the node.
+    pub fn launch_node(&mut self, name: &str) -> anyhow::Result<()> {
         self.starts += 1;
         let log = self.directory.join(format!("{name}-{}.out", self.starts));
         let node = self.node(name)?.clone();
@@ -403,8 +409,13 @@ impl Cluster {
                 known.pid = pid;
             }
         }
-        let others = self.others(name);
-        wait::until(&format!("{name} alive again"), Duration::from_secs(30), async || {
+        Ok(())
+    }
+
+    /// Waits until the node answers and the others see it.
+    pub async fn until_alive(&self, name: &str) -> anyhow::Result<()> {
+        let (node, others) = (self.node(name)?, self.others(name));
+        wait::until(&format!("{name} alive again"), START_LIMIT, async || {
             let rows = Admin::open(&others).await?.nodes().await?;
             let state = rows.into_iter().find(|r| r.node == name).map(|r| r.state);
             let answers = Admin::endpoint(node.admin).connect().await.is_ok();

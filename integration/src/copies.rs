@@ -54,6 +54,11 @@ pub async fn ask(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Res
     Ok(answer)
 }
 
+/// Whether [`ask`] failed because the instance accepts no connections yet.
+pub fn refuses_sql(error: &anyhow::Error) -> bool {
+    error.downcast_ref().and_then(crate::sql::sqlstate) == Some("57P03")
+}
+
 /// Has a primary carry out what its tenant may not.
 pub async fn order(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Result<()> {
     let (client, driver) = superuser(replica, database).await?;

@@ -2,6 +2,7 @@
 
 use crate::admin::ReplicaRow;
 use crate::cluster::Cluster;
+use crate::faults::FaultMissed;
 use crate::process::{self, Process};
 use anyhow::{Context, ensure};
 use std::path::Path;
@@ -19,7 +20,7 @@ pub struct Harm {
 
 /// `kill -9` of a replica's postmaster.
 pub fn kill_postmaster(replica: &ReplicaRow) -> anyhow::Result<Harm> {
-    let victims = vec![postmaster(replica)?];
+    let victims = vec![postmaster(replica).context(FaultMissed)?];
     let at = Instant::now();
     process::kill(&victims)?;
     Ok(Harm { at, victims })
@@ -29,7 +30,7 @@ pub fn kill_postmaster(replica: &ReplicaRow) -> anyhow::Result<Harm> {
 pub fn lose_disk(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     let directory = Path::new(&replica.data_directory).parent().context("a replica's directory")?;
     let aside = directory.with_extension("lost");
-    let mut victims = vec![postmaster(replica)?];
+    let mut victims = vec![postmaster(replica).context(FaultMissed)?];
     let at = Instant::now();
     // At once for whoever looks by its name; the files go afterwards.
     std::fs::rename(directory, &aside).with_context(|| directory.display().to_string())?;
@@ -131,7 +132,7 @@ pub fn stop_instances<'a>(replicas: impl IntoIterator<Item = &'a ReplicaRow>) ->
 
 /// SIGSTOP to a postmaster alone: its sessions go on, and nobody gets a new one.
 pub fn stop_postmaster(replica: &ReplicaRow) -> anyhow::Result<Harm> {
-    let victim = postmaster(replica)?;
+    let victim = postmaster(replica).context(FaultMissed)?;
     stop_one(victim)
 }
 
@@ -139,7 +140,9 @@ pub fn stop_postmaster(replica: &ReplicaRow) -> anyhow::Result<Harm> {
 pub fn stop_walreceiver(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     let directory = std::fs::canonicalize(&replica.data_directory)?;
     let receiver = process::of_instance(&directory).into_iter().find(|p| p.command.contains("walreceiver"));
-    stop_one(receiver.with_context(|| format!("{} has no walreceiver", replica.replica))?)
+    stop_one(
+        receiver.with_context(|| format!("{} has no walreceiver", replica.replica)).context(FaultMissed)?,
+    )
 }
 
 /// SIGKILL to the first process of this program that names `directory`, as soon as it is there, within `limit`. Blocks.

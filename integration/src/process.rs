@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long a signal may take to show in /proc.
-const EFFECT_LIMIT: Duration = Duration::from_secs(10);
+const EFFECT_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {

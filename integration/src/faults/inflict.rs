@@ -1,23 +1,15 @@
 //! How each kind of fault is done, verified and undone.
 
-use super::{Fault, Kind};
+use super::{Fault, FaultMissed, Kind, PATIENCE, all_nodes};
 use crate::admin::{DatabaseView, ReplicaRow};
 use crate::cluster::Cluster;
 use crate::disks::Full;
 use crate::links::{Cut, Links, Way};
 use crate::nemesis::{self, Pause};
 use crate::{Admin, DEMO_DATABASE, wait};
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use std::fmt;
 use std::time::Duration;
-
-const SWITCH_LIMIT: Duration = Duration::from_secs(30);
-const MOVE_LIMIT: Duration = Duration::from_secs(60);
-/// For a secondary that has just been joined to follow closely enough for a switchover.
-const READY_LIMIT: Duration = Duration::from_secs(10);
-
-/// For an emptied node, or another in its place, to vote about the map: after `replace_after`, and one change at a time.
-const VOTERS_LIMIT: Duration = Duration::from_secs(60);
 
 /// What was done, in words.
 pub struct Done {
@@ -51,7 +43,7 @@ pub async fn inflict(cluster: &mut Cluster, fault: &Fault, view: &DatabaseView) 
             nemesis::kill_postmaster(&primary)?;
             Ok(ended(format!("killed the postmaster of {}", name(&primary))))
         }
-        Kind::KillSecondaryPostmaster => {
+        Kind::KillSecondaryPostmaster | Kind::Savepoints => {
             nemesis::kill_postmaster(secondary)?;
             Ok(done(format!("killed the postmaster of {}", name(secondary))))
         }
@@ -104,7 +96,7 @@ pub async fn inflict(cluster: &mut Cluster, fault: &Fault, view: &DatabaseView) 
         Kind::SwitchoverWithoutCoordinator => {
             let leader = leader(cluster).await?;
             let admin = Admin::open(&cluster.others(&leader)).await?;
-            admin.rows(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}")).await?;
+            admin.rows(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}")).await.context(FaultMissed)?;
             tokio::time::sleep(fault.delay).await;
             let lost = lose(cluster, &leader, fault.hold).await?;
             Ok(done(format!("ordered a switchover; {:?} later {lost}", fault.delay)))
@@ -112,6 +104,9 @@ pub async fn inflict(cluster: &mut Cluster, fault: &Fault, view: &DatabaseView) 
         Kind::TwoAtOnce => two_at_once(cluster, fault, view, &primary, &secondaries).await,
         Kind::LoseVoterDisk => lose_voter_disk(cluster, fault).await,
         Kind::FillDisk => fill_disk(cluster, fault).await,
+        Kind::ChangeSettings => all_nodes::change_settings(cluster, view, fault.pick).await.map(ended),
+        Kind::RollingRestart => all_nodes::rolling_restart(cluster, fault.pick).await.map(ended),
+        Kind::PowerCut => all_nodes::power_cut(cluster, fault.pick, fault.hold).await.map(ended),
     }
 }
 
@@ -161,7 +156,7 @@ fn name(replica: &ReplicaRow) -> String {
 
 /// The node that leads the partition map, whose coordinator carries everything out.
 async fn leader(cluster: &Cluster) -> anyhow::Result<String> {
-    wait::until("a leader of the map", READY_LIMIT, async || {
+    wait::until("a leader of the map", PATIENCE, async || {
         let nodes = cluster.admin().await?.nodes().await?;
         let leader = nodes.iter().find(|n| n.raft == "leader").map(|n| n.node.clone());
         Ok(leader.ok_or(nodes))
@@ -186,27 +181,31 @@ async fn lose(cluster: &mut Cluster, node: &str, hold: Duration) -> anyhow::Resu
 
 /// What people do with a broken disk: an empty one in its place, and the same configuration.
 async fn lose_voter_disk(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Done> {
-    let rows = cluster.admin().await?.nodes().await?;
-    let voters: Vec<_> = rows.iter().filter(|n| matches!(n.raft.as_str(), "leader" | "follower")).collect();
-    ensure!(voters.len() >= 3, "too few vote: {rows:?}");
-    let node = voters[fault.pick % voters.len()].node.clone();
+    let nodes = voters(cluster).await?;
+    let node = nodes[fault.pick % nodes.len()].clone();
     let harm = nemesis::kill_node(cluster, &node)?;
     nemesis::empty(&cluster.node(&node)?.data_dir)?;
     tokio::time::sleep(fault.hold).await;
     cluster.start_node(&node).await?;
-    wait::until("three voters of the map", VOTERS_LIMIT, async || {
-        let rows = cluster.admin().await?.nodes().await?;
-        let votes = rows.iter().filter(|n| matches!(n.raft.as_str(), "leader" | "follower")).count();
-        Ok(if votes >= 3 { Ok(()) } else { Err(rows) })
-    })
-    .await?;
+    voters(cluster).await?;
     Ok(done(format!("killed {node} ({} processes) and emptied its disk", harm.victims.len())))
+}
+
+/// The nodes that vote about the map, once there are three.
+async fn voters(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+    wait::until("three voters of the map", PATIENCE, async || {
+        let rows = cluster.admin().await?.nodes().await?;
+        let voters = rows.iter().filter(|n| matches!(n.raft.as_str(), "leader" | "follower"));
+        let names: Vec<String> = voters.map(|n| n.node.clone()).collect();
+        Ok(if names.len() >= 3 { Ok(names) } else { Err(rows) })
+    })
+    .await
 }
 
 async fn fill_disk(cluster: &Cluster, fault: &Fault) -> anyhow::Result<Done> {
     ensure!(cluster.has_disks(), "the cluster was started without disks");
     let node = &cluster.nodes()[fault.pick % cluster.nodes().len()];
-    let full = Full::fill(&node.data_dir)?;
+    let full = Full::fill(&node.data_dir).context(FaultMissed)?;
     tokio::time::sleep(fault.hold).await;
     drop(full);
     Ok(done(format!("filled the disk of {} for {:?}", node.name, fault.hold)))
@@ -216,7 +215,10 @@ async fn pause(cluster: &Cluster, node: &str, fault: &Fault) -> anyhow::Result<D
     let pause = if fault.pick.is_multiple_of(2) { Pause::Daemon } else { Pause::Whole };
     let harm = nemesis::pause_node(cluster, node, pause)?;
     tokio::time::sleep(fault.hold).await;
-    ensure!(harm.broken().is_empty(), "the pause did not hold: {:?}", harm.broken());
+    ensure!(
+        harm.broken().is_empty(),
+        anyhow!("the pause did not hold: {:?}", harm.broken()).context(FaultMissed)
+    );
     harm.undo()?;
     Ok(done(format!("paused {node} ({pause:?}) for {:?}", fault.hold)))
 }
@@ -243,7 +245,7 @@ async fn cut(cluster: &Cluster, ways: &[Way], hold: Duration) -> anyhow::Result<
     let links = links(cluster)?;
     let cut = Cut::begin(links, ways)?;
     tokio::time::sleep(hold).await;
-    cut.end(links)?;
+    cut.end(links).context(FaultMissed)?;
     let names: Vec<String> = ways.iter().map(|(from, to)| format!("{from}->{to}")).collect();
     Ok(done(format!("cut {} for {hold:?}", names.join(", "))))
 }
@@ -256,17 +258,18 @@ fn reign(epoch: &str) -> anyhow::Result<u64> {
 async fn switch(cluster: &Cluster, before: &DatabaseView) -> anyhow::Result<Done> {
     let primary = before.primary()?;
     // A secondary that came back a moment ago is no target yet, and the order says so.
-    wait::until("a switchover", READY_LIMIT, async || {
+    wait::until("a switchover", PATIENCE, async || {
         let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
-        let told = cluster.admin().await?.carry_out(&order, SWITCH_LIMIT).await;
+        let told = cluster.admin().await?.carry_out(&order, PATIENCE).await;
         match told {
             Err(error) if format!("{error:#}").contains("does not follow") => Ok(Err(format!("{error:#}"))),
             told => Ok(Ok(told)),
         }
     })
-    .await??;
+    .await?
+    .context(FaultMissed)?;
     // On a busy machine the next failover may have begun already, and end where this began.
-    let view = wait::until("a primary", READY_LIMIT, async || {
+    let view = wait::until("a primary", PATIENCE, async || {
         let view = cluster.admin().await?.database(DEMO_DATABASE).await?;
         Ok(if view.primary().is_ok() { Ok(view) } else { Err(view) })
     })
@@ -279,7 +282,7 @@ async fn switch(cluster: &Cluster, before: &DatabaseView) -> anyhow::Result<Done
 async fn relocate(cluster: &Cluster, view: &DatabaseView, from: &ReplicaRow) -> anyhow::Result<Done> {
     let to = spare(cluster, view)?;
     let order = format!("MOVE REPLICA {DEMO_DATABASE} FROM {} TO {to}", from.node);
-    cluster.admin().await?.carry_out(&order, MOVE_LIMIT).await?;
+    cluster.admin().await?.carry_out(&order, PATIENCE).await.context(FaultMissed)?;
     let now = cluster.admin().await?.database(DEMO_DATABASE).await?;
     ensure!(
         now.replicas.iter().any(|r| r.node == to) && now.replicas.iter().all(|r| r.replica != from.replica),

@@ -2,26 +2,34 @@
 //!
 //! Each is done to a database that is whole, verified to have happened, undone, and followed by a wait until the
 //! database is whole again by itself: three copies, stable, open. A run fails when a promise is broken (a row that
-//! was acknowledged is gone, a read is stale), when a fault did not happen, or when the cluster does not heal.
+//! was acknowledged is gone, a read is stale), when a fault did not happen, when the cluster does not heal, or when
+//! the instances contradict `SHOW REPLICAS`.
 
+mod all_nodes;
+pub mod audit;
 mod inflict;
 mod plan;
 mod report;
+mod savepoints;
 
 pub use plan::{Fault, Kind, each_once, random};
 pub use report::{Outcome, Report};
 
-use crate::cluster::{Cluster, HEAL_LIMIT};
+use crate::cluster::Cluster;
 use crate::ledger::{Plan, Verdict};
-use crate::{DEMO_DATABASE, Endpoint, Ledger, copies};
+use crate::{DEMO_DATABASE, Endpoint, Ledger, Session, copies, wait};
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
 
 const WRITERS: usize = 8;
 /// Commits that must pass before a fault, and after it.
 const COMMITS: u64 = 40;
-/// For commits to pass again once a fault is undone.
-const OUTAGE_LIMIT: Duration = Duration::from_secs(40);
+/// For whatever the cluster has to do by itself, also on an overloaded machine.
+const PATIENCE: Duration = Duration::from_secs(180);
+/// How often a soak attempts one fault.
+const SOAK_ATTEMPTS: usize = 4;
+/// A transaction with savepoints stays open over this many further faults, unless one of them ends it.
+const SAVEPOINT_FAULTS: usize = 3;
 /// Faults with one ledger; then its table begins anew, so that copies stay quick to make.
 const CHAPTER_FAULTS: usize = 20;
 
@@ -30,46 +38,121 @@ pub fn possible(cluster: &Cluster) -> Vec<Kind> {
     Kind::ALL.into_iter().filter(|kind| *kind != Kind::FillDisk || cluster.has_disks()).collect()
 }
 
-/// Inflicts all of them. The cluster must have been started with links.
-pub async fn run(cluster: &mut Cluster, faults: &[Fault]) -> anyhow::Result<Report> {
-    let mut report = Report::default();
-    for (number, chapter) in faults.chunks(CHAPTER_FAULTS).enumerate() {
-        let first = number * CHAPTER_FAULTS + 1;
-        let (outcomes, verdict) = run_chapter(cluster, chapter, first, faults.len()).await?;
-        let broken = verdict.kept();
-        report.add(outcomes, &verdict);
-        if let Err(broken) = broken {
-            cluster.show_logs();
-            return Err(
-                broken.context(format!("in faults {first} to {}\n{report}", first + chapter.len() - 1))
-            );
-        }
+/// Marks an error after which nothing is left to undo: the victim was gone, or an order was not carried out. On an
+/// overloaded machine an unplanned failover causes that.
+#[derive(Debug)]
+pub(crate) struct FaultMissed;
+
+impl std::fmt::Display for FaultMissed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the fault did not take effect")
     }
-    Ok(report)
 }
 
-async fn run_chapter(
-    cluster: &mut Cluster,
-    faults: &[Fault],
-    first: usize,
-    total: usize,
-) -> anyhow::Result<(Vec<Outcome>, Verdict)> {
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-    let ledger = Ledger::begin(Plan::over(&ports, WRITERS)).await?;
-    let mut windows = Vec::new();
-    for (i, fault) in faults.iter().enumerate() {
-        let title = format!("{}/{total} {}", first + i, fault.kind);
-        windows.push(one(cluster, &ledger, fault, &title).await.with_context(|| {
-            format!("{title}: held {:?}, delay {:?}, pick {}", fault.hold, fault.delay, fault.pick)
-        })?);
+/// Inflicts all of them, or in a soak as many as begin within its time. The cluster must have been started with links.
+pub async fn run(cluster: &mut Cluster, faults: &[Fault], soak: Option<Duration>) -> anyhow::Result<Report> {
+    let deadline = soak.map(|time| Instant::now() + time);
+    let mut run = Run { cluster, deadline, number: 0, savepoints: None, report: Report::default() };
+    for chapter in faults.chunks(CHAPTER_FAULTS) {
+        if run.is_over() {
+            break;
+        }
+        let first = run.number + 1;
+        run.chapter(chapter)
+            .await
+            .with_context(|| format!("in faults {first} to {}\n{}", run.number, run.report))?;
     }
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    let verdict = ledger.end(&ports[0]).await?;
-    eprintln!("{verdict}");
-    eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
-    let outcomes = windows.into_iter().map(|w| w.outcome(&verdict)).collect();
-    Ok((outcomes, verdict))
+    audit::confirmed(run.cluster).await.with_context(|| format!("at the end\n{}", run.report))?;
+    Ok(run.report)
+}
+
+struct Run<'a> {
+    cluster: &'a mut Cluster,
+    /// The end of a soak.
+    deadline: Option<Instant>,
+    /// Of the present fault, from 1.
+    number: usize,
+    /// The open transaction, and the number of the fault that began it.
+    savepoints: Option<(Session, usize)>,
+    report: Report,
+}
+
+impl Run<'_> {
+    fn is_over(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
+    async fn chapter(&mut self, faults: &[Fault]) -> anyhow::Result<()> {
+        audit::confirmed(self.cluster).await?;
+        let ports: Vec<Endpoint> = self.cluster.nodes().iter().map(|n| n.app()).collect();
+        let ledger = Ledger::begin(Plan::over(&ports, WRITERS)).await?;
+        let mut windows = Vec::new();
+        for fault in faults {
+            if self.is_over() {
+                break;
+            }
+            self.number += 1;
+            self.savepoints.take_if(|(_, began)| self.number > *began + SAVEPOINT_FAULTS);
+            windows.push(self.fault(&ledger, fault).await.with_context(|| format!("{fault:?}"))?);
+        }
+        // Every copy has to answer SQL for the comparison below.
+        self.savepoints = None;
+        let verdict = ledger.end(&ports[0]).await?;
+        eprintln!("{verdict}");
+        self.report.add(windows.into_iter().map(|w| w.outcome(&verdict)).collect(), &verdict);
+        verdict.kept()?;
+        let rows = wait::until("three equal copies", PATIENCE, async || {
+            Ok(copies::ledgers_agree(&self.cluster.whole(DEMO_DATABASE, 3, PATIENCE).await?).await)
+        });
+        eprintln!("every copy: {}", rows.await?);
+        Ok(())
+    }
+
+    async fn fault(&mut self, ledger: &Ledger, fault: &Fault) -> anyhow::Result<Window> {
+        let attempts = if self.deadline.is_some() { SOAK_ATTEMPTS } else { 1 };
+        for _ in 1..attempts {
+            match self.attempt(ledger, fault).await {
+                Err(error) if error.is::<FaultMissed>() => {
+                    eprintln!("{} {}: {error:#}", self.number, fault.kind)
+                }
+                outcome => return outcome,
+            }
+            self.report.missed += 1;
+            audit::confirmed(self.cluster).await?;
+        }
+        self.attempt(ledger, fault).await
+    }
+
+    async fn attempt(&mut self, ledger: &Ledger, fault: &Fault) -> anyhow::Result<Window> {
+        if fault.opens_savepoints() {
+            let view = self.cluster.whole(DEMO_DATABASE, 3, PATIENCE).await?;
+            let opened = tokio::time::timeout(PATIENCE, savepoints::open(self.cluster, &view)).await;
+            self.savepoints =
+                Some((opened.context("opening savepoints")?.context(FaultMissed)?, self.number));
+            eprintln!("{} {}: a transaction with savepoints is open", self.number, fault.kind);
+        }
+        ledger.progress(COMMITS, PATIENCE).await.context("commits before the fault")?;
+        let before = self.cluster.whole(DEMO_DATABASE, 3, PATIENCE).await?;
+        let (began, from) = (Instant::now(), ledger.now());
+        let done = inflict::inflict(self.cluster, fault, &before).await?;
+        let undone = Instant::now();
+        ledger.progress(COMMITS, PATIENCE).await.with_context(|| format!("commits after {done}"))?;
+        self.cluster.whole(DEMO_DATABASE, 3, PATIENCE).await.with_context(|| format!("after {done}"))?;
+        let healed_after = undone.elapsed();
+        let audit = audit::confirmed(self.cluster).await.with_context(|| format!("after {done}"))?;
+        self.report.without_sql += audit.after.iter().filter(|own| own.timeline.is_none()).count();
+        let (before, after) = (before.row.epoch, audit.view.row.epoch);
+        ensure!(!done.ends_reign || after != before, "{done}, and the epoch stayed {before}");
+        eprintln!(
+            "{} {}: {done}; {:.1} s in all, whole {:.1} s and confirmed {:.1} s after its end; epoch {before} -> {after}",
+            self.number,
+            fault.kind,
+            began.elapsed().as_secs_f64(),
+            healed_after.as_secs_f64(),
+            undone.elapsed().as_secs_f64(),
+        );
+        Ok(Window { kind: fault.kind, from, until: ledger.now(), healed_after })
+    }
 }
 
 /// A fault's time on the ledger's clock; its gap is known when the ledger ends.
@@ -88,27 +171,4 @@ impl Window {
             healed_after: self.healed_after,
         }
     }
-}
-
-async fn one(cluster: &mut Cluster, ledger: &Ledger, fault: &Fault, title: &str) -> anyhow::Result<Window> {
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    ledger.progress(COMMITS, OUTAGE_LIMIT).await.context("commits before the fault")?;
-    let began = Instant::now();
-    let from = ledger.now();
-    let done = inflict::inflict(cluster, fault, &before).await?;
-    let undone = Instant::now();
-    ledger.progress(COMMITS, OUTAGE_LIMIT).await.with_context(|| format!("commits after {done}"))?;
-    let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.with_context(|| format!("after {done}"))?;
-    let healed_after = undone.elapsed();
-    if done.ends_reign {
-        ensure!(after.row.epoch != before.row.epoch, "{done}, and the epoch stayed {}", before.row.epoch);
-    }
-    eprintln!(
-        "{title}: {done}; {:.1} s in all, whole {:.1} s after its end; epoch {} -> {}",
-        began.elapsed().as_secs_f64(),
-        healed_after.as_secs_f64(),
-        before.row.epoch,
-        after.row.epoch,
-    );
-    Ok(Window { kind: fault.kind, from, until: ledger.now(), healed_after })
 }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// What is done. None of them takes more than a minority of the nodes, or of a database's copies for good.
+/// What is done. Only a power cut takes more than a minority of the nodes; none takes most of the copies for good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     KillPrimaryPostmaster,
@@ -32,10 +32,15 @@ pub enum Kind {
     /// The disk of a node that votes about the partition map is replaced by an empty one.
     LoseVoterDisk,
     FillDisk,
+    /// A secondary restarts during a transaction with a thousand savepoints, which stays open over the next faults.
+    Savepoints,
+    ChangeSettings,
+    RollingRestart,
+    PowerCut,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 21] = [
+    pub const ALL: [Kind; 25] = [
         Kind::KillPrimaryPostmaster,
         Kind::KillSecondaryPostmaster,
         Kind::KillPrimaryNode,
@@ -57,7 +62,16 @@ impl Kind {
         Kind::TwoAtOnce,
         Kind::LoseVoterDisk,
         Kind::FillDisk,
+        Kind::Savepoints,
+        Kind::ChangeSettings,
+        Kind::RollingRestart,
+        Kind::PowerCut,
     ];
+
+    /// Whether it takes too long for the single pass of every test run.
+    pub fn is_slow(self) -> bool {
+        matches!(self, Kind::Savepoints | Kind::ChangeSettings | Kind::RollingRestart | Kind::PowerCut)
+    }
 
     pub fn name(self) -> &'static str {
         match self {
@@ -82,6 +96,10 @@ impl Kind {
             Kind::TwoAtOnce => "two-at-once",
             Kind::LoseVoterDisk => "lose-voter-disk",
             Kind::FillDisk => "fill-disk",
+            Kind::Savepoints => "savepoints",
+            Kind::ChangeSettings => "change-settings",
+            Kind::RollingRestart => "rolling-restart",
+            Kind::PowerCut => "power-cut",
         }
     }
 }
@@ -112,6 +130,13 @@ pub struct Fault {
     pub delay: Duration,
     /// Which of several possible victims, taken modulo their number.
     pub pick: usize,
+}
+
+impl Fault {
+    /// Whether a transaction with many savepoints is opened first.
+    pub fn opens_savepoints(&self) -> bool {
+        self.kind == Kind::Savepoints || self.kind.is_slow() && self.pick.is_multiple_of(2)
+    }
 }
 
 const SHORTEST_HOLD: f64 = 0.2;

@@ -26,6 +26,10 @@ pub struct Report {
     pub unknown: usize,
     pub failed: usize,
     pub reads: u64,
+    /// Attempts that did not take effect and were repeated.
+    pub missed: usize,
+    /// How often an audit met a standby that streamed while it refused SQL.
+    pub without_sql: usize,
     by_kind: BTreeMap<Kind, (Distribution, Distribution)>,
 }
 
@@ -66,6 +70,7 @@ impl fmt::Display for Report {
             ]);
         }
         writeln!(f, "{table}")?;
+        writeln!(f, "attempts repeated {}, standbys audited without SQL {}", self.missed, self.without_sql)?;
         write!(
             f,
             "faults {}, acknowledged {}, lost {}, stale {} of {} reads, failed {}, unknown {}",

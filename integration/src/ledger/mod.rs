@@ -16,6 +16,7 @@ pub use record::{Attempt, ClientRecord, Outcome, ReaderRecord};
 pub use shared::Shared;
 pub use writer::{ANSWER_LIMIT, Style};
 
+use crate::cluster::HEAL_LIMIT;
 use crate::gaps::Micros;
 use crate::sql::Endpoint;
 use crate::wait;
@@ -72,9 +73,10 @@ impl Ledger {
     /// Makes the table and starts everybody; back when commits pass.
     pub async fn begin(plan: Plan) -> anyhow::Result<Ledger> {
         let first = plan.writers.first().context("a ledger needs a writer")?;
-        let session = first.session().await?;
-        session.run("DROP TABLE IF EXISTS ledger").await?;
-        session.run("CREATE TABLE ledger (client int, seq bigint, PRIMARY KEY (client, seq))").await?;
+        let create = "DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (client int, seq bigint, PRIMARY KEY (client, seq))";
+        // An overloaded machine can cause a failover at any time, also here and in the final read.
+        wait::until("an empty ledger", HEAL_LIMIT, async || Ok(first.session().await?.run(create).await))
+            .await?;
         let shared = Arc::new(Shared::new(plan.writers.len()));
         let mut ledger = Ledger { shared: shared.clone(), writers: Vec::new(), readers: Vec::new() };
         for (client, (endpoint, style)) in plan.writers.iter().zip(plan.styles.iter().cycle()).enumerate() {
@@ -91,7 +93,7 @@ impl Ledger {
             let reader = Reader { endpoint: endpoint.clone(), pace: plan.pace, shared: shared.clone() };
             ledger.readers.push(tokio::spawn(reader.run()));
         }
-        ledger.progress(WARM, Duration::from_secs(20)).await.context("the ledger did not get going")?;
+        ledger.progress(WARM, HEAL_LIMIT).await.context("the ledger did not get going")?;
         Ok(ledger)
     }
 
@@ -126,7 +128,7 @@ impl Ledger {
         for reader in self.readers {
             readers.push(reader.await.context("a reader panicked")?);
         }
-        let present = present(port).await?;
+        let present = wait::until("the ledger's rows", HEAL_LIMIT, async || Ok(present(port).await)).await?;
         Ok(check::check(&clients, &readers, &present, ended))
     }
 }

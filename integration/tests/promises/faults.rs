@@ -1,7 +1,8 @@
 //! Promise: whatever single fault strikes, and pairs of them that leave a quorum, no acknowledged commit is lost, no
-//! read is stale, and the database is whole again by itself. One pass over every kind of fault; `make faults` goes on
-//! at random.
+//! read is stale, and the database is whole again by itself. One pass over every quick kind of fault; `make faults`
+//! goes on at random, with the slow ones too.
 
+use quorate_integration::faults::audit::{self, ReplicaAudit};
 use quorate_integration::{Options, faults, with_cluster};
 
 #[test]
@@ -9,9 +10,27 @@ fn every_kind_of_fault_heals_and_loses_nothing() {
     let seed = std::env::var("SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(rand::random);
     eprintln!("SEED={seed}");
     with_cluster(Options { links: true, disks: true, ..Options::default() }, async |cluster| {
-        let kinds = faults::possible(cluster);
-        let report = faults::run(cluster, &faults::each_once(seed, &kinds)).await?;
+        let mut kinds = faults::possible(cluster);
+        kinds.retain(|kind| !kind.is_slow());
+        let report = faults::run(cluster, &faults::each_once(seed, &kinds), None).await?;
         eprintln!("{report}");
+        planted_errors_are_caught(&audit::confirmed(cluster).await?);
         Ok(())
     });
+}
+
+fn planted_errors_are_caught(real: &ReplicaAudit) {
+    let standby = real.after.iter().position(|own| !own.is_primary).unwrap();
+    let caught = |what: &str, plant: &dyn Fn(&mut ReplicaAudit)| {
+        let mut audit = real.clone();
+        plant(&mut audit);
+        let error = audit.check().unwrap_err().to_string();
+        assert!(error.starts_with(what), "{what}: {error}");
+    };
+    caught("pid", &|a| a.view.replicas[standby].pid = Some(1));
+    caught("role", &|a| a.view.replicas[standby].role = "primary".into());
+    caught("position", &|a| a.view.replicas[standby].flush_lsn = "0/1".into());
+    caught("position", &|a| a.view.replicas[standby].flush_lsn = "FFFF/0".into());
+    caught("streaming", &|a| a.after[standby].streams = false);
+    caught("timeline", &|a| a.after[standby].timeline = Some(0));
 }

@@ -1,11 +1,15 @@
 //! `faults`: N random faults against a real cluster under load, with the ledger. Ends with 1 when an acknowledged
-//! commit was lost, a read was stale, a fault did not happen, or the cluster did not heal.
+//! commit was lost, a read was stale, a fault did not happen, the cluster did not heal, or SHOW REPLICAS was wrong.
 
 use anyhow::Context;
 use clap::Parser;
 use quorate_integration::faults::{self, Kind};
 use quorate_integration::long_records::LongRecords;
 use quorate_integration::{Cluster, Options};
+use std::time::Duration;
+
+/// More faults than fit into a minute.
+const PLANNED_PER_MINUTE: usize = 600;
 
 #[derive(Debug, Parser)]
 #[command(about = "Random faults against a real cluster, with a ledger of what clients were told")]
@@ -13,6 +17,9 @@ struct Args {
     /// How many.
     #[arg(long, env = "N", default_value_t = 20)]
     count: usize,
+    /// A soak: faults for this long, instead of a number of them.
+    #[arg(long)]
+    minutes: Option<u16>,
     /// Of an earlier run, to have its sequence of faults again.
     #[arg(long, env = "SEED")]
     seed: Option<u64>,
@@ -40,7 +47,9 @@ async fn run(args: Args) -> anyhow::Result<()> {
     eprintln!("cluster ready in {}", cluster.directory().display());
     let port = cluster.nodes().first().map(|node| node.app()).filter(|_| args.long_records);
     let _writes = port.map(LongRecords::begin);
-    match faults::run(&mut cluster, &faults::random(seed, args.count, &kinds)).await {
+    let soak = args.minutes.map(|minutes| Duration::from_secs(60 * u64::from(minutes)));
+    let count = args.minutes.map_or(args.count, |minutes| usize::from(minutes) * PLANNED_PER_MINUTE);
+    match faults::run(&mut cluster, &faults::random(seed, count, &kinds), soak).await {
         Ok(report) => {
             println!("{report}\nseed {seed}");
             cluster.stop().await
