@@ -7,6 +7,7 @@
 pub mod admin;
 pub mod binaries;
 pub mod cluster;
+pub mod cluster_settings;
 pub mod copies;
 pub mod disks;
 pub mod document;

@@ -7,6 +7,7 @@
 //! `HashMap`), because each replica of the map must compute the same bytes.
 
 pub mod allow;
+pub mod capacity;
 pub mod command;
 pub mod configuration;
 pub mod database;
@@ -28,6 +29,7 @@ pub mod server;
 mod transition;
 
 pub use allow::{AllowError, AllowList};
+pub use capacity::{Capacity, CapacityGoal, ClusterSetting};
 pub use command::{Applied, Change, Command, Refusal};
 pub use configuration::Configuration;
 pub use database::{

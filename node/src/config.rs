@@ -1,5 +1,6 @@
 //! The configuration of a node: one TOML file, checked once, all faults reported together.
 
+use quorate_model::ClusterSetting;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -116,8 +117,13 @@ pub struct Limits {
     pub max_logins_per_second_per_server: u32,
     /// Server connections that the clients of databases in transaction mode share, of all databases on this node.
     pub max_pooled_connections: u32,
-    /// Connections of one instance.
-    pub max_connections: u32,
+    /// Connections of one instance. This and the next four belong to the cluster: the largest value in any node's file
+    /// counts until `ALTER CLUSTER` sets one.
+    pub max_connections: Option<u32>,
+    pub max_prepared_transactions: Option<u32>,
+    pub max_wal_senders: Option<u32>,
+    pub max_worker_processes: Option<u32>,
+    pub max_locks_per_transaction: Option<u32>,
     /// Shared buffers of one instance, MiB.
     pub shared_buffers_mib: u32,
     /// Threads that relay sessions; 0 means one for two processors.
@@ -131,10 +137,32 @@ impl Default for Limits {
             max_sessions_per_server: 10_000,
             max_logins_per_second_per_server: 1_000,
             max_pooled_connections: 1_000,
-            max_connections: 120,
+            max_connections: None,
+            max_prepared_transactions: None,
+            max_wal_senders: None,
+            max_worker_processes: None,
+            max_locks_per_transaction: None,
             shared_buffers_mib: 64,
             workers: 0,
         }
+    }
+}
+
+impl Limits {
+    /// The cluster's settings for which this file has a value.
+    pub fn cluster_settings(&self) -> Vec<(ClusterSetting, u32)> {
+        let values = [
+            self.max_connections,
+            self.max_prepared_transactions,
+            self.max_wal_senders,
+            self.max_worker_processes,
+            self.max_locks_per_transaction,
+        ];
+        ClusterSetting::ALL
+            .into_iter()
+            .zip(values)
+            .filter_map(|(setting, value)| Some((setting, value?)))
+            .collect()
     }
 }
 
@@ -205,7 +233,11 @@ impl Config {
             "limits.max_logins_per_second_per_server: must be 1 or more",
         );
         require(l.max_pooled_connections >= 1, "limits.max_pooled_connections: must be 1 or more");
-        require(l.max_connections >= 20, "limits.max_connections: must be 20 or more");
+        for (setting, value) in l.cluster_settings() {
+            let (name, (least, most)) = (setting.name(), setting.range().into_inner());
+            require(value >= least, &format!("limits.{name}: must be {least} or more"));
+            require(value <= most, &format!("limits.{name}: must be {most} or less"));
+        }
         require(l.shared_buffers_mib >= 1, "limits.shared_buffers_mib: must be 1 or more");
         faults
     }

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod admin;
+mod alter_cluster;
 mod commit;
 mod confirm;
 mod coordinator_loss;

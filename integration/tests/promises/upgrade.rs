@@ -5,7 +5,8 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::Plan;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, binaries, copies, executor, wait, with_cluster,
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, binaries, cluster_settings, copies, executor, wait,
+    with_cluster,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,6 +36,12 @@ fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
                 let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
                 cluster.admin().await?.carry_out(&order, executor::OPERATION_LIMIT).await?;
                 ensure!(versions(cluster).await?.len() == 2, "two releases run");
+                let (code, _) =
+                    cluster.admin().await?.refused("ALTER CLUSTER SET max_connections = 200").await?;
+                ensure!(
+                    code == "55000",
+                    "a command that the old release cannot read was refused with {code}"
+                );
             }
         }
         let now = versions(cluster).await?;
@@ -44,6 +51,7 @@ fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
             Ok(row.number::<u32>("postgres")?.ok_or(row))
         })
         .await?;
+        cluster_settings::reach(cluster, "max_connections", 120, "applied").await?;
 
         ledger.progress(100, GAP_LIMIT).await?;
         let verdict = ledger.end(&ports[0]).await?;

@@ -2,6 +2,7 @@
 //! a made-up cluster.
 
 use quorate_model::{Applied, Command, DatabaseId, DiskReport, NodeId, PartitionMap, Refusal, ReplicaReport};
+use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -23,6 +24,8 @@ pub trait AdminContext: Send + Sync + 'static {
     fn own_reports(&self) -> Vec<ReplicaReport>;
     /// What every node that answers within a short deadline says of its disks.
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>>;
+    /// The settings that replicas run with, from every node that answers within a short deadline.
+    async fn capacities(&self) -> CapacityReports;
     /// How many nodes answer, this one among them.
     async fn answering(&self) -> usize;
     fn ring(&self) -> Vec<RingRow>;

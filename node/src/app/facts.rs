@@ -12,7 +12,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// All facts of this node. Collected once, when the daemon starts.
 pub(super) fn collect(plan: &Plan, postgres: &Postgres) -> Facts {
     let mut facts = postgres.facts();
-    facts.insert("file.max_connections".to_owned(), plan.limits.max_connections.to_string());
+    facts.extend(plan.file_settings.iter().map(|(setting, value)| (setting.file_fact(), value.to_string())));
     facts
 }
 

@@ -10,6 +10,7 @@ mod facts;
 mod majors;
 mod operator;
 mod run;
+mod settings;
 mod streams;
 
 pub use bridges::LeaseBridge;
@@ -18,7 +19,7 @@ pub use operator::Operator;
 pub use run::run;
 use streams::Streams;
 
-use quorate_model::{NodeId, NodeRecord};
+use quorate_model::{ClusterSetting, NodeId, NodeRecord};
 use quorate_partition_map::{MapConfig, MapHandle};
 use quorate_proxy::{ClientTls, Gates, Proxy, ProxyConfig};
 use quorate_reconfig_agent::agent::{Agent, Disks, HostConfig, PostgresHost};
@@ -59,6 +60,7 @@ pub struct Plan {
     pub server_lifetime: Duration,
     pub busy_poll: Duration,
     pub limits: Limits,
+    pub file_settings: Vec<(ClusterSetting, u32)>,
     pub max_sessions_node: u32,
     pub max_sessions_server: u32,
     pub logins_per_second: u32,
@@ -142,6 +144,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
     let agent = control::start(ground, stop.clone()).await?;
     facts::register(&map, node, facts, &stop).await;
     tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(map.clone(), node, agent.clone())));
+    settings::start(node, &map, &agent, peers.clone(), &stop);
 
     let admission = Admission::new(plan.max_sessions_node, plan.max_sessions_server);
     let proxy = Proxy::start(

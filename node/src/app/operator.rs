@@ -5,8 +5,11 @@ use futures::future::BoxFuture;
 use quorate_model::{Applied, Command, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::PoolRow;
-use quorate_reconfig_agent::agent::{Agent, Request, ask_disks, ask_reports, collect_reports};
+use quorate_reconfig_agent::agent::{
+    Agent, Request, ask_capacities, ask_disks, ask_reports, collect_reports,
+};
 use quorate_reconfig_agent::coordinator::failpoint;
+use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use quorate_ring::Ring;
 use quorate_transport::{Peers, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +78,10 @@ impl AdminContext for Operator {
 
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>> {
         ask_disks(self.peers.as_ref(), &self.map(), REPORTS_DEADLINE).await
+    }
+
+    async fn capacities(&self) -> CapacityReports {
+        ask_capacities(self.peers.as_ref(), &self.map(), REPORTS_DEADLINE).await
     }
 
     async fn answering(&self) -> usize {

@@ -7,7 +7,7 @@ use crate::health::{self, Standing};
 use crate::http::{self, Health};
 use crate::telemetry;
 use anyhow::Context;
-use quorate_model::{NodeId, NodeRecord};
+use quorate_model::{Capacity, NodeId, NodeRecord};
 use quorate_proxy::ClientTls;
 use quorate_reconfig_agent::agent::Disks;
 use quorate_reconfig_agent::coordinator::failpoint;
@@ -94,6 +94,7 @@ fn plan(config: &Config, disks: Arc<Disks>) -> anyhow::Result<Plan> {
     let id = NodeId(config.id);
     let listen = &config.listen;
     let timings = &config.timings;
+    let file_settings = config.limits.cluster_settings();
     Ok(Plan {
         record: NodeRecord {
             id,
@@ -130,10 +131,11 @@ fn plan(config: &Config, disks: Arc<Disks>) -> anyhow::Result<Plan> {
         server_lifetime: Duration::from_secs(timings.server_lifetime_s),
         busy_poll: Duration::from_micros(timings.busy_poll_us),
         limits: Limits {
-            max_connections: config.limits.max_connections,
+            capacity: file_settings.iter().fold(Capacity::default(), |all, (s, value)| all.with(*s, *value)),
             shared_buffers_mib: config.limits.shared_buffers_mib,
             ..Limits::default()
         },
+        file_settings,
         max_sessions_node: config.limits.max_sessions,
         max_sessions_server: config.limits.max_sessions_per_server,
         logins_per_second: config.limits.max_logins_per_second_per_server,

@@ -181,7 +181,7 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
             .map(|n| Peer { id: u64::from(n), name: format!("n{n}"), peer: at(200, n) })
             .collect(),
         timings: Timings { replace_after_s: 15, ..Timings::default() },
-        limits: Limits::default(),
+        limits: Limits { max_connections: Some(120), ..Limits::default() },
         name,
     }
 }

@@ -123,6 +123,10 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn has_lost_slot(&self) -> bool {
         false
     }
+    /// The PostgreSQL instance behind this, for work that simulated hosts do not model: settings and replay faults.
+    fn real(&self) -> Option<&Instance> {
+        None
+    }
     /// See [`Instance::trouble`].
     fn trouble(&self, _leads: bool) -> Option<String> {
         None
@@ -285,6 +289,10 @@ impl ReplicaInstance for Instance {
 
     async fn has_lost_slot(&self) -> bool {
         Instance::has_lost_slot(self).await
+    }
+
+    fn real(&self) -> Option<&Instance> {
+        Some(self)
     }
 
     fn trouble(&self, leads: bool) -> Option<String> {

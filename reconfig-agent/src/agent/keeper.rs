@@ -262,6 +262,10 @@ impl Agent {
             return self.build(replica, database).await;
         }
         let _changing = replica.changing.lock().await;
+        // A promotion that lowers settings has restarted the instance while it held the lock.
+        if replica.instance.process().borrow().is_live() {
+            return Ok(Next::Look);
+        }
         {
             let mut state = replica.state();
             // It may have been retired just now, and is to stay down.
@@ -416,6 +420,7 @@ impl Agent {
         let server = map.servers.get(&database.server).ok_or("the server of this database is gone")?;
         let reign = database.epoch.reign();
         replica.make_promise(reign).await?;
+        self.request_cluster_capacity(replica);
         replica
             .instance
             .bootstrap(&Bootstrap {

@@ -1,5 +1,7 @@
 //! What agents say to each other over `Service::Agent`.
 
+use super::CapacityOrder;
+use crate::decide::rollout::CapacityReport;
 use crate::decide::{Failure, Order, Reply};
 use quorate_model::{DiskReport, Epoch, NodeId, ReplicaId, ReplicaReport};
 use serde::{Deserialize, Serialize};
@@ -20,6 +22,10 @@ pub enum Request {
     Doubt(NodeId),
     /// How full are your disks? Since 0.2.
     Disks,
+    /// Which settings do your replicas run with? Since 0.3.
+    Capacities,
+    /// From the coordinator: one step of a change of settings. Since 0.3.
+    ApplyCapacity(CapacityOrder),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -29,4 +35,6 @@ pub enum Response {
     Reports(Vec<ReplicaReport>),
     Confirmed(bool),
     Disks(Vec<DiskReport>),
+    Capacities(Vec<CapacityReport>),
+    CapacityApplied(Result<(), String>),
 }

@@ -7,6 +7,7 @@
 //! **R7.** Until one linearizable read of the map after the start, no keeper runs and no order is obeyed: every
 //! gate and tunnel is closed.
 
+mod capacity;
 mod disk;
 mod evidence;
 mod gate;
@@ -19,6 +20,7 @@ mod orders;
 mod place;
 mod postgres_host;
 mod promise;
+mod replay;
 mod replica;
 mod reports;
 mod rewind;
@@ -26,6 +28,7 @@ pub mod standing;
 #[cfg(test)]
 mod tests;
 
+pub use capacity::{CapacityAction, CapacityOrder, ask_capacities};
 pub use disk::{Disks, Place, ask_disks};
 pub use gate::{BootTime, GateControl};
 pub use host::Host;
@@ -142,6 +145,8 @@ impl Handler for Agent {
             Request::Ping => Response::Done,
             Request::Reports => Response::Reports(self.for_node(from, self.answer_reports().await)),
             Request::Disks => Response::Disks(self.disks()),
+            Request::Capacities => Response::Capacities(self.capacities()),
+            Request::ApplyCapacity(order) => Response::CapacityApplied(self.apply_capacity(order).await),
             Request::Confirm { voter, epoch } => Response::Confirmed(self.confirms(voter, epoch)),
             Request::Order(order) => Response::Obeyed(self.obey(order).await),
             Request::Push(reports) => {

@@ -1,5 +1,6 @@
 //! One replica on this node: its instance, its end of the tunnel, and what it has promised.
 
+use crate::agent::capacity::CapacityChange;
 use crate::agent::gate::BootTime;
 use crate::agent::host::{Parts, PromiseStore, ReplicaInstance, StandbyTunnel};
 use crate::agent::standing::Standing;
@@ -35,6 +36,7 @@ pub struct Replica {
 pub struct State {
     standing: Standing,
     pub report: Option<ReplicaReport>,
+    pub capacity: CapacityChange,
     /// The latest attempt of an operation for which an order was obeyed here.
     pub latest_order_for: Option<Behalf>,
     /// When its instance ended or was retired as a primary, until it is started again.
@@ -75,6 +77,7 @@ impl Replica {
         let state = State {
             standing,
             report: None,
+            capacity: CapacityChange::default(),
             latest_order_for: None,
             led_until: None,
             slots: None,

@@ -9,6 +9,7 @@ pub mod failpoint;
 mod nodes;
 mod record;
 mod refusals;
+pub mod rollout;
 mod steps;
 
 use crate::decide::{Failure, OrderKind, Reply, Timers};

@@ -70,12 +70,26 @@ impl Question<'_> {
             fences: &fences,
             awaited: &BTreeSet::new(),
             divergent: &answering.keys().filter(is_divergent).copied().collect(),
-            wish: None,
+            wish: self.unimpaired(),
         });
         match outcome {
             Outcome::Elected(configuration) => Some(configuration.primary),
             Outcome::Patience | Outcome::Uncovered { .. } => None,
         }
+    }
+
+    fn impairment(&self, replica: ReplicaId) -> Option<&str> {
+        match &self.reports.get(&replica)?.run {
+            RunState::Impaired(why) => Some(why),
+            _ => None,
+        }
+    }
+
+    /// As in an election: where a voter is impaired, a healthy one comes first among equals.
+    fn unimpaired(&self) -> Option<ReplicaId> {
+        let voters = &self.database.current.voters;
+        voters.iter().find_map(|r| self.impairment(*r))?;
+        voters.iter().copied().find(|r| self.reports.get(r).is_some_and(ReplicaReport::is_healthy))
     }
 
     fn name(&self, replica: ReplicaId) -> String {

@@ -13,6 +13,7 @@ mod majors;
 mod operations;
 mod promotions;
 mod recovery;
+mod rollouts;
 mod world;
 
 use world::{Fake, World};

@@ -85,7 +85,7 @@ impl Instance {
 pub enum Role {
     /// Every start but the first of all.
     Standby,
-    /// Right after initdb.
+    /// Right after initdb, and in [`Instance::restart_primary`].
     FirstPrimary,
 }
 
@@ -93,8 +93,10 @@ impl Inner {
     /// Makes a data directory ready for a start: nobody else on it, configuration regenerated, role decided.
     pub async fn prepare(self: &Arc<Self>, role: Role) -> Result<(), InstanceError> {
         let inner = self.clone();
+        blocking("selecting the programs", move || inner.pg.select()).await?;
+        self.choose_capacity(role).await;
+        let inner = self.clone();
         blocking("preparing the data directory", move || {
-            inner.pg.select()?;
             inner.paths.prepare(&inner.user)?;
             orphan::clear(&inner.paths)?;
             // PostgreSQL says itself what is wrong with a log that cannot be read.
@@ -131,6 +133,7 @@ impl Inner {
             paths: &self.paths,
             replica: self.replica,
             limits: &self.limits,
+            capacity: self.capacity(),
             version: self.pg.version(),
             sync_names,
         }

@@ -1,13 +1,13 @@
-//! What one instance may use. Equal on every node of a cluster: a standby refuses to replay a log whose primary
-//! allowed more connections, prepared transactions or walsenders than itself.
+//! What one instance may use.
+
+use quorate_model::capacity::{Capacity, RESERVED_CONNECTIONS};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    pub max_connections: u32,
+    /// From this node's file. Used only for a database that is created before the map has the cluster's values.
+    pub capacity: Capacity,
     /// Of `max_connections`: kept for the daemon's own, so that tenants cannot lock it out.
     pub reserved_connections: u32,
-    pub max_prepared_transactions: u32,
-    pub max_wal_senders: u32,
     pub max_replication_slots: u32,
     pub shared_buffers_mib: u32,
     pub max_wal_size_mib: u32,
@@ -24,10 +24,8 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Limits {
-            max_connections: 120,
-            reserved_connections: 12,
-            max_prepared_transactions: 32,
-            max_wal_senders: 16,
+            capacity: Capacity::default(),
+            reserved_connections: RESERVED_CONNECTIONS,
             max_replication_slots: 16,
             shared_buffers_mib: 64,
             max_wal_size_mib: 512,

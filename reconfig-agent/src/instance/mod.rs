@@ -4,7 +4,7 @@
 //! promises:
 //!
 //! * an instance starts as a standby, always, except right after initdb: only [`Instance::promote`] makes a
-//!   primary;
+//!   primary, which [`Instance::restart_primary`] may restart before it serves anybody;
 //! * `synchronous_standby_names` is never empty (R5), and the configuration is the daemon's alone;
 //! * [`Instance::position`] is the end of the valid log, exactly: a promotion would go on there (R8);
 //! * [`Instance::write_epoch`] and [`Instance::barrier`] return only what a quorum holds. Any doubt is an error;
@@ -15,6 +15,7 @@
 //! password: only its verifier, once.
 
 mod bootstrap;
+mod capacity;
 mod collations;
 mod commit;
 mod control;
@@ -99,6 +100,9 @@ struct Inner {
     replica: ReplicaId,
     paths: Paths,
     limits: Limits,
+    start_values: Mutex<capacity::StartValues>,
+    /// See [`trouble`].
+    replay_fault: Mutex<Option<&'static str>>,
     /// Held by whatever makes, starts or deletes the data directory.
     lifecycle: tokio::sync::Mutex<()>,
     process: watch::Sender<Process>,
@@ -142,6 +146,8 @@ impl Instance {
             sessions: session::Sessions::new(paths.sockets.clone()),
             paths,
             limits,
+            start_values: Mutex::default(),
+            replay_fault: Mutex::default(),
             lifecycle: tokio::sync::Mutex::new(()),
             process: watch::Sender::new(Process::Down),
             postmaster: Mutex::new(None),

@@ -7,8 +7,8 @@ use super::limits::Limits;
 use super::paths::Paths;
 use super::user::OsUser;
 use super::version::Version;
-use quorate_model::ReplicaId;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
+use quorate_model::{Capacity, ClusterSetting, ReplicaId};
 use std::fmt::Write;
 use std::path::Path;
 
@@ -31,6 +31,7 @@ pub struct Settings<'a> {
     pub paths: &'a Paths,
     pub replica: ReplicaId,
     pub limits: &'a Limits,
+    pub capacity: Capacity,
     pub version: Version,
     /// Never empty (R5).
     pub sync_names: &'a str,
@@ -67,9 +68,10 @@ impl Settings<'_> {
         set("port", "5432");
         set("unix_socket_directories", &self.paths.sockets.to_string_lossy());
         set("unix_socket_permissions", "0700");
-        set("max_connections", &l.max_connections.to_string());
+        for setting in ClusterSetting::ALL {
+            set(setting.name(), &self.capacity[setting].to_string());
+        }
         set("superuser_reserved_connections", &l.reserved_connections.to_string());
-        set("max_prepared_transactions", &l.max_prepared_transactions.to_string());
         set("shared_buffers", &format!("{}MB", l.shared_buffers_mib));
 
         set("wal_level", "replica");
@@ -86,7 +88,6 @@ impl Settings<'_> {
         set("checkpoint_timeout", "5min");
         set("checkpoint_completion_target", "0.9");
 
-        set("max_wal_senders", &l.max_wal_senders.to_string());
         set("max_replication_slots", &l.max_replication_slots.to_string());
         set("wal_keep_size", &format!("{}MB", l.wal_keep_size_mib));
         set("max_slot_wal_keep_size", &format!("{}MB", l.max_slot_wal_keep_size_mib));
@@ -168,6 +169,7 @@ mod tests {
             paths: &paths,
             replica: ReplicaId(9),
             limits: &Limits::default(),
+            capacity: Capacity::default(),
             version: Version { major: 15, minor: 0 },
             sync_names: SENTINEL_SYNC_NAMES,
         };

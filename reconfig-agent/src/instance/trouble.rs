@@ -1,13 +1,15 @@
 //! What keeps an instance that runs and answers from being of use. Its tunnel knows a part of it.
 
-use super::Instance;
 use super::session::lock;
+use super::{Instance, InstanceError};
+use crate::decide::replay::ReplaySample;
 use crate::tunnel::Ledger;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A standby that flushes nothing of what it gets for so long is stuck: its disk is full, or hangs.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
+const QUERY_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Instance {
     /// Its log comes through this tunnel. Told once, before the first start.
@@ -29,8 +31,59 @@ impl Instance {
         if let Some(refusal) = &*lock(&self.inner.refusal) {
             return Some(format!("it takes no new sessions: {refusal}"));
         }
-        let stuck = self.inner.tunnel.get().filter(|_| !leads)?.takes_no_log_for()?;
-        (stuck >= STUCK_AFTER)
-            .then(|| format!("it has flushed nothing of the log that it gets for {} s", stuck.as_secs()))
+        if leads {
+            return None;
+        }
+        self.stuck_for()
+            .map(|stuck| format!("it has flushed nothing of the log that it gets for {} s", stuck.as_secs()))
+            .or_else(|| lock(&self.inner.replay_fault).map(str::to_owned))
+    }
+
+    fn stuck_for(&self) -> Option<Duration> {
+        self.inner.tunnel.get()?.takes_no_log_for().filter(|stuck| *stuck >= STUCK_AFTER)
+    }
+
+    /// Sets what [`Instance::trouble`] says about this standby's replay.
+    pub fn set_replay_fault(&self, fault: Option<&'static str>) {
+        let before = std::mem::replace(&mut *lock(&self.inner.replay_fault), fault);
+        if fault.is_some() && fault != before {
+            tracing::warn!(database = %self.inner.database, replica = %self.inner.replica, fault, "a standby is impaired");
+        }
+    }
+
+    /// `None` if the standby is stopping or refuses sessions.
+    pub async fn sample_replay(&self) -> Result<Option<ReplaySample>, InstanceError> {
+        const SAMPLE: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END, \
+            EXISTS (SELECT FROM pg_stat_wal_receiver \
+                WHERE status = 'streaming' AND last_msg_receipt_time < now() - interval '5 s'), \
+            pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()";
+        let streaming = self.inner.tunnel.get().is_some_and(|tunnel| tunnel.streaming().is_some());
+        let stuck = self.stuck_for().is_some();
+        // Such a standby cannot pause: it exits if its settings are too low.
+        if self.inner.without_sql.is_active() {
+            return Ok(Some(ReplaySample { receiver_hangs: stuck, streaming, ..ReplaySample::default() }));
+        }
+        if lock(&self.inner.refusal).is_some() {
+            return Ok(None);
+        }
+        let row = match self.inner.sessions.row("sampling the replay", SAMPLE, QUERY_DEADLINE).await {
+            Err(error) if error.is_not_ready() => return Ok(None),
+            row => row?,
+        };
+        Ok(Some(ReplaySample {
+            paused: row.is_true(0)?,
+            receiver_hangs: stuck || row.is_true(1)? && !streaming,
+            streaming,
+            received: row.maybe(2)?,
+            replayed: row.maybe(3)?,
+        }))
+    }
+
+    pub async fn resume_replay(&self) -> Result<(), InstanceError> {
+        self.inner
+            .sessions
+            .rows("resuming the replay", "SELECT pg_wal_replay_resume()", QUERY_DEADLINE)
+            .await
+            .map(drop)
     }
 }

@@ -13,7 +13,7 @@ use peers::{Proxies, Side};
 use quorate_integration::admin::Admin;
 use quorate_integration::cluster::{HEAL_LIMIT, set_number};
 use quorate_integration::peer::PlainCluster;
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, document, pgbench};
+use quorate_integration::{Cluster, DEMO_DATABASE, Options, cluster_settings, document, pgbench};
 use report::{Report, Sample};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -92,6 +92,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         std::fs::write(&node.config, set_number(&text, "max_connections", peers::MAX_CONNECTIONS)?)?;
     }
     cluster.start_demo().await?;
+    cluster_settings::reach(&cluster, "max_connections", peers::MAX_CONNECTIONS, "applied").await?;
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let primary = cluster.node(&view.primary()?.node)?.clone();
     let other = cluster.others(&primary.name).into_iter().next().context("another node")?;

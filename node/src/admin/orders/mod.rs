@@ -1,5 +1,6 @@
 //! Every order of the admin port, one a file. `SHOW HELP` is made from this table, and so is the reader.
 
+mod alter_cluster;
 mod alter_database;
 mod alter_server;
 mod cancel_operation;
@@ -18,6 +19,7 @@ mod reconnect;
 mod refresh_collation;
 mod select;
 pub mod settings;
+mod show_cluster;
 mod show_databases;
 mod show_events;
 mod show_help;
@@ -51,6 +53,7 @@ pub struct Spec {
 
 pub const ORDERS: &[Spec] = &[
     show_nodes::SPEC,
+    show_cluster::SPEC,
     show_servers::SPEC,
     show_databases::SPEC,
     show_replicas::SPEC,
@@ -66,6 +69,7 @@ pub const ORDERS: &[Spec] = &[
     create_database::SPEC,
     drop_database::SPEC,
     alter_database::SPEC,
+    alter_cluster::SPEC,
     switchover::SPEC,
     move_replica::SPEC,
     reconnect::SPEC,

@@ -30,6 +30,7 @@ const COLUMNS: &[Column] = &[
     text("disk"),
     text("postgres"),
     text("collations"),
+    text("settings"),
 ];
 
 #[derive(Debug)]
@@ -74,6 +75,7 @@ fn rows(
                 disks.get(&node.id).map(|disks| disk(disks)).into(),
                 map.installed_majors(node.id).map(postgres::list).into(),
                 collations(map, node.id).into(),
+                map.ignored_file_values(node.id).unwrap_or_else(|| "ok".to_owned()).into(),
             ]
         })
         .collect()

@@ -4,6 +4,7 @@ use crate::admin::auth::tests::ADMIN;
 use crate::admin::context::{PoolView, ProposeError, RingRow};
 use crate::admin::{AdminContext, AdminServer, Operator};
 use quorate_model::*;
+use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -151,6 +152,10 @@ impl AdminContext for FakeCluster {
 
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>> {
         self.disks.lock().unwrap().clone()
+    }
+
+    async fn capacities(&self) -> CapacityReports {
+        CapacityReports::new()
     }
 
     async fn answering(&self) -> usize {

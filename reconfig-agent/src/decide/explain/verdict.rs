@@ -27,6 +27,11 @@ pub(super) fn verdict(
             question.names(missing.iter().copied())
         )),
     }
+    for replica in database.copies() {
+        told.extend(
+            question.impairment(replica).map(|why| format!("{} is impaired: {why}", question.name(replica))),
+        );
+    }
     if matches!(database.phase, Phase::QuorumLost { .. }) && !covers {
         told.push(format!(
             "bring one of them back; or, if they are lost for good: FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS"

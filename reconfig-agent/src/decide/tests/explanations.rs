@@ -123,3 +123,13 @@ fn who_has_discarded_log_does_not_count() {
     assert!(row(&said, 2).why.contains("is not past its floor"), "{said:?}");
     assert!(!row(&said, 2).could_lead);
 }
+
+#[test]
+fn an_impaired_voter_is_named_and_comes_last_among_equals() {
+    let mut world = World::new(4);
+    assert!(world.commit());
+    world.full.insert(NodeId(2));
+    let said = ask(&mut world);
+    assert!(row(&said, 3).could_lead, "{said:?}");
+    assert!(said.verdict.iter().any(|v| v.contains("on n2 is impaired")), "{said:?}");
+}

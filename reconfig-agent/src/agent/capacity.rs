@@ -1,0 +1,187 @@
+//! A node's part in changing the cluster's settings. [`crate::decide::rollout`] decides the order.
+
+use super::Agent;
+use super::host::Failed;
+use super::message::{Request, Response};
+use super::replica::Replica;
+use crate::decide::rollout::{CapacityReport, CapacityReports};
+use crate::instance::{Instance, InstanceError, Process, StopMode};
+use quorate_model::{Capacity, CapacityGoal, ClusterSetting, Database, PartitionMap, Release, ReplicaId};
+use quorate_transport::{PeerNetwork, Service, decode, encode};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A start that fails because of its settings does so long before this.
+const START_WAIT: Duration = Duration::from_secs(30);
+/// For this node's copy of the map to catch up with an order.
+const MAP_WAIT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct CapacityOrder {
+    pub replica: ReplicaId,
+    /// Of the database's record. The order is refused if that or the goal has changed.
+    pub version: u64,
+    pub goal: CapacityGoal,
+    pub action: CapacityAction,
+    pub values: Capacity,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum CapacityAction {
+    /// Find out whether PostgreSQL starts with the values.
+    Check,
+    /// Restart this standby with the values.
+    Restart,
+    /// The primary comes back with the values; the standby that is promoted goes down to the goal.
+    ExpectSwitchover,
+}
+
+/// What a replica remembers of a change. If the daemon restarts, the steps are repeated.
+#[derive(Default)]
+pub struct CapacityChange {
+    tried: Option<(CapacityGoal, Result<(), String>)>,
+    after_promotion: Option<CapacityGoal>,
+}
+
+impl Agent {
+    pub(super) fn capacities(&self) -> Vec<CapacityReport> {
+        let reports = self.reports().into_iter().filter_map(|report| {
+            let replica = self.replica(report.replica)?;
+            let tried = replica.state().capacity.tried.clone();
+            Some(CapacityReport { running: replica.instance.real()?.capacity(), tried, report })
+        });
+        reports.collect()
+    }
+
+    /// A new database begins with the cluster's values.
+    pub(super) fn request_cluster_capacity(&self, replica: &Replica) {
+        if let (Some(instance), Some(goal)) = (replica.instance.real(), self.map().capacity_goal()) {
+            instance.request_capacity(goal.values);
+        }
+    }
+
+    pub(super) async fn apply_capacity(&self, order: CapacityOrder) -> Result<(), String> {
+        // In its own task, so that a caller that goes away leaves no restart half done.
+        let applied = tokio::spawn(self.clone().carry_out(order)).await;
+        applied.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())
+    }
+
+    async fn carry_out(self, order: CapacityOrder) -> Result<(), Failed> {
+        let replica = self.replica(order.replica).ok_or("the replica is not on this node")?;
+        let instance = replica.instance.real().ok_or("the replica has no settings")?;
+        let mut watch = self.0.watch.clone();
+        let same_map = watch.wait_for(|map| {
+            map.capacity_goal() == Some(order.goal)
+                && map.databases.get(&replica.database).is_some_and(|d| d.version == order.version)
+        });
+        let map = tokio::time::timeout(MAP_WAIT, same_map).await.map_err(|_| "the map has changed")??.clone();
+        let database = &map.databases[&replica.database];
+        match order.action {
+            CapacityAction::Check => {
+                note(&replica, order.goal, self.check_capacity(instance, order.values).await)
+            }
+            CapacityAction::Restart => self.restart_with(&replica, instance, database, order).await?,
+            CapacityAction::ExpectSwitchover if database.current.primary == replica.id => {
+                instance.request_capacity(order.values);
+            }
+            CapacityAction::ExpectSwitchover => replica.state().capacity.after_promotion = Some(order.goal),
+        }
+        Ok(())
+    }
+
+    async fn check_capacity(&self, instance: &Instance, values: Capacity) -> Result<(), String> {
+        // Linux may grant memory that it does not have, and then kill a running instance to find it.
+        let growth = |copy: &CapacityReport| tables_mib(values).saturating_sub(tables_mib(copy.running));
+        let needed: u64 = self.capacities().iter().map(growth).sum();
+        if let Some(available) = available_mib().filter(|available| needed > *available) {
+            return Err(format!(
+                "its instances would need about {needed} MiB more memory, and {available} MiB are available"
+            ));
+        }
+        instance.check_capacity(values).await.map_err(|error| error.to_string())
+    }
+
+    async fn restart_with(
+        &self,
+        replica: &Arc<Replica>,
+        instance: &Instance,
+        database: &Database,
+        order: CapacityOrder,
+    ) -> Result<(), Failed> {
+        if instance.capacity() == order.values {
+            return Ok(());
+        }
+        if !order.values.covers(instance.demanded_capacity().await?) {
+            return Err("the standby has not replayed its primary's lower values yet".into());
+        }
+        let stopped = self
+            .stop_standby(replica, database, StopMode::Fast, "it restarts with the cluster's settings")
+            .await?;
+        instance.request_capacity(order.values);
+        drop(stopped);
+        let mut process = instance.process();
+        let started = process.wait_for(|state| !matches!(state, Process::Down | Process::Starting { .. }));
+        let state = tokio::time::timeout(START_WAIT, started).await??.clone();
+        if let Process::Exited { reason, .. } = state {
+            note(replica, order.goal, Err(reason));
+        }
+        Ok(())
+    }
+
+    /// Lowers the values of an instance that was just promoted, if that is the purpose of this switchover. The caller holds
+    /// `changing` and has admitted nobody yet.
+    pub(super) async fn lower_capacity(&self, replica: &Replica) -> Result<(), InstanceError> {
+        let goal = replica.state().capacity.after_promotion.take();
+        let (Some(goal), Some(instance)) = (goal, replica.instance.real()) else { return Ok(()) };
+        let before = instance.capacity();
+        if before == goal.values || !before.covers(goal.values) || self.map().capacity_goal() != Some(goal) {
+            return Ok(());
+        }
+        let Err(error) = instance.restart_primary(goal.values).await else { return Ok(()) };
+        // For instance, more transactions are prepared than the new value allows.
+        note(replica, goal, Err(error.to_string()));
+        instance.restart_primary(before).await
+    }
+}
+
+fn note(replica: &Replica, goal: CapacityGoal, outcome: Result<(), String>) {
+    if let Err(error) = &outcome {
+        tracing::error!(
+            database = %replica.database, replica = %replica.id, values = %goal.values, error,
+            "PostgreSQL cannot start with the cluster's settings; hint: choose other values with ALTER CLUSTER"
+        );
+    }
+    replica.state().capacity.tried = Some((goal, outcome));
+}
+
+/// A rough estimate of the shared memory that PostgreSQL's process and lock tables take.
+fn tables_mib(values: Capacity) -> u64 {
+    const SLOT_BYTES: u64 = 28_000;
+    const LOCK_BYTES: u64 = 400;
+    let [slots @ .., locks] = ClusterSetting::ALL.map(|setting| u64::from(values[setting]));
+    slots.iter().sum::<u64>().saturating_mul(SLOT_BYTES + locks * LOCK_BYTES) >> 20
+}
+
+fn available_mib() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let kib = text.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
+    Some(kib.trim().parse::<u64>().ok()? >> 10)
+}
+
+/// What the replicas run with, from every node of 0.3 or later that answers in time.
+pub async fn ask_capacities(
+    peers: &dyn PeerNetwork,
+    map: &PartitionMap,
+    deadline: Duration,
+) -> CapacityReports {
+    let nodes = map.nodes.keys().filter(|node| map.understands(**node, Release::V0_3));
+    let calls = nodes.map(|node| peers.call(*node, Service::Agent, encode(&Request::Capacities), deadline));
+    let mut all = CapacityReports::new();
+    for answer in futures::future::join_all(calls).await.into_iter().flatten() {
+        if let Ok(Response::Capacities(reports)) = decode(&answer) {
+            all.extend(reports.into_iter().map(|copy| (copy.report.replica, copy)));
+        }
+    }
+    all
+}

@@ -1,0 +1,110 @@
+//! Samples this node's standbys, reports the faults that [`crate::decide::replay`] finds, and repairs them.
+
+use super::Agent;
+use super::host::Failed;
+use super::replica::Replica;
+use super::standing::Duty;
+use crate::decide::replay::{ReplayFault, ReplayWatch};
+use crate::instance::{Instance, StopMode};
+use quorate_model::disk::of_copies;
+use quorate_model::{ClusterSetting, Database, InstanceRole, RunState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::MutexGuard;
+use tokio::task::JoinSet;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const STOP_DEADLINE: Duration = Duration::from_secs(15);
+
+impl Agent {
+    /// Gives every replica its own watcher, so that a slow one delays no other. Runs until it is dropped.
+    pub async fn watch_replay(self) {
+        let (mut watched, mut watchers) = (BTreeSet::new(), JoinSet::new());
+        loop {
+            while watchers.try_join_next().is_some() {}
+            watched.retain(|id| self.replica(*id).is_some());
+            for replica in self.replicas().into_iter().filter(|replica| watched.insert(replica.id)) {
+                watchers.spawn(self.clone().watch_standby(replica));
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn watch_standby(self, replica: Arc<Replica>) {
+        let Some(instance) = replica.instance.real() else { return };
+        let mut watch = ReplayWatch::default();
+        while self.replica(replica.id).is_some() {
+            if let Err(error) = self.look_at_replay(&replica, instance, &mut watch).await {
+                tracing::debug!(replica = %replica.id, %error, "replay was not checked");
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn look_at_replay(
+        &self,
+        replica: &Replica,
+        instance: &Instance,
+        watch: &mut ReplayWatch,
+    ) -> Result<(), Failed> {
+        let sample = if is_running_standby(replica) { instance.sample_replay().await? } else { None };
+        let map = self.map();
+        let (Some(sample), Some(database)) = (sample, map.databases.get(&replica.database)) else {
+            watch.interrupt();
+            instance.set_replay_fault(None);
+            return Ok(());
+        };
+        let follows = matches!(replica.state().duty(replica.id, database), Duty::Follow(_));
+        // Time is counted in samples: a daemon that was suspended has observed nothing.
+        let fault = watch.observe(sample, follows, INTERVAL);
+        instance.set_replay_fault(fault.map(ReplayFault::describe));
+        let Some(fault) = fault else { return Ok(()) };
+        if fault == ReplayFault::Paused {
+            let (running, demanded) = (instance.capacity(), instance.demanded_capacity().await?);
+            if let Some(low) = ClusterSetting::ALL.into_iter().find(|s| running[*s] < demanded[*s]) {
+                let (name, own, needed) = (low.name(), running[low], demanded[low]);
+                let why = format!("its replay paused: it had {name} = {own}, its primary {needed}");
+                drop(self.stop_standby(replica, database, StopMode::Fast, &why).await?);
+            } else if watch.take_repair(follows) {
+                instance.resume_replay().await?;
+            }
+            return Ok(());
+        }
+        // On a full disk the instance would not start again.
+        let has_room = !of_copies(&self.0.host.disks()).is_some_and(|disk| disk.state.takes_nothing());
+        if watch.take_repair(follows) && has_room {
+            drop(self.stop_standby(replica, database, StopMode::Immediate, fault.describe()).await?);
+        }
+        Ok(())
+    }
+
+    /// Stops a standby. Its keeper starts it again once the returned guard is dropped.
+    pub(super) async fn stop_standby<'a>(
+        &self,
+        replica: &'a Replica,
+        database: &Database,
+        mode: StopMode,
+        why: &str,
+    ) -> Result<MutexGuard<'a, ()>, Failed> {
+        let changing = replica.changing.lock().await;
+        // It may have been promoted while the lock was awaited.
+        replica.state().obeys(replica.id, database.epoch)?;
+        if !is_running_standby(replica) {
+            return Err(format!("{} is not a running standby", replica.id).into());
+        }
+        tracing::info!(database = %replica.database, replica = %replica.id, why, "restarting a standby");
+        replica.instance.stop(mode, STOP_DEADLINE).await?;
+        replica.state().ended(why);
+        if let Some(instance) = replica.instance.real() {
+            instance.set_replay_fault(None);
+        }
+        replica.wake.notify_one();
+        Ok(changing)
+    }
+}
+
+fn is_running_standby(replica: &Replica) -> bool {
+    let state = replica.state();
+    state.role == InstanceRole::Standby && state.run == RunState::Running
+}

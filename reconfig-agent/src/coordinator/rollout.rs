@@ -1,0 +1,121 @@
+//! Carries out [`crate::decide::rollout`] on the map's leader. It stores no progress: each step follows from what the
+//! instances run with, so another leader continues where this one stopped.
+
+use crate::agent::{CapacityAction, CapacityOrder, Request, Response, ask_capacities};
+use crate::decide::rollout::{RolloutStep, next_step};
+use crate::map::{Leader, Map};
+use quorate_model::{Capacity, CapacityGoal, Command, Database, DatabaseId, ReplicaId};
+use quorate_transport::{PeerNetwork, Service, decode, encode};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::sync::watch;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+const REPORTS_DEADLINE: Duration = Duration::from_secs(2);
+const ORDER_DEADLINE: Duration = Duration::from_secs(60);
+/// So many steps for one goal follow each other at once; a change of three copies takes up to eight.
+const FREE_STEPS: u32 = 12;
+const LONGEST_PAUSE_S: u64 = 600;
+const DATABASES_AT_ONCE: usize = 4;
+
+/// Runs until it is dropped.
+pub async fn run(map: Arc<dyn Map>, leader: watch::Receiver<Leader>, peers: Arc<dyn PeerNetwork>) {
+    // For each database, the steps taken for `last_goal` and when the next one is due.
+    let mut taken: BTreeMap<DatabaseId, (u32, Instant)> = BTreeMap::new();
+    let mut last_goal = None;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if !leader.borrow().is_me {
+            continue;
+        }
+        let now = map.watch().borrow().clone();
+        if let Some(command) = now.adopt_file_values() {
+            if let Err(error) = map.propose(command).await {
+                tracing::debug!(%error, "the cluster's settings are not recorded yet");
+            }
+            continue;
+        }
+        let Some(goal) = now.capacity_goal() else { continue };
+        let same_goal = last_goal.replace(goal) == Some(goal);
+        taken.retain(|id, _| same_goal && now.databases.contains_key(id));
+        let reports = ask_capacities(peers.as_ref(), &now, REPORTS_DEADLINE).await;
+        let mut steps = Vec::new();
+        for database in now.databases.values() {
+            match next_step(database, goal, &reports) {
+                RolloutStep::Done => _ = taken.remove(&database.id),
+                RolloutStep::Wait(_) | RolloutStep::Failed(..) => {}
+                step => {
+                    let (count, due) = taken.entry(database.id).or_insert((0, Instant::now()));
+                    if steps.len() < DATABASES_AT_ONCE && *due <= Instant::now() {
+                        *count += 1;
+                        *due = Instant::now() + pause_after(*count);
+                        steps.push(
+                            Rollout { map: map.as_ref(), peers: peers.as_ref(), database, goal }.take(step),
+                        );
+                    }
+                }
+            }
+        }
+        futures::future::join_all(steps).await;
+    }
+}
+
+/// A change that makes no progress must not restart and switch a database all the time.
+fn pause_after(steps: u32) -> Duration {
+    let seconds = steps.checked_sub(FREE_STEPS).map_or(0, |extra| 2u64.saturating_pow(extra));
+    Duration::from_secs(seconds.min(LONGEST_PAUSE_S))
+}
+
+struct Rollout<'a> {
+    map: &'a dyn Map,
+    peers: &'a dyn PeerNetwork,
+    database: &'a Database,
+    goal: CapacityGoal,
+}
+
+impl Rollout<'_> {
+    async fn take(self, step: RolloutStep) {
+        let database = self.database.id;
+        tracing::info!(%database, ?step, "applying the cluster's settings");
+        let outcome = match step {
+            RolloutStep::Check(replica, values) => self.order(replica, CapacityAction::Check, values).await,
+            RolloutStep::Restart(replica, values) => {
+                self.order(replica, CapacityAction::Restart, values).await
+            }
+            RolloutStep::Switchover(values) => self.switch(values).await,
+            RolloutStep::Done | RolloutStep::Wait(_) | RolloutStep::Failed(..) => Ok(()),
+        };
+        if let Err(error) = outcome {
+            tracing::warn!(%database, error, "a step towards the cluster's settings was not taken");
+        }
+    }
+
+    async fn switch(&self, values: Capacity) -> Result<(), String> {
+        for replica in self.database.members() {
+            self.order(replica, CapacityAction::ExpectSwitchover, values).await?;
+        }
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
+        let command = Command::BeginSwitchover { database: self.database.id, to: None, now_ms };
+        self.map.propose(command).await.map(drop).map_err(|error| error.to_string())
+    }
+
+    async fn order(
+        &self,
+        replica: ReplicaId,
+        action: CapacityAction,
+        values: Capacity,
+    ) -> Result<(), String> {
+        let node = self.database.node_of(replica).ok_or("the replica is gone")?;
+        let order =
+            CapacityOrder { replica, version: self.database.version, goal: self.goal, action, values };
+        let answer = self
+            .peers
+            .call(node, Service::Agent, encode(&Request::ApplyCapacity(order)), ORDER_DEADLINE)
+            .await;
+        match decode(&answer.map_err(|error| error.to_string())?) {
+            Ok(Response::CapacityApplied(outcome)) => outcome,
+            _ => Err(format!("{node} gave an unexpected answer")),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The next step that brings one database to the cluster's [`Capacity`].
+//!
+//! A standby never runs below its primary. So standbys are restarted with the larger of the goal and the primary's values,
+//! a switchover gives the database a primary with the goal, and standbys that are still above it are restarted again.
+
+use quorate_model::capacity::RESERVED_CONNECTIONS;
+use quorate_model::{
+    Capacity, CapacityGoal, ClusterSetting, Database, NodeId, Phase, ReplicaId, ReplicaReport,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A standby that is further behind could not carry the commits while another one restarts.
+const MAX_LAG_BYTES: u64 = 16 << 20;
+
+/// What a replica's node says about its settings.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CapacityReport {
+    pub running: Capacity,
+    /// The goal that was last tried here, and whether PostgreSQL starts with it.
+    pub tried: Option<(CapacityGoal, Result<(), String>)>,
+    pub report: ReplicaReport,
+}
+
+pub type CapacityReports = BTreeMap<ReplicaId, CapacityReport>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RolloutStep {
+    Done,
+    Wait(String),
+    /// PostgreSQL does not start with the goal on this node. The database keeps its values.
+    Failed(NodeId, String),
+    Check(ReplicaId, Capacity),
+    Restart(ReplicaId, Capacity),
+    /// The former primary comes back with these values.
+    Switchover(Capacity),
+}
+
+pub fn next_step(database: &Database, goal: CapacityGoal, reports: &CapacityReports) -> RolloutStep {
+    let copies: Vec<&CapacityReport> = database.copies().filter_map(|id| reports.get(&id)).collect();
+    let has_goal = |copy: &&CapacityReport| copy.running == goal.values && copy.report.run.answers();
+    if copies.len() == database.copies().count() && copies.iter().all(has_goal) {
+        return RolloutStep::Done;
+    }
+    if let Some(operation) = database.operation {
+        return RolloutStep::Wait(format!("operation {operation} is under way"));
+    }
+    let Some(primary) = reports.get(&database.current.primary).filter(|_| is_whole(database, reports)) else {
+        return RolloutStep::Wait("not all of its copies are in service; see SHOW REPLICAS".to_owned());
+    };
+    let outcome = |copy: &CapacityReport| {
+        copy.tried.clone().filter(|(tried, _)| *tried == goal).map(|(_, outcome)| outcome)
+    };
+    if let Some((node, why)) = copies.iter().find_map(|copy| Some((copy.report.node, outcome(copy)?.err()?)))
+    {
+        // A standby that stayed above its primary would impose its values on the others after a failover.
+        let raised = copies
+            .iter()
+            .find(|copy| copy.running != primary.running && !matches!(outcome(copy), Some(Err(_))));
+        return raised.map_or(RolloutStep::Failed(node, why), |copy| {
+            RolloutStep::Restart(copy.report.replica, primary.running)
+        });
+    }
+    let values = goal.values.at_least(primary.running);
+    if let Some(copy) = copies.iter().find(|copy| !copy.running.covers(values) && outcome(copy).is_none()) {
+        return RolloutStep::Check(copy.report.replica, values);
+    }
+    let mut standbys = copies.iter().filter(|copy| copy.report.replica != database.current.primary);
+    if let Some(copy) = standbys.find(|copy| copy.running != values) {
+        return RolloutStep::Restart(copy.report.replica, values);
+    }
+    let connections = goal.values[ClusterSetting::Connections];
+    let (sessions, room) = (primary.report.sessions, connections.saturating_sub(RESERVED_CONNECTIONS));
+    if connections < primary.running[ClusterSetting::Connections] && sessions > room {
+        return RolloutStep::Wait(format!(
+            "it has {sessions} sessions, and the new value leaves room for {room}"
+        ));
+    }
+    RolloutStep::Switchover(values)
+}
+
+fn is_whole(database: &Database, reports: &CapacityReports) -> bool {
+    let serves = |report: &ReplicaReport| match report.replica == database.current.primary {
+        true => report.gate.is_open(),
+        false => {
+            report.streaming.is_some_and(|reign| reign.same_reign(database.epoch))
+                && report.lag_bytes <= MAX_LAG_BYTES
+        }
+    };
+    database.phase == Phase::Stable
+        && database.copies().count() >= database.copies as usize
+        && database.copies().all(|id| {
+            database.current.contains(id)
+                && reports.get(&id).is_some_and(|copy| copy.report.is_healthy() && serves(&copy.report))
+        })
+}
