@@ -140,6 +140,7 @@ impl Agent {
         // R6: whoever may acknowledge is named before the first write of the reign.
         replica.instance.set_sync_names(sync_names).await.map_err(failed)?;
         let was_primary = replica.state().role == InstanceRole::Primary;
+        replica.state().begin_promotion(replica.id, epoch)?;
         let promoted = replica.instance.promote().await.map_err(failed)?;
         {
             let mut state = replica.state();
@@ -188,7 +189,7 @@ impl Agent {
     ) -> Result<Reply, Failure> {
         replica.make_promise(epoch).await?;
         let route = Route { node, primary, epoch: epoch.reign() };
-        if replica.state().role == InstanceRole::Primary {
+        if replica.state().may_be_primary() {
             self.demote(replica, epoch, "another replica is primary now").await?;
             return Err(Failure::Instance(format!("{} is being demoted", replica.id)));
         }
@@ -213,6 +214,10 @@ impl Agent {
             state.obeys(replica.id, reign)?;
             if state.is_copying() {
                 return Err(Failure::Instance(format!("{} is {}", replica.id, state.run.name())));
+            }
+            // After the promise no older promotion can begin, so the log cannot change behind the check.
+            if state.may_be_primary() {
+                return Err(Failure::Instance(format!("{} must be demoted first", replica.id)));
             }
             state.needs_check(reign)
         };

@@ -31,6 +31,8 @@ pub struct Standing {
     pub leading: Option<Epoch>,
     /// The reign in which this instance was promoted to its present timeline.
     pub promoted_in: Option<Epoch>,
+    /// The running postmaster was asked to promote, and the result is unknown. It may finish even after an error.
+    promoting: bool,
     /// The reign whose history this replica's log was found to be a prefix of.
     pub validated: Option<Epoch>,
     /// A lease granted to the primary by this node runs at most until then.
@@ -82,6 +84,7 @@ impl Standing {
             role: InstanceRole::Unknown,
             leading: None,
             promoted_in: None,
+            promoting: false,
             validated: None,
             granted_until,
             grants: BTreeMap::new(),
@@ -149,12 +152,33 @@ impl Standing {
         FenceEffect { hold_gate, cut, role: self.role, lease_left: self.granted_until.saturating_sub(now) }
     }
 
+    /// The instance is about to be promoted. That changes a standby's log, so no check of the log holds from now until
+    /// the instance is restarted.
+    pub fn begin_promotion(&mut self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
+        self.obeys(replica, epoch)?;
+        if self.role != InstanceRole::Primary {
+            self.promoting = true;
+            self.validated = None;
+        }
+        Ok(())
+    }
+
+    /// Whether the instance is a primary or may still become one. It must be demoted before it can follow.
+    pub fn may_be_primary(&self) -> bool {
+        self.role == InstanceRole::Primary || self.promoting
+    }
+
+    fn set_role(&mut self, role: InstanceRole) {
+        self.role = role;
+        self.promoting = false;
+    }
+
     /// The instance was promoted by an order of `epoch`, whether or not it may lead: if not, it is to be demoted.
     pub fn became_primary(&mut self, epoch: Epoch, was_primary: bool) {
         if !was_primary {
             self.promoted_in = Some(epoch.reign());
         }
-        self.role = InstanceRole::Primary;
+        self.set_role(InstanceRole::Primary);
         if self.run == RunState::Divergent {
             // It was, from a history that ended with nobody's barrier; now the history goes on from its log.
             self.run = RunState::Running;
@@ -278,7 +302,7 @@ impl Standing {
         if led {
             self.grants.clear();
         }
-        self.role = InstanceRole::Unknown;
+        self.set_role(InstanceRole::Unknown);
         self.validated = None;
         if self.run == RunState::Running {
             self.run = RunState::Stopped(reason.to_owned());
@@ -288,7 +312,7 @@ impl Standing {
 
     /// The instance was started: as a standby, always (R7).
     pub fn started(&mut self) {
-        self.role = InstanceRole::Standby;
+        self.set_role(InstanceRole::Standby);
         self.run = RunState::Running;
         self.validated = None;
     }
@@ -302,7 +326,7 @@ impl Standing {
 
     /// The instance was made anew as the first primary of its database.
     pub fn founded(&mut self, reign: Epoch) {
-        self.role = InstanceRole::Primary;
+        self.set_role(InstanceRole::Primary);
         self.run = RunState::Running;
         self.leading = Some(reign);
         self.promoted_in = Some(reign);
@@ -314,7 +338,7 @@ impl Standing {
     /// newer reign.
     pub fn demote(&mut self, replica: ReplicaId, reign: Epoch) -> Result<bool, Failure> {
         self.obeys(replica, reign)?;
-        let is_primary = self.role == InstanceRole::Primary;
+        let is_primary = self.may_be_primary();
         if is_primary {
             self.leading = None;
             self.grants.clear();
@@ -332,7 +356,7 @@ impl Standing {
 
     /// The instance was stopped on purpose.
     pub fn stopped(&mut self, why: &str) {
-        self.role = InstanceRole::Unknown;
+        self.set_role(InstanceRole::Unknown);
         self.leading = None;
         self.run = RunState::Stopped(why.to_owned());
     }
@@ -380,7 +404,8 @@ impl Standing {
         if self.is_failed() {
             return Duty::Nothing;
         }
-        match self.role {
+        let role = if self.may_be_primary() { InstanceRole::Primary } else { self.role };
+        match role {
             InstanceRole::Primary if record.current.primary == me => {
                 let is_newest = record.epoch >= self.arranged;
                 if settled && is_newest && self.promise <= reign && self.leading == Some(reign) {

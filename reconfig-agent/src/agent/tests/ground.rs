@@ -94,6 +94,7 @@ pub struct Still {
     position: Mutex<Option<(Held, Position)>>,
     complaints: Mutex<Option<Held>>,
     seeds: Mutex<Option<Held>>,
+    promotions: Mutex<Option<Held>>,
     torn: AtomicBool,
     taken_off: AtomicUsize,
 }
@@ -122,6 +123,11 @@ impl Still {
         let held = Held::default();
         *self.position.lock().unwrap() = Some((held.clone(), answer));
         held
+    }
+
+    /// The next promotion waits until it is released.
+    pub fn hold_promotion(&self) -> Held {
+        self.promotions.lock().unwrap().insert(Held::default()).clone()
     }
 
     /// Its data is gone; making it anew waits.
@@ -201,6 +207,10 @@ impl ReplicaInstance for Still {
     }
 
     async fn promote(&self) -> Result<Promoted, InstanceError> {
+        let held = self.promotions.lock().unwrap().take();
+        if let Some(held) = held {
+            held.pass().await;
+        }
         if !matches!(*self.process.borrow(), Process::Running { .. }) {
             return Err(InstanceError::NotRunning);
         }
@@ -499,6 +509,7 @@ impl World {
             position: Mutex::default(),
             complaints: Mutex::default(),
             seeds: Mutex::default(),
+            promotions: Mutex::default(),
             torn: AtomicBool::default(),
             taken_off: AtomicUsize::default(),
         });

@@ -105,6 +105,39 @@ async fn a_late_check_of_the_log_makes_no_primary_divergent() {
     assert_eq!(world.replica.state().role, InstanceRole::Primary);
 }
 
+/// The log is still a prefix when the attachment arrives, and is none once the older promotion has ended.
+#[tokio::test]
+async fn a_replica_is_not_attached_during_an_older_promotion() {
+    let world = World::new();
+    world.is_standby();
+    let promotion = world.instance.hold_promotion();
+    let late = world.order(1, ground::promotion());
+    promotion.reached().await;
+    let attachment = world.order(2, attach());
+    world.promised(2).await;
+    ground::pass_on().await;
+    promotion.release();
+    assert!(late.await.unwrap().is_err());
+    assert!(attachment.await.unwrap().is_err());
+    assert_eq!((world.tunnel.attached(), world.instance.stops()), (0, 1));
+    assert!(world.replica.state().needs_check(epoch(2)));
+}
+
+/// PostgreSQL may finish a promotion that the agent has given up.
+#[tokio::test]
+async fn a_replica_whose_promotion_failed_is_restarted_before_it_follows() {
+    let world = World::new();
+    world.is_standby();
+    world.instance.set(Process::Hung { pid: 1 });
+    assert!(world.order(1, ground::promotion()).await.unwrap().is_err());
+    world.instance.set(Process::Running { pid: 1 });
+    world.look(None).await.unwrap().unwrap();
+    assert_eq!((world.tunnel.attached(), world.instance.stops()), (0, 1));
+    world.is_standby();
+    world.order(2, attach()).await.unwrap().unwrap();
+    assert_eq!(world.tunnel.attached(), 1);
+}
+
 /// The history goes on before the record in which its log ends.
 #[tokio::test]
 async fn a_torn_log_follows_after_what_is_torn_was_taken_off() {
