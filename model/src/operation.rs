@@ -252,9 +252,12 @@ impl OperationState {
 }
 
 /// Why a forced recovery of this database may not begin, if it may not: nobody may give up what is not lost.
-pub fn may_force_recover(database: &Database) -> Result<(), String> {
+///
+/// `while_promoting`: every node accepts the order for a primary that waits for its voters. Release 0.2 refuses it.
+pub fn may_force_recover(database: &Database, while_promoting: bool) -> Result<(), String> {
     match &database.phase {
         Phase::QuorumLost { .. } | Phase::Electing { .. } => Ok(()),
+        Phase::Promoting { .. } if while_promoting => Ok(()),
         phase => Err(format!(
             "it is {}, so nothing is lost: a forced recovery is for a database whose quorum is",
             phase.name()

@@ -237,7 +237,7 @@ impl PartitionMap {
     ) -> Result<Applied, Refusal> {
         let database = self.database(id)?;
         let target = self.full_name(database);
-        operation::may_force_recover(database)
+        operation::may_force_recover(database, self.all_understand(crate::Release::V0_3))
             .map_err(|reason| Refusal::WrongPhase(format!("database \"{target}\": {reason}")))?;
         if let Some(node) = candidate {
             if !self.nodes.contains_key(&node) {

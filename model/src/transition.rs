@@ -17,7 +17,7 @@ impl Database {
                 return Err(wrong_phase(self, "be changed so"));
             }
             Change::DropReplica { replica } => {
-                // A candidate may need the room of a copy that cannot follow it (`decide::reconfigure`). Whoever is
+                // A candidate may need the room of a copy that cannot follow it (`decide::placeholders`). Whoever is
                 // gone answers no fence: what is still to be covered gets no easier by it (I3).
                 let makes_room =
                     matches!(self.phase, Phase::Promoting { .. }) && !self.current.contains(replica);

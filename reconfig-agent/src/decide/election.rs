@@ -18,7 +18,7 @@ pub struct Ballot<'a> {
     pub fences: &'a BTreeMap<ReplicaId, Fenced>,
     /// Replicas whose answer, or whose position, may still come soon and is worth waiting for.
     pub awaited: &'a BTreeSet<ReplicaId>,
-    /// Replicas that say of themselves that they are divergent. Their positions help to cover, and one may win; but they
+    /// Replicas that say of themselves that they are divergent or failed. Their positions help to cover, and one may win; but they
     /// vote under nobody: the history that told them so may not be recorded yet, and they cannot follow.
     pub divergent: &'a BTreeSet<ReplicaId>,
     /// A replica to prefer among the most advanced (the target of a switchover).

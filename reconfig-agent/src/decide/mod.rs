@@ -11,6 +11,7 @@ pub mod election;
 pub mod explain;
 pub mod operate;
 pub mod order;
+mod placeholders;
 pub mod reconfigure;
 pub mod replay;
 pub mod returning;

@@ -7,12 +7,12 @@
 
 use super::reconfigure::{allowed, barrier};
 use super::settle::joined;
-use super::view::{Health, Progress, View};
+use super::view::{Health, Progress, Trigger, View};
 use super::{Act, Behalf, Note, OrderKind, What, order};
 use quorate_model::operation::MAX_ATTEMPTS;
 use quorate_model::{
-    Change, Database, EventKind, InstanceRole, Lineage, Lsn, NodeId, Operation, OperationKind,
-    OperationState, Phase, Position, ReplicaId, ReplicaState, RunState, Step, Timeline,
+    Change, Configuration, Database, EventKind, InstanceRole, Lineage, Lsn, NodeId, Operation, OperationKind,
+    OperationState, Phase, Position, Release, ReplicaId, ReplicaState, RunState, Step, Timeline,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -386,6 +386,36 @@ fn move_replica(
         return Some(vec![advance(operation, Step::Exchanging, joined(database, voters), Note::Nothing)]);
     }
     at(Some(operation), Step::Copying { ready: 0, of: 1 }).map(|act| vec![act])
+}
+
+/// A forced recovery that has not recorded its loss yet, with the candidate that it names. A coordinator of release 0.2
+/// promotes whoever covers, so a primary without voters is recovered only when every node runs 0.3.
+fn pending_recovery<'a>(view: &'a View<'_>, database: &Database) -> Option<(&'a Operation, Option<NodeId>)> {
+    let operation = mine(view, database)?;
+    let OperationKind::ForceRecover { candidate } = operation.kind else { return None };
+    let is_pending = !matches!(operation.step, Step::Recovering { .. }) && !database.is_read_only();
+    (is_pending && view.map.all_understand(Release::V0_3)).then_some((operation, candidate))
+}
+
+/// Whether an operator has ordered that the primary of `elected` goes on without voters.
+pub(super) fn may_recover_alone(view: &View<'_>, database: &Database, elected: &Configuration) -> bool {
+    pending_recovery(view, database)
+        .is_some_and(|(_, candidate)| candidate.is_none() || candidate == database.node_of(elected.primary))
+}
+
+/// What a forced recovery asks for while no voter of the elected primary answers: an election, in which every replica is
+/// asked once more before [`recover`] gives any up.
+pub(super) fn recover_from_promoting(view: &View<'_>, database: &Database) -> Option<Act> {
+    let (operation, _) = pending_recovery(view, database)?;
+    let primary = database.current.primary;
+    Some(if operation.state != OperationState::Running {
+        end(operation, operation.end_of_way_back(), Note::Nothing)
+    } else if may_recover_alone(view, database, &database.current) {
+        Act::Elect(Trigger::new(format!("forced recovery: no voter of {primary} answers"), view.me, primary))
+    } else {
+        let reason = format!("{primary} holds every acknowledged commit; repeat the order without CANDIDATE");
+        end(operation, OperationState::Failed(reason), Note::Nothing)
+    })
 }
 
 /// What a forced recovery asks for while the election cannot cover.

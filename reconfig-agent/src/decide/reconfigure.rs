@@ -2,7 +2,7 @@
 
 use super::election::{self, Ballot, Outcome};
 use super::view::{Health, Progress, Trigger, View};
-use super::{Act, Note, What, operate, order};
+use super::{Act, Note, What, operate, order, placeholders};
 use quorate_model::{
     Change, Database, EventKind, InstanceRole, Lineage, NodeId, Phase, ReplicaId, RunState, position,
 };
@@ -37,10 +37,16 @@ pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
     let awaited = awaited(view, database, progress);
     let wish = progress.trigger.as_ref().and_then(|t| t.wish).or_else(|| operate::wished(view, database));
     let wish = wish.or_else(|| unimpaired(view, database));
-    let divergent = database.copies().filter(|r| is_divergent(view, *r)).collect();
+    let divergent = database.copies().filter(|r| view.is_no_copy(*r)).collect();
     let ballot =
         Ballot { database, fences: &progress.fences, awaited: &awaited, divergent: &divergent, wish };
-    match election::judge(&ballot) {
+    let outcome = match election::judge(&ballot) {
+        Outcome::Elected(current) if placeholders::are_given_up(view, database, progress, &current) => {
+            Outcome::Uncovered { missing: current.voters.into_iter().collect() }
+        }
+        outcome => outcome,
+    };
+    match outcome {
         Outcome::Elected(current) => acts.push(Act::Propose {
             change: Change::Promote { coordinator: view.me, current },
             note: Note::Nothing,
@@ -132,7 +138,7 @@ fn awaited(view: &View<'_>, database: &Database, progress: &Progress) -> BTreeSe
 }
 
 /// Whether a replica's own node says that its log holds what the history does not.
-fn is_divergent(view: &View<'_>, replica: ReplicaId) -> bool {
+pub(super) fn is_divergent(view: &View<'_>, replica: ReplicaId) -> bool {
     view.report(replica).is_some_and(|report| report.run == RunState::Divergent)
 }
 
@@ -200,7 +206,7 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
         .collect();
     if !progress.passed_barrier_of(database.epoch) {
         acts.extend(order(view, database, progress, candidate, barrier(database)));
-        acts.extend(replace_placeholders(view, database, progress));
+        acts.extend(placeholders::replace(view, database, progress));
         return acts;
     }
     // A former primary whose node answered the fence has closed its gate and dropped its lease by itself.
@@ -226,80 +232,7 @@ fn fell_off(view: &View<'_>, database: &Database, replica: ReplicaId, attached_m
     })
 }
 
-/// No voter of the new configuration answers: the barrier waits for one of them to return, or for a learner that
-/// a further election can make a voter. Meanwhile such a learner is built.
-fn replace_placeholders(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
-    let candidate = database.current.primary;
-    let live = |r: &ReplicaId| view.health(database, *r) == Health::Well && !progress.divergent.contains(r);
-    let waited = view.now_ms.saturating_sub(progress.entered_ms);
-    if database.current.voters.iter().any(live) || waited < view.timers.shrink_after {
-        return Vec::new();
-    }
-    let learners: Vec<ReplicaId> = database.copies().filter(|r| !database.current.contains(*r)).collect();
-    if let Some(ready) = learners.iter().find(|r| view.is_ready(database, **r)) {
-        return vec![Act::Elect(Trigger::new(
-            format!("{ready} was built to replace the voters of {candidate}"),
-            view.me,
-            candidate,
-        ))];
-    }
-    // One that is divergent, or is given up, becomes no voter in this reign: it is not waited for.
-    let is_lost =
-        |r: ReplicaId| progress.divergent.contains(&r) || database.is_barred(r) || view.is_no_copy(r);
-    let building = learners.iter().any(|r| !is_lost(*r) && !is_down(view, database, *r));
-    // A reboot is cheaper than a copy, and makes none of what is divergent.
-    let may_return = database.copies().any(|r| r != candidate && !is_lost(r));
-    if building || may_return && waited < view.timers.replace_after {
-        return Vec::new();
-    }
-    // Where every node holds a copy, one that is lost makes room.
-    let members = database.members();
-    let lost = || learners.iter().copied().find(|r| is_lost(*r) && !members.contains(r));
-    super::settle::allocate(view, database)
-        .or_else(|| Some(drop_lost(lost().or_else(|| outdone(database, progress, &learners))?)))
-        .or_else(|| narrow(view, database, progress))
-        .into_iter()
-        .collect()
-}
-
-/// Whom another copy that cannot follow either outdoes: by every position that is known of them.
-///
-/// Its log and the candidate's may seem to be the only two that hold what was acknowledged, but all that it acknowledged
-/// is in a log that ranks as high or higher. If their epoch rows are of one reign, the higher is the longer; if not, the
-/// higher reign's primary was elected by a cover of everything that the lower may have acknowledged. So without it as
-/// many copies hold each acknowledged commit as before, and it may go, while the highest stays until the barrier.
-fn outdone(database: &Database, progress: &Progress, among: &[ReplicaId]) -> Option<ReplicaId> {
-    let rank = |r: ReplicaId| {
-        let known = progress.divergent.contains(&r) && !database.is_barred(r);
-        Some((progress.fences.get(&r).filter(|_| known)?.position?.rank(), r))
-    };
-    let highest = database.copies().filter_map(rank).max()?;
-    among.iter().filter_map(|r| rank(*r)).filter(|lower| *lower < highest).min().map(|(_, r)| r)
-}
-
-/// Nobody makes room because all that could are voters, none of whom can follow: the next election names the highest of
-/// them alone, and the others may go.
-fn narrow(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
-    let voters: Vec<ReplicaId> = database.current.voters.iter().copied().collect();
-    let known = voters.iter().all(|r| progress.divergent.contains(r) && is_divergent(view, *r));
-    let spare = outdone(database, progress, &voters).filter(|_| known)?;
-    let reason = format!("{spare} cannot follow, and its node is wanted for a copy that can");
-    Some(Act::Elect(Trigger::new(reason, view.me, database.current.primary)))
-}
-
-fn drop_lost(replica: ReplicaId) -> Act {
-    Act::Propose {
-        change: Change::DropReplica { replica },
-        note: Note::Event {
-            kind: EventKind::ReplicaLost,
-            reason: format!("{replica} cannot follow this primary; it makes room for a copy that can"),
-            from: Some(replica),
-            to: None,
-        },
-    }
-}
-
-fn is_down(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+pub(super) fn is_down(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
     database.node_of(replica).is_some_and(|n| view.down.contains_key(&n))
 }
 

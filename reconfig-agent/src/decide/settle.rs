@@ -4,7 +4,7 @@
 use super::operate::{self, UnderWay};
 use super::reconfigure::barrier;
 use super::view::{Health, Progress, Trigger, View};
-use super::{Act, Note, order, returning};
+use super::{Act, Note, order, placeholders, returning};
 use quorate_model::{
     Change, Configuration, Database, DiskState, EventKind, InstanceRole, NodeId, OperationKind, ReplicaId,
     ReplicaState, RunState, placement,
@@ -90,8 +90,19 @@ pub fn stable(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<
         .or_else(|| admit_learner(view, database))
         .or_else(|| returning::rewind(view, database, progress))
         .or_else(|| forget_lost(view, database))
-        .or_else(|| complete(view, database));
+        .or_else(|| complete(view, database))
+        .or_else(|| elect_without_voters(view, database));
     act.into_iter().collect()
+}
+
+/// Every voter is lost and no node is free for a learner. No change of voters can pass its barrier, so only an election
+/// can free the node of a failed voter.
+fn elect_without_voters(view: &View<'_>, database: &Database) -> Option<Act> {
+    let Configuration { primary, voters, .. } = &database.current;
+    let is_stuck = voters.iter().any(|r| placeholders::has_failed(view, *r))
+        && voters.iter().all(|r| is_lost_for_good(view, database, *r))
+        && database.learners().all(|r| is_beyond_return(view, database, r));
+    is_stuck.then(|| Act::Elect(Trigger::new(format!("every voter of {primary} is lost"), view.me, *primary)))
 }
 
 /// A lone primary gets its first voter by an election: it holds no lease, so it has to answer a fence before anybody
@@ -273,7 +284,7 @@ fn admit_learner(view: &View<'_>, database: &Database) -> Option<Act> {
 }
 
 /// Its data is no copy any more, or it has been away for longer than a restart takes.
-fn is_lost_for_good(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+pub(super) fn is_lost_for_good(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
     view.is_no_copy(replica)
         || (lost(view, database, replica) && view.unwell_for(database, replica) >= view.timers.replace_after)
 }
@@ -311,7 +322,11 @@ fn is_beyond_return(view: &View<'_>, database: &Database, replica: ReplicaId) ->
 
 /// Drops what will not come back: a copy that cannot be used at once, a lost one when its successor has a place.
 fn forget_lost(view: &View<'_>, database: &Database) -> Option<Act> {
-    let gone = database.learners().find(|r| is_beyond_return(view, database, *r))?;
+    let mut lost = database.learners().filter(|r| is_beyond_return(view, database, *r));
+    lost.find_map(|gone| drop_unless_needed(view, database, gone))
+}
+
+fn drop_unless_needed(view: &View<'_>, database: &Database, gone: ReplicaId) -> Option<Act> {
     let node_is_down = database.node_of(gone).is_some_and(|n| view.down.contains_key(&n));
     // Its data is in order, and a new copy would find the same disk.
     let is_impaired = matches!(view.report(gone).map(|r| &r.run), Some(RunState::Impaired(_)));
@@ -378,6 +393,11 @@ fn place(view: &View<'_>, database: &Database, without: Option<ReplicaId>) -> Op
         .filter(|id| Some(*id) != without && !is_beyond_return(view, database, *id))
         .filter_map(|id| database.node_of(id))
         .collect();
+    place_apart_from(view, database, &kept)
+}
+
+/// The best node outside the fault domains of `kept`.
+fn place_apart_from(view: &View<'_>, database: &Database, kept: &BTreeSet<NodeId>) -> Option<NodeId> {
     let usable: BTreeSet<NodeId> =
         view.usable_nodes().into_iter().filter(|node| !is_impaired(view, *node)).collect();
     let scarce = view.disks.keys().copied().collect();
@@ -389,7 +409,7 @@ fn place(view: &View<'_>, database: &Database, without: Option<ReplicaId>) -> Op
             by_failures.entry(failed.map_or(0, |f| f.count)).or_default().insert(node);
         }
     }
-    by_failures.values().find_map(|nodes| placement::place_replica(view.map, nodes, &scarce, database, &kept))
+    by_failures.values().find_map(|nodes| placement::place_replica(view.map, nodes, &scarce, database, kept))
 }
 
 /// Whether copies on that node, of whatever database, cannot go on: its disk is full, and one more would find it so.
@@ -403,12 +423,21 @@ fn is_impaired(view: &View<'_>, node: NodeId) -> bool {
 
 /// A new learner on the best node, if there is one.
 pub fn allocate(view: &View<'_>, database: &Database) -> Option<Act> {
-    let node = place(view, database, None)?;
+    place(view, database, None).map(|node| allocate_on(view, database, node))
+}
+
+fn allocate_on(view: &View<'_>, database: &Database, node: NodeId) -> Act {
     let note = view.map.collation_mismatch(database, node).map_or(Note::Nothing, |mismatch| Note::Event {
         kind: EventKind::CollationsDiffer,
         reason: format!("{mismatch}; a new copy goes there for lack of a better node. {}", mismatch.hint()),
         from: None,
         to: None,
     });
-    Some(Act::Propose { change: Change::AllocateReplica { node }, note })
+    Act::Propose { change: Change::AllocateReplica { node }, note }
+}
+
+/// A new learner for a primary whose other replicas are all given up: it may share a fault domain with them.
+pub(super) fn allocate_second(view: &View<'_>, database: &Database) -> Option<Act> {
+    let node = place_apart_from(view, database, &database.primary_node().into_iter().collect())?;
+    Some(allocate_on(view, database, node))
 }

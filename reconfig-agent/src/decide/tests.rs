@@ -14,6 +14,7 @@ mod operations;
 mod promotions;
 mod recovery;
 mod rollouts;
+mod survivor;
 mod world;
 
 use world::{Fake, World};

@@ -109,3 +109,47 @@ fn a_new_copy_goes_where_there_is_room() {
         assert!(nodes(&world).contains(&NodeId(expected)), "{:?} with {:?}", nodes(&world), world.disks);
     }
 }
+
+#[test]
+fn an_impaired_copy_is_kept_until_its_successor_works() {
+    let mut world = World::new(4);
+    world.full.insert(NodeId(3));
+    world.run_until("a successor is allocated", |w| nodes(w).contains(&NodeId(4)));
+    world.unheard = world.db().replicas_on(NodeId(4)).collect();
+    world.run_for(60_000);
+    assert_eq!(nodes(&world).len(), 4);
+    world.unheard.clear();
+    world.run_until("replaced", |w| w.is_whole() && !nodes(w).contains(&NodeId(3)));
+}
+
+#[test]
+fn an_impaired_primary_is_not_marked_down() {
+    let mut world = World::new(3);
+    world.full = (1..=3).map(NodeId).collect();
+    world.run_for(10_000);
+    for (id, replica) in &world.db().replicas {
+        assert_eq!(replica.state == ReplicaState::Up, *id == world.db().current.primary, "{id}");
+    }
+}
+
+/// A replica can be elected while it is still marked down.
+#[test]
+fn a_healthy_primary_is_marked_up_again() {
+    let mut world = World::new(3);
+    let d = world.db().clone();
+    let (replica, state) = (d.current.primary, ReplicaState::Down { since_ms: 0 });
+    world.apply(&d, Change::MarkReplica { replica, state });
+    assert_eq!(world.db().replicas[&replica].state, state);
+    world.run_until("up", |w| w.db().replicas[&replica].state == ReplicaState::Up);
+}
+
+/// The failed successor occupies the only node on which the impaired copy can be replaced.
+#[test]
+fn a_failed_copy_is_dropped_while_an_impaired_one_is_kept() {
+    let mut world = World::new(4);
+    world.full.insert(NodeId(3));
+    world.broken.insert(NodeId(4));
+    world.run_until("the successor has failed", |w| w.given_up.len() == 2);
+    world.broken.clear();
+    world.run_until("replaced", |w| w.is_whole() && !nodes(w).contains(&NodeId(3)));
+}

@@ -13,7 +13,7 @@ fn without_quorum() -> World {
     world
 }
 
-fn force(world: &mut World, candidate: Option<NodeId>) -> Result<Applied, Refusal> {
+pub(super) fn force(world: &mut World, candidate: Option<NodeId>) -> Result<Applied, Refusal> {
     let (database, now_ms) = (world.id, world.now);
     world.map.apply(Command::BeginForceRecover { database, candidate, now_ms })
 }

@@ -425,6 +425,9 @@ impl World {
                     uuid,
                 })
             }
+            What::Attach { .. } if matches!(fake.run, RunState::Failed(_)) => {
+                return Err(Failure::Instance("it does not run".into()));
+            }
             What::Attach { history, .. } => {
                 if position::relate(&history, &fake.position) == position::Relation::Divergent {
                     fake.run = RunState::Divergent;
@@ -477,6 +480,19 @@ impl World {
     pub fn is_whole(&self) -> bool {
         let d = self.db();
         d.phase == Phase::Stable && self.is_open() && d.replicas.len() == 3 && d.current.voters.len() == 2
+    }
+
+    /// The data of the replica on this node is gone.
+    pub fn lose_data(&mut self, node: u64) -> ReplicaId {
+        let id = self.db().replicas_on(NodeId(node)).next().unwrap();
+        let fake = self.replicas.get_mut(&id).unwrap();
+        (fake.run, fake.follows) = (RunState::Failed("its data directory is gone".into()), None);
+        id
+    }
+
+    pub fn run_for(&mut self, ms: u64) {
+        let until = self.now + ms;
+        self.run_until("later", |w| w.now >= until);
     }
 
     pub fn lose_node(&mut self, node: u64) {

@@ -1,0 +1,128 @@
+//! A primary was elected and none of its voters can acknowledge the barrier: the voters are only placeholders. They are
+//! replaced by new replicas, or given up by a forced recovery.
+
+use super::reconfigure::{is_divergent, is_down};
+use super::view::{Health, Progress, Trigger, View};
+use super::{Act, Note, operate, settle};
+use quorate_model::{Change, Configuration, Database, EventKind, ReplicaId, RunState};
+
+/// No voter of the new configuration answers: the barrier waits for one of them to return, or for a learner that
+/// a further election can make a voter. Meanwhile such a learner is built.
+pub(super) fn replace(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+    let candidate = database.current.primary;
+    let live = |r: &ReplicaId| view.health(database, *r) == Health::Well && !progress.divergent.contains(r);
+    let waited = view.now_ms.saturating_sub(progress.entered_ms);
+    if database.current.voters.iter().any(live) || waited < view.timers.shrink_after {
+        return Vec::new();
+    }
+    let learners: Vec<ReplicaId> = database.copies().filter(|r| !database.current.contains(*r)).collect();
+    if let Some(ready) = learners.iter().find(|r| view.is_ready(database, **r)) {
+        return vec![Act::Elect(Trigger::new(
+            format!("{ready} was built to replace the voters of {candidate}"),
+            view.me,
+            candidate,
+        ))];
+    }
+    let answers =
+        |r: &ReplicaId| !is_down(view, database, *r) && view.report(*r).is_some_and(|x| x.run.answers());
+    if !database.current.voters.iter().any(answers)
+        && let Some(act) = operate::recover_from_promoting(view, database)
+    {
+        return vec![act];
+    }
+    // One that is divergent, or is given up, becomes no voter in this reign: it is not waited for.
+    let is_lost =
+        |r: ReplicaId| progress.divergent.contains(&r) || database.is_barred(r) || view.is_no_copy(r);
+    let is_stuck = |r: ReplicaId| {
+        view.report(r).is_none_or(|x| x.run != RunState::Building)
+            && settle::is_lost_for_good(view, database, r)
+    };
+    let building = learners.iter().any(|r| !is_lost(*r) && !is_down(view, database, *r) && !is_stuck(*r));
+    // A reboot is cheaper than a copy, and makes none of what is divergent.
+    let may_return = database.copies().any(|r| r != candidate && !is_lost(r));
+    if building || may_return && waited < view.timers.replace_after {
+        return Vec::new();
+    }
+    // Where every node holds a copy, one that is lost makes room. A failed member answers no fence, so no cover needs it.
+    let members = database.members();
+    let lost =
+        || learners.iter().copied().find(|r| is_lost(*r) && (!members.contains(r) || has_failed(view, *r)));
+    settle::allocate(view, database)
+        .or_else(|| Some(drop_lost(lost().or_else(|| outdone(database, progress, &learners))?)))
+        .or_else(|| narrow(view, database, progress))
+        .or_else(|| release_failed(view, database, progress))
+        .or_else(|| settle::allocate_second(view, database))
+        .into_iter()
+        .collect()
+}
+
+/// Whom another copy that cannot follow either outdoes: by every position that is known of them.
+///
+/// Its log and the candidate's may seem to be the only two that hold what was acknowledged, but all that it acknowledged
+/// is in a log that ranks as high or higher. If their epoch rows are of one reign, the higher is the longer; if not, the
+/// higher reign's primary was elected by a cover of everything that the lower may have acknowledged. So without it as
+/// many copies hold each acknowledged commit as before, and it may go, while the highest stays until the barrier.
+fn outdone(database: &Database, progress: &Progress, among: &[ReplicaId]) -> Option<ReplicaId> {
+    let rank = |r: ReplicaId| {
+        let known = progress.divergent.contains(&r) && !database.is_barred(r);
+        Some((progress.fences.get(&r).filter(|_| known)?.position?.rank(), r))
+    };
+    let highest = database.copies().filter_map(rank).max()?;
+    among.iter().filter_map(|r| rank(*r)).filter(|lower| *lower < highest).min().map(|(_, r)| r)
+}
+
+/// Nobody makes room because all that could are voters, none of whom can follow: the next election names the highest of
+/// them alone, and the others may go.
+fn narrow(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
+    let voters: Vec<ReplicaId> = database.current.voters.iter().copied().collect();
+    let known = voters.iter().all(|r| progress.divergent.contains(r) && is_divergent(view, *r));
+    let spare = outdone(database, progress, &voters).filter(|_| known)?;
+    let reason = format!("{spare} cannot follow, and its node is wanted for a copy that can");
+    Some(Act::Elect(Trigger::new(reason, view.me, database.current.primary)))
+}
+
+/// A failed voter occupies a node that could take a new replica. An election names another placeholder, after which the
+/// failed one can be dropped.
+fn release_failed(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
+    let Configuration { primary, voters, .. } = &database.current;
+    let failed = voters.iter().find(|r| has_failed(view, **r))?;
+    let members = database.members();
+    // Without a better placeholder the election would give the same result, again and again.
+    let is_better =
+        |r: ReplicaId| !view.is_no_copy(r) || (is_divergent(view, r) && has_position(progress, r));
+    let helps =
+        voters.len() > 1 || database.copies().any(|r| r != *primary && members.contains(&r) && is_better(r));
+    let reason = format!("{failed} has failed, and its node is needed for a new replica");
+    helps.then(|| Act::Elect(Trigger::new(reason, view.me, *primary)))
+}
+
+/// Whether an election found only placeholders and an operator has ordered to go on without them.
+pub(super) fn are_given_up(
+    view: &View<'_>,
+    database: &Database,
+    progress: &Progress,
+    elected: &Configuration,
+) -> bool {
+    operate::may_recover_alone(view, database, elected)
+        && elected.voters.iter().all(|r| !has_position(progress, *r) || view.is_no_copy(*r))
+}
+
+fn has_position(progress: &Progress, replica: ReplicaId) -> bool {
+    progress.fences.get(&replica).is_some_and(|fenced| fenced.position.is_some())
+}
+
+pub(super) fn has_failed(view: &View<'_>, replica: ReplicaId) -> bool {
+    view.report(replica).is_some_and(|report| matches!(report.run, RunState::Failed(_)))
+}
+
+fn drop_lost(replica: ReplicaId) -> Act {
+    Act::Propose {
+        change: Change::DropReplica { replica },
+        note: Note::Event {
+            kind: EventKind::ReplicaLost,
+            reason: format!("{replica} cannot follow this primary; it makes room for a copy that can"),
+            from: Some(replica),
+            to: None,
+        },
+    }
+}
