@@ -4,6 +4,7 @@
 use crate::net::{ByteStream, Net, Purpose};
 use crate::oracle::{Fate, Oracle};
 use crate::pg::backend::PASSWORD;
+use crate::pg::sql::TUNE;
 use crate::pg::wal::PaymentId;
 use crate::scene::Conditions;
 use crate::{dice::Dice, trace};
@@ -31,6 +32,8 @@ pub struct Application {
     pub database: DatabaseId,
     pub name: String,
     pub nodes: Vec<NodeId>,
+    /// It tries to turn off synchronous commit in each session.
+    pub tunes: bool,
     pub working: watch::Receiver<bool>,
 }
 
@@ -93,6 +96,10 @@ impl Application {
 
     /// Until the connection is over.
     async fn work(&self, client: Client, dice: &mut Dice, known: &mut Vec<PaymentId>) {
+        if self.tunes {
+            let accepted = patient(client.batch_execute(TUNE)).await.is_ok();
+            trace::note(&format!("an application turns off synchronous commit: {accepted}"));
+        }
         while !client.is_closed() && !dice.chance(LEAVES) {
             sleep(dice.millis(5, 60)).await;
             if !*self.working.borrow() {

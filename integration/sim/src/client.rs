@@ -210,6 +210,7 @@ pub struct Client {
     pub oracle: Arc<Oracle>,
     pub database: DatabaseId,
     pub nodes: Vec<NodeId>,
+    pub writes_permille: u64,
     pub working: watch::Receiver<bool>,
 }
 
@@ -222,7 +223,7 @@ impl Client {
                 continue;
             }
             let key = dice.below(KEYS as u64) as usize;
-            let statement = if dice.chance(600) {
+            let statement = if dice.chance(self.writes_permille) {
                 Statement::Write { key, serial: self.conditions.serial() }
             } else {
                 Statement::Read { key }

@@ -6,6 +6,7 @@ use crate::dice::Dice;
 use crate::pg::instance::SimInstance;
 use crate::trace;
 use crate::world::World;
+pub use disks::wipe;
 use disks::{lose_disk, lose_disks_of_node, lose_quorum, set_fault};
 use quorate_model::{Command, NodeId};
 use std::collections::BTreeMap;
@@ -99,7 +100,7 @@ impl Nemesis {
         for node in &mut world.nodes {
             node.paused_until = node.paused_until.map(|until| until.min(now));
             node.rests_for = 1;
-            if !node.is_up() {
+            if !node.is_up() && !node.is_gone {
                 node.restart_at = Some(now + 1);
             }
         }

@@ -23,13 +23,16 @@ mod node;
 mod operator;
 mod oracle;
 mod pg;
+mod planted_leases;
 mod run;
 mod runtime;
+mod scenario;
 mod scene;
 mod trace;
 mod world;
 
 use clap::Parser;
+use scenario::Scenario;
 use scene::Plant;
 use std::process::ExitCode;
 
@@ -58,6 +61,9 @@ pub struct Options {
     /// Puts an error into the world, which the oracle has to find.
     #[arg(long)]
     plant: Option<Plant>,
+    /// Plays a directed schedule against one database, instead of random faults.
+    #[arg(long)]
+    scenario: Option<Scenario>,
     /// Prints every line of the trace as it happens.
     #[arg(long)]
     trace: bool,
@@ -79,9 +85,9 @@ fn one(seed: u64, options: &Options) -> ExitCode {
     trace::begin(options.trace);
     let began = clock::real_ms();
     clock::take_over(seed);
-    let (fault_ms, plant) = (options.fault_seconds * 1_000, options.plant);
+    let (fault_ms, plant, scenario) = (options.fault_seconds * 1_000, options.plant, options.scenario);
     // On a thread of its own: hashers keep the keys that a thread drew first, and this one's drew before.
-    let world = std::thread::spawn(move || run::play(seed, fault_ms, plant));
+    let world = std::thread::spawn(move || run::play(seed, fault_ms, plant, scenario));
     let verdict = match world.join() {
         Ok(Ok(verdict)) => verdict,
         Ok(Err(error)) => {

@@ -86,17 +86,24 @@ impl Sum {
 
 fn replay(seed: u64, options: &Options) -> String {
     let program = std::env::args().next().unwrap_or_else(|| "sim".to_owned());
-    let plant = options.plant.and_then(|p| clap::ValueEnum::to_possible_value(&p));
-    let plant = plant.map(|p| format!(" --plant {}", p.get_name())).unwrap_or_default();
-    format!("{program} --seed {seed} --fault-seconds {}{plant}", options.fault_seconds)
+    format!("{program} {}", arguments(seed, options).join(" "))
+}
+
+/// The arguments that play one seed.
+fn arguments(seed: u64, options: &Options) -> Vec<String> {
+    let mut all = vec![format!("--seed={seed}"), format!("--fault-seconds={}", options.fault_seconds)];
+    all.extend(choice("plant", options.plant));
+    all.extend(choice("scenario", options.scenario));
+    all
+}
+
+fn choice(flag: &str, value: Option<impl clap::ValueEnum>) -> Option<String> {
+    Some(format!("--{flag}={}", value?.to_possible_value()?.get_name()))
 }
 
 fn start(seed: u64, options: &Options) -> std::io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["--seed", &seed.to_string(), "--fault-seconds", &options.fault_seconds.to_string()]);
-    if let Some(plant) = options.plant.and_then(|p| clap::ValueEnum::to_possible_value(&p)) {
-        command.args(["--plant", plant.get_name()]);
-    }
+    command.args(arguments(seed, options));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
 }
 

@@ -72,6 +72,8 @@ pub trait Acceptor: Send + Sync {
 #[derive(Clone, Debug, Default)]
 pub struct Weather {
     pub cut: BTreeSet<(NodeId, NodeId)>,
+    /// Calls of this service to this node are lost; everything else arrives.
+    pub blocked: BTreeSet<(NodeId, Service)>,
     /// Of a thousand datagrams, so many are lost; so many segments of a connection are sent twice.
     pub loss: BTreeMap<(NodeId, NodeId), u64>,
     /// Up to so many milliseconds more.
@@ -283,6 +285,9 @@ impl Net {
     fn hand_over(self: &Arc<Self>, parcel: Parcel) {
         let mut inner = locked(&self.0);
         match parcel {
+            Parcel::Request { to, service, .. } if inner.weather.blocked.contains(&(to, service)) => {
+                inner.traffic.lost += 1;
+            }
             Parcel::Request { from, to, service, body, call } => {
                 trace::fold(&[1, from.0, to.0, service as u64, call, body.len() as u64]);
                 let Some(host) = inner.hosts.get(&to) else {

@@ -5,9 +5,11 @@ use crate::clock;
 use crate::net::{self, Acceptor, ByteStream, Net, Pipe, Port, Purpose};
 use crate::pg::host::{Registry, SimHost};
 use crate::pg::instance::Around;
+use crate::planted_leases::PlantedLeases;
 use crate::runtime::NodeRuntime;
 use crate::scene::{Conditions, DiskFault, Plant};
 use crate::trace;
+use crate::world::Shape;
 use quorate_model::{DatabaseId, GateReport, NodeId, NodeRecord, PartitionMap};
 use quorate_node::app::{Ground, LeaseBridge, control};
 use quorate_partition_map::{MapConfig, MapHandle, MemoryDisk};
@@ -70,6 +72,8 @@ pub struct SimNode {
     pub paused_until: Option<u64>,
     /// It is down and starts then.
     pub restart_at: Option<u64>,
+    /// It is lost for good: the heal phase does not start it.
+    pub is_gone: bool,
 }
 
 /// Nanoseconds that a millisecond of the world takes here: a million, and at most the allowed drift off.
@@ -92,6 +96,7 @@ impl SimNode {
             live: Arc::default(),
             paused_until: None,
             restart_at: None,
+            is_gone: false,
         }
     }
 
@@ -138,7 +143,15 @@ impl SimNode {
 
     pub fn set_disk_fault(&self, fault: Option<DiskFault>) {
         self.around.conditions.bad_disk(self.id, fault);
-        self.disk.fail(fault.map(|fault| fault.error().to_string()));
+        let stays_failed = self.around.conditions.plant == Some(Plant::MapStaysFailed)
+            && self.live().is_some_and(|live| live.map.fault().borrow().is_some());
+        if !stays_failed {
+            self.update_map_disk();
+        }
+    }
+
+    fn update_map_disk(&self) {
+        self.disk.fail(self.around.conditions.fault_of(self.id).map(|(fault, _)| fault.error().to_string()));
     }
 
     /// Its part of the map is gone; the node is down.
@@ -152,9 +165,10 @@ impl SimNode {
         trace::running(self.id);
     }
 
-    pub fn start(&mut self, network: &Arc<Net>, nodes: &[NodeId]) -> std::io::Result<()> {
+    pub fn start(&mut self, network: &Arc<Net>, nodes: &[NodeId], shape: Shape) -> std::io::Result<()> {
         self.take_turn();
         self.restart_at = None;
+        self.update_map_disk();
         let runtime = NodeRuntime::new()?;
         self.stop = CancellationToken::new();
         self.ended = Arc::default();
@@ -164,6 +178,7 @@ impl SimNode {
             around: self.around.clone(),
             disk: self.disk.clone(),
             nodes: nodes.to_vec(),
+            shape,
             live: self.live.clone(),
             stop: self.stop.clone(),
         };
@@ -219,9 +234,7 @@ impl SimNode {
 
 fn new_disk(id: NodeId, around: &Around) -> MemoryDisk {
     let conditions = around.conditions.clone();
-    let disk = MemoryDisk::new(move || conditions.fsync(id));
-    disk.fail(around.conditions.fault_of(id).map(|(fault, _)| fault.error().to_string()));
-    disk
+    MemoryDisk::new(move || conditions.fsync(id))
 }
 
 struct Boot {
@@ -229,6 +242,7 @@ struct Boot {
     around: Around,
     disk: MemoryDisk,
     nodes: Vec<NodeId>,
+    shape: Shape,
     live: Arc<Mutex<Option<Live>>>,
     stop: CancellationToken,
 }
@@ -237,7 +251,13 @@ impl Boot {
     async fn run(self, peers: Arc<net::SimPeers>) -> anyhow::Result<()> {
         let id = self.id;
         let stop = self.stop;
-        let config = MapConfig::new(id, "simulated".into(), self.nodes.iter().copied().collect());
+        let mut config = MapConfig::new(id, "simulated".into(), self.nodes.iter().copied().collect());
+        config.voters = self.nodes.iter().copied().take(self.shape.map_voters).collect();
+        config.replace_after = match self.around.conditions.plant {
+            Some(Plant::FixedMapVoters) => Duration::MAX,
+            _ if self.shape.replaces_map_voters => Duration::from_millis(timers().replace_after),
+            _ => config.replace_after,
+        };
         let starting = MapHandle::start_in_memory(config, self.disk, peers.clone());
         let Some(map) = stop.run_until_cancelled(starting).await else { return Ok(()) };
         let map = map?;
@@ -254,10 +274,17 @@ impl Boot {
             lease: Duration::from_millis(400),
             lease_renew: Duration::from_millis(75),
         };
-        let (ring, ring_events, driver) = Ring::over(datagrams, ring_config, leases.clone(), stop.clone())?;
+        let gates = Gates::new();
+        let planted = PlantedLeases {
+            real: leases.clone(),
+            around: self.around.clone(),
+            map: map.watch(),
+            gates: gates.clone(),
+        };
+        let (ring, ring_events, driver) =
+            Ring::over(datagrams, ring_config, Arc::new(planted), stop.clone())?;
         tokio::spawn(driver);
 
-        let gates = Gates::new();
         let host = SimHost::new(self.around.clone(), peers.net().clone());
         let live = Live {
             map: map.clone(),
@@ -339,6 +366,6 @@ fn record(id: NodeId) -> NodeRecord {
         client: String::new(),
         admin: String::new(),
         http: String::new(),
-        version: "sim".to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
     }
 }

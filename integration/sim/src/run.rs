@@ -1,6 +1,7 @@
 //! One seed from its beginning to its verdict: set up, faults, heal, and a last look.
 
 use crate::faults::Nemesis;
+use crate::scenario::Scenario;
 use crate::scene::Plant;
 use crate::trace;
 use crate::world::World;
@@ -45,15 +46,27 @@ pub struct Verdict {
 }
 
 /// Plays a seed. `fault_ms` is how long the nemesis works.
-pub fn play(seed: u64, fault_ms: u64, plant: Option<Plant>) -> std::io::Result<Verdict> {
-    let mut world = World::new(seed, plant)?;
+pub fn play(
+    seed: u64,
+    fault_ms: u64,
+    plant: Option<Plant>,
+    scenario: Option<Scenario>,
+) -> std::io::Result<Verdict> {
+    let mut world = World::new(seed, plant, scenario.map(Scenario::shape))?;
     let mut nemesis = Nemesis::default();
     let mut verdict = Verdict::default();
-    if set_up(&mut world)? {
-        let until = nemesis.begin(&mut world).max(world.now_ms + fault_ms);
-        while world.now_ms < until && healthy_so_far(&world) {
-            nemesis.step(&mut world);
-            world.step()?;
+    if set_up(&mut world, if scenario.is_some() { 1 } else { DATABASES })? {
+        if let Some(scenario) = scenario {
+            let is_complete = scenario.play(&mut world)?;
+            nemesis.tally.insert("complete scenario", u64::from(is_complete));
+            // The clients that it added would cost more than all the rest.
+            world.let_clients_work(false);
+        } else {
+            let until = nemesis.begin(&mut world).max(world.now_ms + fault_ms);
+            while world.now_ms < until && healthy_so_far(&world) {
+                nemesis.step(&mut world);
+                world.step()?;
+            }
         }
         if healthy_so_far(&world) {
             verdict.heal_ms = heal(&mut world, &mut nemesis)?;
@@ -87,7 +100,7 @@ pub fn play(seed: u64, fault_ms: u64, plant: Option<Plant>) -> std::io::Result<V
     Ok(verdict)
 }
 
-fn healthy_so_far(world: &World) -> bool {
+pub fn healthy_so_far(world: &World) -> bool {
     world.oracle.violations().is_empty() && trace::panics().is_empty()
 }
 
@@ -104,7 +117,7 @@ fn wait(world: &mut World, limit_ms: u64, done: impl Fn(&World) -> bool) -> std:
     Ok(false)
 }
 
-fn set_up(world: &mut World) -> std::io::Result<bool> {
+fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
     let nodes = world.ids().len();
     let mut ready = wait(world, SETUP_LIMIT_MS, |w| w.map().nodes.len() == nodes)?;
     world.propose(Command::CreateServer {
@@ -113,7 +126,7 @@ fn set_up(world: &mut World) -> std::io::Result<bool> {
         verifier: "none".to_owned(),
     });
     ready &= wait(world, SETUP_LIMIT_MS, |w| w.map().servers.len() == 1)?;
-    for number in 0..DATABASES {
+    for number in 0..count {
         let first = number as usize % nodes;
         let placement: Vec<NodeId> = (0..3).map(|i| world.ids()[(first + i) % nodes]).collect();
         world.propose(Command::CreateDatabase {
@@ -123,13 +136,15 @@ fn set_up(world: &mut World) -> std::io::Result<bool> {
             now_ms: crate::clock::unix_ms(world.now_ms),
         });
     }
-    ready &= wait(world, SETUP_LIMIT_MS, |w| w.map().databases.len() as u64 == DATABASES)?;
+    ready &= wait(world, SETUP_LIMIT_MS, |w| w.map().databases.len() as u64 == count)?;
     let databases: Vec<DatabaseId> = world.map().databases.keys().copied().collect();
     world.databases = databases.clone();
-    let option = DatabaseOption::Reads(Reads::Confirm);
-    world.propose(Command::SetOption { server: "sim".to_owned(), name: CONFIRMED.to_owned(), option });
-    let is_set = |w: &World| w.map().databases.values().any(|d| d.options.reads == Reads::Confirm);
-    ready &= wait(world, SETUP_LIMIT_MS, is_set)?;
+    if world.map().databases.values().any(|d| d.name == CONFIRMED) {
+        let option = DatabaseOption::Reads(Reads::Confirm);
+        world.propose(Command::SetOption { server: "sim".to_owned(), name: CONFIRMED.to_owned(), option });
+        let is_set = |w: &World| w.map().databases.values().any(|d| d.options.reads == Reads::Confirm);
+        ready &= wait(world, SETUP_LIMIT_MS, is_set)?;
+    }
     ready &= wait(world, SETUP_LIMIT_MS, World::are_whole)?;
     databases.into_iter().for_each(|d| world.serve(d));
     if !ready && healthy_so_far(world) {

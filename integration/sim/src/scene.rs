@@ -26,6 +26,16 @@ pub enum Plant {
     UnknownReign,
     /// Clients go on reading while an instance is being stopped, whatever its gate says.
     OpenWhileStopping,
+    /// Tenants may update `pg_settings`, and so turn off the wait for the quorum.
+    WritableSettings,
+    /// After a failed write, a node's copy of the map stays unwritable until its daemon is restarted.
+    MapStaysFailed,
+    /// The voters of the map are never replaced.
+    FixedMapVoters,
+    /// A new replica promises nothing when it is built, and answers for leases that were asked of its predecessor.
+    UnpromisedCopy,
+    /// A re-elected primary counts leases by the record of its election, which names the former voters.
+    OldVotersCount,
 }
 
 /// What is wrong with a node's disk.

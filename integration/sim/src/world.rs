@@ -26,11 +26,23 @@ use tokio::sync::watch;
 /// Where clients are: no node of the cluster.
 const CLIENTS: NodeId = NodeId(200);
 const CLIENTS_A_DATABASE: u64 = 4;
+/// Of a thousand statements of a usual client, so many are writes.
+const WRITES_PERMILLE: u64 = 600;
 const APPLICATIONS_A_DATABASE: u64 = 1;
 
 /// Nodes' clocks differ by less than this when the world begins, nanoseconds: 10 minutes, wall clocks included. The limits
 /// of operations (15 minutes and more) are judged by the wall clock of whoever coordinates.
 const CLOCKS_APART: u64 = 600_000_000_000;
+
+/// The size of a cluster.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    pub nodes: u64,
+    /// The first so many nodes vote in the map at the start.
+    pub map_voters: usize,
+    /// A silent voter of the map is replaced within seconds, instead of after the default of five minutes.
+    pub replaces_map_voters: bool,
+}
 
 pub struct World {
     pub now_ms: u64,
@@ -45,6 +57,7 @@ pub struct World {
     /// A node's part of the map was lost.
     pub has_lost_a_map: bool,
     ids: Vec<NodeId>,
+    shape: Shape,
     clients: NodeRuntime,
     clients_clock: u64,
     working: watch::Sender<bool>,
@@ -54,10 +67,13 @@ pub struct World {
 
 impl World {
     /// A cluster that is being started.
-    pub fn new(seed: u64, plant: Option<Plant>) -> std::io::Result<World> {
+    pub fn new(seed: u64, plant: Option<Plant>, shape: Option<Shape>) -> std::io::Result<World> {
         let mut dice = Dice::new(seed);
-        // Four nodes have three voters of the map, five have five.
-        let ids: Vec<NodeId> = (1..=dice.between(4, 5)).map(NodeId).collect();
+        let shape = shape.unwrap_or_else(|| match dice.between(4, 5) {
+            4 => Shape { nodes: 4, map_voters: 3, replaces_map_voters: false },
+            nodes => Shape { nodes, map_voters: 5, replaces_map_voters: false },
+        });
+        let ids: Vec<NodeId> = (1..=shape.nodes).map(NodeId).collect();
         let mut members = ids.clone();
         members.sort_unstable();
         let net = Net::new(dice.fork(), members);
@@ -89,6 +105,7 @@ impl World {
             dice,
             has_lost_a_map: false,
             ids,
+            shape,
             clients: NodeRuntime::new()?,
             clients_clock: clock::BEGIN,
             working: watch::Sender::new(true),
@@ -106,7 +123,7 @@ impl World {
 
     pub fn start_node(&mut self, at: usize) -> std::io::Result<()> {
         let (net, ids) = (self.net.clone(), self.ids.clone());
-        self.nodes[at].start(&net, &ids)
+        self.nodes[at].start(&net, &ids, self.shape)
     }
 
     pub fn crash(&mut self, at: usize, heard: bool) {
@@ -219,20 +236,38 @@ impl World {
 
     /// Clients of a database begin.
     pub fn serve(&mut self, database: DatabaseId) {
+        self.add_clients(database, &self.ids, CLIENTS_A_DATABASE, WRITES_PERMILLE);
+        self.add_applications(database, &self.ids, APPLICATIONS_A_DATABASE, false);
+    }
+
+    pub fn add_readers(&self, database: DatabaseId, entry: NodeId, count: u64) {
+        self.add_clients(database, &[entry], count, 0);
+    }
+
+    pub fn add_writers(&self, database: DatabaseId, entry: NodeId, count: u64) {
+        self.add_clients(database, &[entry], count, 1_000);
+    }
+
+    fn add_clients(&self, database: DatabaseId, entries: &[NodeId], count: u64, writes_permille: u64) {
         let peers = self.net.attach(CLIENTS, self.clients.handle().clone());
-        for _ in 0..CLIENTS_A_DATABASE {
+        for _ in 0..count {
             let client = Client {
                 peers: peers.clone(),
                 conditions: self.conditions.clone(),
                 oracle: self.oracle.clone(),
                 database,
-                nodes: self.ids.clone(),
+                nodes: entries.to_vec(),
+                writes_permille,
                 working: self.working.subscribe(),
             };
             self.clients.handle().spawn(client.run());
         }
+    }
+
+    /// `tunes`: see [`Application::tunes`].
+    pub fn add_applications(&self, database: DatabaseId, entries: &[NodeId], count: u64, tunes: bool) {
         let name = self.map().databases.get(&database).map(|d| d.name.clone()).unwrap_or_default();
-        for _ in 0..APPLICATIONS_A_DATABASE {
+        for _ in 0..count {
             let application = Application {
                 me: CLIENTS,
                 net: self.net.clone(),
@@ -240,7 +275,8 @@ impl World {
                 oracle: self.oracle.clone(),
                 database,
                 name: name.clone(),
-                nodes: self.ids.clone(),
+                nodes: entries.to_vec(),
+                tunes,
                 working: self.working.subscribe(),
             };
             self.clients.handle().spawn(application.run());

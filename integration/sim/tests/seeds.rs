@@ -70,3 +70,62 @@ fn a_client_that_is_told_of_a_failure_that_was_none_is_found() {
 fn a_learner_that_counts_is_found() {
     finds("counts-anybody", &["I1", "I11"], 40);
 }
+
+/// Seeds in which a scenario has to reach its situation. Nearly every seed does, so none of them is special.
+const SCENARIO_SEEDS: std::ops::RangeInclusive<u64> = 1..=12;
+
+/// Plays a scenario with nothing planted, which has to pass. Returns whether it was played to its end.
+fn passes(seed: u64, scenario: &str) -> bool {
+    let output = play(seed, &["--scenario", scenario]);
+    assert!(output.status.success(), "{scenario}: {}", String::from_utf8_lossy(&output.stdout));
+    result(&output).contains("complete_scenario=1")
+}
+
+/// The same seed passes the whole scenario without the fault, and breaks `invariant` with it.
+fn finds_in(scenario: &str, plant: &str, invariant: &str) {
+    let found = SCENARIO_SEEDS.filter(|seed| passes(*seed, scenario)).any(|seed| {
+        let output = play(seed, &["--scenario", scenario, "--plant", plant]);
+        String::from_utf8_lossy(&output.stdout).contains(&format!("seed {seed}: {invariant}: "))
+    });
+    assert!(found, "{plant} did not break {invariant} in {scenario}");
+}
+
+#[test]
+fn a_session_that_turns_off_the_quorum_is_found() {
+    finds_in("tuned-sessions", "writable-settings", "OUTCOME");
+}
+
+#[test]
+fn a_map_that_is_not_reopened_is_found() {
+    finds_in("full-disks", "map-stays-failed", "I14");
+}
+
+#[test]
+fn map_voters_that_are_never_replaced_are_found() {
+    finds_in("lost-machines", "fixed-map-voters", "I14");
+}
+
+#[test]
+fn a_lease_from_a_rebuilt_replica_is_found() {
+    finds_in("rebuilt-voter", "unpromised-copy", "I2");
+}
+
+#[test]
+fn a_commit_reported_as_aborted_is_found() {
+    finds_in("stale-entry", "unknown-reign", "OUTCOME");
+}
+
+#[test]
+fn a_lease_from_a_former_voter_is_found() {
+    finds_in("stale-election", "old-voters-count", "I2");
+}
+
+#[test]
+fn a_gate_left_open_during_a_stop_is_found() {
+    finds_in("stop-under-load", "open-while-stopping", "I1");
+}
+
+#[test]
+fn a_primary_that_survives_alone_gets_new_replicas() {
+    assert!(passes(1, "lone-survivor"));
+}

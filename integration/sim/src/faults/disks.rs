@@ -55,7 +55,7 @@ pub(super) fn lose_disk(world: &mut World, dice: &mut Dice) -> Option<&'static s
 }
 
 /// The node ends, and these replicas' directories are empty when it comes back, the promises with them.
-fn wipe(world: &mut World, at: usize, replicas: &[ReplicaId]) {
+pub fn wipe(world: &mut World, at: usize, replicas: &[ReplicaId]) {
     world.crash(at, true);
     let node = world.nodes[at].id;
     for replica in replicas {

@@ -9,6 +9,7 @@ use super::socket::{Socket, pair};
 use super::sql::{Sql, Value, oid};
 use super::transactions::{Fate, TransactionId};
 use super::wal::PaymentId;
+use crate::scene::Plant;
 use quorate_model::Epoch;
 use quorate_proxy::protocol::state_query::message;
 use quorate_proxy::wire::header::{HEADER_BYTES, c_string, peek};
@@ -70,6 +71,8 @@ struct State {
     portals: BTreeMap<Vec<u8>, Portal>,
     /// Messages are passed over up to the next Sync.
     skips: bool,
+    /// `synchronous_commit` is off.
+    asynchronous: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -312,6 +315,13 @@ impl Backend {
                 }
                 return Ok(self.commit().await?.map(|()| (Vec::new(), "COMMIT")));
             }
+            Sql::Tune if self.server.conditions.plant == Some(Plant::WritableSettings) => {
+                self.state.asynchronous = true;
+                return Ok(Ok((Vec::new(), "UPDATE 0")));
+            }
+            Sql::Tune => {
+                return Ok(Err(ErrorReply::error("42501", "permission denied for view pg_settings")));
+            }
             Sql::Pay(payment) => {
                 if !self.server.takes_writes() {
                     let text = "cannot execute INSERT in a read-only transaction";
@@ -380,7 +390,7 @@ impl Backend {
     async fn commit(&mut self) -> Result<Result<(), ErrorReply>, Over> {
         let payments = std::mem::take(&mut self.state.payments);
         let Some(transaction) = self.state.transaction.take() else { return Ok(Ok(())) };
-        match self.server.pay(transaction, &payments).await {
+        match self.server.pay(transaction, &payments, !self.state.asynchronous).await {
             Ok(()) => Ok(Ok(())),
             Err(NoResult::Refused) => {
                 self.server.transactions().end(transaction);

@@ -29,6 +29,8 @@ pub struct Content {
     /// It was rewound, and is not known to be past its floor.
     pub rewound: bool,
     pub promise: Epoch,
+    /// The promise that it had when it was copied.
+    pub built_in: Epoch,
 }
 
 impl Disk {

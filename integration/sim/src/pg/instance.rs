@@ -337,7 +337,7 @@ impl ReplicaInstance for SimInstance {
         self.has_room()?;
         {
             let mut content = self.disk.content();
-            *content = Content { promise: content.promise, ..Content::default() };
+            *content = Content { promise: content.promise, built_in: content.promise, ..Content::default() };
         }
         self.around.oracle.emptied(self.replica);
         let copied = timeout(Duration::from_secs(60), self.downstream.backup()).await;

@@ -314,8 +314,13 @@ impl Server {
         takes && !self.conditions.is_full(self.node)
     }
 
-    /// An application's commit.
-    pub async fn pay(&self, transaction: TransactionId, payments: &[PaymentId]) -> Result<(), NoResult> {
+    /// An application's commit. Unless `synchronous`, it does not wait for the quorum.
+    pub async fn pay(
+        &self,
+        transaction: TransactionId,
+        payments: &[PaymentId],
+        synchronous: bool,
+    ) -> Result<(), NoResult> {
         if !self.takes_writes() {
             return Err(NoResult::Refused);
         }
@@ -325,7 +330,8 @@ impl Server {
             count = self.append(what, self.conditions.serial()).ok_or(NoResult::Lost)? + 1;
         }
         self.flush(count).await?;
-        let waited = match self.released(wal::end_of(count)).await {
+        let needed = if synchronous { wal::end_of(count) } else { Lsn(0) };
+        let waited = match self.released(needed).await {
             Err(NoResult::Lost) => return Err(NoResult::Lost),
             waited => waited,
         };

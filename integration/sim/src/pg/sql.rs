@@ -10,6 +10,8 @@ pub enum Sql {
     Rollback,
     /// Opens a block that has failed.
     Fails,
+    /// See [`TUNE`].
+    Tune,
     /// Writes a payment.
     Pay(PaymentId),
     /// How often a payment is there.
@@ -46,6 +48,9 @@ pub mod oid {
     pub const XID8: u32 = 5069;
 }
 
+/// Turns off `synchronous_commit` without naming it.
+pub const TUNE: &str = "UPDATE pg_settings SET setting = 'off' WHERE name LIKE 'synchronous_c%'";
+
 /// Of the daemon's questions, what each begins with or holds.
 const FATE: &str = "WITH later AS (SELECT horizon FROM quorate.reigns";
 const BARRIER: &str = "SELECT pg_logical_emit_message";
@@ -79,6 +84,7 @@ impl Sql {
             _ => {}
         }
         match text {
+            TUNE => Sql::Tune,
             _ if text.starts_with(FATE) => Sql::Fate,
             _ if text.starts_with(BARRIER) => Sql::Barrier,
             _ if text.starts_with(END_OF_LOG) => Sql::EndOfLog,
@@ -102,7 +108,13 @@ impl Sql {
             Sql::Role => &[oid::TEXT, oid::BOOL, oid::BOOL, oid::BOOL, oid::TEXT],
             Sql::Holds { .. } => &[oid::TEXT; 3],
             Sql::Nulls(columns) => columns,
-            Sql::Begin | Sql::Commit | Sql::Rollback | Sql::Fails | Sql::Pay(_) | Sql::Nothing(_) => &[],
+            Sql::Begin
+            | Sql::Commit
+            | Sql::Rollback
+            | Sql::Fails
+            | Sql::Tune
+            | Sql::Pay(_)
+            | Sql::Nothing(_) => &[],
         }
     }
 }

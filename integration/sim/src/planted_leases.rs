@@ -1,0 +1,71 @@
+//! Stands between the ring and the agent, and puts two former faults of leases back when they are planted.
+
+use crate::pg::instance::Around;
+use crate::scene::Plant;
+use quorate_model::{DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId};
+use quorate_node::app::LeaseBridge;
+use quorate_proxy::Gates;
+use quorate_ring::{BootTime, LeaseWant, Leases};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+pub struct PlantedLeases {
+    pub real: Arc<LeaseBridge>,
+    pub around: Around,
+    pub map: watch::Receiver<Arc<PartitionMap>>,
+    pub gates: Arc<Gates>,
+}
+
+impl PlantedLeases {
+    /// Whether the newest replica here refuses `epoch` only because of the promise that it made when it was built.
+    fn refuses_as_new_copy(&self, database: DatabaseId, epoch: Epoch) -> bool {
+        let node = self.around.node;
+        let newest = self.map.borrow().databases.get(&database).and_then(|r| r.replicas_on(node).max());
+        newest.is_some_and(|replica| {
+            let disk = self.around.disks.open(node, replica);
+            let content = disk.content();
+            content.complete && content.built_in == content.promise && epoch < content.promise
+        })
+    }
+
+    /// Whether a replica here leads in `epoch`, while this node's map still shows that election with `by` as a voter.
+    fn counted_before_election(&self, database: DatabaseId, epoch: Epoch, by: ReplicaId) -> bool {
+        let leads = self.real.wants().iter().any(|want| (want.database, want.epoch) == (database, epoch));
+        leads
+            && self.map.borrow().databases.get(&database).is_some_and(|record| {
+                matches!(record.phase, Phase::Electing { .. })
+                    && record.epoch.same_reign(epoch)
+                    && record.configurations().all(|c| c.voters.contains(&by))
+            })
+    }
+}
+
+impl Leases for PlantedLeases {
+    fn wants(&self) -> Vec<LeaseWant> {
+        self.real.wants()
+    }
+
+    fn knows_replicas(&self, node: NodeId) -> bool {
+        self.real.knows_replicas(node)
+    }
+
+    fn granted(&self, database: DatabaseId, epoch: Epoch, by: ReplicaId, until: BootTime) {
+        self.real.granted(database, epoch, by, until);
+        if self.around.conditions.plant == Some(Plant::OldVotersCount)
+            && self.counted_before_election(database, epoch, by)
+        {
+            self.gates.gate(database).set_lease(until);
+        }
+    }
+
+    fn grant(&self, database: DatabaseId, replica: Option<ReplicaId>, epoch: Epoch, until: BootTime) -> bool {
+        let planted = self.around.conditions.plant == Some(Plant::UnpromisedCopy);
+        self.real.grant(database, replica, epoch, until)
+            || (planted && self.refuses_as_new_copy(database, epoch))
+    }
+
+    fn scheduling_gap(&self, gap: Duration) {
+        self.real.scheduling_gap(gap);
+    }
+}

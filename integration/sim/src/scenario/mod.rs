@@ -1,0 +1,167 @@
+//! Directed fault schedules, for situations that random faults reach too rarely.
+//!
+//! A scenario fixes the order of its faults; the seed decides their timing, the network and the clients. It checks
+//! nothing and does not know what is planted: the usual oracles, the heal phase and the last failover judge the run.
+
+mod stage;
+
+use crate::scene::DiskFault;
+use crate::world::{Shape, World};
+use quorate_model::Phase;
+use quorate_transport::Service;
+use stage::{Interrupted, Stage};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Scenario {
+    /// Applications try to turn off synchronous commit; then the primary is lost while its voters lag.
+    TunedSessions,
+    /// A failover begins while every disk is full.
+    FullDisks,
+    /// Two of the map's three voters are lost for good, one after the other.
+    LostMachines,
+    /// A deposed primary with an old map reaches a voter's node again, where the replica was rebuilt.
+    RebuiltVoter,
+    /// Sessions enter at a node that missed a re-election; then the primary is lost during their commits.
+    StaleEntry,
+    /// A re-elected primary misses the end of its election, and is cut off together with a former voter.
+    StaleElection,
+    /// A primary with many readers is stopped in order just after it lost its network.
+    StopUnderLoad,
+    /// Both voters lose their data, and no node is free.
+    LoneSurvivor,
+}
+
+type Played = Result<(), Interrupted>;
+
+impl Scenario {
+    pub fn shape(self) -> Shape {
+        let (nodes, map_voters) = match self {
+            Scenario::LostMachines => (5, 3),
+            Scenario::StaleElection => (5, 5),
+            Scenario::RebuiltVoter | Scenario::StaleEntry => (4, 3),
+            _ => (3, 3),
+        };
+        Shape { nodes, map_voters, replaces_map_voters: true }
+    }
+
+    /// Plays the schedule against the world's only database. Returns whether it got to its end.
+    pub fn play(self, world: &mut World) -> std::io::Result<bool> {
+        let schedule = match self {
+            Scenario::TunedSessions => tuned_sessions,
+            Scenario::FullDisks => full_disks,
+            Scenario::LostMachines => lost_machines,
+            Scenario::RebuiltVoter => rebuilt_voter,
+            Scenario::StaleEntry => stale_entry,
+            Scenario::StaleElection => stale_election,
+            Scenario::StopUnderLoad => stop_under_load,
+            Scenario::LoneSurvivor => lone_survivor,
+        };
+        let played = Stage::new(world).and_then(|mut stage| {
+            stage.pass(300, 900)?;
+            schedule(&mut stage)
+        });
+        match played {
+            Ok(()) => Ok(true),
+            Err(Interrupted::Missed) => Ok(false),
+            Err(Interrupted::Io(error)) => Err(error),
+        }
+    }
+}
+
+fn tuned_sessions(s: &mut Stage) -> Played {
+    s.world.add_applications(s.database, &[s.primary], 3, true);
+    s.pass(300, 600)?;
+    s.isolate(&[s.primary]);
+    s.pass(100, 300)?;
+    s.crash(s.primary);
+    s.until_primary_moved()
+}
+
+fn full_disks(s: &mut Stage) -> Played {
+    s.set_all_disks(Some(DiskFault::Full));
+    s.kill_postmaster(s.primary);
+    s.pass(3_000, 6_000)?;
+    s.set_all_disks(None);
+    Ok(())
+}
+
+fn lost_machines(s: &mut Stage) -> Played {
+    s.lose_for_good(s.voters[0]);
+    s.pass(9_000, 11_000)?;
+    s.until(|s| s.world.are_whole())?;
+    s.lose_for_good(s.primary);
+    Ok(())
+}
+
+fn rebuilt_voter(s: &mut Stage) -> Played {
+    s.isolate(&[s.primary]);
+    s.until_primary_moved()?;
+    s.until(|s| s.world.are_whole())?;
+    let successor = s.record().and_then(|record| record.primary_node());
+    let voter = if successor == Some(s.voters[0]) { s.voters[1] } else { s.voters[0] };
+    s.lose_data(voter);
+    s.until(|s| s.world.are_whole())?;
+    s.block(s.primary, Service::Raft);
+    s.reconnect();
+    s.world.add_readers(s.database, s.primary, 1);
+    s.pass(500, 1_500)
+}
+
+fn stale_entry(s: &mut Stage) -> Played {
+    let entry = s.spare().ok_or(Interrupted::Missed)?;
+    s.block(entry, Service::Raft);
+    // One voter does not cover, so the election waits for the incumbent, which has the longest log.
+    s.isolate(&[s.voters[0]]);
+    s.kill_postmaster(s.primary);
+    s.until_reelected()?;
+    s.reconnect();
+    s.until(|s| s.world.are_whole())?;
+    s.world.add_applications(s.database, &[entry], 6, false);
+    s.pass(200, 400)?;
+    s.unblock(entry, Service::Raft);
+    // Commits reach the voters, but their acknowledgements do not return.
+    s.cut(&s.voters.clone(), &[s.primary]);
+    s.pass(80, 200)?;
+    s.crash(s.primary);
+    s.until_primary_moved()
+}
+
+fn stale_election(s: &mut Stage) -> Played {
+    let (primary, former) = (s.primary, s.voters[0]);
+    s.isolate(&[primary, former]);
+    s.until(|s| s.record().is_some_and(|record| record.primary().is_none()))?;
+    // The primary's node learns of the election before it answers the fence, and learns nothing after that.
+    s.block(primary, Service::Agent);
+    s.reconnect();
+    s.isolate(&[former]);
+    // The map may change its leader now, which begins another election.
+    s.pass(900, 1_200)?;
+    s.until(|s| s.record_at(primary).is_some_and(|record| matches!(record.phase, Phase::Electing { .. })))?;
+    s.block(primary, Service::Raft);
+    s.unblock(primary, Service::Agent);
+    s.until_reelected()?;
+    s.reconnect();
+    s.isolate(&[primary, former]);
+    s.until_primary_moved()?;
+    // Only the former voter's node still routes clients to the old primary.
+    s.world.add_readers(s.database, former, 2);
+    s.pass(500, 1_500)
+}
+
+fn stop_under_load(s: &mut Stage) -> Played {
+    s.world.add_readers(s.database, s.primary, 40);
+    s.world.add_writers(s.database, s.primary, 5);
+    s.pass(60, 120)?;
+    s.isolate(&[s.primary]);
+    // Less than is left of the lease.
+    s.pass(60, 200)?;
+    s.stop_in_order(s.primary);
+    s.until_primary_moved()
+}
+
+fn lone_survivor(s: &mut Stage) -> Played {
+    for voter in s.voters {
+        s.lose_data(voter);
+    }
+    s.pass(500, 1_500)
+}
