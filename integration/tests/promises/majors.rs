@@ -62,9 +62,9 @@ fn smoke(major: u32) {
 /// The registered libraries are those of the running server.
 fn is_loaded(replica: &ReplicaRow, collations: &str) -> anyhow::Result<()> {
     let glibc = std::process::Command::new("getconf").arg("GNU_LIBC_VERSION").output()?.stdout;
-    let maps = std::process::Command::new("ldd").arg(program_of(replica)?).output()?.stdout;
-    let maps = String::from_utf8(maps)?;
-    let icu = maps.split_whitespace().find_map(|word| word.strip_prefix("libicui18n.so."));
+    let linked = std::process::Command::new("ldd").arg(program_of(replica)?).output()?.stdout;
+    let linked = String::from_utf8(linked)?;
+    let icu = linked.split_whitespace().find_map(|word| word.strip_prefix("libicui18n.so."));
     let icu = icu.map_or("no ICU".to_owned(), |version| format!("ICU {version}"));
     let expected = format!("{}, {icu}", String::from_utf8(glibc)?.trim());
     ensure!(collations.starts_with(&expected), "{collations} is registered, {expected} is used");
@@ -81,6 +81,15 @@ async fn rebuild_after_lost_slot(cluster: &mut Cluster) -> anyhow::Result<()> {
     let view = cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let (primary, away) = (view.primary()?, view.secondaries().next().context("a secondary")?);
     cluster.end_node(&away.node).await?;
+    // The removal of a voter recreates its slot too, so that has to be over first.
+    let slot =
+        format!("SELECT count(*)::text FROM pg_replication_slots WHERE slot_name = '{}'", away.replica);
+    wait::until("it is a learner with a slot", HEAL_LIMIT, async || {
+        let now = cluster.admin().await?.database(DEMO_DATABASE).await?;
+        let removed = now.row.phase == "stable" && now.secondaries().all(|r| r.replica != away.replica);
+        Ok(if removed && copies::ask(primary, "postgres", &slot).await? == "1" { Ok(()) } else { Err(now) })
+    })
+    .await?;
     let run = async |sql: &str| copies::order(primary, "postgres", sql).await;
     let left_at = copies::ask(primary, "postgres", "SELECT pg_current_wal_lsn()::text").await?;
     let overrides = primary.data_directory.join("postgresql.auto.conf");
@@ -91,11 +100,7 @@ async fn rebuild_after_lost_slot(cluster: &mut Cluster) -> anyhow::Result<()> {
     }
     run("CHECKPOINT").await?;
     // Nobody streams from this slot: only a new one can be ahead.
-    let renewed = format!(
-        "SELECT count(*)::text FROM pg_replication_slots \
-         WHERE slot_name = '{}' AND wal_status <> 'lost' AND restart_lsn > '{left_at}'",
-        away.replica
-    );
+    let renewed = format!("{slot} AND wal_status <> 'lost' AND restart_lsn > '{left_at}'");
     wait::until("the lost slot is recreated", HEAL_LIMIT, async || {
         let count = copies::ask(primary, "postgres", &renewed).await?;
         Ok(if count == "1" { Ok(()) } else { Err(count) })
