@@ -40,6 +40,8 @@ fn copies_come_back_while_a_transaction_with_many_savepoints_is_open() {
         cluster.start_demo().await?;
         app.session().await?.run("INSERT INTO t VALUES (2)").await?;
         let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        // The standbys open at the next checkpoint that shows the transaction ended.
+        copies::order(after.primary()?, "postgres", "CHECKPOINT").await?;
         let rows = copies::agree(&after, "SELECT array_agg(n ORDER BY n)::text FROM t").await?;
         ensure!(rows == "{1,2}", "every copy holds {rows}");
         Ok(())

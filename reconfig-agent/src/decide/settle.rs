@@ -340,7 +340,11 @@ fn drop_unless_needed(view: &View<'_>, database: &Database, gone: ReplicaId) -> 
     }
     // It may be the only other copy that can be reached, until its successor works.
     let works = |r: &ReplicaId| *r == database.current.primary || view.is_ready(database, *r);
-    if (is_impaired || lacks_major) && database.copies().filter(works).count() < database.copies as usize {
+    // Recovery after a crash may end sooner than a new copy would.
+    let recovers = view.report(gone).is_some_and(|r| r.run == RunState::Starting && r.pid.is_some());
+    if (is_impaired || lacks_major || recovers)
+        && database.copies().filter(works).count() < database.copies as usize
+    {
         return None;
     }
     Some(Act::Propose {

@@ -101,7 +101,9 @@ impl Inner {
             let row = self.sessions.row(WHAT, HORIZON, QUICK).await?;
             Ok::<_, InstanceError>(if row.is_true(1)? { Some(row.get(0)?) } else { None })
         };
-        within(WHAT, HORIZON_DEADLINE, finding).await.unwrap_or_else(|error| {
+        // Reading the files takes longer than a query.
+        let deadline = if self.without_sql.is_active() { QUICK } else { HORIZON_DEADLINE };
+        within(WHAT, deadline, finding).await.unwrap_or_else(|error| {
             tracing::warn!(replica = %self.replica, %error, "the end of transaction ids could not be found");
             None
         })

@@ -95,7 +95,7 @@ impl Instance {
     pub async fn finish_rewind(&self) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         process::launch(&self.inner).await?;
-        self.inner.wait_until_answering(START_DEADLINE).await?;
+        self.inner.wait_until_answering(REWIND_DEADLINE).await?;
         let paths = self.inner.paths.clone();
         blocking(WHAT, move || {
             std::fs::rename(&paths.rewinding, &paths.rewound)

@@ -23,6 +23,21 @@ fn a_secondary_whose_disk_is_full_votes_no_more_and_is_replaced() {
     assert!(world.commit());
 }
 
+#[test]
+fn a_copy_in_a_long_recovery_is_not_dropped_to_make_room_for_a_new_one() {
+    let mut world = World::new(3);
+    let (before, slow) = (ids(&world), *world.db().current.voters.last().unwrap());
+    world.replicas.get_mut(&slow).unwrap().alive = false;
+    world.run_until("marked down", |w| w.db().replicas[&slow].state != quorate_model::ReplicaState::Up);
+    world.replicas.get_mut(&slow).unwrap().alive = true;
+    world.recovering.insert(slow);
+    let until = world.now + 2 * world.timers.replace_after;
+    world.run_until("long past replace_after", |w| w.now > until);
+    world.recovering.clear();
+    world.run_until("whole", World::is_whole);
+    assert_eq!(ids(&world), before);
+}
+
 /// Commits wait for a second copy, and a node is free: nobody waits until somebody makes room.
 #[test]
 fn with_the_other_secondary_lost_a_full_one_is_replaced_at_once() {

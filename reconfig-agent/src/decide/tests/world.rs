@@ -50,6 +50,8 @@ pub(super) struct World {
     pub rewinds: bool,
     /// No report of these has come.
     pub unheard: BTreeSet<ReplicaId>,
+    /// Replicas that replay their log after a crash.
+    pub recovering: BTreeSet<ReplicaId>,
     /// Nodes whose disks are full.
     pub full: BTreeSet<NodeId>,
     /// What nodes say of their disks.
@@ -108,6 +110,7 @@ impl World {
             rewinds: true,
             unheard: BTreeSet::new(),
             full: BTreeSet::new(),
+            recovering: BTreeSet::new(),
             disks: BTreeMap::new(),
             broken: BTreeSet::new(),
             given_up: BTreeMap::new(),
@@ -147,7 +150,7 @@ impl World {
                 left: Vec::new(),
                 rows: Vec::new(),
             });
-            if !fake.alive {
+            if !fake.alive || self.recovering.contains(id) {
                 continue;
             }
             if d.phase == Phase::Creating && *id == d.current.primary {
@@ -211,6 +214,7 @@ impl World {
             }
             let run = match &fake.run {
                 _ if !fake.alive => RunState::Stopped("killed".into()),
+                _ if self.recovering.contains(id) => RunState::Starting,
                 RunState::Running if self.full.contains(&node) => {
                     RunState::Impaired("its disk is full".into())
                 }
@@ -234,7 +238,7 @@ impl World {
                 flush_lsn: fake.position.lsn,
                 lag_bytes: 0,
                 gate: fake.gate,
-                pid: None,
+                pid: fake.alive.then_some(1),
                 data_directory: String::new(),
                 socket: String::new(),
                 sessions: 0,

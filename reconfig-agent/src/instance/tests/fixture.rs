@@ -1,7 +1,7 @@
 //! Instances in a temporary directory, and a relay in the place of the tunnel.
 
 use crate::instance::{Bootstrap, Instance, Limits, OsUser, Paths, Postgres, SOCKET_NAME};
-use crate::instance::{Process, StopMode, spawn};
+use crate::instance::{InstanceError, Process, StopMode, spawn};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::{DatabaseId, Epoch, ReplicaId};
 use std::collections::BTreeSet;
@@ -160,7 +160,12 @@ pub async fn wait_for(instance: &Instance, what: impl FnMut(&Process) -> bool) -
 pub async fn caught_up(standby: &Instance, primary: &Instance) {
     let target = primary.progress().await.unwrap().flush_lsn;
     eventually("the standby caught up", || async {
-        standby.progress().await.unwrap().replay_lsn >= Some(target)
+        match standby.progress().await {
+            // Replay cancels queries that are in its way, and the machine may be busy.
+            Err(InstanceError::Sql { sqlstate, .. }) if sqlstate.starts_with("40") => false,
+            Err(InstanceError::Lost { .. } | InstanceError::Timeout { .. }) => false,
+            progress => progress.unwrap().replay_lsn >= Some(target),
+        }
     })
     .await;
 }
