@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod admin;
+mod alter_cluster;
 mod commit;
 mod confirm;
 mod coordinator_loss;
@@ -32,6 +33,7 @@ mod released;
 mod resume;
 mod rewind;
 mod savepoints;
+mod second_daemon;
 mod session_state;
 mod strict;
 mod switchover;

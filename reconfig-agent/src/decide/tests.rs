@@ -13,6 +13,8 @@ mod majors;
 mod operations;
 mod promotions;
 mod recovery;
+mod rollouts;
+mod survivor;
 mod world;
 
 use world::{Fake, World};
