@@ -1,51 +1,49 @@
-//! Promise: a failover in the middle of a record that goes on in the next segment of the log comes to its end, loses
-//! nothing, and no copy follows from behind a hole.
+//! Promise: a failover in the middle of a WAL record that spans segments completes and loses nothing, and no standby
+//! streams from behind a hole.
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::Plan;
-use quorate_integration::long_records::LongRecords;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, logs, nemesis, wait, with_cluster,
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, logs, nemesis, with_cluster,
 };
-use std::time::Duration;
 
-/// About every second kill leaves such a log; twenty without one mean that none is made any more.
-const MAX_ROUNDS: usize = 20;
-/// So many have to have left a standby with a part of one.
-const TORN: usize = 1;
-/// This much log shows that the load is running.
-const WARM_BYTES: u64 = 8 << 20;
-/// What the agent says of such a log.
+/// A round misses only if the rest of the record arrives between the look and the kill.
+const MAX_ROUNDS: usize = 10;
+/// Sixteen segments long.
+const RECORD: &str = "SELECT pg_logical_emit_message(true, 'test', repeat('x', 64 << 20))";
+/// More than a segment is received and not replayed.
+const IS_INSIDE: &str = "SELECT (pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 5 << 20)::text";
+/// The agent's message about a torn record.
 const TAKEN_OFF: &str = "the log ends inside a record that the history does not hold";
-/// What PostgreSQL says when it has streamed from behind a hole, and comes to it.
+/// PostgreSQL's message when replay reaches a hole.
 const PANIC: &str = "PANIC:  could not open file \"pg_wal/";
 
 #[test]
-fn a_record_that_was_cut_between_segments_stops_nobody() {
+fn a_failover_inside_a_long_record_completes() {
     with_cluster(Options::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let ledger = Ledger::begin(Plan::over(&ports, 4)).await?;
         let mut rounds = 0;
-        while told(cluster, TAKEN_OFF) < TORN {
+        while logged(cluster, TAKEN_OFF) == 0 {
             rounds += 1;
             ensure!(rounds <= MAX_ROUNDS, "no kill left a torn log");
-            // The load rests between rounds, so that the killed copy can catch up.
-            let start = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.flushed()?;
-            let _writer = LongRecords::begin(ports[0].clone());
-            let before = wait::until("long records in the log", HEAL_LIMIT, async || {
-                let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-                Ok(if view.primary()?.flushed()?.since(start) > WARM_BYTES { Ok(view) } else { Err(view) })
-            })
+            let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            let session = ports[0].session().await?;
+            let writer = tokio::spawn(async move { session.run(RECORD).await });
+            // Each receiver is paused as soon as it is inside the record.
+            let pauses = futures::future::try_join_all(view.secondaries().map(async |standby| {
+                while !writer.is_finished() && copies::ask(standby, "postgres", IS_INSIDE).await? != "true" {}
+                nemesis::stop_walreceiver(standby)
+            }))
             .await?;
-            let harm = nemesis::kill_postmaster(before.primary()?)?;
+            nemesis::kill_postmaster(view.primary()?)?;
+            for pause in pauses {
+                pause.undo()?;
+            }
             ledger.progress(50, HEAL_LIMIT).await?;
-            let gap = Duration::from_micros(ledger.now() - ledger.at(harm.at));
-            ensure!(told(cluster, PANIC) == 0, "a standby streamed from behind a hole in its log");
-            eprintln!(
-                "round {rounds}: 50 more commits {gap:?} later; {} torn so far",
-                told(cluster, TAKEN_OFF)
-            );
+            cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            eprintln!("round {rounds}: {} torn records", logged(cluster, TAKEN_OFF));
         }
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
@@ -53,13 +51,13 @@ fn a_record_that_was_cut_between_segments_stops_nobody() {
         ensure!(verdict.refused.is_empty(), "clients were refused: {:?}", verdict.refused);
         let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
-        ensure!(told(cluster, PANIC) == 0, "a standby streamed from behind a hole in its log");
+        ensure!(logged(cluster, PANIC) == 0, "a standby streamed from behind a hole in its log");
         Ok(())
     });
 }
 
-/// How often the logs of daemons and instances say so.
-fn told(cluster: &Cluster, what: &str) -> usize {
-    let told = |log| std::fs::read_to_string(log).map_or(0, |text| text.matches(what).count());
-    logs::find(cluster.directory()).into_iter().map(told).sum()
+/// Counts a text in the logs of daemons and instances.
+fn logged(cluster: &Cluster, what: &str) -> usize {
+    let logged = |log| std::fs::read_to_string(log).map_or(0, |text| text.matches(what).count());
+    logs::find(cluster.directory()).into_iter().map(logged).sum()
 }
