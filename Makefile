@@ -1,12 +1,13 @@
-# What a person runs. What is shipped or benchmarked is built with `--release`; what tests, simulates or breaks clusters
-# has debug assertions and overflow checks.
+# Entry points. What is shipped or benchmarked is built with `--release`; tests, simulations and fault runs have debug
+# assertions and overflow checks.
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-# Build output stays out of the clone, so that clones share it and a clean clone is not a cold build.
-export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/quorate/target
+export CARGO_TARGET_DIR ?= $(CURDIR)/target
+# Scripts written for release 0.2 look for the daemon here.
+DAEMON_LINK := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/quorate/target/release/quorate
 
 CARGO ?= cargo
 QUORATE := $(CARGO_TARGET_DIR)/release/quorate
@@ -37,20 +38,24 @@ setup: ## find or install what the demo and the tests need: PostgreSQL, a C comp
 build: ## compile the daemon
 	@scripts/setup --build-only
 	$(CARGO) build --release --workspace --bin quorate
+	-@[ $(QUORATE) -ef $(DAEMON_LINK) ] || { mkdir -p $(dir $(DAEMON_LINK)) && ln -sf $(abspath $(QUORATE)) $(DAEMON_LINK); }
 
 demo: ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR --fresh')
 	@scripts/setup --no-python
 	$(CARGO) build --release --workspace --bin quorate
 	@echo; exec $(QUORATE) demo $(ARGS)
 
-test: ## everything: unit tests of all crates, one cluster after another, and beside them the model, fuzzing and fresh seeds
-	@scripts/test
+test: ## everything: unit and cluster tests, and beside them the model, fuzzing, simulation and lints
+	@scripts/setup --build-only
+	$(CARGO) xtask test
 
 test-unit: ## unit tests only
-	@scripts/test unit
+	@scripts/setup --build-only
+	$(CARGO) xtask test unit
 
 test-integration: ## the cluster tests only (TEST=lose_node for one of them)
-	@scripts/test integration $(TEST)
+	@scripts/setup --build-only
+	$(CARGO) xtask test cluster $(TEST)
 
 model: ## model checking of the decisions: every state up to a bound, then the mutants (BOUND=small, medium, large)
 	$(CARGO) build --workspace --bin model
@@ -65,10 +70,8 @@ fuzz: ## what clients may send, by fuzzing, each target from a fresh seed (T=60:
 	@scripts/setup --build-only --fuzz
 	@scripts/fuzz $(T)
 
-lint: ## formatting and clippy, warnings are errors
-	$(CARGO) fmt --all --check
-	$(CARGO) fmt --check --manifest-path proxy/fuzz/Cargo.toml
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
+lint: ## formatting, clippy, documentation, structure and dependencies; warnings are errors
+	$(CARGO) xtask lint
 
 faults: ## N random faults against a real cluster, with a ledger of what clients were told (N=20 or MINUTES=60, SEED=7 ARGS=--long-records)
 	@scripts/setup --no-python
@@ -87,13 +90,15 @@ regress: ## PostgreSQL's own regression and isolation suites, at a primary and t
 
 # A run that is written down has everything in it.
 bench-failover: PATRONI_ROUNDS = $(or $(PATRONI_N),$(if $(N),0,10))
-bench-failover: ## a report: failovers beside Patroni, pgbench beside plain PostgreSQL, to docs/FAILOVER.md (N=30: Quorate alone, only shown)
+bench-failover: ## a report: failovers beside Patroni, pgbench beside plain PostgreSQL, to docs/benchmarks.md (N=30: Quorate alone, only shown)
 	@scripts/setup --no-python $(if $(filter-out 0,$(PATRONI_ROUNDS)),--bench)
 	$(CARGO) build --release --workspace --bins
 	$(CARGO_TARGET_DIR)/release/bench-failover $(if $(N),--rounds $(N)) --patroni-rounds $(PATRONI_ROUNDS) \
-		$(if $(T),--seconds $(T),$(if $(N),,--seconds 5 --repeats 9)) $(if $(N),,--document docs/FAILOVER.md) $(ARGS)
+		$(if $(T),--seconds $(T),$(if $(N),,--seconds 5 --repeats 9)) $(if $(N),,--document integration/benchmarks/failover.md) $(ARGS)
+	$(if $(N),,$(CARGO) xtask docs)
 
-bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to docs/PROXY.md (T=3: seconds a run, only shown)
+bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to docs/benchmarks.md (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --proxies
 	$(CARGO) build --release --workspace --bins
-	$(CARGO_TARGET_DIR)/release/bench-proxy $(if $(T),--seconds $(T),--document docs/PROXY.md) $(ARGS)
+	$(CARGO_TARGET_DIR)/release/bench-proxy $(if $(T),--seconds $(T),--document integration/benchmarks/proxy.md) $(ARGS)
+	$(if $(T),,$(CARGO) xtask docs)

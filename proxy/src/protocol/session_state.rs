@@ -449,7 +449,7 @@ impl SessionState {
             return Some(format!("{PERHAPS}{word}"));
         }
         if self.unanswered > 0 {
-            return Some("state that could not be queried".to_owned());
+            return Some("what its server did not tell when it was asked".to_owned());
         }
         let Answer { settings, prepares, temporary, lock, cursor, .. } = &self.known;
         let held = [("the temporary object", temporary), ("the advisory lock", lock), ("the cursor", cursor)];

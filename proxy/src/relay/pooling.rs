@@ -169,7 +169,7 @@ impl Relay {
         }
         self.pooling.pinned = true;
         let why = self.tracker.describe_hold();
-        self.slot.set_pinned(Some(why.unwrap_or_else(|| "a setting that may weaken commits".to_owned())));
+        self.slot.set_pinned(Some(why.unwrap_or_else(|| "a setting that could not be judged".to_owned())));
     }
 
     /// Custom variables that the buffered requests set before anything could read them. A read of an unset
