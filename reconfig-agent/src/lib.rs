@@ -13,4 +13,5 @@ pub mod coordinator;
 pub mod decide;
 pub mod instance;
 pub mod map;
+pub mod protocol;
 pub mod tunnel;

@@ -13,7 +13,7 @@
 
 use crate::packet::{LeaseAnswer, LeaseEntry, LeaseRequest, MAX_BODY};
 use quorate_clock::{BootTime, nanos};
-use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,19 +24,10 @@ pub const MAX_OPEN: usize = 4_096;
 /// Maximum size of a request without its entries: kind, nonce, lease, count.
 const REQUEST_OVERHEAD: usize = 1 + 10 + 5 + 3;
 
-/// The voters that a primary asks for a lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseWant {
-    pub database: DatabaseId,
-    pub epoch: Epoch,
-    /// Each with its node.
-    pub voters: BTreeMap<ReplicaId, NodeId>,
-}
-
 /// The replica agent's side of leases. Called on the ring's thread: it must not block.
 pub trait Leases: Send + Sync + 'static {
     /// The voters to ask, for each primary on this node.
-    fn wants(&self) -> Vec<LeaseWant>;
+    fn wants(&self) -> Vec<LeaseTargets>;
     /// Whether that node understands requests that name a replica. Release 0.1 does not.
     fn knows_replicas(&self, node: NodeId) -> bool;
     /// Requester: replica `by` granted a lease that ends at `until` on this node's clock.
@@ -91,7 +82,7 @@ impl Requests {
     }
 
     /// Builds one round of requests, to be sent after `now`: one per node, split if it exceeds a datagram.
-    pub fn round(&mut self, now: BootTime, wants: &[LeaseWant]) -> Vec<(NodeId, LeaseRequest)> {
+    pub fn round(&mut self, now: BootTime, wants: &[LeaseTargets]) -> Vec<(NodeId, LeaseRequest)> {
         self.forget(now);
         let mut by_node: BTreeMap<NodeId, Vec<LeaseEntry>> = BTreeMap::new();
         for want in wants {
@@ -195,8 +186,8 @@ mod tests {
     const ME: NodeId = NodeId(1);
     const LEASE: Duration = Duration::from_millis(400);
 
-    fn want(database: u64, voters: &[u64]) -> LeaseWant {
-        LeaseWant {
+    fn want(database: u64, voters: &[u64]) -> LeaseTargets {
+        LeaseTargets {
             database: DatabaseId(database),
             epoch: Epoch::new(0, database, 0),
             voters: voters.iter().map(|&voter| (ReplicaId(voter), NodeId(voter))).collect(),
@@ -277,9 +268,11 @@ mod tests {
 
     #[test]
     fn many_databases_are_cut_into_datagrams() {
-        let huge =
-            |database| LeaseWant { epoch: Epoch::new(u64::MAX, u64::MAX, u64::MAX), ..want(database, &[2]) };
-        let wants: Vec<LeaseWant> =
+        let huge = |database| LeaseTargets {
+            epoch: Epoch::new(u64::MAX, u64::MAX, u64::MAX),
+            ..want(database, &[2])
+        };
+        let wants: Vec<LeaseTargets> =
             (0..500).map(|n| want(n, &[2])).chain((0..100).map(|n| huge(u64::MAX - n))).collect();
         let round = Requests::new(ME, LEASE, u64::MAX).round(0, &wants);
         assert_eq!(round.iter().map(|(_, request)| request.entries.len()).sum::<usize>(), 600);

@@ -26,7 +26,7 @@ mod udp;
 
 pub use config::RingConfig;
 pub use event::{RingEvent, RingMember};
-pub use lease::{LeaseWant, Leases};
+pub use lease::Leases;
 pub use packet::{LeaseAnswer, LeaseEntry, LeaseRequest, MAX_DATAGRAM};
 pub use quorate_clock::{BootTime, boot_now};
 pub use ring::Ring;

@@ -2,10 +2,10 @@
 
 use crate::pg::instance::Around;
 use crate::scene::Plant;
-use quorate_model::{DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Phase, ReplicaId};
 use quorate_node::app::LeaseBridge;
 use quorate_proxy::Gates;
-use quorate_ring::{BootTime, LeaseWant, Leases};
+use quorate_ring::{BootTime, Leases};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -42,7 +42,7 @@ impl PlantedLeases {
 }
 
 impl Leases for PlantedLeases {
-    fn wants(&self) -> Vec<LeaseWant> {
+    fn wants(&self) -> Vec<LeaseTargets> {
         self.real.wants()
     }
 

@@ -1,13 +1,14 @@
 //! Small adapters between crates that do not know each other.
 
 use quorate_model::{
-    Applied, Command, Commits, DatabaseId, Epoch, GateReport, Lsn, NodeId, PartitionMap, Reads, ReplicaId,
+    Applied, Command, Commits, DatabaseId, Epoch, GateReport, LeaseTargets, Lsn, NodeId, PartitionMap, Reads,
+    ReplicaId,
 };
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::{Evidence, Gates};
 use quorate_reconfig_agent::agent::{Agent, BootTime, GateControl};
 use quorate_reconfig_agent::map::{Leader, Map, ProposeError};
-use quorate_ring::{LeaseWant, Leases, Ring};
+use quorate_ring::{Leases, Ring};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -123,13 +124,9 @@ impl Evidence for EvidenceBridge {
 pub struct LeaseBridge(pub OnceLock<Agent>);
 
 impl Leases for LeaseBridge {
-    fn wants(&self) -> Vec<LeaseWant> {
+    fn wants(&self) -> Vec<LeaseTargets> {
         let Some(agent) = self.0.get() else { return Vec::new() };
-        agent
-            .lease_wants()
-            .into_iter()
-            .map(|w| LeaseWant { database: w.database, epoch: w.epoch, voters: w.voters })
-            .collect()
+        agent.lease_wants()
     }
 
     fn knows_replicas(&self, node: NodeId) -> bool {

@@ -5,11 +5,10 @@ use futures::future::BoxFuture;
 use quorate_model::{Applied, Command, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::PoolRow;
-use quorate_reconfig_agent::agent::{
-    Agent, Request, ask_capacities, ask_disks, ask_reports, collect_reports,
-};
+use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
+use quorate_reconfig_agent::protocol::{Request, ask_capacities, ask_disks, ask_reports, collect_reports};
 use quorate_ring::Ring;
 use quorate_transport::{Peers, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};

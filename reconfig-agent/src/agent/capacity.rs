@@ -2,13 +2,11 @@
 
 use super::Agent;
 use super::host::Failed;
-use super::message::{Request, Response};
 use super::replica::Replica;
-use crate::decide::rollout::{CapacityReport, CapacityReports};
+use crate::decide::rollout::CapacityReport;
 use crate::instance::{Instance, InstanceError, Process, StopMode};
-use quorate_model::{Capacity, CapacityGoal, ClusterSetting, Database, PartitionMap, Release, ReplicaId};
-use quorate_transport::{PeerNetwork, Service, decode, encode};
-use serde::{Deserialize, Serialize};
+use crate::protocol::{CapacityAction, CapacityOrder};
+use quorate_model::{Capacity, CapacityGoal, ClusterSetting, Database};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,33 +14,6 @@ use std::time::Duration;
 const START_WAIT: Duration = Duration::from_secs(30);
 /// For this node's copy of the map to catch up with an order.
 const MAP_WAIT: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct CapacityOrder {
-    pub replica: ReplicaId,
-    /// Of the database's record. The order is refused if that or the goal has changed.
-    pub version: u64,
-    pub goal: CapacityGoal,
-    pub action: CapacityAction,
-    pub values: Capacity,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum CapacityAction {
-    /// Find out whether PostgreSQL starts with the values.
-    Check,
-    /// Restart this standby with the values.
-    Restart,
-    /// The primary comes back with the values; the standby that is promoted goes down to the goal.
-    ExpectSwitchover,
-}
-
-/// What a replica remembers of a change. If the daemon restarts, the steps are repeated.
-#[derive(Default)]
-pub struct CapacityChange {
-    tried: Option<(CapacityGoal, Result<(), String>)>,
-    after_promotion: Option<CapacityGoal>,
-}
 
 impl Agent {
     pub(super) fn capacities(&self) -> Vec<CapacityReport> {
@@ -167,21 +138,4 @@ fn available_mib() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let kib = text.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.strip_suffix("kB"))?;
     Some(kib.trim().parse::<u64>().ok()? >> 10)
-}
-
-/// What the replicas run with, from every node of 0.3 or later that answers in time.
-pub async fn ask_capacities(
-    peers: &dyn PeerNetwork,
-    map: &PartitionMap,
-    deadline: Duration,
-) -> CapacityReports {
-    let nodes = map.nodes.keys().filter(|node| map.understands(**node, Release::V0_3));
-    let calls = nodes.map(|node| peers.call(*node, Service::Agent, encode(&Request::Capacities), deadline));
-    let mut all = CapacityReports::new();
-    for answer in futures::future::join_all(calls).await.into_iter().flatten() {
-        if let Ok(Response::Capacities(reports)) = decode(&answer) {
-            all.extend(reports.into_iter().map(|copy| (copy.report.replica, copy)));
-        }
-    }
-    all
 }

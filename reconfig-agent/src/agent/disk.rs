@@ -1,18 +1,16 @@
 //! How full the disks of this node are, and whether they take writes: looked at every second, told to whoever asks.
 
 use super::Agent;
-use super::message::{Request, Response};
 use super::replica::Replica;
 use crate::instance::Room;
+use parking_lot::Mutex;
 use quorate_model::disk::of_copies;
-use quorate_model::{DiskReport, DiskState, Kept, NodeId, PartitionMap, Release};
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_model::{DiskReport, DiskState, Kept};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -154,17 +152,17 @@ impl Disks {
     /// The same, once it has lasted for longer than a copy takes that is opened again.
     pub fn lasting_map_fault(&self) -> Option<String> {
         let fault = self.map_fault();
-        let mut since = self.map_fault_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.map_fault_since.lock();
         *since = fault.as_ref().map(|_| since.unwrap_or_else(Instant::now));
         fault.filter(|_| since.is_some_and(|since| since.elapsed() >= LASTING))
     }
 
     pub fn reports(&self) -> Vec<DiskReport> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.seen.lock().clone()
     }
 
     fn see(&self, at: usize, now: DiskReport) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         let Some(known) = seen.get_mut(at) else { return };
         let former = std::mem::replace(known, now.clone());
         // The log may be on the disk that hangs.
@@ -240,23 +238,6 @@ impl Agent {
                 Some(format!("this node's copy of the partition map does not work: {fault}"))
             })
     }
-}
-
-/// The disks of each node that answers in time. Nodes of a release that does not know the question are not asked.
-pub async fn ask_disks(
-    peers: &dyn PeerNetwork,
-    map: &PartitionMap,
-    deadline: Duration,
-) -> BTreeMap<NodeId, Vec<DiskReport>> {
-    let nodes = peers.nodes().into_iter().filter(|node| map.understands(*node, Release::V0_2));
-    let asked = nodes.map(|node| async move {
-        let answer = peers.call(node, Service::Agent, encode(&Request::Disks), deadline).await.ok()?;
-        match decode::<Response>(&answer) {
-            Ok(Response::Disks(disks)) => Some((node, disks)),
-            _ => None,
-        }
-    });
-    futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
 #[cfg(test)]

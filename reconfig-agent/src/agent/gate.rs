@@ -1,11 +1,9 @@
 //! The gate of a database, as its replica agent controls it. The proxy implements it.
 
+use quorate_clock::BootTime;
 use quorate_model::{Commits, DatabaseId, Epoch, GateReport, Reads};
 use std::path::Path;
 use std::time::Duration;
-
-/// Nanoseconds of CLOCK_BOOTTIME, the clock of leases: it counts suspension too.
-pub type BootTime = u64;
 
 #[async_trait::async_trait]
 pub trait GateControl: Send + Sync + 'static {

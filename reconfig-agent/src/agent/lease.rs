@@ -1,9 +1,9 @@
 //! Leases as this node grants and holds them (DESIGN §5 *Reads*). The ring carries the datagrams.
 
 use super::Agent;
-use super::gate::BootTime;
 use super::replica::Replica;
-use quorate_model::{DatabaseId, Epoch, NodeId, PartitionMap, Release, ReplicaId};
+use quorate_clock::{BootTime, boot_now, nanos};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Release, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,21 +12,6 @@ pub const MAX_LEASE: Duration = Duration::from_millis(400);
 
 /// What a lone primary gives itself at each look of its keeper: longer than between two looks.
 const LONE_LEASE: Duration = Duration::from_secs(1);
-
-/// Whom the primary of a database here asks for leases.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseWant {
-    pub database: DatabaseId,
-    pub epoch: Epoch,
-    /// Each with its node.
-    pub voters: BTreeMap<ReplicaId, NodeId>,
-}
-
-/// Nanoseconds of CLOCK_BOOTTIME.
-pub fn boottime() -> BootTime {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
-}
 
 /// Who counts in any configuration in force, and where it is.
 pub(super) fn voters(map: &PartitionMap, database: DatabaseId) -> BTreeMap<ReplicaId, NodeId> {
@@ -37,14 +22,14 @@ pub(super) fn voters(map: &PartitionMap, database: DatabaseId) -> BTreeMap<Repli
 
 impl Agent {
     /// For every primary here: its voters.
-    pub fn lease_wants(&self) -> Vec<LeaseWant> {
+    pub fn lease_wants(&self) -> Vec<LeaseTargets> {
         let map = self.map();
         self.replicas()
             .iter()
             .filter_map(|replica| {
                 let epoch = replica.state().leading?;
                 let voters = voters(&map, replica.database);
-                Some(LeaseWant { database: replica.database, epoch, voters })
+                Some(LeaseTargets { database: replica.database, epoch, voters })
             })
             .collect()
     }
@@ -91,7 +76,7 @@ impl Agent {
             let is_alone = record.current.primary == replica.id
                 && state.is_settled_by(record)
                 && state.leads(replica.id, record.epoch).is_ok();
-            is_alone.then(|| boottime() + LONE_LEASE.as_nanos() as u64)
+            is_alone.then(|| boot_now() + nanos(LONE_LEASE))
         } else {
             state.lease(replica.id, record)
         };

@@ -9,42 +9,41 @@
 
 mod capacity;
 mod disk;
-mod evidence;
+pub mod fencing;
 mod gate;
 pub mod host;
-mod keeper;
 mod lease;
 mod lost_slots;
-mod message;
 mod orders;
-mod place;
 mod postgres_host;
 mod promise;
+mod quorum_checks;
+mod reconciler;
 mod replay;
 mod replica;
+mod replica_dirs;
 mod reports;
 mod rewind;
-pub mod standing;
 #[cfg(test)]
 mod tests;
 
-pub use capacity::{CapacityAction, CapacityOrder, ask_capacities};
-pub use disk::{Disks, Place, ask_disks};
-pub use gate::{BootTime, GateControl};
+pub use disk::{Disks, Place};
+pub use gate::GateControl;
 pub use host::Host;
-pub use lease::{LeaseWant, MAX_LEASE, boottime};
-pub use message::{Request, Response};
+pub use lease::MAX_LEASE;
 pub use postgres_host::{HostConfig, PostgresHost};
-pub use reports::{ask_reports, collect_reports};
+pub use quorate_clock::BootTime;
 
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, Map};
+use crate::protocol::{Request, Response};
 use host::PrimaryTunnels;
+use parking_lot::RwLock;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
 use quorate_transport::{Fault, Handler, PeerNetwork, Service, decode, encode};
 use replica::Replica;
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -124,16 +123,16 @@ impl Agent {
     }
 
     fn replicas(&self) -> Vec<Arc<Replica>> {
-        self.0.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.0.replicas.read().values().cloned().collect()
     }
 
     fn replica(&self, id: ReplicaId) -> Option<Arc<Replica>> {
-        self.0.replicas.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.0.replicas.read().get(&id).cloned()
     }
 
     /// The newest replica of a database here: an older one is on its way out.
     fn replica_of(&self, database: DatabaseId) -> Option<Arc<Replica>> {
-        let replicas = self.0.replicas.read().unwrap_or_else(PoisonError::into_inner);
+        let replicas = self.0.replicas.read();
         replicas.values().rfind(|r| r.database == database).cloned()
     }
 }

@@ -2,12 +2,12 @@
 //! refused and changes nothing.
 
 use super::Agent;
-use super::lease::boottime;
+use super::fencing::FenceEffect;
 use super::replica::Replica;
-use super::standing::FenceEffect;
 use crate::decide::{Behalf, Failure, Fenced, Order, Promoted, Reply, What};
 use crate::instance::{InstanceError, StopMode};
 use crate::tunnel::Route;
+use quorate_clock::boot_now;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::position::{Relation, relate};
 use quorate_model::{Epoch, InstanceRole, Lineage, NodeId, Position, ReplicaId, RunState};
@@ -85,7 +85,7 @@ impl Agent {
     async fn close_older(&self, replica: &Arc<Replica>, epoch: Epoch) -> FenceEffect {
         let effect = {
             let mut state = replica.state();
-            let effect = state.fence(epoch, boottime());
+            let effect = state.fence(epoch, boot_now());
             if effect.hold_gate {
                 self.gates().drop_lease(replica.database);
                 self.gates().hold(replica.database);

@@ -1,9 +1,11 @@
 //! The host of a real node: PostgreSQL, Unix sockets and files.
 
+mod adapters;
+
 use super::disk::Disks;
 use super::host::{Failed, Host, Parts, PrimaryTunnels, PromiseStore};
-use super::place::{self, replica_of};
 use super::promise::PromiseFile;
+use super::replica_dirs::{self, replica_of};
 use crate::instance::{Instance, Limits, OsUser, Paths, Postgres, data_major};
 use crate::tunnel::{Downstream, Upstreams};
 use quorate_model::postgres::untested;
@@ -77,7 +79,7 @@ impl Host for PostgresHost {
     }
 
     fn claim(&self, cluster: Option<ClusterId>) -> Result<bool, Failed> {
-        place::claim(&self.config.replicas_dir, cluster)
+        replica_dirs::claim(&self.config.replicas_dir, cluster)
     }
 
     fn found(&self) -> Vec<ReplicaId> {

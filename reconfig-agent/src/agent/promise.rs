@@ -3,14 +3,15 @@
 //! The promise is on disk before it is answered, so that a node that crashes and restarts does not obey an older
 //! epoch. File format: one line, `data_loss.primary.config`.
 
+use parking_lot::Mutex;
 use quorate_model::Epoch;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
-/// The file of one replica's promise. What may be written to it is decided by [`super::standing::Standing`]. All clones are
+/// The file of one replica's promise. What may be written to it is decided by [`super::fencing::Standing`]. All clones are
 /// the same file.
 #[derive(Clone, Debug)]
 pub struct PromiseFile {
@@ -44,7 +45,7 @@ impl PromiseFile {
 
     /// On disk when it returns, or a newer one is. Blocks.
     pub fn write(&self, epoch: Epoch) -> io::Result<()> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         if *written >= epoch {
             return Ok(());
         }

@@ -1,9 +1,9 @@
 //! Samples this node's standbys, reports the faults that [`crate::decide::replay`] finds, and repairs them.
 
 use super::Agent;
+use super::fencing::Duty;
 use super::host::Failed;
 use super::replica::Replica;
-use super::standing::Duty;
 use crate::decide::replay::{ReplayFault, ReplayWatch};
 use crate::instance::{Instance, StopMode};
 use quorate_model::disk::of_copies;

@@ -1,18 +1,18 @@
 //! One replica on this node: its instance, its end of the tunnel, and what it has promised.
 
-use crate::agent::capacity::CapacityChange;
-use crate::agent::gate::BootTime;
+use crate::agent::fencing::Standing;
 use crate::agent::host::{Parts, PromiseStore, ReplicaInstance, StandbyTunnel};
-use crate::agent::standing::Standing;
 use crate::decide::{Behalf, Failure};
 use crate::instance::InstanceError;
 use crate::tunnel::Route;
-use quorate_model::{DatabaseId, Epoch, Position, ReplicaId, ReplicaReport, RunState};
+use parking_lot::{Mutex, MutexGuard};
+use quorate_clock::BootTime;
+use quorate_model::{CapacityGoal, DatabaseId, Epoch, Position, ReplicaId, ReplicaReport, RunState};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::sync::Notify;
 
@@ -45,6 +45,13 @@ pub struct State {
     pub slots: Option<(u32, BTreeSet<String>)>,
     /// Where its log ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
+}
+
+/// What a replica remembers of a change. If the daemon restarts, the steps are repeated.
+#[derive(Default)]
+pub struct CapacityChange {
+    pub tried: Option<(CapacityGoal, Result<(), String>)>,
+    pub after_promotion: Option<CapacityGoal>,
 }
 
 impl State {
@@ -99,7 +106,7 @@ impl Replica {
     /// The state. Held for moments only: the ring's thread waits for it. A panic elsewhere while it was held cannot have
     /// left it half-changed in a way that matters: a promise that was not written is written when it is asked for again.
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn set_run(&self, run: RunState) {

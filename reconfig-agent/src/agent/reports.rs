@@ -1,14 +1,13 @@
 //! What this node tells of its replicas: sampled regularly, pushed to the coordinator at every change.
 
 use super::Agent;
-use super::message::{Request, Response};
 use super::replica::Replica;
 use crate::instance::Process;
+use crate::protocol::Request;
 use quorate_model::{
     GateReport, InstanceRole, Lsn, NodeId, Position, Release, ReplicaReport, RunState, Timeline,
 };
-use quorate_transport::{PeerNetwork, Service, decode, encode};
-use std::collections::BTreeMap;
+use quorate_transport::{Service, encode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -163,27 +162,4 @@ fn self_report(replica: &Replica) -> ReplicaReport {
         sessions: 0,
         size_bytes: sampled.map_or(0, |r| r.size_bytes),
     }
-}
-
-/// Asks every node what it holds; nodes that do not answer in time are left out.
-pub async fn collect_reports(peers: &dyn PeerNetwork, deadline: Duration) -> Vec<ReplicaReport> {
-    let mut all: Vec<ReplicaReport> = ask_reports(peers, deadline).await.into_values().flatten().collect();
-    all.sort_by_key(|r| (r.database, r.replica));
-    all
-}
-
-/// What each node holds that answers in time, this one too.
-pub async fn ask_reports(
-    peers: &dyn PeerNetwork,
-    deadline: Duration,
-) -> BTreeMap<NodeId, Vec<ReplicaReport>> {
-    let asked = peers.nodes().into_iter().map(|node| async move {
-        let body = encode(&Request::Reports);
-        let answer = peers.call(node, Service::Agent, body, deadline).await.ok()?;
-        match decode::<Response>(&answer) {
-            Ok(Response::Reports(reports)) => Some((node, reports)),
-            _ => None,
-        }
-    });
-    futures::future::join_all(asked).await.into_iter().flatten().collect()
 }

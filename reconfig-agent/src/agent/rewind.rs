@@ -4,10 +4,10 @@
 //! after the first change of the data is final: the replica is reported as failed and is rebuilt under another id.
 
 use super::Agent;
+use super::fencing::Duty;
 use super::host::{Failed, ReplicaInstance};
-use super::keeper::Next;
+use super::reconciler::Next;
 use super::replica::Replica;
-use super::standing::Duty;
 use crate::decide::Failure;
 use crate::instance::InstanceError;
 use crate::tunnel::Route;

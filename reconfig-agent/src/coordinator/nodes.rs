@@ -1,8 +1,8 @@
 //! Which nodes are down: what the ring suspects and the coordinator cannot reach either. And whose disks are not well.
 
 use super::Event;
-use crate::agent::{Request, Response, ask_disks};
 use crate::decide::NodeDown;
+use crate::protocol::{Request, Response, ask_disks};
 use quorate_model::disk::of_copies;
 use quorate_model::{DiskState, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, decode, encode};

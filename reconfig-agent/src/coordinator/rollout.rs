@@ -1,9 +1,9 @@
 //! Carries out [`crate::decide::rollout`] on the map's leader. It stores no progress: each step follows from what the
 //! instances run with, so another leader continues where this one stopped.
 
-use crate::agent::{CapacityAction, CapacityOrder, Request, Response, ask_capacities};
 use crate::decide::rollout::{RolloutStep, next_step};
 use crate::map::{Leader, Map};
+use crate::protocol::{CapacityAction, CapacityOrder, Request, Response, ask_capacities};
 use quorate_model::{Capacity, CapacityGoal, Command, Database, DatabaseId, ReplicaId};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
 use super::lifecycle::Role;
 use super::process;
-use super::session::{Purpose, Session, lock, quote_identifier, quote_literal, within};
+use super::session::{Purpose, Session, quote_identifier, quote_literal, within};
 use super::settings::{MAINTENANCE_DATABASE, SUPERUSER};
 use super::{Inner, Instance, StopMode, spawn, tool};
 use crate::tunnel::REWIND_USER;
@@ -81,7 +81,7 @@ impl Instance {
             return Err(InstanceError::UntestedMajor(warning));
         }
         self.inner.initdb().await?;
-        *lock(&self.inner.sync_names) = SENTINEL_SYNC_NAMES.to_owned();
+        *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(Role::FirstPrimary).await?;
         process::launch(&self.inner).await?;
         self.inner.wait_until_answering(FIRST_START_DEADLINE).await?;

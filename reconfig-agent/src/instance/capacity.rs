@@ -6,7 +6,6 @@
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
 use super::lifecycle::Role;
-use super::session::lock;
 use super::{Inner, Instance, StopMode, process, spawn, tool};
 use quorate_model::{Capacity, ClusterSetting};
 use rustix::process::Signal;
@@ -44,7 +43,7 @@ impl Instance {
 
     /// Uses `values` for the next start, or more where a standby's log demands it.
     pub fn request_capacity(&self, values: Capacity) {
-        lock(&self.inner.start_values).requested = Some(values);
+        self.inner.start_values.lock().requested = Some(values);
     }
 
     /// The primary's values at the point that replay has reached.
@@ -102,19 +101,19 @@ impl Instance {
 
 impl Inner {
     pub fn capacity(&self) -> Capacity {
-        lock(&self.start_values).current.unwrap_or(self.limits.capacity)
+        self.start_values.lock().current.unwrap_or(self.limits.capacity)
     }
 
     /// Decides the values of the start that is being prepared.
     pub async fn choose_capacity(&self, role: Role) {
         if role != Role::Standby {
-            let mut values = lock(&self.start_values);
+            let mut values = self.start_values.lock();
             *values = StartValues { current: values.requested, ..StartValues::default() };
             return;
         }
         match self.demanded_capacity().await {
             Ok(control) => {
-                let mut values = lock(&self.start_values);
+                let mut values = self.start_values.lock();
                 values.current = Some(values.for_standby(control));
             }
             // The start goes ahead: PostgreSQL reports best what is wrong with its control file.

@@ -11,7 +11,7 @@
 use super::error::InstanceError;
 use super::files::blocking;
 use super::position::{EPOCH_ROW, EPOCH_WRITER, epoch_of};
-use super::session::{Purpose, Session, lock, within};
+use super::session::{Purpose, Session, within};
 use super::sync_names::SyncNames;
 use super::{Inner, Instance};
 use quorate_model::{Epoch, Lsn};
@@ -88,12 +88,12 @@ impl Inner {
         let _in_order = self.reconfiguring.lock().await;
         let Some(pid) = self.process.borrow().pid() else { return Err(InstanceError::NotRunning) };
         let in_force = (pid, names.to_owned());
-        if lock(&self.sync_names_in_force).as_ref() == Some(&in_force) {
+        if self.sync_names_in_force.lock().as_ref() == Some(&in_force) {
             return Ok(());
         }
         let (inner, wanted) = (self.clone(), names.to_owned());
-        *lock(&self.sync_names_in_force) = None;
-        *lock(&self.sync_names) = names.to_owned();
+        *self.sync_names_in_force.lock() = None;
+        *self.sync_names.lock() = names.to_owned();
         blocking(WHAT, move || inner.settings(&wanted).write_daemon_file(&inner.user)).await?;
         self.reload();
         // No session can begin before a promotion, and `promote` checks the names when it can.
@@ -107,7 +107,7 @@ impl Inner {
             tokio::time::sleep(RELOAD_POLL).await;
         }
         self.sessions.keep(session);
-        *lock(&self.sync_names_in_force) = Some(in_force);
+        *self.sync_names_in_force.lock() = Some(in_force);
         Ok(())
     }
 
@@ -132,7 +132,7 @@ impl Inner {
         let Epoch { data_loss, primary, config } = epoch;
         // The row as it is now, and for good that this reign wrote it, on which timeline. The first row of a timeline
         // tells where transaction ids were handed out anew (see `super::promote`).
-        let horizon = lock(&self.horizon).map_or(-1, |horizon| horizon);
+        let horizon = self.horizon.lock().map_or(-1, |horizon| horizon);
         let update = format!(
             "WITH now AS ( \
                  UPDATE quorate.epoch SET data_loss = {data_loss}, primary_epoch = {primary}, \
@@ -183,7 +183,7 @@ impl Waiter {
     async fn pass(mut self, what: &'static str) -> Result<Lsn, InstanceError> {
         const COMMIT: &str = "BEGIN; SET LOCAL synchronous_commit = on; \
             SELECT pg_logical_emit_message(true, 'quorate', 'barrier'); COMMIT";
-        let names = SyncNames::parse(&lock(&self.inner.sync_names).clone())?;
+        let names = SyncNames::parse(&self.inner.sync_names.lock().clone())?;
         self.waiting = true;
         let outcome = self.session.row(what, COMMIT).await;
         self.waiting = false;

@@ -3,9 +3,8 @@
 use super::error::InstanceError;
 use super::files::{self, blocking};
 use super::process::{self, Process};
-use super::session::lock;
 use super::settings::Settings;
-use super::{Inner, Instance, StopMode, orphan, unfilled};
+use super::{Inner, Instance, StopMode, orphan, unfilled_segment};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use rustix::process::Signal;
 use std::sync::Arc;
@@ -36,7 +35,7 @@ impl Instance {
             {
                 // Not while a change is still asking the postmaster before this one.
                 let _in_order = self.inner.reconfiguring.lock().await;
-                *lock(&self.inner.sync_names) = SENTINEL_SYNC_NAMES.to_owned();
+                *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
             }
             self.inner.prepare(Role::Standby).await?;
             process::launch(&self.inner).await?;
@@ -101,7 +100,7 @@ impl Inner {
             orphan::clear(&inner.paths)?;
             // PostgreSQL says itself what is wrong with a log that cannot be read.
             if role == Role::Standby
-                && let Err(error) = unfilled::clear(&inner.paths.data.join("pg_wal"))
+                && let Err(error) = unfilled_segment::clear(&inner.paths.data.join("pg_wal"))
             {
                 tracing::warn!(%error, "it is not known whether a segment of the log was begun and not filled");
             }
@@ -124,7 +123,7 @@ impl Inner {
 
     /// Blocking.
     pub fn write_settings(&self) -> Result<(), InstanceError> {
-        let sync_names = lock(&self.sync_names).clone();
+        let sync_names = self.sync_names.lock().clone();
         self.settings(&sync_names).write_all(&self.user)
     }
 
@@ -141,7 +140,7 @@ impl Inner {
 
     /// Makes the server read its configuration again.
     pub fn reload(&self) {
-        if let Some(postmaster) = &*lock(&self.postmaster) {
+        if let Some(postmaster) = &*self.postmaster.lock() {
             postmaster.signal(Signal::HUP);
         }
     }

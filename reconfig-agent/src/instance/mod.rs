@@ -14,14 +14,17 @@
 //! It never decides a role, knows no peer (the tunnel's directory is the only way out), and never sees a tenant's
 //! password: only its verifier, once.
 
+mod base_backup;
 mod bootstrap;
 mod capacity;
 mod collations;
 mod commit;
 mod control;
+mod disk_space;
 mod error;
 pub mod files;
 mod identify;
+mod impairment;
 mod lifecycle;
 mod limits;
 mod locate;
@@ -34,28 +37,26 @@ mod process;
 mod programs;
 mod promote;
 mod rewind;
-mod room;
-mod seed;
 mod session;
 mod settings;
 mod spawn;
 mod stall;
-mod startup_probe;
 mod sync_names;
 #[cfg(test)]
 mod tests;
 mod tool;
-mod torn;
-mod trouble;
-mod trust;
-mod unfilled;
+mod torn_record;
+mod unfilled_segment;
+mod unusable;
 mod user;
 mod version;
 pub mod wal;
 mod wal_scan;
 mod without_sql;
 
+pub use base_backup::SeedProgress;
 pub use bootstrap::Bootstrap;
+pub use disk_space::Room;
 pub use error::InstanceError;
 pub use lifecycle::ASIDE;
 pub use limits::Limits;
@@ -65,16 +66,15 @@ pub use paths::{PathError, Paths, SOCKET_NAME, SOCKET_PATH_LIMIT_BYTES};
 pub use process::Process;
 pub use programs::data_major;
 pub use promote::Promoted;
-pub use room::Room;
-pub use seed::SeedProgress;
 pub use settings::{MAINTENANCE_DATABASE, SUPERUSER};
 pub use user::{OsUser, UserError};
 pub use version::Version;
 
 use crate::tunnel::Ledger;
+use parking_lot::Mutex;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::{DatabaseId, ReplicaId};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// How an instance is stopped.

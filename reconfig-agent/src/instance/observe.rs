@@ -2,11 +2,12 @@
 
 use super::error::InstanceError;
 use super::position::{epoch_of, timeline_of};
-use super::session::{Purpose, lock, quote_literal, within};
+use super::session::{Purpose, quote_literal, within};
 use super::{Inner, Instance};
+use parking_lot::Mutex;
 use quorate_model::{Epoch, Lsn, Position, ReplicaId, Timeline};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const QUICK: Duration = Duration::from_secs(2);
@@ -56,15 +57,15 @@ pub struct TimelineCache(Mutex<Timeline>);
 
 impl TimelineCache {
     pub fn seen(&self) -> Timeline {
-        *lock(&self.0)
+        *self.0.lock()
     }
 
     pub fn see(&self, timeline: Timeline) {
-        *lock(&self.0) = timeline;
+        *self.0.lock() = timeline;
     }
 
     pub fn clear(&self) {
-        *lock(&self.0) = Timeline::default();
+        *self.0.lock() = Timeline::default();
     }
 }
 
@@ -134,7 +135,7 @@ impl Inner {
                 flush_lsn: lsn,
                 timeline,
                 epoch,
-                size_bytes: lock(&self.size.0).bytes,
+                size_bytes: self.size.0.lock().bytes,
             });
         }
         let row = self.sessions.row(WHAT, ROW, QUICK).await?;
@@ -159,7 +160,7 @@ impl Inner {
 
     /// The size as last measured; measures it again in the background when that is long ago.
     fn size(self: &Arc<Self>) -> u64 {
-        let mut size = lock(&self.size.0);
+        let mut size = self.size.0.lock();
         let now = Instant::now();
         let fresh = size.asked.is_some_and(|asked| now.duration_since(asked) < SIZE_MAX_AGE);
         if !fresh {
@@ -167,7 +168,7 @@ impl Inner {
             let inner = self.clone();
             tokio::spawn(async move {
                 if let Ok(bytes) = inner.measure_size().await {
-                    lock(&inner.size.0).bytes = bytes;
+                    inner.size.0.lock().bytes = bytes;
                 }
             });
         }

@@ -1,10 +1,12 @@
 //! Watching a postmaster: its end is noticed at once, its silence within a second or so, and that its log does not get
 //! to the disk within three ([`super::stall`]).
 
+mod startup_probe;
+
 use super::error::InstanceError;
-use super::session::{Purpose, Session, lock};
+use super::session::{Purpose, Session};
 use super::stall::{self, LogProgress, Stall};
-use super::{Inner, files, orphan, spawn, startup_probe};
+use super::{Inner, files, orphan, spawn};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom};
@@ -107,10 +109,10 @@ pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     let child = spawn::spawn(command).await?;
     let pid = child.id().ok_or(InstanceError::NotRunning)?;
     let postmaster = Arc::new(Postmaster::new(pid).inspect_err(|_| spawn::kill_group(Some(pid)))?);
-    *lock(&inner.postmaster) = Some(postmaster.clone());
+    *inner.postmaster.lock() = Some(postmaster.clone());
     inner.timeline.clear();
-    *lock(&inner.sync_names_in_force) = None;
-    *lock(&inner.refusal) = None;
+    *inner.sync_names_in_force.lock() = None;
+    *inner.refusal.lock() = None;
     inner.process.send_replace(Process::Starting { pid });
     tracing::info!(database = %inner.database, replica = %inner.replica, pid, "postmaster started");
     tokio::spawn(watch(inner.clone(), postmaster, child, log_from));
@@ -126,11 +128,11 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<Postmaster>, mut child: Child,
     };
     // Reaped: the descriptor names nobody any more, and a signal through it fails.
     drop(leash);
-    *lock(&inner.postmaster) = None;
+    *inner.postmaster.lock() = None;
     inner.sessions.clear();
     inner.without_sql.end();
-    let failure = end_of_log(&inner.paths.log, log_from, super::trust::LOG_SEARCH_BYTES)
-        .and_then(|text| super::trust::storage_failure(&text).map(str::to_owned));
+    let failure = end_of_log(&inner.paths.log, log_from, super::unusable::LOG_SEARCH_BYTES)
+        .and_then(|text| super::unusable::storage_failure(&text).map(str::to_owned));
     if let Some(failure) = &failure {
         // Before anybody hears of the end, and could start it again.
         inner.storage_failed(failure.clone()).await;
@@ -165,7 +167,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
     let mut refused_since: Option<Instant> = None;
     loop {
         // PostgreSQL logs every refusal.
-        let is_refusing = lock(&inner.refusal).is_some();
+        let is_refusing = inner.refusal.lock().is_some();
         tokio::time::sleep(if is_refusing { REFUSAL_LIMIT } else { PROBE_INTERVAL }).await;
         probes = probes.wrapping_add(1);
         if probes.is_multiple_of(PROBES_PER_CONNECTION) {
@@ -188,7 +190,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
         };
         refused_since = refusal.is_some().then(|| refused_since.unwrap_or_else(Instant::now));
         let lasts = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_LIMIT);
-        *lock(&inner.refusal) = refusal.filter(|_| lasts);
+        *inner.refusal.lock() = refusal.filter(|_| lasts);
         let writes = match progress {
             Some(progress) => stall.writes(progress, &inner.paths.sockets).await,
             None => !stall.is_known(),
@@ -240,7 +242,7 @@ pub async fn stop(
     const QUIT_GRACE: Duration = Duration::from_millis(1000);
     /// For a process that cannot even be killed: its disk is stuck.
     const KILL_GRACE: Duration = Duration::from_secs(10);
-    let running = lock(&inner.postmaster).clone();
+    let running = inner.postmaster.lock().clone();
     let Some(postmaster) = running else {
         inner.process.send_if_modified(|state| {
             let changed = matches!(state, Process::Exited { .. });
@@ -312,7 +314,7 @@ fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
 /// The last fatal message that this run wrote.
 fn last_words(path: &Path, from: u64) -> Option<String> {
     let text = end_of_log(path, from, LOG_TAIL_BYTES)?;
-    let is_fatal = |line: &&str| matches!(super::trust::message(line), Some(("FATAL" | "PANIC", _)));
+    let is_fatal = |line: &&str| matches!(super::unusable::message(line), Some(("FATAL" | "PANIC", _)));
     let said = |line: &&str| !line.trim().is_empty();
     let line = text.lines().rfind(is_fatal).or_else(|| text.lines().rfind(said))?;
     Some(line.split_once("] ").map_or(line, |(_, message)| message).to_owned())

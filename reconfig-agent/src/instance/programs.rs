@@ -1,10 +1,10 @@
 //! The installation that one instance runs on: that of the major which made its data.
 
 use super::locate::Postgres;
-use super::session::lock;
 use super::{Instance, InstanceError, Version};
+use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 /// The major that made a data directory. Blocking.
 pub fn data_major(data: &Path) -> Option<u32> {
@@ -26,14 +26,14 @@ impl InstancePrograms {
     }
 
     fn major(&self) -> u32 {
-        let known = lock(&self.of_data).or(self.of_database.get().copied());
+        let known = self.of_data.lock().or(self.of_database.get().copied());
         known.unwrap_or(self.postgres.version().major)
     }
 
     /// Reads the data's major again, and fails if it is not installed. Blocking.
     pub fn select(&self) -> Result<(), InstanceError> {
         let major = data_major(&self.data);
-        *lock(&self.of_data) = major;
+        *self.of_data.lock() = major;
         self.missing().map_or(Ok(()), Err)
     }
 

@@ -12,7 +12,7 @@
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
 use super::position::timeline_of;
-use super::session::{Purpose, Row, lock, within};
+use super::session::{Purpose, Row, within};
 use super::{Inner, Instance, wal};
 use quorate_model::{Epoch, Lsn, Timeline};
 use rustix::process::Signal;
@@ -45,7 +45,7 @@ impl Instance {
     pub async fn promote(&self) -> Result<Promoted, InstanceError> {
         let promoted = within(WHAT, PROMOTE_DEADLINE, self.inner.promote()).await?;
         // Costs nothing unless the names were set while the standby accepted no SQL.
-        let names = lock(&self.inner.sync_names).clone();
+        let names = self.inner.sync_names.lock().clone();
         self.set_sync_names(&names).await?;
         Ok(promoted)
     }
@@ -57,7 +57,7 @@ impl Inner {
             let mark = self.paths.promoting.clone();
             blocking(WHAT, move || files::replace(&mark, "", Durability::Durable, None)).await?;
             let horizon = self.find_horizon().await;
-            *lock(&self.horizon) = horizon;
+            *self.horizon.lock() = horizon;
             self.signal_promotion().await?;
             let promoted = async {
                 while self.is_in_recovery(QUICK).await? {
@@ -79,7 +79,7 @@ impl Inner {
 
     /// As `pg_ctl promote` does it, which needs no connection.
     async fn signal_promotion(self: &Arc<Self>) -> Result<(), InstanceError> {
-        let postmaster = lock(&self.postmaster).clone().ok_or(InstanceError::NotRunning)?;
+        let postmaster = self.postmaster.lock().clone().ok_or(InstanceError::NotRunning)?;
         let inner = self.clone();
         blocking(WHAT, move || {
             files::replace(&inner.paths.data.join("promote"), "", Durability::Volatile, Some(&inner.user))?;

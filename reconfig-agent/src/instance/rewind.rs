@@ -18,7 +18,7 @@ use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
 use super::lifecycle::{Role, START_DEADLINE};
 use super::position::timeline_of;
-use super::session::{Purpose, Session, lock, within};
+use super::session::{Purpose, Session, within};
 use super::settings::{MAINTENANCE_DATABASE, conninfo_value};
 use super::{Inner, Instance, StopMode, process, spawn, tool};
 use crate::tunnel::REWIND_USER;
@@ -79,7 +79,7 @@ impl Instance {
         self.inner.recover_alone().await?;
         self.inner.run_rewind(source_dir).await?;
 
-        *lock(&self.inner.sync_names) = SENTINEL_SYNC_NAMES.to_owned();
+        *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(Role::Standby).await?;
         let paths = self.inner.paths.clone();
         blocking(WHAT, move || {

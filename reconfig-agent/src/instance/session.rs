@@ -4,9 +4,10 @@
 use super::error::InstanceError;
 use super::settings::{MAINTENANCE_DATABASE, SUPERUSER};
 use futures::future::poll_fn;
+use parking_lot::Mutex;
 use quorate_model::Lsn;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage};
@@ -100,7 +101,7 @@ impl Session {
                 if let AsyncMessage::Notice(notice) = message
                     && !matches!(notice.severity(), "NOTICE" | "INFO" | "LOG" | "DEBUG")
                 {
-                    lock(&heard).push(notice.message().to_owned());
+                    heard.lock().push(notice.message().to_owned());
                 }
             }
         });
@@ -140,7 +141,7 @@ impl Session {
 
     /// Warnings heard since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
-        std::mem::take(&mut *lock(&self.warnings))
+        std::mem::take(&mut *self.warnings.lock())
     }
 
     pub fn is_closed(&self) -> bool {
@@ -202,23 +203,23 @@ impl Sessions {
     }
 
     pub fn clear(&self) {
-        let dropped = (std::mem::take(&mut *lock(&self.idle)), std::mem::take(&mut *lock(&self.ahead)));
+        let dropped = (std::mem::take(&mut *self.idle.lock()), std::mem::take(&mut *self.ahead.lock()));
         drop(dropped);
     }
 
     /// Opens a session that will be needed soon, while there is something else to wait for. A session that cannot be
     /// opened now is opened when it is needed.
     pub async fn open_ahead(&self, purpose: Purpose) {
-        if lock(&self.ahead).iter().any(|(known, _)| *known == purpose) {
+        if self.ahead.lock().iter().any(|(known, _)| *known == purpose) {
             return;
         }
         if let Ok(session) = Session::open(&self.sockets, purpose).await {
-            lock(&self.ahead).push((purpose, session));
+            self.ahead.lock().push((purpose, session));
         }
     }
 
     fn opened_ahead(&self, purpose: Purpose) -> Option<Session> {
-        let mut ahead = lock(&self.ahead);
+        let mut ahead = self.ahead.lock();
         let at = ahead.iter().position(|(known, _)| *known == purpose)?;
         Some(ahead.swap_remove(at).1).filter(|session| !session.is_closed())
     }
@@ -234,7 +235,7 @@ impl Sessions {
     /// A kept connection, or a new one. Give it back with [`Sessions::keep`] when it is in order.
     pub async fn quick(&self, deadline: Duration) -> Result<Session, InstanceError> {
         loop {
-            let kept = lock(&self.idle).pop();
+            let kept = self.idle.lock().pop();
             match kept {
                 Some(session) if session.is_closed() => continue,
                 Some(session) => return Ok(session),
@@ -244,7 +245,7 @@ impl Sessions {
     }
 
     pub fn keep(&self, session: Session) {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         if idle.len() < KEPT_SESSIONS && !session.is_closed() {
             idle.push(session);
         }
@@ -279,11 +280,6 @@ pub async fn within<T>(
         Ok(result) => result,
         Err(_) => Err(InstanceError::Timeout { what, after: deadline }),
     }
-}
-
-/// No code panics while it holds one of these locks; a poisoned one is used on.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub fn quote_literal(text: &str) -> String {

@@ -1,11 +1,11 @@
 //! Test fixtures: in-process rings and a scripted replica agent.
 
-use crate::lease::{LeaseWant, Leases};
+use crate::lease::Leases;
 use crate::{Ring, RingConfig};
 use crate::{RingEvent, udp};
 use parking_lot::Mutex;
 use quorate_clock::BootTime;
-use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub const KEY: [u8; 32] = [42; 32];
 
 #[derive(Default)]
 pub struct Agent {
-    pub wants: Mutex<Vec<LeaseWant>>,
+    pub wants: Mutex<Vec<LeaseTargets>>,
     /// How often the ring has read `wants`.
     pub rounds: AtomicUsize,
     pub unwilling: AtomicBool,
@@ -42,7 +42,7 @@ pub struct Grant {
 }
 
 impl Leases for Agent {
-    fn wants(&self) -> Vec<LeaseWant> {
+    fn wants(&self) -> Vec<LeaseTargets> {
         if let Some(stall) = self.stall.lock().take() {
             std::thread::sleep(stall);
         }

@@ -1,17 +1,16 @@
 //! Leases between real rings.
 
 use super::bed::{Bed, Grant, Node, config, socket};
-use crate::lease::LeaseWant;
 use quorate_clock::boot_now;
-use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, ReplicaId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const EPOCH: Epoch = Epoch::new(0, 3, 1);
 
-fn want(database: u64, voters: &[u64]) -> LeaseWant {
+fn want(database: u64, voters: &[u64]) -> LeaseTargets {
     let voters = voters.iter().map(|&node| (replica_on(node), NodeId(node))).collect();
-    LeaseWant { database: DatabaseId(database), epoch: EPOCH, voters }
+    LeaseTargets { database: DatabaseId(database), epoch: EPOCH, voters }
 }
 
 fn replica_on(node: u64) -> ReplicaId {

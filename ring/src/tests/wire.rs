@@ -2,10 +2,9 @@
 
 use super::bed::{KEY, Node, config, socket, wait};
 use crate::RingEvent;
-use crate::lease::LeaseWant;
 use crate::packet::{Body, Codec, Envelope, LeaseAnswer, MAX_DATAGRAM};
 use crate::suspicion::{Verdict, Word};
-use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, ReplicaId};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
@@ -170,7 +169,7 @@ async fn a_heartbeat_is_answered_and_a_report_becomes_an_event() {
 async fn a_grant_counts_once_and_only_for_its_request() {
     let (mut peer, node) = Peer::start().await;
     peer.introduce(&node);
-    let want = LeaseWant {
+    let want = LeaseTargets {
         database: DatabaseId(9),
         epoch: Epoch::new(0, 1, 0),
         voters: [(ReplicaId(1), ME)].into(),

@@ -14,14 +14,14 @@ pub mod state;
 
 use clock::{Clock, DRIFT_PPM, True};
 use quorate_model::{
-    Configuration, Database, DatabaseId, Lineage, Lsn, NodeId, PartitionMap, Phase, Position, Replica,
-    ReplicaId, ReplicaState, ServerId, Timeline,
+    Configuration, Database, DatabaseId, LeaseTargets, Lineage, Lsn, NodeId, PartitionMap, Phase, Position,
+    Replica, ReplicaId, ReplicaState, ServerId, Timeline,
 };
-use quorate_reconfig_agent::agent::standing::Standing;
+use quorate_reconfig_agent::agent::fencing::Standing;
 use quorate_reconfig_agent::decide::{
     self, Act, Fenced, NodeDown, OrderKind, Progress, Promoted, Reply, Timers, View, What,
 };
-use quorate_ring::lease::{self, LeaseWant, Requests};
+use quorate_ring::lease::{self, Requests};
 use rules::{Check, Rules};
 use state::{NEW, NEW_REIGN, OLD, OLD_REIGN, OTHER, Old, Query, Spent, State};
 use stateright::{Model, Property};
@@ -276,7 +276,7 @@ impl Leases {
             Action::Wait(until) => state.now = until,
             Action::Renew => {
                 state.spent.rounds += 1;
-                let want = LeaseWant {
+                let want = LeaseTargets {
                     database: DatabaseId(1),
                     epoch: OLD_REIGN,
                     voters: [NEW, OTHER].map(|r| (r, NodeId(r.0))).into(),

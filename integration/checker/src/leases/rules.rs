@@ -2,7 +2,7 @@
 
 use quorate_model::Epoch;
 use quorate_reconfig_agent::agent::MAX_LEASE;
-use quorate_reconfig_agent::agent::standing::Standing;
+use quorate_reconfig_agent::agent::fencing::Standing;
 use quorate_ring::BootTime;
 use quorate_ring::lease::DRIFT_DIVISOR;
 use std::time::Duration;

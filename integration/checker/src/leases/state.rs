@@ -2,7 +2,7 @@
 
 use super::clock::{Clock, True};
 use quorate_model::{Epoch, ReplicaId};
-use quorate_reconfig_agent::agent::standing::Standing;
+use quorate_reconfig_agent::agent::fencing::Standing;
 use quorate_reconfig_agent::decide::Progress;
 use quorate_ring::lease::Requests;
 use quorate_ring::{BootTime, LeaseAnswer, LeaseRequest};

@@ -2,7 +2,7 @@
 //! order is that of `quorate_reconfig_agent::agent`; where another order may come between two of them, they are two
 //! steps of the model as well.
 //!
-//! [`Standing`]: quorate_reconfig_agent::agent::standing::Standing
+//! [`Standing`]: quorate_reconfig_agent::agent::fencing::Standing
 
 use super::lease;
 use super::postgres::{Entry, Instance, Mode, Names, Sender};
@@ -12,7 +12,7 @@ use quorate_model::position::{Relation, relate};
 use quorate_model::{
     Configuration, Database, Epoch, GateReport, InstanceRole, Lineage, NodeId, ReplicaId, RunState,
 };
-use quorate_reconfig_agent::agent::standing::{Duty, FenceEffect, route};
+use quorate_reconfig_agent::agent::fencing::{Duty, FenceEffect, route};
 use quorate_reconfig_agent::decide::{Failure, Fenced, OrderKind, Promoted, Reply, What};
 use quorate_reconfig_agent::tunnel::Route;
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@
 use super::state::{Replica, State};
 use crate::decisions::Quirk;
 use quorate_model::{Database, Epoch, Phase, ReplicaId};
-use quorate_reconfig_agent::agent::standing::Standing;
+use quorate_reconfig_agent::agent::fencing::Standing;
 use quorate_reconfig_agent::agent::{BootTime, MAX_LEASE};
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //!
 //! One database on up to four nodes, its coordinators, and a network that may deliver late, twice or never. What is
 //! decided is decided by the daemon's own code: [`quorate_model::PartitionMap::apply`], `decide::next`,
-//! `agent::standing::Standing` and `position::relate`.
+//! `agent::fencing::Standing` and `position::relate`.
 
 pub mod agent;
 pub mod coordinator;

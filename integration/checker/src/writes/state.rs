@@ -5,7 +5,7 @@ use super::postgres::{Instance, Mode, Names};
 use crate::decisions::Quirk;
 use quorate_model::{Database, Epoch, GateReport, NodeId, OperationId, PartitionMap, Position, ReplicaId};
 use quorate_reconfig_agent::agent::BootTime;
-use quorate_reconfig_agent::agent::standing::Standing;
+use quorate_reconfig_agent::agent::fencing::Standing;
 use quorate_reconfig_agent::decide::{Claim, OrderKind, Progress, What};
 use quorate_reconfig_agent::tunnel::Route;
 use std::collections::{BTreeMap, BTreeSet};

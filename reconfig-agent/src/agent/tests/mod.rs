@@ -2,13 +2,13 @@
 //! again when it may go on: meanwhile its replica may have been elected.
 #![allow(clippy::unwrap_used)]
 
-mod ground;
+mod fixture;
 
+use super::fencing::route;
 use super::host::StandbyTunnel;
-use super::standing::route;
 use crate::decide::{Failure, What};
 use crate::instance::Process;
-use ground::{DATABASE, ME, OTHER, THIRD, World, epoch};
+use fixture::{DATABASE, ME, OTHER, THIRD, World, epoch};
 use quorate_model::{
     Configuration, Epoch, InstanceRole, NodeId, OperationState, Phase, Position, ReplicaId, RunState,
     Timeline,
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// The attachment to another primary, of reign 2.
 fn attach() -> What {
-    What::Attach { primary: OTHER, node: ground::node_of(OTHER), history: ground::history() }
+    What::Attach { primary: OTHER, node: fixture::node_of(OTHER), history: fixture::history() }
 }
 
 /// In reign 1 this replica was primary. Its demotion, of reign 2, waits for another change of the instance; before it may
@@ -29,7 +29,7 @@ async fn a_late_demotion_leaves_a_primary_that_was_elected_since_alone() {
     let busy = world.replica.changing.lock().await;
     let late = world.order(2, attach());
     world.promised(2).await;
-    let elected = world.order(3, ground::promotion());
+    let elected = world.order(3, fixture::promotion());
     world.promised(3).await;
     drop(busy);
     assert!(late.await.unwrap().is_err());
@@ -45,8 +45,8 @@ async fn a_keeper_that_waited_demotes_nobody_who_was_elected_since() {
     world.is_primary();
     let busy = world.replica.changing.lock().await;
     let keeper = world.look(None);
-    ground::pass_on().await;
-    world.order_waits(3, ground::promotion()).await;
+    fixture::pass_on().await;
+    world.order_waits(3, fixture::promotion()).await;
     drop(busy);
     let _ = keeper.await.unwrap();
     world.settled(3).await;
@@ -79,8 +79,8 @@ async fn a_secondary_that_was_hung_is_not_stopped_as_a_primary() {
     world.instance.set(Process::Hung { pid: 1 });
     let busy = world.replica.changing.lock().await;
     let keeper = world.look(Instant::now().checked_sub(Duration::from_secs(60)));
-    ground::pass_on().await;
-    world.order_waits(3, ground::promotion()).await;
+    fixture::pass_on().await;
+    world.order_waits(3, fixture::promotion()).await;
     world.instance.set(Process::Running { pid: 1 });
     drop(busy);
     keeper.await.unwrap().unwrap();
@@ -98,7 +98,7 @@ async fn a_late_check_of_the_log_makes_no_primary_divergent() {
     let late = world.order(2, attach());
     world.promised(2).await;
     position.reached().await;
-    world.order(3, ground::promotion()).await.unwrap().unwrap();
+    world.order(3, fixture::promotion()).await.unwrap().unwrap();
     position.release();
     assert!(late.await.unwrap().is_err());
     assert_eq!(world.replica.state().run, RunState::Running);
@@ -111,11 +111,11 @@ async fn a_replica_is_not_attached_during_an_older_promotion() {
     let world = World::new();
     world.is_standby();
     let promotion = world.instance.hold_promotion();
-    let late = world.order(1, ground::promotion());
+    let late = world.order(1, fixture::promotion());
     promotion.reached().await;
     let attachment = world.order(2, attach());
     world.promised(2).await;
-    ground::pass_on().await;
+    fixture::pass_on().await;
     promotion.release();
     assert!(late.await.unwrap().is_err());
     assert!(attachment.await.unwrap().is_err());
@@ -129,7 +129,7 @@ async fn a_replica_whose_promotion_failed_is_restarted_before_it_follows() {
     let world = World::new();
     world.is_standby();
     world.instance.set(Process::Hung { pid: 1 });
-    assert!(world.order(1, ground::promotion()).await.unwrap().is_err());
+    assert!(world.order(1, fixture::promotion()).await.unwrap().is_err());
     world.instance.set(Process::Running { pid: 1 });
     world.look(None).await.unwrap().unwrap();
     assert_eq!((world.tunnel.attached(), world.instance.stops()), (0, 1));
@@ -156,8 +156,8 @@ async fn a_record_that_goes_on_is_not_taken_off() {
     let world = World::new();
     world.is_standby();
     world.instance.tear(true);
-    let history = ground::history()[..1].to_vec();
-    let again = What::Attach { primary: OTHER, node: ground::node_of(OTHER), history };
+    let history = fixture::history()[..1].to_vec();
+    let again = What::Attach { primary: OTHER, node: fixture::node_of(OTHER), history };
     world.order(2, again).await.unwrap().unwrap();
     assert_eq!((world.instance.taken_off(), world.tunnel.attached()), (0, 1));
 }
@@ -171,7 +171,7 @@ async fn nothing_is_taken_off_who_follows_by_now() {
     world.instance.tear(true);
     let busy = world.replica.changing.lock().await;
     let late = world.order(2, attach());
-    ground::pass_on().await;
+    fixture::pass_on().await;
     world.instance.tear(false);
     world.order(2, attach()).await.unwrap().unwrap();
     // As it looks while a long record is streamed.
@@ -189,7 +189,7 @@ async fn a_late_look_at_a_standbys_complaints_fails_no_primary() {
     let complaints = world.instance.hold_complaints();
     let keeper = world.look(None);
     complaints.reached().await;
-    world.order(3, ground::promotion()).await.unwrap().unwrap();
+    world.order(3, fixture::promotion()).await.unwrap().unwrap();
     complaints.release();
     keeper.await.unwrap().unwrap();
     assert_eq!(world.replica.state().run, RunState::Running);
@@ -366,7 +366,7 @@ async fn nobody_confirms_by_the_record_of_the_election() {
 async fn a_daemon_that_ends_lets_nothing_out_and_ships_the_log() {
     let world = World::leading();
     let keeper = tokio::spawn(world.agent.clone().keep_replica(world.replica.clone()));
-    ground::pass_on().await;
+    fixture::pass_on().await;
     world.deeds.take();
     world.agent.0.stop.cancel();
     keeper.await.unwrap();

@@ -1,10 +1,10 @@
 //! The orders that the coordinator gives to nodes, and what it makes of their answers.
 
 use super::Actor;
-use crate::agent::{Request, Response};
 use crate::coordinator::steps::Laps;
 use crate::coordinator::{Event, Given, failpoint};
 use crate::decide::{Failure, Order, OrderKind, Reply, What};
+use crate::protocol::{Request, Response};
 use quorate_model::{Database, DatabaseId, NodeId, Phase};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::sync::Arc;

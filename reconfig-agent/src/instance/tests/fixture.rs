@@ -26,7 +26,7 @@ pub struct World {
     directory: tempfile::TempDir,
     pg: Arc<Postgres>,
     pub user: OsUser,
-    instances: std::sync::Mutex<Vec<Instance>>,
+    instances: parking_lot::Mutex<Vec<Instance>>,
     pub limits: Limits,
 }
 
@@ -71,7 +71,7 @@ impl World {
         let limits = self.limits.clone();
         let (pg, user) = (self.pg.clone(), self.user.clone());
         let instance = Instance::new(pg, user, DatabaseId(1), ReplicaId(id), paths, limits);
-        self.instances.lock().unwrap().push(instance.clone());
+        self.instances.lock().push(instance.clone());
         instance
     }
 
@@ -99,7 +99,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        for instance in self.instances.lock().unwrap().iter() {
+        for instance in self.instances.lock().iter() {
             if let Some(pid) = instance.process().borrow().pid() {
                 spawn::kill_group(Some(pid));
             }

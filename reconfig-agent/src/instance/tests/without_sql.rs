@@ -2,7 +2,6 @@
 
 use super::fixture::*;
 use crate::instance::lifecycle::{Role, START_DEADLINE};
-use crate::instance::session::lock;
 use crate::instance::{Instance, process};
 use quorate_model::{Epoch, Timeline};
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -78,7 +77,7 @@ async fn a_recovery_of_an_hour_ends_well() {
     stop(&instance).await;
     instance.inner.prepare(Role::Standby).await.unwrap();
     process::launch(&instance.inner).await.unwrap();
-    let postmaster = lock(&instance.inner.postmaster).clone().unwrap();
+    let postmaster = instance.inner.postmaster.lock().clone().unwrap();
     postmaster.signal(Signal::STOP);
     let mut seconds = 0;
     let clock = || {

@@ -6,7 +6,7 @@
 
 use super::Agent;
 use super::lease::voters;
-use super::message::{Request, Response};
+use crate::protocol::{Request, Response};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};

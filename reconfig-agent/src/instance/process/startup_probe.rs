@@ -3,10 +3,10 @@
 //! PostgreSQL logs every refused connection, and a start can take hours. So the probe reads the status line of
 //! `postmaster.pid`, as `pg_ctl` does, and connects when that says `ready`.
 
-use super::error::InstanceError;
-use super::process::Process;
-use super::session::{Purpose, Session, within};
-use super::{Inner, orphan, stall};
+use super::Process;
+use crate::instance::error::InstanceError;
+use crate::instance::session::{Purpose, Session, within};
+use crate::instance::{Inner, orphan, stall};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 

@@ -1,17 +1,18 @@
 //! Keepers: one task a replica makes the present follow the map.
 
 use super::Agent;
+use super::fencing::{Duty, rewinders, route};
 use super::host::Failed;
-use super::lease::{MAX_LEASE, boottime};
+use super::lease::MAX_LEASE;
 use super::replica::Replica;
-use super::standing::{Duty, rewinders, route};
 use crate::decide::Failure;
 use crate::instance::{Bootstrap, InstanceError, Process, StopMode};
 use crate::tunnel::Route;
+use quorate_clock::{boot_now, nanos};
 use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A keeper looks at least so often, and at every change of the map, of the process and after every order.
@@ -73,7 +74,7 @@ impl Agent {
         match self.assemble(database, id) {
             Ok(replica) => {
                 let replica = Arc::new(replica);
-                self.0.replicas.write().unwrap_or_else(PoisonError::into_inner).insert(id, replica.clone());
+                self.0.replicas.write().insert(id, replica.clone());
                 self.0.keepers.spawn(self.clone().keep_replica(replica));
             }
             Err(error) => {
@@ -84,7 +85,7 @@ impl Agent {
 
     fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<Replica, Failed> {
         let parts = self.0.host.assemble(database, id)?;
-        let granted_until = boottime() + MAX_LEASE.as_nanos() as u64;
+        let granted_until = boot_now() + nanos(MAX_LEASE);
         Ok(Replica::new(database, id, parts, granted_until))
     }
 
@@ -144,7 +145,7 @@ impl Agent {
                 () = self.0.stop.cancelled() => return self.stop_in_order(&replica).await,
             }
         }
-        self.0.replicas.write().unwrap_or_else(PoisonError::into_inner).remove(&replica.id);
+        self.0.replicas.write().remove(&replica.id);
         if self.replica_of(replica.database).is_none() {
             self.gates().remove(replica.database);
         }

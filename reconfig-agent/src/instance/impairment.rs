@@ -1,6 +1,5 @@
 //! What keeps an instance that runs and answers from being of use. Its tunnel knows a part of it.
 
-use super::session::lock;
 use super::{Instance, InstanceError};
 use crate::decide::replay::ReplaySample;
 use crate::tunnel::Ledger;
@@ -28,7 +27,7 @@ impl Instance {
         if let Some(missing) = self.inner.pg.missing() {
             return Some(missing.to_string());
         }
-        if let Some(refusal) = &*lock(&self.inner.refusal) {
+        if let Some(refusal) = &*self.inner.refusal.lock() {
             return Some(format!("it takes no new sessions: {refusal}"));
         }
         if leads {
@@ -36,7 +35,7 @@ impl Instance {
         }
         self.stuck_for()
             .map(|stuck| format!("it has flushed nothing of the log that it gets for {} s", stuck.as_secs()))
-            .or_else(|| lock(&self.inner.replay_fault).map(str::to_owned))
+            .or_else(|| self.inner.replay_fault.lock().map(str::to_owned))
     }
 
     fn stuck_for(&self) -> Option<Duration> {
@@ -45,7 +44,7 @@ impl Instance {
 
     /// Sets what [`Instance::trouble`] says about this standby's replay.
     pub fn set_replay_fault(&self, fault: Option<&'static str>) {
-        let before = std::mem::replace(&mut *lock(&self.inner.replay_fault), fault);
+        let before = std::mem::replace(&mut *self.inner.replay_fault.lock(), fault);
         if fault.is_some() && fault != before {
             tracing::warn!(database = %self.inner.database, replica = %self.inner.replica, fault, "a standby is impaired");
         }
@@ -63,7 +62,7 @@ impl Instance {
         if self.inner.without_sql.is_active() {
             return Ok(Some(ReplaySample { receiver_hangs: stuck, streaming, ..ReplaySample::default() }));
         }
-        if lock(&self.inner.refusal).is_some() {
+        if self.inner.refusal.lock().is_some() {
             return Ok(None);
         }
         let row = match self.inner.sessions.row("sampling the replay", SAMPLE, QUERY_DEADLINE).await {

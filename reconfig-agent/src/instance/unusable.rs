@@ -12,7 +12,6 @@
 use super::error::InstanceError;
 use super::files::{self, Durability};
 use super::paths::Paths;
-use super::session::lock;
 use super::{Inner, Instance};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +27,7 @@ const MARK_RETRY: Duration = Duration::from_secs(1);
 impl Instance {
     /// Why the data cannot be trusted any more, if it cannot.
     pub fn distrust(&self) -> Option<String> {
-        if let Some(failure) = &*lock(&self.inner.storage_failure) {
+        if let Some(failure) = &*self.inner.storage_failure.lock() {
             return Some(failure.clone());
         }
         // An error is no proof that there is no mark: its disk may be the one that failed.
@@ -54,7 +53,7 @@ impl Inner {
     /// Its storage failed: this instance is never started again, by this daemon or the next.
     pub(super) async fn storage_failed(self: &Arc<Self>, failure: String) {
         tracing::error!(database = %self.database, replica = %self.replica, failure, "the storage failed; the replica is not started again");
-        *lock(&self.storage_failure) = Some(failure.clone());
+        *self.storage_failure.lock() = Some(failure.clone());
         if let Err(error) = self.write_mark(failure.clone()).await {
             tracing::error!(replica = %self.replica, %error, "the mark of it could not be written yet");
             tokio::spawn(self.clone().mark_later(failure));
@@ -71,7 +70,7 @@ impl Inner {
         loop {
             tokio::time::sleep(MARK_RETRY).await;
             let is_gone = matches!(self.paths.root.try_exists(), Ok(false));
-            if is_gone || lock(&self.storage_failure).is_none() {
+            if is_gone || self.storage_failure.lock().is_none() {
                 return;
             }
             if self.write_mark(failure.clone()).await.is_ok() {

@@ -1,20 +1,22 @@
 //! An agent with one replica, whose instance does nothing and waits where it is told to.
 
-use crate::agent::gate::{BootTime, GateControl};
+use crate::agent::gate::GateControl;
 use crate::agent::host::*;
-use crate::agent::keeper::Next;
+use crate::agent::reconciler::Next;
 use crate::agent::replica::Replica;
 use crate::agent::{Agent, Inner, Response};
 use crate::decide::{Behalf, Failure, Order, Reply, What};
 use crate::instance::{Bootstrap, InstanceError, Process, Progress, Promoted, StopMode};
 use crate::map::Leader;
 use crate::tunnel::{DownstreamStatus, Route};
+use parking_lot::{Mutex, RwLock};
+use quorate_clock::BootTime;
 use quorate_model::*;
 use quorate_transport::{CallError, Handler, PeerNetwork, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::task::JoinHandle;
@@ -60,11 +62,11 @@ pub struct Deeds(Arc<Mutex<Vec<&'static str>>>);
 
 impl Deeds {
     fn add(&self, deed: &'static str) {
-        self.0.lock().unwrap().push(deed);
+        self.0.lock().push(deed);
     }
 
     pub fn take(&self) -> Vec<&'static str> {
-        std::mem::take(&mut self.0.lock().unwrap())
+        std::mem::take(&mut self.0.lock())
     }
 }
 
@@ -121,27 +123,27 @@ impl Still {
     /// The next question for the end of the log waits, and is then answered like this.
     pub fn hold_position(&self, answer: Position) -> Held {
         let held = Held::default();
-        *self.position.lock().unwrap() = Some((held.clone(), answer));
+        *self.position.lock() = Some((held.clone(), answer));
         held
     }
 
     /// The next promotion waits until it is released.
     pub fn hold_promotion(&self) -> Held {
-        self.promotions.lock().unwrap().insert(Held::default()).clone()
+        self.promotions.lock().insert(Held::default()).clone()
     }
 
     /// Its data is gone; making it anew waits.
     pub fn hold_seed(&self) -> Held {
         self.set(Process::Down);
         let held = Held::default();
-        *self.seeds.lock().unwrap() = Some(held.clone());
+        *self.seeds.lock() = Some(held.clone());
         held
     }
 
     /// The next look at the log of the server waits, and then finds that it asks in vain.
     pub fn hold_complaints(&self) -> Held {
         let held = Held::default();
-        *self.complaints.lock().unwrap() = Some(held.clone());
+        *self.complaints.lock() = Some(held.clone());
         held
     }
 }
@@ -153,7 +155,7 @@ impl ReplicaInstance for Still {
     }
 
     fn is_complete(&self) -> bool {
-        self.seeds.lock().unwrap().is_none()
+        self.seeds.lock().is_none()
     }
 
     fn data_directory(&self) -> PathBuf {
@@ -169,10 +171,10 @@ impl ReplicaInstance for Still {
     }
 
     async fn seed(&self) -> Result<(), InstanceError> {
-        let held = self.seeds.lock().unwrap().clone();
+        let held = self.seeds.lock().clone();
         if let Some(held) = held {
             held.pass().await;
-            *self.seeds.lock().unwrap() = None;
+            *self.seeds.lock() = None;
         }
         Ok(())
     }
@@ -194,7 +196,7 @@ impl ReplicaInstance for Still {
     }
 
     async fn position(&self) -> Result<Position, InstanceError> {
-        let held = self.position.lock().unwrap().take();
+        let held = self.position.lock().take();
         let Some((held, answer)) = held else {
             return Ok(Position { epoch: epoch(1), lsn: Lsn(400), timeline: Timeline(1) });
         };
@@ -207,7 +209,7 @@ impl ReplicaInstance for Still {
     }
 
     async fn promote(&self) -> Result<Promoted, InstanceError> {
-        let held = self.promotions.lock().unwrap().take();
+        let held = self.promotions.lock().take();
         if let Some(held) = held {
             held.pass().await;
         }
@@ -238,7 +240,7 @@ impl ReplicaInstance for Still {
     }
 
     async fn is_log_gone(&self) -> bool {
-        let held = self.complaints.lock().unwrap().take();
+        let held = self.complaints.lock().take();
         match held {
             Some(held) => {
                 held.pass().await;
@@ -287,7 +289,7 @@ impl Tunnel {
 impl StandbyTunnel for Tunnel {
     fn attach(&self, route: Route) {
         self.attached.fetch_add(1, Ordering::SeqCst);
-        *self.route.lock().unwrap() = Some(route);
+        *self.route.lock() = Some(route);
     }
 
     fn attach_rewind(&self, route: Route) {
@@ -295,16 +297,16 @@ impl StandbyTunnel for Tunnel {
     }
 
     async fn cut(&self) {
-        *self.route.lock().unwrap() = None;
+        *self.route.lock() = None;
     }
 
     async fn cut_older(&self, epoch: Epoch) {
-        self.route.lock().unwrap().take_if(|route| route.epoch < epoch.reign());
+        self.route.lock().take_if(|route| route.epoch < epoch.reign());
     }
 
     fn status(&self) -> DownstreamStatus {
         DownstreamStatus {
-            route: self.route.lock().unwrap().clone(),
+            route: self.route.lock().clone(),
             streaming: None,
             acknowledged: Lsn(0),
             upstream_end: Lsn(0),
@@ -337,7 +339,7 @@ impl Disk {
     /// The next promise waits until it is let go.
     pub fn hold(&self) -> Held {
         let held = Held::default();
-        *self.0.lock().unwrap() = Some(held.clone());
+        *self.0.lock() = Some(held.clone());
         held
     }
 }
@@ -345,7 +347,7 @@ impl Disk {
 #[async_trait::async_trait]
 impl PromiseStore for Disk {
     async fn write(&self, _: Epoch) -> std::io::Result<()> {
-        let held = self.0.lock().unwrap().take();
+        let held = self.0.lock().take();
         if let Some(held) = held {
             held.pass().await;
         }
@@ -377,7 +379,7 @@ pub struct Gate {
 
 impl Gate {
     pub fn lease(&self) -> Option<BootTime> {
-        *self.lease.lock().unwrap()
+        *self.lease.lock()
     }
 }
 
@@ -392,11 +394,11 @@ impl GateControl for Gate {
         (0, 0)
     }
     fn set_lease(&self, _: DatabaseId, until: BootTime) {
-        *self.lease.lock().unwrap() = Some(until);
+        *self.lease.lock() = Some(until);
     }
     fn drop_lease(&self, _: DatabaseId) {
         self.deeds.add("drop lease");
-        *self.lease.lock().unwrap() = None;
+        *self.lease.lock() = None;
     }
     fn set_rules(&self, _: DatabaseId, _: Reads, _: Commits) {}
     fn remove(&self, _: DatabaseId) {}

@@ -3,7 +3,6 @@
 use super::error::InstanceError;
 use super::files::blocking;
 use super::lifecycle::Role;
-use super::session::lock;
 use super::settings::{SUPERUSER, conninfo_value};
 use super::{Instance, process, spawn, tool};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
@@ -32,7 +31,7 @@ impl Instance {
         }
         process::stop(&self.inner, super::StopMode::Immediate, Duration::ZERO).await?;
         let disk = self.inner.wipe().await?;
-        *lock(&self.inner.storage_failure) = None;
+        *self.inner.storage_failure.lock() = None;
         self.inner.seed.send_replace(SeedProgress::default());
         let user = self.inner.user.clone();
         let from = tunnel_dir.to_owned();
@@ -53,7 +52,7 @@ impl Instance {
         })
         .await?;
 
-        *lock(&self.inner.sync_names) = SENTINEL_SYNC_NAMES.to_owned();
+        *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(Role::Standby).await?;
         self.inner.mark_complete("base backup", disk).await
     }

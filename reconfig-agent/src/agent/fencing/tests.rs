@@ -1,0 +1,209 @@
+//! The fencing rules, one at a time.
+
+#![allow(clippy::unwrap_used)]
+use super::*;
+use quorate_model::NodeId;
+
+fn epoch(primary: u64) -> Epoch {
+    Epoch::new(0, primary, 0)
+}
+
+fn record_between(phase: Phase, primary: ReplicaId, voter: ReplicaId) -> Database {
+    Database {
+        id: quorate_model::DatabaseId(1),
+        server: quorate_model::ServerId(1),
+        name: "app".into(),
+        version: 1,
+        epoch: epoch(2),
+        phase,
+        current: quorate_model::Configuration::new(primary, [voter], 1),
+        primary_since: epoch(1),
+        previous: Vec::new(),
+        replicas: BTreeMap::new(),
+        lineage: Vec::new(),
+        operation: None,
+        copies: 3,
+        options: Default::default(),
+    }
+}
+
+fn promise(standing: &mut Standing, to: Epoch) -> Result<(), Epoch> {
+    match standing.begin_promise(to)? {
+        Some(reign) => standing.promised(reign),
+        None => Ok(()),
+    }
+}
+
+#[test]
+fn a_fenced_primary_leads_no_longer_and_grants_nothing_old() {
+    let me = ReplicaId(1);
+    let mut standing = Standing::new(Epoch::default(), 0);
+    promise(&mut standing, epoch(1)).unwrap();
+    standing.lead(me, epoch(1), false).unwrap();
+    assert!(!standing.grant(epoch(1), 100), "a primary grants no lease");
+    promise(&mut standing, epoch(2)).unwrap();
+    let effect = standing.fence(epoch(2), 10);
+    assert!(effect.hold_gate);
+    assert!(standing.leads(me, epoch(1)).is_err());
+    assert!(!standing.grant(epoch(1), 100), "the mutant that grants after its promise");
+    assert!(!standing.supports(epoch(1)), "the mutant that confirms after its promise");
+    assert!(standing.follow(me, epoch(1)).is_err());
+}
+
+#[test]
+fn a_replica_that_lost_its_data_speaks_for_no_reign() {
+    let mut standing = Standing::new(Epoch::default(), 0);
+    assert!(!standing.remembers(), "its data has not been looked for yet");
+    standing.run = RunState::Stopped("killed".to_owned());
+    assert!(standing.remembers(), "the daemon grants, not the instance");
+    standing.run = RunState::Failed("its data directory is gone".to_owned());
+    assert!(!standing.remembers());
+}
+
+#[test]
+fn a_fence_tells_how_long_its_grant_still_runs() {
+    let mut standing = Standing::new(epoch(1), 0);
+    assert!(standing.grant(epoch(1), 400));
+    promise(&mut standing, epoch(2)).unwrap();
+    assert_eq!(standing.fence(epoch(2), 150).lease_left, 250);
+}
+
+#[test]
+fn a_promotion_that_was_overtaken_leads_nothing() {
+    let mut standing = Standing::new(epoch(2), 0);
+    promise(&mut standing, epoch(3)).unwrap();
+    assert!(standing.lead(ReplicaId(1), epoch(2), false).is_err());
+    assert_eq!(standing.leading, None);
+    assert_eq!(standing.role, InstanceRole::Primary, "it is one, and will be demoted");
+}
+
+/// Found by the model checker: the coordinator had given the fence up, and ordered the attachment only once.
+#[test]
+fn a_late_fence_of_the_same_reign_cuts_nothing() {
+    let (primary, standby) = (ReplicaId(1), ReplicaId(2));
+    let mut leads = Standing::new(Epoch::default(), 0);
+    promise(&mut leads, epoch(2)).unwrap();
+    assert!(leads.fence(epoch(2), 0).cut);
+    leads.lead(primary, epoch(2), false).unwrap();
+    assert!(!leads.fence(epoch(2), 0).cut);
+    assert!(leads.leads(primary, epoch(2)).is_ok());
+    let mut follows = Standing::new(Epoch::default(), 0);
+    promise(&mut follows, epoch(2)).unwrap();
+    assert!(follows.fence(epoch(2), 0).cut);
+    follows.follow(standby, epoch(2)).unwrap();
+    assert!(!follows.fence(epoch(2), 0).cut);
+    assert!(!follows.needs_check(epoch(2)));
+    promise(&mut follows, epoch(3)).unwrap();
+    assert!(follows.fence(epoch(3), 0).cut);
+}
+
+/// Found by the model checker: a barrier that was given up and arrived late named a voter that was taken out since.
+#[test]
+fn a_late_order_of_the_same_reign_lets_nobody_count_again() {
+    let me = ReplicaId(1);
+    let mut standing = Standing::new(Epoch::default(), 0);
+    promise(&mut standing, epoch(1)).unwrap();
+    standing.lead(me, epoch(1), false).unwrap();
+    let (wide, narrow) = (Epoch::new(0, 1, 1), Epoch::new(0, 1, 2));
+    standing.arranges(me, wide).unwrap();
+    standing.arranges(me, narrow).unwrap();
+    standing.arranges(me, narrow).unwrap();
+    assert_eq!(standing.arranges(me, wide), Err(Failure::Overtaken { replica: me, by: narrow }));
+    standing.arranges(me, epoch(2)).unwrap();
+    assert!(standing.arranges(me, narrow).is_err(), "a newer reign is newer than any record of an older");
+}
+
+#[test]
+fn a_divergent_copy_that_is_elected_is_divergent_no_more() {
+    let mut standing = Standing::new(epoch(2), 0);
+    standing.run = RunState::Divergent;
+    standing.lead(ReplicaId(1), epoch(2), false).unwrap();
+    assert_eq!(standing.run, RunState::Running);
+}
+
+#[test]
+fn promises_never_go_back() {
+    let mut standing = Standing::new(epoch(3), 0);
+    assert_eq!(promise(&mut standing, epoch(2)), Err(epoch(3)));
+    assert_eq!(promise(&mut standing, Epoch::new(0, 3, 9)), Ok(()));
+    assert_eq!(standing.promise(), epoch(3));
+    assert_eq!(standing.promised(epoch(2)), Err(epoch(3)));
+    assert_eq!(standing.promise(), epoch(3), "not even by a mistake of ours");
+}
+
+#[test]
+fn a_promise_that_is_being_written_refuses_the_older_and_is_written_until_it_is_there() {
+    let mut standing = Standing::new(epoch(1), 0);
+    assert_eq!(standing.begin_promise(epoch(3)), Ok(Some(epoch(3))));
+    assert!(!standing.supports(epoch(1)));
+    assert_eq!(standing.begin_promise(epoch(2)), Err(epoch(3)));
+    assert_eq!(standing.begin_promise(epoch(3)), Ok(Some(epoch(3))), "the first try may have failed");
+    assert_eq!(standing.begin_promise(epoch(4)), Ok(Some(epoch(4))));
+    assert_eq!(standing.promised(epoch(3)), Err(epoch(4)), "overtaken");
+    assert_eq!(standing.promised(epoch(4)), Ok(()));
+    assert_eq!(standing.begin_promise(epoch(4)), Ok(None));
+}
+
+/// r1 was elected again in reign 2, with r3 as its only voter; r2 was not fenced and supports reign 2. This node's map
+/// still shows the election, with the voters of before.
+#[test]
+fn nobody_counts_by_the_record_of_the_election() {
+    let (me, out, voter) = (ReplicaId(1), ReplicaId(2), ReplicaId(3));
+    let mut standing = Standing::new(Epoch::default(), 0);
+    promise(&mut standing, epoch(2)).unwrap();
+    standing.arranges(me, epoch(2)).unwrap();
+    standing.lead(me, epoch(2), true).unwrap();
+    let coordinator = NodeId(1);
+    let mut record = record_between(Phase::Electing { coordinator }, me, out);
+    record.current = quorate_model::Configuration::new(me, [out, voter], 1);
+    assert_eq!(standing.granted(me, &record, epoch(2), out, 100), None);
+    record.phase = Phase::QuorumLost { coordinator, missing: Vec::new() };
+    assert_eq!(standing.granted(me, &record, epoch(2), out, 100), None);
+    record.phase = Phase::Promoting { coordinator };
+    record.current = quorate_model::Configuration::new(me, [voter], 1);
+    assert_eq!(standing.lease(me, &record), None, "what r2 granted counts no more");
+    assert_eq!(standing.granted(me, &record, epoch(2), voter, 90), Some(90));
+    // The next election finds the voters of this reign.
+    (record.epoch, record.phase) = (epoch(3), Phase::Electing { coordinator });
+    assert_eq!(standing.lease(me, &record), Some(90));
+}
+
+/// Without the rest, a crashed primary's recovery flushes the disk that its successor's promotion waits for.
+#[test]
+fn who_led_rests_unless_it_is_needed() {
+    let (me, other) = (ReplicaId(1), ReplicaId(2));
+    let brief = Duration::from_millis(50);
+    let record = record_between;
+    let standing = Standing::new(epoch(1), 0);
+    let coordinator = NodeId(1);
+    let stable = record(Phase::Stable, me, other);
+    assert!(standing.may_rest(me, &stable, brief));
+    assert!(!standing.may_rest(me, &stable, LONG_REST));
+    let electing = record(Phase::Electing { coordinator }, me, other);
+    assert!(standing.may_rest(me, &electing, brief));
+    assert!(!standing.may_rest(me, &electing, LONG_REST), "its position may complete the cover");
+    let promoting = Phase::Promoting { coordinator };
+    assert!(standing.may_rest(me, &record(promoting.clone(), other, ReplicaId(3)), SHORT_REST));
+    assert!(!standing.may_rest(me, &record(promoting, other, me), brief), "a voter of its successor");
+    assert!(!standing.may_rest(me, &record(Phase::Stable, other, ReplicaId(3)), brief));
+}
+
+#[test]
+fn a_divergent_copy_is_started_while_a_primary_is_being_found() {
+    let me = ReplicaId(1);
+    let mut record = record_between(Phase::Stable, me, ReplicaId(2));
+    let mut standing = Standing::new(epoch(1), 0);
+    assert!(standing.may_be_started(&record));
+    standing.run = RunState::Divergent;
+    assert!(!standing.may_be_started(&record), "it is rewound");
+    record.phase = Phase::Electing { coordinator: NodeId(1) };
+    assert!(standing.may_be_started(&record));
+    standing.started_divergent();
+    assert_eq!((standing.role, &standing.run), (InstanceRole::Standby, &RunState::Divergent));
+    assert!(standing.needs_check(epoch(2)), "whether it may follow is checked anew");
+    promise(&mut standing, epoch(2)).unwrap();
+    assert!(standing.follow(me, epoch(2)).unwrap());
+    assert_eq!(standing.run, RunState::Running, "its log is a prefix of this history");
+    standing.run = RunState::Failed("its data is gone".to_owned());
+    assert!(!standing.may_be_started(&record));
+}

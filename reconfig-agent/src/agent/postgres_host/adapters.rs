@@ -1,0 +1,204 @@
+//! Implements the host traits for real instances and tunnels.
+
+use crate::agent::host::{PrimaryTunnels, ReplicaInstance, StandbyTunnel};
+use crate::instance::{Bootstrap, Instance, InstanceError, Process, Progress, Promoted, StopMode};
+use crate::tunnel::{Downstream, DownstreamStatus, Route, Upstreams};
+use quorate_model::{DatabaseId, Epoch, Lsn, Position, ReplicaId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::watch;
+
+#[async_trait::async_trait]
+impl ReplicaInstance for Instance {
+    fn process(&self) -> watch::Receiver<Process> {
+        Instance::process(self)
+    }
+
+    fn is_complete(&self) -> bool {
+        Instance::is_complete(self)
+    }
+
+    fn data_directory(&self) -> PathBuf {
+        self.paths().data.clone()
+    }
+
+    fn sockets(&self) -> &Path {
+        &self.paths().sockets
+    }
+
+    async fn bootstrap(&self, plan: &Bootstrap) -> Result<(), InstanceError> {
+        Instance::bootstrap(self, plan).await
+    }
+
+    async fn seed(&self) -> Result<(), InstanceError> {
+        Instance::seed(self, &self.paths().tunnel).await
+    }
+
+    async fn start(&self) -> Result<(), InstanceError> {
+        Instance::start(self).await
+    }
+
+    async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError> {
+        Instance::stop(self, mode, deadline).await
+    }
+
+    async fn destroy(&self) -> Result<(), InstanceError> {
+        Instance::destroy(self).await
+    }
+
+    async fn position(&self) -> Result<Position, InstanceError> {
+        Instance::position(self).await
+    }
+
+    async fn progress(&self) -> Result<Progress, InstanceError> {
+        Instance::progress(self).await
+    }
+
+    async fn promote(&self) -> Result<Promoted, InstanceError> {
+        Instance::promote(self).await
+    }
+
+    async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError> {
+        Instance::set_sync_names(self, names).await
+    }
+
+    async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
+        Instance::ensure_slots(self, names).await
+    }
+
+    async fn write_epoch(
+        &self,
+        epoch: Epoch,
+        uuid: uuid::Uuid,
+        deadline: Duration,
+    ) -> Result<Lsn, InstanceError> {
+        Instance::write_epoch(self, epoch, uuid, deadline).await
+    }
+
+    async fn write_epoch_alone(
+        &self,
+        epoch: Epoch,
+        uuid: uuid::Uuid,
+        deadline: Duration,
+    ) -> Result<Lsn, InstanceError> {
+        Instance::write_epoch_alone(self, epoch, uuid, deadline).await
+    }
+
+    async fn checkpoint(&self) -> Result<(), InstanceError> {
+        Instance::checkpoint(self).await
+    }
+
+    fn distrust(&self) -> Option<String> {
+        Instance::distrust(self)
+    }
+
+    fn was_rewound(&self) -> bool {
+        Instance::was_rewound(self)
+    }
+
+    async fn prepare_source(&self) -> Result<(), InstanceError> {
+        Instance::prepare_source(self).await
+    }
+
+    async fn rewind(&self) -> Result<(), InstanceError> {
+        Instance::rewind(self, &self.paths().tunnel).await
+    }
+
+    async fn finish_rewind(&self) -> Result<(), InstanceError> {
+        Instance::finish_rewind(self).await
+    }
+
+    async fn forget_rewind(&self) -> Result<(), InstanceError> {
+        Instance::forget_rewind(self).await
+    }
+
+    async fn is_log_gone(&self) -> bool {
+        Instance::is_log_gone(self)
+    }
+
+    async fn has_lost_slot(&self) -> bool {
+        Instance::has_lost_slot(self).await
+    }
+
+    fn real(&self) -> Option<&Instance> {
+        Some(self)
+    }
+
+    fn trouble(&self, leads: bool) -> Option<String> {
+        Instance::trouble(self, leads)
+    }
+
+    async fn is_torn(&self, end: Lsn) -> Result<bool, InstanceError> {
+        Instance::is_torn(self, end).await
+    }
+
+    async fn take_torn_off(&self, end: Lsn) -> Result<(), InstanceError> {
+        Instance::take_torn_off(self, end).await
+    }
+}
+
+#[async_trait::async_trait]
+impl StandbyTunnel for Downstream {
+    fn attach(&self, route: Route) {
+        Downstream::attach(self, route);
+    }
+
+    fn attach_rewind(&self, route: Route) {
+        Downstream::attach_rewind(self, route);
+    }
+
+    async fn cut(&self) {
+        Downstream::cut(self).await;
+    }
+
+    async fn cut_older(&self, epoch: Epoch) {
+        Downstream::cut_older(self, epoch).await;
+    }
+
+    fn status(&self) -> DownstreamStatus {
+        Downstream::status(self)
+    }
+
+    fn watch(&self) -> watch::Receiver<Option<Epoch>> {
+        Downstream::watch(self)
+    }
+
+    async fn stop(&self) {
+        Downstream::stop(self).await;
+    }
+}
+
+#[async_trait::async_trait]
+impl PrimaryTunnels for Upstreams {
+    fn admit(
+        &self,
+        database: DatabaseId,
+        primary: ReplicaId,
+        epoch: Epoch,
+        sockets: PathBuf,
+        allowed: BTreeSet<ReplicaId>,
+    ) {
+        Upstreams::admit(self, database, primary, epoch, sockets, allowed);
+    }
+
+    fn admit_rewinds(&self, database: DatabaseId, epoch: Epoch, rewinders: BTreeSet<ReplicaId>) {
+        Upstreams::admit_rewinds(self, database, epoch, rewinders);
+    }
+
+    fn count(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
+        Upstreams::count(self, database, voters, k, settled);
+    }
+
+    async fn cut_all(&self, database: DatabaseId) {
+        Upstreams::cut_all(self, database).await;
+    }
+
+    fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
+        Upstreams::flushes(self, database).into_iter().map(|(replica, flush)| (replica, flush.lsn)).collect()
+    }
+
+    async fn flushed(&self, database: DatabaseId, replica: ReplicaId, lsn: Lsn, limit: Duration) -> bool {
+        Upstreams::flushed(self, database, replica, lsn, limit).await
+    }
+}

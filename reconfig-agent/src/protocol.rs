@@ -1,0 +1,132 @@
+//! What agents say to each other over `Service::Agent`.
+
+use crate::decide::rollout::{CapacityReport, CapacityReports};
+use crate::decide::{Failure, Order, Reply};
+use quorate_model::{
+    Capacity, CapacityGoal, DiskReport, Epoch, NodeId, PartitionMap, Release, ReplicaId, ReplicaReport,
+};
+use quorate_transport::{PeerNetwork, Service, decode, encode};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Are you there, and does your runtime run?
+    Ping,
+    /// From the coordinator to a replica's node.
+    Order(Order),
+    /// What do you hold?
+    Reports,
+    /// From every node to the coordinator, at every change and regularly.
+    Push(Vec<ReplicaReport>),
+    /// From a primary's node to a voter's: have you not promised a newer reign than this?
+    Confirm { voter: ReplicaId, epoch: Epoch },
+    /// From an operator, by any node, to the coordinator: this node is suspected.
+    Doubt(NodeId),
+    /// How full are your disks? Since 0.2.
+    Disks,
+    /// Which settings do your replicas run with? Since 0.3.
+    Capacities,
+    /// From the coordinator: one step of a change of settings. Since 0.3.
+    ApplyCapacity(CapacityOrder),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Response {
+    Done,
+    Obeyed(Result<Reply, Failure>),
+    Reports(Vec<ReplicaReport>),
+    Confirmed(bool),
+    Disks(Vec<DiskReport>),
+    Capacities(Vec<CapacityReport>),
+    CapacityApplied(Result<(), String>),
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct CapacityOrder {
+    pub replica: ReplicaId,
+    /// Of the database's record. The order is refused if that or the goal has changed.
+    pub version: u64,
+    pub goal: CapacityGoal,
+    pub action: CapacityAction,
+    pub values: Capacity,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum CapacityAction {
+    /// Find out whether PostgreSQL starts with the values.
+    Check,
+    /// Restart this standby with the values.
+    Restart,
+    /// The primary comes back with the values; the standby that is promoted goes down to the goal.
+    ExpectSwitchover,
+}
+
+/// Sends `request` to all `nodes` at once, and returns the responses that arrive in time.
+async fn broadcast(
+    peers: &dyn PeerNetwork,
+    nodes: Vec<NodeId>,
+    request: Request,
+    deadline: Duration,
+) -> impl Iterator<Item = (NodeId, Response)> {
+    let body = &encode(&request);
+    let calls = nodes.into_iter().map(|node| async move {
+        let answer = peers.call(node, Service::Agent, body.clone(), deadline).await.ok()?;
+        Some((node, decode(&answer).ok()?))
+    });
+    futures::future::join_all(calls).await.into_iter().flatten()
+}
+
+/// The replica reports of each node that answers in time, including this one.
+pub async fn ask_reports(
+    peers: &dyn PeerNetwork,
+    deadline: Duration,
+) -> BTreeMap<NodeId, Vec<ReplicaReport>> {
+    let responses = broadcast(peers, peers.nodes(), Request::Reports, deadline).await;
+    responses
+        .filter_map(|(node, response)| match response {
+            Response::Reports(reports) => Some((node, reports)),
+            _ => None,
+        })
+        .collect()
+}
+
+/// [`ask_reports`] as one list, sorted by database and replica.
+pub async fn collect_reports(peers: &dyn PeerNetwork, deadline: Duration) -> Vec<ReplicaReport> {
+    let mut all: Vec<ReplicaReport> = ask_reports(peers, deadline).await.into_values().flatten().collect();
+    all.sort_by_key(|r| (r.database, r.replica));
+    all
+}
+
+/// The disks of each node of 0.2 or later that answers in time.
+pub async fn ask_disks(
+    peers: &dyn PeerNetwork,
+    map: &PartitionMap,
+    deadline: Duration,
+) -> BTreeMap<NodeId, Vec<DiskReport>> {
+    let nodes = peers.nodes().into_iter().filter(|node| map.understands(*node, Release::V0_2)).collect();
+    let responses = broadcast(peers, nodes, Request::Disks, deadline).await;
+    responses
+        .filter_map(|(node, response)| match response {
+            Response::Disks(disks) => Some((node, disks)),
+            _ => None,
+        })
+        .collect()
+}
+
+/// The settings of the replicas on each node of 0.3 or later that answers in time.
+pub async fn ask_capacities(
+    peers: &dyn PeerNetwork,
+    map: &PartitionMap,
+    deadline: Duration,
+) -> CapacityReports {
+    let nodes = map.nodes.keys().copied().filter(|node| map.understands(*node, Release::V0_3)).collect();
+    let mut all = CapacityReports::new();
+    for (_, response) in broadcast(peers, nodes, Request::Capacities, deadline).await {
+        if let Response::Capacities(reports) = response {
+            all.extend(reports.into_iter().map(|copy| (copy.report.replica, copy)));
+        }
+    }
+    all
+}
