@@ -1,12 +1,12 @@
-//! The reconfiguration agent and the replica agent.
+//! The coordinator and the replica agent.
 //!
-//! `decide` holds every decision as a function of values. `coordinator` carries the decisions out on the node
-//! that leads the partition map. `agent` runs on every node: it makes, starts, watches and stops the instances
-//! that the map places there and obeys the coordinator's orders. `instance` is one PostgreSQL instance, `tunnel`
-//! the only path of replication between two of them.
+//! `decide` holds the decisions, as pure functions. `coordinator` executes them on the node that leads the
+//! partition map. `agent` runs on every node: it manages the instances that the map places there and executes
+//! the coordinator's orders, which `protocol` carries. `instance` is one PostgreSQL instance, and `tunnel` is
+//! the only replication path between two of them.
 //!
-//! **Architecture invariant.** Nothing here knows Raft or a client's session: the map is the trait [`map::Map`],
-//! the gate is the trait [`agent::GateControl`].
+//! This crate knows neither Raft nor client sessions. It reaches them through the traits [`map::Map`] and
+//! [`agent::GateControl`].
 
 pub mod agent;
 pub mod coordinator;

@@ -1,4 +1,4 @@
-//! What agents say to each other over `Service::Agent`.
+//! The messages that agents and the coordinator exchange over `Service::Agent`.
 
 use crate::decide::rollout::{CapacityReport, CapacityReports};
 use crate::decide::{Failure, Order, Reply};
@@ -12,21 +12,21 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Are you there, and does your runtime run?
+    /// Checks that the node's runtime responds.
     Ping,
     /// From the coordinator to a replica's node.
     Order(Order),
-    /// What do you hold?
+    /// Asks for the reports of the node's replicas.
     Reports,
     /// From every node to the coordinator, at every change and regularly.
     Push(Vec<ReplicaReport>),
-    /// From a primary's node to a voter's: have you not promised a newer reign than this?
+    /// From a primary to a voter: asks it to confirm that it has promised no newer term.
     Confirm { voter: ReplicaId, epoch: Epoch },
-    /// From an operator, by any node, to the coordinator: this node is suspected.
+    /// From any node to the coordinator: an operator suspects this node.
     Doubt(NodeId),
-    /// How full are your disks? Since 0.2.
+    /// Asks for the state of the node's disks. Since 0.2.
     Disks,
-    /// Which settings do your replicas run with? Since 0.3.
+    /// Asks for the settings that the node's replicas run with. Since 0.3.
     Capacities,
     /// From the coordinator: one step of a change of settings. Since 0.3.
     ApplyCapacity(CapacityOrder),

@@ -100,8 +100,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Lowers the values of an instance that was just promoted, if that is the purpose of this switchover. The caller holds
-    /// `changing` and has admitted nobody yet.
+    /// Lowers the values of a just-promoted instance, if that is the purpose of this switchover. The caller
+    /// holds `changing` and has admitted no session or standby yet.
     pub(super) async fn lower_capacity(&self, replica: &Replica) -> Result<(), InstanceError> {
         let goal = replica.state().capacity.after_promotion.take();
         let (Some(goal), Some(instance)) = (goal, replica.instance.real()) else { return Ok(()) };

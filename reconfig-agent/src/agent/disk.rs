@@ -1,4 +1,4 @@
-//! How full the disks of this node are, and whether they take writes: looked at every second, told to whoever asks.
+//! Monitors this node's disks: their free space, and whether they accept writes.
 
 use super::Agent;
 use super::replica::Replica;
@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 const LOOK: Duration = Duration::from_secs(1);
-/// Looks in a row that find a disk full before it counts as that: what a query fills with its temporary files is free again
-/// when it has failed.
+/// Consecutive bad samples before a disk counts as full. A query that fills it with temporary files frees
+/// them when it fails.
 const LOOKS: u32 = 3;
-/// A node whose copy of the map has not worked for so long does not hear who votes now: it can neither lead nor follow a
-/// change.
+/// A node whose copy of the map has failed for this long misses membership changes, so its replicas count as
+/// impaired.
 const LASTING: Duration = Duration::from_secs(5);
-/// A disk that has not said a word for so many looks hangs.
+/// A disk that has not responded for this many intervals is hung.
 const SILENT_LOOKS: u32 = 10;
-/// Looks from one write probe to the next. `statvfs` is answered from memory, so only a write shows a disk that hangs.
+/// `statvfs` is answered from memory, so only a write probe detects a hung disk.
 const LOOKS_PER_PROBE: u32 = 3;
 const PROBE_FILE: &str = ".write-probe";
 
@@ -42,14 +42,14 @@ fn probe(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// A directory to look at, for its whole disk.
+/// A directory that stands for its whole disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     pub directory: PathBuf,
     pub keeps: Vec<Kept>,
 }
 
-/// How and how often disks are asked. Different in tests.
+/// How and how often disks are sampled; tests replace it.
 #[derive(Clone, Copy)]
 struct Way {
     ask: fn(&Path) -> io::Result<Room>,
@@ -59,7 +59,7 @@ struct Way {
 struct Watched {
     place: Place,
     way: Way,
-    /// Looks in a row that found its disk full.
+    /// Consecutive samples that found the disk full.
     full: u32,
     looks: u32,
     /// Probes in a row that failed.
@@ -72,7 +72,8 @@ impl Watched {
         Watched { place, way, full: 0, looks: 0, failed_probes: 0, total_bytes: 0 }
     }
 
-    /// Fails once several probes in a row have. The first look, which the daemon's start waits for, writes nothing.
+    /// Fails after several consecutive failed probes. The first sample, which startup waits for, writes
+    /// nothing.
     fn check_writes(&mut self) -> io::Result<()> {
         self.looks = self.looks.wrapping_add(1);
         let holds_data = self.place.keeps.iter().any(|kept| matches!(kept, Kept::Copies | Kept::Map));
@@ -110,16 +111,16 @@ impl Watched {
     }
 }
 
-/// How full some disks are, as long as this value lives.
+/// Samples disks until it is dropped.
 pub struct Disks {
     seen: Mutex<Vec<DiskReport>>,
     map_fault: OnceLock<watch::Receiver<Option<String>>>,
-    /// Since when that has been there, as far as anybody has asked.
+    /// When a caller first saw the current fault.
     map_fault_since: Mutex<Option<Instant>>,
 }
 
 impl Disks {
-    /// Must be called on a runtime. The first look is taken before it returns.
+    /// Takes the first sample before it returns. Needs a Tokio runtime.
     pub fn watch(places: Vec<Place>) -> Arc<Disks> {
         Disks::watch_by(places, Way { ask: Room::of, every: LOOK })
     }
@@ -139,9 +140,9 @@ impl Disks {
         disks
     }
 
-    /// Why the node's copy of the map cannot be written, once there is one. Told once.
+    /// Subscribes to write failures of this node's copy of the map.
     pub fn hear_of_map(&self, fault: watch::Receiver<Option<String>>) {
-        // A second map would be another node's.
+        // A node has only one map.
         let _ = self.map_fault.set(fault);
     }
 
@@ -149,7 +150,7 @@ impl Disks {
         self.map_fault.get().and_then(|fault| fault.borrow().clone())
     }
 
-    /// The same, once it has lasted for longer than a copy takes that is opened again.
+    /// The map's fault, once it has lasted longer than reopening the store takes.
     pub fn lasting_map_fault(&self) -> Option<String> {
         let fault = self.map_fault();
         let mut since = self.map_fault_since.lock();
@@ -182,12 +183,12 @@ impl Disks {
 
 fn tell(disk: &DiskReport) {
     match disk.state {
-        DiskState::Well => tracing::info!(%disk, "a disk is well again"),
-        _ => tracing::warn!(%disk, "a disk is not well"),
+        DiskState::Well => tracing::info!(%disk, "a disk has recovered"),
+        _ => tracing::warn!(%disk, "a disk is unhealthy"),
     }
 }
 
-/// Looks at one disk. One that hangs keeps a thread, and nobody else waiting.
+/// Samples one disk. A hung disk blocks one thread and delays no other disk.
 async fn follow(disks: Weak<Disks>, at: usize, mut watched: Watched) {
     let every = watched.way.every;
     loop {
@@ -196,7 +197,7 @@ async fn follow(disks: Weak<Disks>, at: usize, mut watched: Watched) {
             let now = watched.look();
             (watched, now)
         });
-        // Counted, not timed: a daemon that was stopped for a while has seen nothing.
+        // Counts intervals rather than time, so that a suspended daemon does not blame the disk.
         let mut silent = 0;
         let looked = loop {
             match tokio::time::timeout(every, &mut looking).await {
@@ -215,7 +216,8 @@ async fn follow(disks: Weak<Disks>, at: usize, mut watched: Watched) {
 }
 
 impl Agent {
-    /// As others are told: a disk that takes nothing of the map's is no place for anything new.
+    /// The disks as reported to other nodes. One that cannot store the map counts as failing, so nothing new
+    /// is placed there.
     pub fn disks(&self) -> Vec<DiskReport> {
         let mut disks = self.0.host.disks();
         let fault = self.0.host.map_fault();
@@ -226,7 +228,7 @@ impl Agent {
         disks
     }
 
-    /// Why a replica that answers is not to be relied on.
+    /// Why a responsive replica is unreliable.
     pub(super) fn trouble(&self, replica: &Replica) -> Option<String> {
         let leads = replica.state().leading.is_some();
         of_copies(&self.0.host.disks())
@@ -251,7 +253,7 @@ mod tests {
         Place { directory: directory.to_owned(), keeps: vec![Kept::Sockets] }
     }
 
-    /// Waits until a disk takes nothing, or takes something again.
+    /// Waits until a disk refuses writes, or accepts them again.
     async fn until(disks: &Disks, at: usize, takes_nothing: bool) {
         let seen = async {
             while disks.reports()[at].state.takes_nothing() != takes_nothing {
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_disk_that_is_gone_is_told_with_its_directory() {
+    async fn a_missing_disk_is_reported_with_its_directory() {
         let directory = tempfile::tempdir().unwrap();
         let (there, gone) = (directory.path().join("a"), directory.path().join("b"));
         std::fs::create_dir(&there).unwrap();
@@ -276,7 +278,7 @@ mod tests {
         until(&disks, 0, false).await;
     }
 
-    /// Its last word was that it is well.
+    /// The last sample before the hang was healthy.
     #[tokio::test]
     async fn a_disk_that_hangs_is_found_out_and_hides_no_other() {
         static HANGS: AtomicBool = AtomicBool::new(false);

@@ -1,12 +1,10 @@
-//! What one replica has promised, what it is, and what it therefore may do: the rules of the replica agent as
-//! functions of values.
+//! A replica's promise and role, and what they allow, as a pure state machine.
 //!
-//! The agent's orders and keepers, the simulator and the model checker all go through [`Standing`]; around it the
-//! agent writes promises to disk, moves tunnels and gates, and talks to Postgres. Every rule is decided under the
-//! replica's one short lock, so that a fence and an attach cannot cross.
+//! Orders, reconcilers, the simulator and the model checker all use [`FencingState`]. The agent calls it
+//! under the replica's state lock and performs the I/O.
 //!
-//! **Invariants.** A promise never goes back (I5). A replica leads only in the reign that it promised, and no longer
-//! than until it promises the next. It grants no lease to a reign older than its promise, nor while it leads.
+//! A promise never decreases (I5). A replica leads only in the term that it last promised. It grants no lease
+//! to an older term, and none while it leads.
 
 use crate::decide::Failure;
 use crate::tunnel::Route;
@@ -15,52 +13,52 @@ use quorate_model::{Database, Epoch, InstanceRole, Phase, ReplicaId, ReplicaStat
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a primary that ended stays down while nobody is known to need it.
+/// How long a former primary stays down while it is not known to be needed.
 const SHORT_REST: Duration = Duration::from_millis(200);
-/// The same while others make up the quorum of its successor.
+/// The delay while its successor's quorum does not include it.
 const LONG_REST: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Standing {
-    /// Nothing older is obeyed or supported from the moment at which it is begun: see [`Standing::begin_promise`].
+    /// Takes effect before it is on disk: see [`FencingState::begin_promise`].
     promise: Epoch,
-    /// As much of it as is on disk: what may be answered.
+    /// The promise on disk. Only this may be acknowledged.
     durable: Epoch,
     pub role: InstanceRole,
-    /// The reign in which this replica is primary and may have its gate opened.
+    /// The term in which this replica is primary and may have its gate opened.
     pub leading: Option<Epoch>,
-    /// The reign in which this instance was promoted to its present timeline.
+    /// The term in which this instance was promoted to its present timeline.
     pub promoted_in: Option<Epoch>,
     /// The running postmaster was asked to promote, and the result is unknown. It may finish even after an error.
     promoting: bool,
-    /// The reign whose history this replica's log was found to be a prefix of.
+    /// The term whose history this replica's WAL was found to be a prefix of.
     pub validated: Option<Epoch>,
     /// A lease granted to the primary by this node runs at most until then.
     pub granted_until: BootTime,
-    /// Leases granted to this replica, by voters, in the reign of `leading`.
+    /// Leases granted to this replica, by voters, in the term of `leading`.
     pub grants: BTreeMap<ReplicaId, BootTime>,
     pub run: RunState,
     /// Stopped on purpose by a switchover; stays so until another primary is elected.
     pub retired: bool,
-    /// The newest record by which this replica, as primary, settled who replicates from it and who counts. The promise
-    /// tells reigns apart, not the records of one: an order or a map of an older record is told by this.
+    /// The newest record from which this primary took its standbys and voters. It detects stale orders and
+    /// maps within a term, which the promise cannot.
     arranged: Epoch,
 }
 
-/// What a fence does beside the promise.
+/// What the agent must do for a fence after the promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FenceEffect {
-    /// It led an older reign: its gate is to be held and its lease dropped before anything else.
+    /// The replica led an older term: first hold its gate and drop its lease.
     pub hold_gate: bool,
-    /// Its tunnels are of an older reign and are to be closed. False for a fence that comes after the promotion or the
-    /// attachment that it was to prepare: those tunnels are of the promised reign, and nobody would open them again.
+    /// Close the tunnels. False if the fence arrives after its own term's promotion or attachment, because
+    /// nothing would reopen those tunnels.
     pub cut: bool,
     pub role: InstanceRole,
     /// How long a lease that this node granted may still run, nanoseconds.
     pub lease_left: u64,
 }
 
-/// What a running instance has to do so that the present follows the map.
+/// What a running instance must do to match the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Duty {
     Nothing,
@@ -70,13 +68,12 @@ pub enum Duty {
     Demote,
     /// A standby: attach to this primary after a check of its history.
     Follow(Route),
-    /// Its log left the history, and the record has its floor: rewind it to this primary.
+    /// Its WAL diverged and the map has recorded its floor: rewind from this primary.
     Rewind(Route),
 }
 
 impl Standing {
-    /// A replica whose agent has just begun to keep it. `granted_until` covers grants of an earlier run of the daemon,
-    /// which are not remembered.
+    /// `granted_until` must cover leases granted before the daemon restarted, which are not stored.
     pub fn new(promise: Epoch, granted_until: BootTime) -> Standing {
         Standing {
             promise,
@@ -98,11 +95,11 @@ impl Standing {
         self.promise
     }
 
-    /// What must be durable before [`Standing::promised`] may be told of it: nothing when it is promised already.
-    /// An older epoch than what was promised is refused with what was promised.
+    /// Returns the term to persist before calling [`FencingState::promise_persisted`], or `None` if it is
+    /// already durable. An older epoch fails with the current promise.
     ///
-    /// From here on everything older is refused, whether or not it gets to the disk: a promise that could not be written
-    /// binds this run of the daemon, and nobody was told of it.
+    /// Older epochs are refused from now on. If the write fails, the promise is not acknowledged but binds
+    /// until the daemon restarts.
     pub fn begin_promise(&mut self, epoch: Epoch) -> Result<Option<Epoch>, Epoch> {
         let reign = epoch.reign();
         if reign < self.promise {
@@ -112,13 +109,13 @@ impl Standing {
         Ok((reign > self.durable).then_some(reign))
     }
 
-    /// The promise is on disk. A newer one that was begun meanwhile overtakes it.
+    /// Records that the promise is on disk. Fails if a newer one was begun meanwhile.
     pub fn promised(&mut self, reign: Epoch) -> Result<(), Epoch> {
         self.durable = self.durable.max(reign);
         if self.promise > reign { Err(self.promise) } else { Ok(()) }
     }
 
-    /// Whether an order of this epoch may still be obeyed.
+    /// Fails if a newer term is promised.
     pub fn obeys(&self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
         if self.promise > epoch.reign() {
             return Err(Failure::Promised { replica, promise: self.promise });
@@ -126,9 +123,8 @@ impl Standing {
         Ok(())
     }
 
-    /// Whether the record of `epoch` may settle who replicates from here and who counts; remembered if so. Once a newer
-    /// one of the same reign has, an order that was under way for long would let those count again whom the map counts
-    /// no more (R1, R2).
+    /// Accepts the membership of `epoch` unless a newer one was accepted. A delayed order must not make
+    /// removed voters count again (R1, R2).
     pub fn arranges(&mut self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
         self.obeys(replica, epoch)?;
         if epoch < self.arranged {
@@ -138,7 +134,7 @@ impl Standing {
         Ok(())
     }
 
-    /// After the promise to `epoch`: this replica follows nobody and leads no older reign.
+    /// Stops following or leading any term older than `epoch`, which is already promised.
     pub fn fence(&mut self, epoch: Epoch, now: BootTime) -> FenceEffect {
         let cut = self.validated < Some(epoch.reign());
         if cut {
@@ -152,7 +148,7 @@ impl Standing {
         FenceEffect { hold_gate, cut, role: self.role, lease_left: self.granted_until.saturating_sub(now) }
     }
 
-    /// The instance is about to be promoted. That changes a standby's log, so no check of the log holds from now until
+    /// The instance is about to be promoted. That changes a standby's WAL, so no check of the WAL holds from now until
     /// the instance is restarted.
     pub fn begin_promotion(&mut self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
         self.obeys(replica, epoch)?;
@@ -173,19 +169,19 @@ impl Standing {
         self.promoting = false;
     }
 
-    /// The instance was promoted by an order of `epoch`, whether or not it may lead: if not, it is to be demoted.
+    /// Records a promotion, even one that was overtaken: such an instance must be demoted.
     pub fn became_primary(&mut self, epoch: Epoch, was_primary: bool) {
         if !was_primary {
             self.promoted_in = Some(epoch.reign());
         }
         self.set_role(InstanceRole::Primary);
         if self.run == RunState::Divergent {
-            // It was, from a history that ended with nobody's barrier; now the history goes on from its log.
+            // It diverged from a history that never passed a barrier. The history now continues from its WAL.
             self.run = RunState::Running;
         }
     }
 
-    /// The instance is primary now, in the reign of `epoch`. Returns the reign in which it was promoted.
+    /// The instance is primary now, in the term of `epoch`. Returns the term in which it was promoted.
     pub fn lead(&mut self, replica: ReplicaId, epoch: Epoch, was_primary: bool) -> Result<Epoch, Failure> {
         let reign = epoch.reign();
         self.became_primary(epoch, was_primary);
@@ -200,16 +196,16 @@ impl Standing {
         Ok(self.promoted_in.unwrap_or(reign))
     }
 
-    /// Whether a record is not older than the one that settled who counts: an older one may count somebody who was cut off
-    /// since. Within an epoch only the end of its election changes the voters, so whoever leads a reign goes by no record
-    /// in which that reign's primary is still looked for.
+    /// Whether the record's voters may be counted; an older record may list one that was cut off since. An
+    /// election changes the voters without changing the epoch, so a primary also rejects records from its own
+    /// election.
     pub fn is_settled_by(&self, record: &Database) -> bool {
         let searching = matches!(record.phase, Phase::Electing { .. } | Phase::QuorumLost { .. });
         let is_before = searching && self.leading == Some(record.epoch.reign());
         record.epoch >= self.arranged && !is_before
     }
 
-    /// Whether this replica is the primary of that epoch: what a barrier, an opening and a retirement need.
+    /// Fails unless this replica is the primary of that epoch's term.
     pub fn leads(&self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
         self.obeys(replica, epoch)?;
         if self.leading != Some(epoch.reign()) {
@@ -218,18 +214,18 @@ impl Standing {
         Ok(())
     }
 
-    /// Whether the log is to be compared with the history before this replica may follow in that reign.
+    /// Whether the WAL must be compared with the history before the replica follows in that term.
     pub fn needs_check(&self, reign: Epoch) -> bool {
         self.validated != Some(reign)
     }
 
-    /// Whether its keeper is making it a copy of the primary, through the tunnel: it has no log to follow with, and an
-    /// order to follow leaves the tunnel to the keeper.
+    /// Whether the reconciler is using the tunnel for a base backup or rewind. An attach order must not touch
+    /// the tunnel then.
     pub fn is_copying(&self) -> bool {
         matches!(self.run, RunState::Building | RunState::Rewinding)
     }
 
-    /// The log was found to be a prefix: follows in that reign from now on. True the first time.
+    /// Records that the WAL is a prefix of that term's history. True the first time.
     pub fn follow(&mut self, replica: ReplicaId, reign: Epoch) -> Result<bool, Failure> {
         self.obeys(replica, reign)?;
         if self.run == RunState::Divergent {
@@ -238,19 +234,19 @@ impl Standing {
         Ok(self.validated.replace(reign) != Some(reign))
     }
 
-    /// Whether what this replica once promised is known here. With its data it has lost its promise too, so it may not
-    /// speak for any reign: neither grant nor confirm.
+    /// Whether the replica's earlier promises are known. One that lost its data lost them too, and must
+    /// neither grant leases nor confirm terms.
     pub fn remembers(&self) -> bool {
         !self.is_failed() && !matches!(self.run, RunState::Absent | RunState::Building)
     }
 
-    /// Whether this replica, as a voter, still supports the primary of that reign: it has promised no newer one and
-    /// is no primary itself. What a grant and a confirmation rest on.
+    /// The condition for a lease grant or a confirmation: the replica has promised no newer term and does not
+    /// lead.
     pub fn supports(&self, epoch: Epoch) -> bool {
         self.promise <= epoch && self.leading.is_none()
     }
 
-    /// Whether the primary of `epoch` may release results until `until`, by this node's word; recorded if so.
+    /// Grants and records a lease for the primary of `epoch`, if this replica supports it.
     pub fn grant(&mut self, epoch: Epoch, until: BootTime) -> bool {
         if !self.supports(epoch) {
             return false;
@@ -259,7 +255,7 @@ impl Standing {
         true
     }
 
-    /// A voter granted a lease. Until when results may leave now: see [`Standing::lease`].
+    /// Records a voter's grant and returns the resulting [`FencingState::lease`].
     pub fn granted(
         &mut self,
         me: ReplicaId,
@@ -276,27 +272,27 @@ impl Standing {
         self.lease(me, record)
     }
 
-    /// Until when results may leave by what was granted, in every configuration in force, that of a change under way
-    /// included; `None` while too few have granted who count.
+    /// The end of the lease that holds in every configuration in force; `None` if too few voters have granted
+    /// one.
     pub fn lease(&self, me: ReplicaId, record: &Database) -> Option<BootTime> {
         if self.leading.is_none() || !self.is_settled_by(record) {
             return None;
         }
         record
             .configurations()
-            // Nobody can be elected beside a lone primary, so none of its leases is needed.
+            // A lone primary needs no lease: no successor can be elected without it.
             .filter(|c| c.primary == me && !c.is_lone())
             .map(|c| c.lease_until(|r| self.grants.get(&r).copied()))
             .min()
             .flatten()
     }
 
-    /// The daemon did not run for a while: what was granted to it may have been taken over meanwhile.
+    /// Called after the daemon was suspended: another primary may have been elected meanwhile.
     pub fn forget_grants(&mut self) {
         self.grants.clear();
     }
 
-    /// The postmaster is gone. True when it led: its gate is to be held and its lease dropped.
+    /// Records the postmaster's exit. True if it led: the caller must hold the gate and drop the lease.
     pub fn ended(&mut self, reason: &str) -> bool {
         let led = self.leading.take().is_some();
         if led {
@@ -310,21 +306,21 @@ impl Standing {
         led
     }
 
-    /// The instance was started: as a standby, always (R7).
+    /// Records a start, which is always as a standby (R7).
     pub fn started(&mut self) {
         self.set_role(InstanceRole::Standby);
         self.run = RunState::Running;
         self.validated = None;
     }
 
-    /// One that is divergent was started, to say where its log ends. It stays divergent, and so votes under nobody, until
-    /// its log is found to be a prefix.
+    /// Records that a divergent replica was started to report its position. It follows no primary until its
+    /// WAL passes a prefix check.
     pub fn started_divergent(&mut self) {
         self.started();
         self.run = RunState::Divergent;
     }
 
-    /// The instance was made anew as the first primary of its database.
+    /// Records that the instance was created as its database's first primary.
     pub fn founded(&mut self, reign: Epoch) {
         self.set_role(InstanceRole::Primary);
         self.run = RunState::Running;
@@ -333,9 +329,8 @@ impl Standing {
         self.validated = Some(reign);
     }
 
-    /// Another replica is primary in `reign`. True when this instance still is one, and is about to be stopped. Asked
-    /// when nothing else changes the instance any more: between the decision and this, it may have been elected in a
-    /// newer reign.
+    /// Records that another replica leads that term. True if this instance may be a primary and must be
+    /// stopped. Call it with `changing` held: the replica may be elected in a newer term until then.
     pub fn demote(&mut self, replica: ReplicaId, reign: Epoch) -> Result<bool, Failure> {
         self.obeys(replica, reign)?;
         let is_primary = self.may_be_primary();
@@ -347,8 +342,8 @@ impl Standing {
         Ok(is_primary)
     }
 
-    /// The daemon ends, and with it the instance: nothing more may leave. True when it led: its gate is to be held and its
-    /// lease dropped before anything else.
+    /// Stops leading at daemon shutdown. True if it led: the caller must first hold the gate and drop the
+    /// lease.
     pub fn resign(&mut self) -> bool {
         self.grants.clear();
         self.leading.take().is_some()
@@ -361,12 +356,12 @@ impl Standing {
         self.run = RunState::Stopped(why.to_owned());
     }
 
-    /// Whether an instance that led may stay down a little longer: its recovery would compete for disk and processor with
-    /// the promotion that everybody waits for. Not when its position or its acknowledgement may be what is missing.
+    /// Whether a former primary may stay down, so that its recovery does not compete with the promotion for
+    /// disk and CPU. False when its position or acknowledgement may be needed.
     pub fn may_rest(&self, me: ReplicaId, record: &Database, down_for: Duration) -> bool {
         match record.phase {
             Phase::Switching { .. } => self.retired,
-            // The election is about to be recorded, or the answers of the others are about to cover.
+            // The election is about to be recorded, or the other replicas are about to complete the fence.
             Phase::Stable | Phase::Joint => {
                 !self.retired && record.current.primary == me && down_for < SHORT_REST
             }
@@ -376,8 +371,8 @@ impl Standing {
         }
     }
 
-    /// Whether an instance that ended is to be started. One that is divergent waits for its rewind; while a primary is
-    /// being found, though, its word may be what is missing for a cover. Whether it may follow is checked anew.
+    /// Whether a stopped instance should be started. A divergent one waits for its rewind, except during a
+    /// failover, when the fence may need its position.
     pub fn may_be_started(&self, record: &Database) -> bool {
         let searching = matches!(
             record.phase,
@@ -390,8 +385,8 @@ impl Standing {
         matches!(self.run, RunState::Failed(_) | RunState::Divergent)
     }
 
-    /// What the map asks of a running instance. Never more than its promise allows: a keeper that reads an old map
-    /// undoes no fence.
+    /// What the map requires of a running instance, limited by its promise so that a stale map cannot undo a
+    /// fence.
     pub fn duty(&self, me: ReplicaId, record: &Database) -> Duty {
         let reign = record.epoch.reign();
         let settled = matches!(record.phase, Phase::Stable | Phase::Joint | Phase::Creating);
@@ -418,7 +413,7 @@ impl Standing {
                 if replaced && reign >= self.promise { Duty::Demote } else { Duty::Nothing }
             }
             InstanceRole::Standby => {
-                // While a primary is being promoted, only a copy made in its reign follows without an order: the
+                // While a primary is being promoted, only a copy made in its term follows without an order: the
                 // history that others must be checked against is not recorded yet.
                 let known = settled || self.validated == Some(reign);
                 match route(record) {
@@ -433,8 +428,8 @@ impl Standing {
     }
 }
 
-/// Who may replicate from the primary `me`: learners too, and those that the record no longer has may not. Voters
-/// being taken out are cut by the barrier's order and stay out (R2).
+/// The replicas, including learners, that may stream from the primary `me`. Voters being removed are cut off
+/// by the barrier order and stay out (R2).
 fn admissible(record: &Database, me: ReplicaId) -> BTreeSet<ReplicaId> {
     let mut allowed: BTreeSet<ReplicaId> = record.copies().filter(|r| *r != me).collect();
     if record.phase == Phase::Joint {
@@ -445,13 +440,13 @@ fn admissible(record: &Database, me: ReplicaId) -> BTreeSet<ReplicaId> {
     allowed
 }
 
-/// Who may read the primary's files for a rewind.
+/// The replicas that may read the primary's files for a rewind.
 pub fn rewinders(record: &Database) -> BTreeSet<ReplicaId> {
     let incomplete = |r: &ReplicaState| matches!(r, ReplicaState::Incomplete { .. });
     record.replicas.iter().filter(|(_, r)| incomplete(&r.state)).map(|(id, _)| *id).collect()
 }
 
-/// Where a secondary follows from, once somebody is primary.
+/// The route from a standby to the primary, if there is one.
 pub fn route(record: &Database) -> Option<Route> {
     let primary = match record.phase {
         Phase::Creating => record.current.primary,

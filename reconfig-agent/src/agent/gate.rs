@@ -7,20 +7,19 @@ use std::time::Duration;
 
 #[async_trait::async_trait]
 pub trait GateControl: Send + Sync + 'static {
-    /// Sessions pass to the instance behind `socket_dir`, in this reign.
+    /// Sessions pass to the instance behind `socket_dir`, in this term.
     fn open(&self, database: DatabaseId, epoch: Epoch, socket_dir: &Path);
-    /// Sessions and their backends are kept, nothing passes in either direction.
+    /// Keeps sessions and their backends, but forwards nothing in either direction.
     fn hold(&self, database: DatabaseId);
-    /// Every backend's stream ends.
+    /// Closes every backend connection.
     fn close(&self, database: DatabaseId, reason: &str);
     /// Stops sessions at transaction boundaries; open transactions get `drain`, then they are cut. Returns how
     /// many sessions were kept and how many transactions were cut. The gate is held afterwards.
     async fn park(&self, database: DatabaseId, drain: Duration) -> (u32, u32);
-    /// Results may leave until then.
+    /// The gate may release results until this time.
     fn set_lease(&self, database: DatabaseId, until: BootTime);
     fn drop_lease(&self, database: DatabaseId);
-    /// When results may leave, beside the lease, and what acknowledgements rest on: told before an opening and again at
-    /// every look.
+    /// Sets the read and commit guarantees. Called before the gate opens and in every reconciler pass.
     fn set_rules(&self, database: DatabaseId, reads: Reads, commits: Commits);
     /// Forgets a database that is not here any more.
     fn remove(&self, database: DatabaseId);

@@ -1,8 +1,7 @@
-//! What an agent stands on: the instances of its node, their tunnels, and what survives a restart.
+//! The agent's interface to instances, tunnels and durable state.
 //!
-//! The rules stand in the agent; what they act on is behind these traits. [`super::PostgresHost`] is the real one;
-//! a simulation runs the same agent on another. Nothing here is on a path of bytes: tunnels are told whom to let
-//! pass, and move the bytes by themselves.
+//! [`super::PostgresHost`] is the real implementation; the simulator runs the same agent on its own. These
+//! traits only control the tunnels and are not on the data path.
 
 use crate::instance::{Bootstrap, Instance, InstanceError, Process, Progress, Promoted, StopMode};
 use crate::tunnel::{DownstreamStatus, Route};
@@ -16,19 +15,19 @@ use tokio::sync::watch;
 
 pub type Failed = Box<dyn std::error::Error + Send + Sync>;
 
-/// Makes and finds what a node's replicas consist of.
+/// Creates and finds a node's replicas.
 pub trait Host: Send + Sync + 'static {
-    /// The parts of one replica, made where they are missing. The instance is not started, nothing is attached.
+    /// Opens or creates a replica's parts, without starting the instance or attaching the tunnel.
     fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<Parts, Failed>;
-    /// Whether the replicas on this node's disk are this cluster's: see [`super::place`].
+    /// Whether the replicas on this node's disk belong to this cluster.
     fn claim(&self, _cluster: Option<ClusterId>) -> Result<bool, Failed> {
         Ok(true)
     }
-    /// Replicas of which anything is on this node's disk.
+    /// Includes partly created and partly deleted replicas.
     fn found(&self) -> Vec<ReplicaId>;
     /// The primaries' ends of all tunnels here.
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels>;
-    /// How full the disks are, as last seen.
+    /// The latest sample of each disk.
     fn disks(&self) -> Vec<DiskReport> {
         Vec::new()
     }
@@ -42,34 +41,32 @@ pub trait Host: Send + Sync + 'static {
     }
 }
 
-/// One replica's parts.
 pub struct Parts {
     pub instance: Arc<dyn ReplicaInstance>,
     pub downstream: Arc<dyn StandbyTunnel>,
     pub promise: Box<dyn PromiseStore>,
-    /// What was promised before.
+    /// The stored promise.
     pub promised: Epoch,
 }
 
-/// Where a replica's promise survives. What may be written is decided by [`super::fencing::Standing`].
+/// Durable storage for a replica's promise. [`super::fencing::FencingState`] decides what is written.
 #[async_trait::async_trait]
 pub trait PromiseStore: Send + Sync + 'static {
-    /// Durable when it returns. Several may be written at once, and any of them be given up: what is stored never goes
-    /// back.
+    /// Durable on return. Writes may overlap or be cancelled; the stored value never decreases.
     async fn write(&self, epoch: Epoch) -> io::Result<()>;
 }
 
-/// One instance, with the promises of [`crate::instance`].
+/// One instance, with the guarantees of [`crate::instance`].
 #[async_trait::async_trait]
 pub trait ReplicaInstance: Send + Sync + 'static {
     fn process(&self) -> watch::Receiver<Process>;
-    /// Whether its data was made, or copied, to the end.
+    /// Whether its bootstrap or base backup has finished.
     fn is_complete(&self) -> bool;
     fn data_directory(&self) -> PathBuf;
-    /// Where it is reached: what gates and tunnels are told.
+    /// The socket directory that gates and tunnels connect to.
     fn sockets(&self) -> &Path;
     async fn bootstrap(&self, plan: &Bootstrap) -> Result<(), InstanceError>;
-    /// Copies the database from whoever the replica's own tunnel leads to.
+    /// Takes a base backup through the replica's tunnel.
     async fn seed(&self) -> Result<(), InstanceError>;
     async fn start(&self) -> Result<(), InstanceError>;
     async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError>;
@@ -78,7 +75,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn progress(&self) -> Result<Progress, InstanceError>;
     async fn promote(&self) -> Result<Promoted, InstanceError>;
     async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError>;
-    /// False: not yet exactly these; to be asked for again.
+    /// False if the slots do not match yet; the caller retries.
     async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError>;
     async fn write_epoch(
         &self,
@@ -94,9 +91,9 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     ) -> Result<Lsn, InstanceError>;
     async fn checkpoint(&self) -> Result<(), InstanceError>;
 
-    // A host that cannot rewind is one whose divergent copies are rebuilt.
+    // The defaults below describe a host that cannot rewind; its divergent replicas are rebuilt.
 
-    /// See [`Instance::distrust`].
+    /// See [`Instance::unusable_reason`].
     fn distrust(&self) -> Option<String> {
         None
     }
@@ -106,7 +103,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn prepare_source(&self) -> Result<(), InstanceError> {
         self.checkpoint().await
     }
-    /// Rewinds to whoever the replica's own tunnel leads to.
+    /// Runs pg_rewind through the replica's tunnel.
     async fn rewind(&self) -> Result<(), InstanceError> {
         Err(InstanceError::NotRewound("this host cannot rewind".to_owned()))
     }
@@ -127,7 +124,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     fn real(&self) -> Option<&Instance> {
         None
     }
-    /// See [`Instance::trouble`].
+    /// See [`Instance::impairment`].
     fn trouble(&self, _leads: bool) -> Option<String> {
         None
     }
@@ -140,7 +137,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     }
 }
 
-/// A standby's end of its tunnel, with the promises of [`Downstream`].
+/// A standby's end of its tunnel, with the guarantees of [`crate::tunnel::Downstream`].
 #[async_trait::async_trait]
 pub trait StandbyTunnel: Send + Sync + 'static {
     fn attach(&self, route: Route);
@@ -153,7 +150,7 @@ pub trait StandbyTunnel: Send + Sync + 'static {
     async fn stop(&self);
 }
 
-/// The primaries' ends, with the promises of [`Upstreams`].
+/// The primaries' ends, with the guarantees of [`crate::tunnel::Upstreams`].
 #[async_trait::async_trait]
 pub trait PrimaryTunnels: Send + Sync + 'static {
     fn admit(
@@ -164,12 +161,12 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
         sockets: PathBuf,
         allowed: BTreeSet<ReplicaId>,
     );
-    /// Who of them may rewind.
+    /// Sets which admitted replicas may run pg_rewind.
     fn admit_rewinds(&self, _database: DatabaseId, _epoch: Epoch, _rewinders: BTreeSet<ReplicaId>) {}
-    /// The voters, for how many of which a commit waits; `settled` while that is not being changed.
+    /// A commit waits for `k` of `voters`. `settled` is false during a membership change.
     fn count(&self, _database: DatabaseId, _voters: &BTreeSet<ReplicaId>, _k: usize, _settled: bool) {}
     async fn cut_all(&self, database: DatabaseId);
-    /// How far each replica has acknowledged the log to the primary here, in the current reign.
+    /// How far each replica has acknowledged the WAL to the primary here, in the current term.
     fn flushes(&self, _database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
         BTreeMap::new()
     }

@@ -1,4 +1,5 @@
-//! Leases as this node grants and holds them (DESIGN §5 *Reads*). The ring carries the datagrams.
+//! The read leases that this node grants and holds (docs/internals/safety.md). The ring carries the
+//! datagrams.
 
 use super::Agent;
 use super::replica::Replica;
@@ -10,10 +11,11 @@ use std::time::Duration;
 /// The longest lease that a node may grant; a daemon that starts assumes that it granted one just before.
 pub const MAX_LEASE: Duration = Duration::from_millis(400);
 
-/// What a lone primary gives itself at each look of its keeper: longer than between two looks.
+/// The lease that a lone primary grants itself in each reconciler pass; longer than the interval between
+/// passes.
 const LONE_LEASE: Duration = Duration::from_secs(1);
 
-/// Who counts in any configuration in force, and where it is.
+/// The voters of all configurations in force, with their nodes.
 pub(super) fn voters(map: &PartitionMap, database: DatabaseId) -> BTreeMap<ReplicaId, NodeId> {
     let Some(record) = map.databases.get(&database) else { return BTreeMap::new() };
     let voters = record.configurations().flat_map(|c| c.voters.iter());
@@ -21,7 +23,7 @@ pub(super) fn voters(map: &PartitionMap, database: DatabaseId) -> BTreeMap<Repli
 }
 
 impl Agent {
-    /// For every primary here: its voters.
+    /// The voters of every primary on this node.
     pub fn lease_wants(&self) -> Vec<LeaseTargets> {
         let map = self.map();
         self.replicas()
@@ -61,10 +63,10 @@ impl Agent {
         }
     }
 
-    /// Sets a primary's lease anew by who counts now: what rested on the grant of a voter that was taken out ends with it.
+    /// Recomputes a primary's lease from the current voters, so that a removed voter's grant stops counting.
     ///
-    /// A primary that nobody follows needs nobody's lease: no other can be elected before it has answered a fence, and
-    /// that drops what it has.
+    /// A lone primary needs no grants: no successor can be elected until it answers a fence, which drops its
+    /// lease.
     pub(super) fn count_lease(&self, replica: &Replica) {
         let map = self.map();
         let Some(record) = map.databases.get(&replica.database) else { return };
@@ -87,9 +89,9 @@ impl Agent {
         }
     }
 
-    /// Whether a replica here lets the primary of `epoch` release results until `until` (this node's clock): the one that is
-    /// asked, if it is the newest of its database here. What is granted is remembered before it is answered: a fence reports
-    /// how long it still runs.
+    /// Grants the primary of `epoch` a lease until `until` on this node's clock, if `asked` is the database's
+    /// newest replica here. The grant is recorded before the reply, so that a fence can report its remaining
+    /// time.
     pub fn grant_lease(
         &self,
         database: DatabaseId,
@@ -104,7 +106,7 @@ impl Agent {
         })
     }
 
-    /// The daemon did not run for a while: what it held may have been taken over meanwhile.
+    /// Called after the daemon was suspended: other primaries may have been elected meanwhile.
     pub fn drop_leases(&self) {
         for replica in self.replicas() {
             replica.state().forget_grants();

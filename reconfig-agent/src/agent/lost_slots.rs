@@ -14,7 +14,7 @@ impl Agent {
             let checks = self.replicas().into_iter().map(|replica| async move {
                 let leads = replica.state().leading.is_some();
                 if leads && replica.instance.has_lost_slot().await {
-                    // The keeper arranges the slots again.
+                    // The reconciler arranges the slots again.
                     replica.state().slots = None;
                     replica.wake.notify_one();
                 }

@@ -1,11 +1,11 @@
-//! The replica agent: on every node, it keeps the replicas that the map places there and obeys the coordinator.
+//! The replica agent manages the replicas that the map places on its node.
 //!
-//! Two things act on a replica. Its *keeper* makes the present follow the map: build, start, attach, demote, drop.
-//! *Orders* of the coordinator do what must happen at a certain point of a reconfiguration. Both decide under the
-//! replica's short lock against its promise, so a keeper that read an old map cannot undo a fence.
+//! A replica's *reconciler* makes it match the map: build, start, attach, demote, drop. The coordinator's
+//! *orders* perform the steps that must happen at a certain point of a reconfiguration. Both check the
+//! replica's promise under its state lock, so a reconciler with a stale map cannot undo a fence.
 //!
-//! **R7.** Until one linearizable read of the map after the start, no keeper runs and no order is obeyed: every
-//! gate and tunnel is closed.
+//! After a start, no reconciler runs and no order is executed until one linearizable read of the map, so
+//! gates and tunnels stay closed (R7).
 
 mod capacity;
 mod disk;
@@ -59,7 +59,7 @@ struct Inner {
     gates: Arc<dyn GateControl>,
     upstreams: Arc<dyn PrimaryTunnels>,
     replicas: RwLock<BTreeMap<ReplicaId, Arc<Replica>>>,
-    /// Something a coordinator should hear of.
+    /// Triggers a report to the coordinator.
     changed: Notify,
     coordinator: OnceLock<Coordinator>,
     leader: watch::Receiver<Leader>,
@@ -68,8 +68,7 @@ struct Inner {
 }
 
 impl Agent {
-    /// Registers the agent at the peer port and starts to keep replicas. The caller has made a linearizable read
-    /// of the map (R7).
+    /// Starts managing replicas. The caller has made a linearizable read of the map (R7).
     pub fn start(
         node: NodeId,
         host: Arc<dyn Host>,
@@ -101,14 +100,14 @@ impl Agent {
         agent
     }
 
-    /// Orders and reports are heard from now on; reports go to this coordinator while this node leads.
+    /// Starts accepting requests at the peer port. Received reports go to `coordinator`.
     pub fn serve(&self, coordinator: Coordinator) {
         if self.0.coordinator.set(coordinator).is_ok() {
             self.0.peers.register(Service::Agent, Arc::new(self.clone()));
         }
     }
 
-    /// Returns when every keeper has stopped its instance, after the agent's token was cancelled.
+    /// Returns when every reconciler has stopped its instance, after the agent's token was cancelled.
     pub async fn stopped(&self) {
         self.0.keepers.close();
         self.0.keepers.wait().await;
@@ -130,7 +129,7 @@ impl Agent {
         self.0.replicas.read().get(&id).cloned()
     }
 
-    /// The newest replica of a database here: an older one is on its way out.
+    /// The newest replica of a database on this node; older ones are being removed.
     fn replica_of(&self, database: DatabaseId) -> Option<Arc<Replica>> {
         let replicas = self.0.replicas.read();
         replicas.values().rfind(|r| r.database == database).cloned()

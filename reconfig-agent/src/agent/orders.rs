@@ -1,5 +1,5 @@
-//! Carrying out the coordinator's orders. Each may come twice; an order of an epoch older than the promise is
-//! refused and changes nothing.
+//! Executes the coordinator's orders. Orders are idempotent, and one older than the promise is refused
+//! without effect.
 
 use super::Agent;
 use super::fencing::FenceEffect;
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A fence that cannot find the end of the log in this time answers without.
+/// After this time a fence replies without a position.
 const POSITION_DEADLINE: Duration = Duration::from_millis(1_500);
 /// A barrier that the quorum does not acknowledge in this time is given up and ordered again.
 const BARRIER_DEADLINE: Duration = Duration::from_secs(4);
@@ -63,7 +63,7 @@ impl Agent {
         result
     }
 
-    /// I13: whoever has been replaced as an operation's executor is refused, as far as this node has heard.
+    /// Refuses orders from an operation's executor that this node knows to be replaced (I13).
     fn accept_attempt(&self, replica: &Replica, behalf: Behalf) -> Result<(), Failure> {
         let Behalf { operation, attempt } = behalf;
         if let Some(known) = self.map().operations.get(&operation)
@@ -81,7 +81,7 @@ impl Agent {
         Ok(())
     }
 
-    /// After the promise to `epoch`: closes the gate and the tunnels of every older reign.
+    /// After the promise to `epoch`: closes the gate and the tunnels of every older term.
     async fn close_older(&self, replica: &Arc<Replica>, epoch: Epoch) -> FenceEffect {
         let effect = {
             let mut state = replica.state();
@@ -94,8 +94,8 @@ impl Agent {
         };
         if effect.cut {
             self.0.upstreams.cut_all(replica.database).await;
-            // Not a copy or a rewind from the primary of this reign: its keeper brings it about, and nobody would open
-            // its tunnel again.
+            // Spares a base backup or rewind from this term's primary: the reconciler waits for it and would
+            // not reopen the tunnel.
             replica.downstream.cut_older(epoch).await;
         }
         effect
@@ -106,10 +106,11 @@ impl Agent {
         let effect = self.close_older(replica, epoch).await;
         let (role, lease_left_ms) = (effect.role, effect.lease_left.div_ceil(1_000_000));
         let run = replica.state().run.clone();
-        // A divergent copy has its log and its promise: what it cannot do is follow. Without its word a cover that needs
-        // it would never come about.
+        // A divergent replica cannot follow, but it has its WAL and its promise, and a covering fence set may
+        // need its position.
         let (position, note) = if !matches!(run, RunState::Running | RunState::Divergent) {
-            // Asked again until it runs: an answer at once tells that gate and tunnels are closed.
+            // The immediate reply confirms that gate and tunnels are closed. The coordinator asks again for
+            // the position.
             (None, format!("{} is {}", replica.id, run.name()))
         } else {
             match tokio::time::timeout(POSITION_DEADLINE, replica.instance.position()).await {
@@ -137,7 +138,7 @@ impl Agent {
         let _changing = replica.changing.lock().await;
         replica.state().arranges(replica.id, epoch)?;
         replica.downstream.cut().await;
-        // R6: whoever may acknowledge is named before the first write of the reign.
+        // The synchronous standbys are set before the term's first write (R6).
         replica.instance.set_sync_names(sync_names).await.map_err(failed)?;
         let was_primary = replica.state().role == InstanceRole::Primary;
         replica.state().begin_promotion(replica.id, epoch)?;
@@ -147,8 +148,8 @@ impl Agent {
             state.became_primary(epoch, was_primary);
             state.obeys(replica.id, epoch)?;
         }
-        // The row comes before anybody follows: a log with this promotion and without its row would be known to nobody
-        // (see `quorate_model::position::written_out`).
+        // The epoch row is written before any standby attaches: WAL with this promotion but without its row
+        // could not be placed in the history (see `quorate_model::position::full_history`).
         let (slots, row) = tokio::join!(
             replica.arrange_slots(allowed.iter().copied()),
             replica.instance.write_epoch_alone(epoch, uuid, ROW_DEADLINE)
@@ -193,14 +194,14 @@ impl Agent {
             self.demote(replica, epoch, "another replica is primary now").await?;
             return Err(Failure::Instance(format!("{} is being demoted", replica.id)));
         }
-        // Its fence may have failed: this order is one as well.
+        // The fence may have failed, so this order fences too.
         self.close_older(replica, epoch).await;
         self.attach_checked(replica, route, &history).await?;
         Ok(Reply::Done)
     }
 
-    /// Attaches a standby to a primary if its log is a prefix of the history, once a reign. It promises that reign first:
-    /// see [`Replica::attach`].
+    /// Attaches a standby if its WAL is a prefix of the history, which is checked once per term. The term is
+    /// promised first: see [`LocalReplica::attach`].
     pub(super) async fn attach_checked(
         &self,
         replica: &Arc<Replica>,
@@ -215,7 +216,7 @@ impl Agent {
             if state.is_copying() {
                 return Err(Failure::Instance(format!("{} is {}", replica.id, state.run.name())));
             }
-            // After the promise no older promotion can begin, so the log cannot change behind the check.
+            // After the promise no older promotion can begin, so the WAL cannot change behind the check.
             if state.may_be_primary() {
                 return Err(Failure::Instance(format!("{} must be demoted first", replica.id)));
             }
@@ -223,8 +224,8 @@ impl Agent {
         };
         if is_new {
             replica.downstream.cut().await;
-            // A former primary may still admit replicas of its own reign, and a fence of this one, when it comes late,
-            // finds nothing older to cut (I2). Not when a promotion has promised more meanwhile: its admission stays.
+            // A former primary may still admit replicas of its own term, and a late fence would not cut them
+            // (I2). Admissions by a newer promotion must stay.
             let follows = {
                 let state = replica.state();
                 state.leading.is_none() && state.obeys(replica.id, reign).is_ok()
@@ -249,14 +250,14 @@ impl Agent {
         replica.downstream.attach(route);
         drop(state);
         if first {
-            // Sessions that this replica kept as a former primary have another one to go to.
+            // Sessions held by this former primary can now move to the new one.
             self.gates().close(replica.database, "another replica is primary now");
         }
         Ok(())
     }
 
-    /// A log that ends inside a record cannot go on from before it. Where it is so, this takes the record off and fails:
-    /// the keeper starts the instance again, and the next try finds its log whole.
+    /// Removes a torn record that would keep the standby from switching timelines, and then fails: the
+    /// reconciler restarts the instance, and the next attempt succeeds.
     async fn take_torn_off(
         &self,
         replica: &Arc<Replica>,
@@ -274,13 +275,13 @@ impl Agent {
         let may_follow = {
             let state = replica.state();
             state.obeys(replica.id, reign)?;
-            // If it has begun to follow meanwhile, it was found whole, and there is more behind this end by now.
+            // If it began to follow meanwhile, the WAL after `end` is new and must stay.
             state.role == InstanceRole::Standby && state.needs_check(reign)
         };
         if is_torn && may_follow {
             tracing::warn!(
                 database = %replica.database, replica = %replica.id, %end,
-                "the log ends inside a record that the history does not hold; it is taken off"
+                "removing a torn record from the end of the WAL"
             );
             replica.instance.take_torn_off(end).await.map_err(failed)?;
         }
@@ -295,9 +296,9 @@ impl Agent {
         allowed: BTreeSet<ReplicaId>,
         uuid: uuid::Uuid,
     ) -> Result<Reply, Failure> {
-        // One arrangement at a time, so that the names of an older record are never the last to be set.
+        // Serialized, so that an older record's standby names never overwrite a newer one's.
         let changing = replica.changing.lock().await;
-        // R2: first nobody else replicates, then the names, then the write.
+        // The order matters: cut off removed voters, set the names, then write (R2).
         {
             let mut state = replica.state();
             state.leads(replica.id, epoch)?;
@@ -305,7 +306,7 @@ impl Agent {
             let sockets = replica.instance.sockets().to_owned();
             self.0.upstreams.admit(replica.database, replica.id, epoch.reign(), sockets, allowed.clone());
         }
-        // What a voter granted that is being taken out ends before the map stops counting it.
+        // A removed voter's grant must stop counting before the map drops the voter.
         self.count_lease(replica);
         replica.arrange_slots(allowed.iter().copied()).await.map_err(failed)?;
         replica.instance.set_sync_names(sync_names).await.map_err(failed)?;
@@ -340,8 +341,8 @@ impl Agent {
         let _changing = replica.changing.lock().await;
         {
             let mut state = replica.state();
-            // Parking takes as long as transactions do. Its coordinator may have been lost meanwhile, and this replica
-            // elected again: what would be stopped then is the primary of a newer reign.
+            // Draining takes time. The coordinator may have failed meanwhile, and this replica may now lead a
+            // newer term.
             state.leads(replica.id, epoch)?;
             state.retired = true;
             state.led_until = Some(Instant::now());
@@ -352,8 +353,8 @@ impl Agent {
         Ok(Reply::Retired { kept, cut })
     }
 
-    /// A primary that was replaced in the reign of `epoch`: its sessions end, its instance stops where it is and starts
-    /// as a standby.
+    /// Closes the sessions of a primary that was replaced in the term of `epoch`, and stops it. The
+    /// reconciler restarts it as a standby.
     pub(super) async fn demote(
         &self,
         replica: &Arc<Replica>,
@@ -363,7 +364,7 @@ impl Agent {
         let _changing = replica.changing.lock().await;
         {
             let mut state = replica.state();
-            // What was waited for may have been its promotion in a newer reign.
+            // It may have been promoted in a newer term during the wait for the lock.
             if !state.demote(replica.id, epoch.reign())? {
                 return Ok(());
             }

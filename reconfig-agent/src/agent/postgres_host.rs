@@ -17,14 +17,12 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 pub struct HostConfig {
-    /// Where replicas' directories are.
     pub replicas_dir: PathBuf,
-    /// Where sockets are; short, because socket paths end at 107 bytes.
+    /// The parent of the socket directories. Must be short: socket paths are limited to 107 bytes.
     pub run_dir: PathBuf,
     pub postgres: Arc<Postgres>,
     pub user: OsUser,
     pub limits: Limits,
-    /// Those of this node.
     pub disks: Arc<Disks>,
     pub map: watch::Receiver<Arc<PartitionMap>>,
 }
@@ -36,7 +34,7 @@ pub struct PostgresHost {
 }
 
 impl PostgresHost {
-    /// Takes the tunnels' streams at the peer port; none is admitted yet. Must be called on a runtime.
+    /// Registers the tunnel handler at the peer port, with no replica admitted yet. Needs a Tokio runtime.
     pub fn new(config: HostConfig, peers: Arc<Peers>) -> Arc<PostgresHost> {
         let map = config.map.clone();
         let upstreams = Upstreams::with_residence(move |replica| {
@@ -83,7 +81,7 @@ impl Host for PostgresHost {
     }
 
     fn found(&self) -> Vec<ReplicaId> {
-        // A directory that cannot be read now is looked at again at the next change of the map.
+        // An unreadable directory is retried at the next change of the map.
         let Ok(entries) = std::fs::read_dir(&self.config.replicas_dir) else { return Vec::new() };
         entries.flatten().filter_map(|entry| entry.file_name().to_str().and_then(replica_of)).collect()
     }

@@ -1,7 +1,7 @@
-//! A replica's durable promise to an epoch (DESIGN §1 *fence*).
+//! A replica's durable promise to refuse older epochs.
 //!
-//! The promise is on disk before it is answered, so that a node that crashes and restarts does not obey an older
-//! epoch. File format: one line, `data_loss.primary.config`.
+//! The promise is flushed before it is acknowledged, so it survives a crash. The file has one line:
+//! `data_loss.primary.config`.
 
 use parking_lot::Mutex;
 use quorate_model::Epoch;
@@ -11,14 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::OwnedMutexGuard;
 
-/// The file of one replica's promise. What may be written to it is decided by [`super::fencing::Standing`]. All clones are
-/// the same file.
+/// One replica's promise file; clones share it.
 #[derive(Clone, Debug)]
 pub struct PromiseFile {
     path: PathBuf,
-    /// What is known to be on disk. Held while the file is replaced: whoever gave a write up does not end it.
+    /// The value known to be on disk. Locked during a write, which continues even if its caller is cancelled.
     written: Arc<Mutex<Epoch>>,
-    /// Whoever writes, or waits for its turn on the runtime: on a disk that hangs, one thread is enough.
+    /// Queues writers on the runtime, so that a hung disk blocks only one thread.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -38,12 +37,12 @@ impl PromiseFile {
         ))
     }
 
-    /// The right to write. Held by the thread that does, also when nobody waits for it any more.
+    /// The right to write. The writing thread holds it, even after its caller is cancelled.
     pub async fn turn(&self) -> OwnedMutexGuard<()> {
         self.turn.clone().lock_owned().await
     }
 
-    /// On disk when it returns, or a newer one is. Blocks.
+    /// On return, `epoch` or a newer one is on disk. Blocking.
     pub fn write(&self, epoch: Epoch) -> io::Result<()> {
         let mut written = self.written.lock();
         if *written >= epoch {

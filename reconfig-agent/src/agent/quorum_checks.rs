@@ -1,8 +1,8 @@
-//! What the agent of a primary can say without a clock: whether its reign was still obeyed, and what is on a quorum.
+//! A primary's clock-free checks: whether voters still support its term, and which WAL a quorum has flushed.
 //!
-//! Both are asked for by the primary's gate before a result leaves. `k` voters of every configuration in force are
-//! enough, as for a lease: a fence set that covers without the primary holds one of any `k` voters, so it was not
-//! complete while they still obeyed; and what `k` voters have flushed every such set has.
+//! The gate runs them before it releases a result. As for a lease, `k` voters of every configuration in force
+//! suffice. A covering fence set without the primary includes one of any `k` voters, so the fence was
+//! incomplete while they supported the term, and the set holds all WAL that they flushed.
 
 use super::Agent;
 use super::lease::voters;
@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longest wait for a voter's word.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(1);
 
 impl Agent {
-    /// Whether enough voters said, after this was called, that they had not promised a newer reign than that of `epoch`.
+    /// Whether enough voters confirm, after this call began, that they have promised no term newer than
+    /// `epoch`.
     pub async fn confirm(&self, database: DatabaseId, epoch: Epoch) -> bool {
         let epoch = epoch.reign();
         if self.reached_by_quorum(database, epoch, |_| None).is_some() {
@@ -54,7 +54,8 @@ impl Agent {
         }
     }
 
-    /// A voter's answer. That very replica is asked: another one of its database may have promised something else.
+    /// A voter's answer. The request names the replica, because another replica of the database on this node
+    /// may have a different promise.
     pub(super) fn confirms(&self, voter: ReplicaId, epoch: Epoch) -> bool {
         self.replica(voter).is_some_and(|replica| {
             let state = replica.state();
@@ -62,8 +63,8 @@ impl Agent {
         })
     }
 
-    /// Waits until a quorum has acknowledged the log up to `lsn` in the reign of `epoch`; false when `limit` is over or
-    /// the reign has ended.
+    /// Waits until a quorum has acknowledged WAL up to `lsn` in the term of `epoch`. False on timeout or if
+    /// the term has ended.
     pub async fn on_quorum(&self, database: DatabaseId, epoch: Epoch, lsn: Lsn, limit: Duration) -> bool {
         let epoch = epoch.reign();
         let until = Instant::now() + limit;
@@ -88,13 +89,13 @@ impl Agent {
         is_there()
     }
 
-    /// Who counts for the primary here in that reign, and where it is.
+    /// The voters and their nodes; empty unless this node leads that term.
     fn voters(&self, database: DatabaseId, epoch: Epoch) -> BTreeMap<ReplicaId, NodeId> {
         if self.leads(database, epoch) { voters(&self.map(), database) } else { BTreeMap::new() }
     }
 
-    /// The highest value that a quorum of every configuration in force has reached; none when this node does not lead.
-    /// A lone primary needs nobody: no other can be elected before it has answered a fence.
+    /// The highest value reached by a quorum of every configuration in force; `None` unless this node leads.
+    /// A lone primary needs no quorum, because no successor can be elected until it answers a fence.
     fn reached_by_quorum(
         &self,
         database: DatabaseId,

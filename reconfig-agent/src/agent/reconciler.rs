@@ -1,4 +1,4 @@
-//! Keepers: one task a replica makes the present follow the map.
+//! Reconcilers: one task per replica makes the replica match the map.
 
 use super::Agent;
 use super::fencing::{Duty, rewinders, route};
@@ -15,21 +15,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// A keeper looks at least so often, and at every change of the map, of the process and after every order.
+/// A reconciler also runs after every order and every change of the map or the postmaster.
 const LOOK: Duration = Duration::from_millis(250);
 /// Pause after a failed attempt to build or start, doubled up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// A secondary's postmaster that does not answer for so long is stopped and started.
+/// A standby that is hung for this long is restarted.
 const HUNG_LIMIT: Duration = Duration::from_secs(10);
-/// A learner that cannot be copied, or whose postmaster ends before it answers, so often in a row is built anew.
+/// A learner is rebuilt after this many consecutive failed base backups or starts.
 const MAX_FAILED_STARTS: u32 = 5;
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
-/// A primary whose daemon ends may take so long to ship the end of its log.
+/// Time for a primary to send its remaining WAL when the daemon shuts down.
 const SHIP_DEADLINE: Duration = Duration::from_secs(3);
 
 impl Agent {
-    /// Gives every replica that the map places here a keeper, and removes directories of replicas that the map
+    /// Gives every replica that the map places here a reconciler, and removes directories of replicas that the map
     /// no longer knows.
     pub(super) async fn keep(self) {
         let mut watch = self.0.watch.clone();
@@ -39,10 +39,10 @@ impl Agent {
             if claimed.is_none() || claimed != map.cluster {
                 match self.0.host.claim(map.cluster) {
                     Ok(true) => claimed = map.cluster,
-                    // Nothing here is touched before it is known whose it is.
+                    // No replica is touched until its cluster is known.
                     told => {
                         if let Err(error) = told {
-                            tracing::warn!(%error, "the replicas of this node are not looked at");
+                            tracing::warn!(%error, "the replica directory cannot be claimed");
                         }
                         tokio::select! {
                             () = tokio::time::sleep(LONGEST_PAUSE) => continue,
@@ -78,7 +78,7 @@ impl Agent {
                 self.0.keepers.spawn(self.clone().keep_replica(replica));
             }
             Err(error) => {
-                tracing::error!(%database, replica = %id, %error, "the replica cannot be kept here")
+                tracing::error!(%database, replica = %id, %error, "the replica cannot be opened")
             }
         }
     }
@@ -122,7 +122,7 @@ impl Agent {
             if replica.state().run != before {
                 self.0.changed.notify_one();
             }
-            // The end of a postmaster that did not start is no news, nor that of its stream: the pause after it counts.
+            // A failed start changes the process and the tunnel too; that must not cut the backoff short.
             let failed = outcome.is_err();
             let wait = match outcome {
                 Ok(Next::Gone) => break,
@@ -152,9 +152,9 @@ impl Agent {
         self.0.changed.notify_one();
     }
 
-    /// The daemon ends. The end of an instance cancels the waits for the quorum and shows what they waited for, which may be
-    /// on no other node: so nothing leaves its gate any more. Its tunnels stay until it has ended: PostgreSQL ships all of
-    /// the log before that, the checkpoint at its end too, and whoever is elected meanwhile has cut them at the other end.
+    /// Stops the replica at daemon shutdown. Stopping PostgreSQL cancels quorum waits and exposes commits
+    /// that may be on no other node, so the gate is held first. The tunnels stay open so that the remaining
+    /// WAL and the shutdown checkpoint are sent; an election in the meantime cuts them at the other end.
     async fn stop_in_order(&self, replica: &Arc<Replica>) {
         let _changing = replica.changing.lock().await;
         {
@@ -178,7 +178,7 @@ impl Agent {
         replica.state().stopped("its daemon ends");
     }
 
-    /// One look at the map and the instance, and the one thing to do about it.
+    /// Compares the instance with the map and takes one step.
     pub(super) async fn look(
         &self,
         replica: &Arc<Replica>,
@@ -221,13 +221,13 @@ impl Agent {
         }
     }
 
-    /// A secondary that answers nobody may as well be started anew.
+    /// Stops a hung standby so that the next pass restarts it.
     async fn stop_hung(&self, replica: &Arc<Replica>, database: &Database) -> Result<(), Failed> {
         let _changing = replica.changing.lock().await;
         let is_hung = matches!(*replica.instance.process().borrow(), Process::Hung { .. });
         {
             let state = replica.state();
-            // What was waited for may have been its promotion: it answers again, and leads.
+            // It may have recovered and been promoted during the wait for the lock.
             if !is_hung || state.leading.is_some() || state.obeys(replica.id, database.epoch).is_err() {
                 return Ok(());
             }
@@ -236,7 +236,7 @@ impl Agent {
         Ok(())
     }
 
-    /// The postmaster is gone: nothing of what it served may go on, and the coordinator hears of it at once.
+    /// Handles a postmaster's exit: holds its gate and notifies the coordinator.
     fn ended(&self, replica: &Arc<Replica>, reason: &str) {
         let mut state = replica.state();
         let ran = state.run == RunState::Running;
@@ -269,7 +269,7 @@ impl Agent {
         }
         {
             let mut state = replica.state();
-            // It may have been retired just now, and is to stay down.
+            // A switchover may just have retired it.
             let down_for = state.led_until.map(|at| at.elapsed());
             if down_for.is_some_and(|down_for| state.may_rest(replica.id, database, down_for)) {
                 return Ok(Next::Look);
@@ -278,7 +278,7 @@ impl Agent {
             state.led_until = None;
         }
         replica.downstream.cut().await;
-        // Its end has been reported by now; the gate was held when it ended.
+        // Report the exit before the restart hides it. The gate is already held.
         if matches!(replica.state().run, RunState::Stopped(_)) {
             self.push_now().await;
         }
@@ -324,10 +324,10 @@ impl Agent {
         }
     }
 
-    /// A standby that was ended in the middle of a switch of timelines may refuse its own log ever after ("previous
-    /// recovered WAL file came from timeline …"). What counts is tried again, since its log may be needed; a learner's is
-    /// not, and a copy that works takes its place. Nor is one that cannot be made here: its disk may be too small for it. But
-    /// whose disk has no room now is in order, and starts when there is some.
+    /// Decides whether to retry. A standby killed during a timeline switch may reject its own WAL for good
+    /// ("previous recovered WAL file came from timeline …"), and a base backup may never fit on this disk.
+    /// Such a learner is replaced. A member is always retried because its WAL may be needed, and so is a
+    /// complete replica that only waits for disk space.
     fn did_not_start(
         &self,
         replica: &Arc<Replica>,
@@ -352,7 +352,7 @@ impl Agent {
     async fn build(&self, replica: &Arc<Replica>, database: &Database) -> Result<Next, Failed> {
         let creating = database.phase == Phase::Creating;
         if !creating && database.members().contains(&replica.id) {
-            // I12: a member without its data must never answer for what it once held.
+            // A member that lost its data must not count for the WAL it once held (I12).
             replica.set_run(RunState::Failed("its data directory is gone".to_owned()));
             return Ok(Next::Look);
         }
@@ -394,7 +394,7 @@ impl Agent {
         Ok(Next::Look)
     }
 
-    /// Returns when the map has no more use for a copy from this primary.
+    /// Returns when the map drops the replica or has another primary or term than `from`.
     pub(super) async fn superseded(&self, id: ReplicaId, from: &Route) {
         let mut watch = self.0.watch.clone();
         loop {
@@ -460,13 +460,13 @@ impl Agent {
                 replica.arrange_slots(database.replicas.keys().copied()).await?;
                 if replica.downstream.status().streaming.is_none() && replica.instance.is_log_gone().await {
                     let mut state = replica.state();
-                    // Not when it was elected while the primary's words were looked at.
+                    // It may have been elected during the check.
                     if state.obeys(replica.id, database.epoch).is_ok() {
                         state.run = RunState::Failed("the primary no longer has the log it needs".to_owned());
                     }
                 }
             }
-            // Looked at before the process.
+            // Handled in `reconcile`.
             Duty::Rewind(_) => {}
         }
         if !database.is_barred(replica.id) && replica.instance.was_rewound() {
@@ -494,7 +494,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Given up by a forced recovery: nothing of it goes on, its data stays as it is, and it is kept no longer.
+    /// Stops a replica that a forced recovery gave up, and leaves its data untouched.
     async fn set_aside(&self, replica: &Arc<Replica>) -> Result<Next, Failed> {
         tracing::warn!(
             database = %replica.database, replica = %replica.id,
@@ -502,12 +502,12 @@ impl Agent {
         );
         let _changing = replica.changing.lock().await;
         self.end_service(replica, "this copy was given up by a forced recovery").await;
-        // As in a crash: whoever salvages finds the log as it was.
+        // An immediate stop leaves the WAL unchanged for salvage.
         replica.instance.stop(StopMode::Immediate, STOP_DEADLINE).await?;
         Ok(Next::Gone)
     }
 
-    /// Gate and tunnels of a replica that is to go.
+    /// Closes the replica's gate and tunnels.
     async fn end_service(&self, replica: &Arc<Replica>, why: &str) {
         {
             let mut state = replica.state();

@@ -79,7 +79,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Stops a standby. Its keeper starts it again once the returned guard is dropped.
+    /// Stops a standby. Its reconciler starts it again once the returned guard is dropped.
     pub(super) async fn stop_standby<'a>(
         &self,
         replica: &'a Replica,

@@ -23,16 +23,15 @@ pub struct Replica {
     pub downstream: Arc<dyn StandbyTunnel>,
     state: Mutex<State>,
     promise: Box<dyn PromiseStore>,
-    /// Held while the instance is made, started, promoted or stopped: one such change at a time. A fence never
-    /// waits for it.
+    /// Held while the instance is built, started, promoted or stopped. A fence never waits for it.
     pub changing: tokio::sync::Mutex<()>,
-    /// Wakes the replica's keeper.
+    /// Wakes the replica's reconciler.
     pub wake: Notify,
     /// Starts in a row whose postmaster ended before it answered.
     pub failed_starts: AtomicU32,
 }
 
-/// Everything here is decided under one short lock, so that a fence and an attach cannot cross.
+/// Guarded by one briefly held lock, so that a fence and an attach cannot interleave.
 pub struct State {
     standing: Standing,
     pub report: Option<ReplicaReport>,
@@ -41,9 +40,9 @@ pub struct State {
     pub latest_order_for: Option<Behalf>,
     /// When its instance ended or was retired as a primary, until it is started again.
     pub led_until: Option<Instant>,
-    /// The slots that were last arranged, and in which postmaster's time.
+    /// The slots that were last set up, with the postmaster's pid at that time.
     pub slots: Option<(u32, BTreeSet<String>)>,
-    /// Where its log ended when it was found divergent: the floor of a rewind.
+    /// Where its WAL ended when it was found divergent: the floor of a rewind.
     divergent_at: Option<Position>,
 }
 
@@ -55,7 +54,7 @@ pub struct CapacityChange {
 }
 
 impl State {
-    /// The last known end of its log. Of a divergent one the end that was found divergent.
+    /// The last known end of its WAL; for a divergent replica, the position that was found divergent.
     pub fn position(&self) -> Option<Position> {
         let sampled = self.report.as_ref().and_then(|r| r.position);
         if self.run == RunState::Divergent { self.divergent_at.or(sampled) } else { sampled }
@@ -103,8 +102,7 @@ impl Replica {
         }
     }
 
-    /// The state. Held for moments only: the ring's thread waits for it. A panic elsewhere while it was held cannot have
-    /// left it half-changed in a way that matters: a promise that was not written is written when it is asked for again.
+    /// Hold the guard only briefly: the ring's thread takes this lock too.
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
@@ -113,7 +111,8 @@ impl Replica {
         self.state().run = run;
     }
 
-    /// Slots for these replicas and no others, on a standby too: a promotion then finds them there.
+    /// Keeps slots for exactly these replicas. Standbys have them too, so that a promotion need not create
+    /// them.
     pub async fn arrange_slots(
         &self,
         replicas: impl IntoIterator<Item = ReplicaId>,
@@ -126,15 +125,15 @@ impl Replica {
             return Ok(());
         }
         let Some((_, names)) = &wanted else { return Ok(()) };
-        // What is still in use is dropped at a later look; until then these are not arranged.
+        // A slot that is still in use is dropped in a later pass.
         if self.instance.ensure_slots(names).await? {
             self.state().slots = wanted;
         }
         Ok(())
     }
 
-    /// Promises `epoch`, durably: nothing older is obeyed, supported or followed from the moment at which this begins. Older
-    /// than what was promised is refused. The disk is waited for without the lock.
+    /// Durably promises `epoch`, unless a newer one is promised. Older epochs are refused from the start of
+    /// the call. The state lock is not held during the write.
     pub async fn make_promise(&self, epoch: Epoch) -> Result<(), Failure> {
         let refused = |promise| Failure::Promised { replica: self.id, promise };
         let Some(reign) = self.state().begin_promise(epoch).map_err(refused)? else { return Ok(()) };
@@ -143,11 +142,10 @@ impl Replica {
         self.state().promised(reign).map_err(refused)
     }
 
-    /// Attaches the standby's end for as long as nothing newer is promised. Under the lock, so that a fence finds the
-    /// route of an older reign and cuts it, or it is not taken.
+    /// Attaches the standby's tunnel unless a newer term is promised. This happens under the lock, so a fence
+    /// either prevents the attachment or cuts it.
     ///
-    /// The reign is promised first, as by all who are attached: a copy that has promised nothing would let a deposed primary
-    /// go on by the word of a voter that it has never been.
+    /// The term is promised first; otherwise a new replica could grant leases to a deposed primary.
     pub async fn attach(&self, route: Route) -> Result<(), Failure> {
         self.make_promise(route.epoch).await?;
         let state = self.state();
@@ -156,7 +154,7 @@ impl Replica {
         Ok(())
     }
 
-    /// As [`Replica::attach`], for a rewind and nothing else.
+    /// As [`LocalReplica::attach`], for a rewind and nothing else.
     pub async fn attach_rewind(&self, route: Route) -> Result<(), Failure> {
         self.make_promise(route.epoch).await?;
         let state = self.state();
@@ -165,15 +163,15 @@ impl Replica {
         Ok(())
     }
 
-    /// Its log left the history of `reign`: it must never stream again, unless it was elected meanwhile and the history
-    /// goes on from its log.
+    /// Records that its WAL diverged from the term's history, so it must not stream. Refused if a newer term
+    /// is promised: the replica may have been elected in it.
     pub fn set_divergent(&self, reign: Epoch, position: &Position) -> Result<(), Failure> {
         let mut state = self.state();
         state.obeys(self.id, reign)?;
         tracing::warn!(
             database = %self.database, replica = %self.id, lsn = %position.lsn,
             timeline = %position.timeline, epoch = %position.epoch,
-            "the log holds what the history does not"
+            "the WAL has diverged from the history"
         );
         state.divergent_at = Some(*position);
         state.run = if self.instance.was_rewound() {

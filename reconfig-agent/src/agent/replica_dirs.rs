@@ -1,5 +1,5 @@
-//! Whose replicas lie in a node's directory. Numbers of replicas are a map's own: where a map was made anew, those of the
-//! former one mean other data, which must neither be taken for this one's copies nor be deleted with what the map dropped.
+//! Records which cluster owns a node's replica directories. Replica ids are unique only within one map, so
+//! another cluster's directories must be neither used nor deleted as dropped replicas.
 
 use super::host::Failed;
 use crate::instance::files::{self, Durability};
@@ -7,11 +7,11 @@ use quorate_model::{ClusterId, ReplicaId};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Beside the replicas' directories: the id of their cluster.
+/// The file beside the replica directories that holds the cluster id.
 const MARK: &str = "cluster";
 
-/// Whether `replicas` may be used for this cluster. What lies there of another one is put aside first, and stays. False:
-/// the cluster has no id yet, and the directory is of one that has.
+/// Claims `replicas` for this cluster, first moving another cluster's directories aside. False if the
+/// directory has an owner and this cluster has no id yet.
 pub fn claim(replicas: &Path, cluster: Option<ClusterId>) -> Result<bool, Failed> {
     let mark = replicas.join(MARK);
     let marked = match std::fs::read_to_string(&mark) {
@@ -30,8 +30,7 @@ pub fn claim(replicas: &Path, cluster: Option<ClusterId>) -> Result<bool, Failed
                 replicas.display(),
                 aside.display()
             );
-            // Before anything of this cluster's is made there: if the new mark cannot be written, the old one must not
-            // speak for it.
+            // Writing the new marker may fail, and the old one must not cover this cluster's replicas.
             files::remove_durably(&mark)?;
         }
         None => {}
@@ -43,8 +42,8 @@ pub fn claim(replicas: &Path, cluster: Option<ClusterId>) -> Result<bool, Failed
     Ok(true)
 }
 
-/// Moves every replica's directory into one among them, which is on the same disk. Interrupted, it goes on the next time: the mark is still the
-/// other cluster's.
+/// Moves every replica directory into a subdirectory. An interrupted move resumes next time, because the
+/// marker still names the other cluster.
 fn put_aside(replicas: &Path, other: &str) -> Result<PathBuf, Failed> {
     let word: String = other.chars().filter(char::is_ascii_alphanumeric).take(32).collect();
     let aside = replicas.join(format!("of-{word}"));
@@ -70,7 +69,7 @@ fn put_aside(replicas: &Path, other: &str) -> Result<PathBuf, Failed> {
     Ok(aside)
 }
 
-/// Whose directory that is: its own, or what a daemon left that was lost while it deleted one.
+/// The replica that owns a directory, including one left by an interrupted deletion.
 pub fn replica_of(directory: &str) -> Option<ReplicaId> {
     let own = directory
         .strip_suffix(crate::instance::ASIDE)
@@ -86,9 +85,9 @@ mod tests {
 
     const THIS: Option<ClusterId> = Some(ClusterId(7));
 
-    /// A node was lost in the middle of deleting a copy, and what was left of it stayed for ever.
+    /// Otherwise the remains of an interrupted deletion would stay forever.
     #[test]
-    fn what_was_moved_aside_is_found_too() {
+    fn half_deleted_directories_are_found() {
         assert_eq!(replica_of("r7"), Some(ReplicaId(7)));
         assert_eq!(replica_of("r40.dropped"), Some(ReplicaId(40)));
         for other in ["", "x", "r", "r7x", "r7.other", ".dropped", "r7dropped"] {

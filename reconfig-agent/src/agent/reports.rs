@@ -1,4 +1,4 @@
-//! What this node tells of its replicas: sampled regularly, pushed to the coordinator at every change.
+//! Samples this node's replicas and pushes their reports to the coordinator.
 
 use super::Agent;
 use super::replica::Replica;
@@ -13,13 +13,13 @@ use std::time::Duration;
 
 const SAMPLE: Duration = Duration::from_millis(250);
 const SAMPLE_DEADLINE: Duration = Duration::from_millis(500);
-/// Less than what an operator's question waits for a node's answer.
+/// Shorter than an admin statement's wait for a node.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(250);
 const PUSH_EVERY: Duration = Duration::from_millis(200);
 const PUSH_DEADLINE: Duration = Duration::from_millis(500);
 
 impl Agent {
-    /// Asks each instance how far it is, a few times a second, so that a report never waits for Postgres.
+    /// Samples each instance's progress in the background, so that a report never waits for PostgreSQL.
     pub(super) async fn sample(self) {
         let mut tick = tokio::time::interval(SAMPLE);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -34,7 +34,7 @@ impl Agent {
         }
     }
 
-    /// As [`Agent::reports`]; a replica that started too lately to have been asked is asked now.
+    /// Like [`Agent::reports`], but first samples replicas that have no sample yet.
     pub(super) async fn answer_reports(&self) -> Vec<ReplicaReport> {
         let replicas = self.replicas();
         let unasked = replicas.iter().filter(|replica| replica.state().position().is_none());
@@ -42,7 +42,7 @@ impl Agent {
         self.reports()
     }
 
-    /// All replicas here, as they are now: the sampled figures with the present states.
+    /// The current state of every local replica, with its last sampled positions.
     pub fn reports(&self) -> Vec<ReplicaReport> {
         self.replicas().iter().map(|replica| self.report(replica)).collect()
     }
@@ -63,7 +63,7 @@ impl Agent {
         if let Some(trouble) = self.trouble(replica) {
             match report.run {
                 RunState::Running => report.run = RunState::Impaired(trouble),
-                // It is tried again and again, and cannot be started before there is room.
+                // Its starts keep failing until the fault, such as a full disk, is gone.
                 RunState::Starting if report.pid.is_none() => report.run = RunState::Stopped(trouble),
                 _ => {}
             }
@@ -71,11 +71,11 @@ impl Agent {
         report
     }
 
-    /// As this node's release understands it.
+    /// Converts reports to what the release of `node` understands.
     pub(super) fn for_node(&self, node: NodeId, mut reports: Vec<ReplicaReport>) -> Vec<ReplicaReport> {
         if !self.map().understands(node, Release::V0_2) {
             for report in reports.iter_mut().filter(|r| matches!(r.run, RunState::Impaired(_))) {
-                // What it would do about a primary that hangs may end with the same one, again and again.
+                // Release 0.1 could re-elect a hung primary in a loop.
                 let leads = report.role == InstanceRole::Primary;
                 report.run = if leads { RunState::Running } else { RunState::Hung };
             }
@@ -83,7 +83,7 @@ impl Agent {
         reports
     }
 
-    /// Tells the coordinator, wherever it is; a report that is lost is followed by the next.
+    /// Pushes reports to the coordinator. A lost report is superseded by the next.
     pub(super) async fn push(self) {
         let mut tick = tokio::time::interval(PUSH_EVERY);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -101,7 +101,7 @@ impl Agent {
 
     pub(super) async fn push_now(&self) {
         let leader = self.0.leader.borrow().node;
-        // Where this node's copy of the map does not work, others know who leads.
+        // A node whose copy of the map has failed knows no leader, and sends to all nodes.
         let told = leader.map_or_else(|| self.0.peers.nodes(), |leader| vec![leader]);
         let reports = self.reports();
         let tell = |node: NodeId| {
@@ -116,7 +116,7 @@ impl Agent {
     }
 }
 
-/// Asks a running instance how far it is, and keeps the answer for reports.
+/// Stores a running instance's progress for reports.
 async fn sample_one(replica: &Replica, deadline: Duration) {
     if !matches!(*replica.instance.process().borrow(), Process::Running { .. }) {
         return;
@@ -134,7 +134,7 @@ async fn sample_one(replica: &Replica, deadline: Duration) {
 fn self_report(replica: &Replica) -> ReplicaReport {
     let state = replica.state();
     let (pid, run) = match (&*replica.instance.process().borrow(), &state.run) {
-        // The process's end is known here before its keeper has looked.
+        // The reconciler may not have seen the exit yet.
         (Process::Exited { reason, .. }, RunState::Running) => (None, RunState::Stopped(reason.clone())),
         (Process::Hung { pid }, RunState::Running) => (Some(*pid), RunState::Hung),
         (Process::Running { pid } | Process::Hung { pid } | Process::Starting { pid }, run) => {

@@ -1,7 +1,8 @@
-//! A keeper rewinds its divergent replica, once the record has its floor (see [`crate::decide::returning`]).
+//! Rewinds a divergent replica once the map has recorded its floor.
 //!
-//! Nothing is streamed to a divergent log: until pg_rewind has ended, only pg_rewind passes the tunnel. Whatever happens
-//! after the first change of the data is final: the replica is reported as failed and is rebuilt under another id.
+//! Only pg_rewind passes the tunnel until the rewind ends, so nothing is streamed onto divergent WAL. A
+//! failure after the data was first modified is final: the replica is reported as failed and rebuilt under a
+//! new id.
 
 use super::Agent;
 use super::fencing::Duty;
@@ -15,12 +16,11 @@ use quorate_model::{Database, RunState};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often it is looked whether a rewound copy asks for log that is gone. The first look is so late that what its server
-/// said before it was rewound is not taken for an answer.
+/// The first check is delayed too, so that an error from before the rewind does not count.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Returns when the primary does not have the log any more that the copy needs to become consistent: it would ask for it
-/// until its start is given up, minutes later.
+/// Returns when the primary no longer has the WAL that the replica needs to become consistent. The start
+/// would otherwise take minutes to fail.
 async fn asks_in_vain(instance: &dyn ReplicaInstance) {
     loop {
         tokio::time::sleep(LOOK).await;
@@ -65,7 +65,7 @@ impl Agent {
         if is_final {
             replica.set_run(RunState::Failed(format!("the rewind failed: {error}")));
         } else {
-            // Nothing was touched: tried again, for as long as the coordinator leaves it so.
+            // The data is unchanged, so the rewind is retried until the coordinator gives it up.
             replica.set_run(RunState::Divergent);
         }
         self.0.changed.notify_one();
@@ -75,7 +75,7 @@ impl Agent {
     async fn rewind_to(&self, replica: &Arc<Replica>, route: &Route) -> Result<(), InstanceError> {
         let instance = &replica.instance;
         replica.downstream.cut().await;
-        // Refused by whoever was fenced meanwhile: a rewind of an older reign is no use.
+        // Attaching fails if a newer term has fenced the replica meanwhile.
         let overtaken = |failure: Failure| InstanceError::SourceNotReady(failure.to_string());
         replica.attach_rewind(route.clone()).await.map_err(overtaken)?;
         instance.rewind().await?;
@@ -88,7 +88,7 @@ impl Agent {
                 return Err(InstanceError::NotRewound(gone));
             }
         }
-        // Whether its log is a prefix now is checked like that of any replica, before it follows.
+        // Its WAL must pass the usual prefix check before it follows.
         replica.downstream.cut().await;
         Ok(())
     }

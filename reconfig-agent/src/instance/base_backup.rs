@@ -1,4 +1,4 @@
-//! A copy of a database from another replica, through a tunnel: pg_basebackup with the log streamed beside it.
+//! Builds a replica with pg_basebackup through its tunnel, streaming WAL alongside.
 
 use super::error::InstanceError;
 use super::files::blocking;
@@ -22,8 +22,8 @@ pub struct SeedProgress {
 }
 
 impl Instance {
-    /// Copies the database from whoever answers on the socket in `tunnel_dir`. Wipes what was there. Can be
-    /// dropped at any time, which ends the copy, and run again. The instance is not started.
+    /// Replaces the data with a base backup taken through `tunnel_dir`, without starting the instance. Safe
+    /// to cancel and retry.
     pub async fn seed(&self, tunnel_dir: &Path) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         if self.inner.process.borrow().is_live() {
@@ -69,9 +69,9 @@ impl Instance {
             .arg(&inner.paths.data)
             .arg("-d")
             .arg(connection)
-            // Without a name, the slot that holds the log for the copy is a temporary one.
+            // Without a name, the slot that holds the WAL for the copy is a temporary one.
             .args(["--checkpoint=fast", "-X", "stream", "--no-password", "--no-manifest"])
-            // Flushed once, before the mark is set.
+            // Flushed once, before the marker is set.
             .args(["--no-sync", "--progress"]);
         if let Some(rate) = inner.limits.seed_rate_kib_per_s {
             command.arg(format!("--max-rate={rate}k"));

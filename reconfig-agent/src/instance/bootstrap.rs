@@ -1,7 +1,7 @@
-//! The first copy of a database.
+//! Creates a database's first replica.
 //!
-//! Everything here is committed locally, before a quorum exists. It may: nobody can reach the database yet, and
-//! the others are copied from the result.
+//! All commits here are local. That is safe because no client can connect yet, and the other replicas are
+//! copied from the result.
 
 use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
@@ -24,7 +24,7 @@ const FIRST_START_DEADLINE: Duration = Duration::from_secs(60);
 const STATEMENTS_DEADLINE: Duration = Duration::from_secs(60);
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
 
-/// What the new database is to be.
+/// The parameters of a new database.
 #[derive(Clone)]
 pub struct Bootstrap {
     pub database_name: String,
@@ -66,8 +66,8 @@ impl Bootstrap {
 }
 
 impl Instance {
-    /// Makes the database from nothing and leaves the instance running as its primary. What an earlier attempt
-    /// left is wiped; a complete directory is refused.
+    /// Creates the database and leaves the instance running as its primary. Wipes an unfinished attempt, but
+    /// refuses a complete directory.
     pub async fn bootstrap(&self, wanted: &Bootstrap) -> Result<(), InstanceError> {
         wanted.check()?;
         let _only_one = self.inner.lifecycle.lock().await;
@@ -92,8 +92,8 @@ impl Instance {
 }
 
 impl Inner {
-    /// Empties the data directory. The mark goes first, durably. Returns the disk for [`Inner::mark_complete`]: opened before
-    /// anything is written that the mark stands for.
+    /// Durably removes the `complete` marker, then empties the data directory. Returns the file system for
+    /// [`Inner::mark_complete`], opened before any new data is written.
     pub async fn wipe(self: &Arc<Self>) -> Result<FileSystem, InstanceError> {
         let inner = self.clone();
         blocking("wiping the data directory", move || {
@@ -109,7 +109,7 @@ impl Inner {
         .await
     }
 
-    /// From here on the data directory counts as one.
+    /// Flushes the data and writes the `complete` marker.
     pub async fn mark_complete(
         self: &Arc<Self>,
         how: &'static str,
@@ -131,7 +131,7 @@ impl Inner {
             .arg(&self.paths.data)
             .args(["-U", SUPERUSER, "-A", "trust", "--no-sync"])
             .args(self.pg.version().initdb_arguments());
-        // Flushed once, with everything else, when the mark is set.
+        // Flushed once, with everything else, when the marker is set.
         tool::run("initdb", command, INITDB_DEADLINE, |_| ()).await
     }
 

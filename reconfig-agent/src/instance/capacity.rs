@@ -41,7 +41,7 @@ impl Instance {
         self.inner.capacity()
     }
 
-    /// Uses `values` for the next start, or more where a standby's log demands it.
+    /// Uses `values` for the next start, or more where a standby's WAL demands it.
     pub fn request_capacity(&self, values: Capacity) {
         self.inner.start_values.lock().requested = Some(values);
     }
@@ -84,7 +84,7 @@ impl Instance {
         checked.and(blocking(WHAT, move || files::remove_tree(&scratch)).await)
     }
 
-    /// Restarts a primary as a primary: the only way to lower a value, since a hot standby cannot start below its log.
+    /// Restarts a primary as a primary: the only way to lower a value, since a hot standby cannot start below its WAL.
     /// The caller has just promoted it and has admitted neither sessions nor standbys.
     pub async fn restart_primary(&self, values: Capacity) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;

@@ -1,12 +1,12 @@
-//! Commits that a quorum holds.
+//! Commits that are confirmed by a quorum.
 //!
-//! A commit waits for the standbys named in `synchronous_standby_names`. PostgreSQL ends that wait early when the
-//! statement is cancelled or the session terminated, and then reports success with a warning. So: no timeout of
-//! the server runs in these sessions, any warning is an error, and what `pg_stat_replication` says has to agree.
+//! PostgreSQL ends the wait for synchronous standbys early on a cancel or termination, and reports success
+//! with a warning. So these sessions have no server timeout, any warning is an error, and
+//! `pg_stat_replication` must confirm the result.
 //!
-//! The epoch row is committed in two steps. First the row, locally: so that it is visible here as soon as it is in
-//! the log, and the position of this replica never hides an epoch that its log holds. Then a message in a
-//! transaction that waits: the quorum that acknowledges it holds everything before it, the row too.
+//! The epoch row is first committed locally, so that it is visible as soon as it is in the WAL and the
+//! replica's position never hides an epoch. A second transaction then waits for the quorum, whose
+//! acknowledgement covers the row too.
 
 use super::error::InstanceError;
 use super::files::blocking;
@@ -22,25 +22,25 @@ use uuid::Uuid;
 const SYNC_NAMES_DEADLINE: Duration = Duration::from_secs(5);
 const RELOAD_POLL: Duration = Duration::from_millis(1);
 const TERMINATE_DEADLINE: Duration = Duration::from_secs(5);
-/// Epoch rows that are kept. They grow by one a reign, and all of them go with every order to attach. A copy that missed
-/// more reigns than that is rebuilt instead of told apart.
+/// The number of epoch rows kept, one per term. Every attach order carries them all. A replica that missed
+/// more terms is rebuilt.
 pub(super) const MAX_REIGNS: usize = 512;
 const BARRIER: &str = "the barrier";
 const EPOCH: &str = "the epoch row";
 
-/// A session that waits for a quorum: found again by this name when its caller gave up.
+/// The `application_name` by which an abandoned barrier's backend is found.
 const WAITER: &str = "quorate_barrier";
 
 impl Instance {
-    /// Changes `synchronous_standby_names`; returns when sessions that begin from now on obey it. Sessions and
-    /// walsenders that exist obey it in their own time (R2).
+    /// Changes `synchronous_standby_names` and returns once new sessions use it. Existing sessions and
+    /// walsenders pick it up later (R2).
     pub async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError> {
         SyncNames::parse(names)?;
         within("setting the sync names", SYNC_NAMES_DEADLINE, self.inner.set_sync_names(names)).await
     }
 
-    /// Writes the epoch row and passes a barrier behind it: what lets a gate open (I6). Returns a position that the
-    /// quorum holds and that the row is before. The row never goes back; writing the same epoch again is fine.
+    /// Writes the epoch row and passes a barrier, as required before a gate opens (I6). Returns an LSN after
+    /// the row that the quorum has flushed. Idempotent; the epoch never decreases.
     pub async fn write_epoch(
         &self,
         epoch: Epoch,
@@ -58,8 +58,8 @@ impl Instance {
         .await
     }
 
-    /// Writes the epoch row without a quorum: before anybody follows, or on a primary whose every commit waits because
-    /// nobody does. Returns how far its log is flushed.
+    /// Writes the epoch row without waiting for a quorum, for a primary that has no standbys attached.
+    /// Returns the flush LSN.
     pub async fn write_epoch_alone(
         &self,
         epoch: Epoch,
@@ -100,8 +100,8 @@ impl Inner {
         if self.without_sql.is_active() {
             return Ok(());
         }
-        // The postmaster reads its configuration before it tells its children to: what a session that was there before
-        // shows, a new one has.
+        // The postmaster reloads before it signals its children, so new sessions have any value that an
+        // existing one shows.
         let session = self.sessions.quick(SYNC_NAMES_DEADLINE).await?;
         while session.row(WHAT, "SHOW synchronous_standby_names").await?.text(0) != Some(names) {
             tokio::time::sleep(RELOAD_POLL).await;
@@ -111,7 +111,7 @@ impl Inner {
         Ok(())
     }
 
-    /// A promotion whose caller gave up may have ended well since.
+    /// An abandoned promotion may have finished since.
     async fn promotion_is_logged_if_primary(&self) -> Result<(), InstanceError> {
         if self.paths.promoting.exists() && !self.is_in_recovery(TERMINATE_DEADLINE).await? {
             self.promotion_is_logged().await?;
@@ -130,8 +130,8 @@ impl Inner {
             return Ok(());
         }
         let Epoch { data_loss, primary, config } = epoch;
-        // The row as it is now, and for good that this reign wrote it, on which timeline. The first row of a timeline
-        // tells where transaction ids were handed out anew (see `super::promote`).
+        // Updates the current epoch and records the term with its timeline. A timeline's first row also
+        // stores the transaction id horizon (see `super::promote`).
         let horizon = self.horizon.lock().map_or(-1, |horizon| horizon);
         let update = format!(
             "WITH now AS ( \
@@ -163,8 +163,8 @@ impl Inner {
     }
 }
 
-/// A session for one commit that waits. When the caller gives up, its backend would wait on until some quorum
-/// answers, and hold a connection that long: it is ended instead. Nobody is told that such a commit succeeded.
+/// A session for one synchronous commit. Dropping it terminates the backend, which would otherwise occupy a
+/// connection until a quorum responds. Such a commit is never reported as successful.
 struct Waiter {
     inner: Arc<Inner>,
     session: Session,
@@ -218,7 +218,7 @@ impl Drop for Waiter {
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
                  WHERE pid = {backend} AND application_name = '{WAITER}'"
             );
-            // An instance that does not take this has ended, or will be.
+            // If this fails, the instance has stopped or is about to be stopped.
             let _ = inner.sessions.rows("ending a barrier", &end, TERMINATE_DEADLINE).await;
         });
     }

@@ -1,26 +1,26 @@
-//! How much room a file system has.
+//! The free space of a file system.
 
 use rustix::fs::StatVfsMountFlags;
 use std::io;
 use std::path::Path;
 
-/// PostgreSQL begins segments of its log, and small files at every start: with less it soon writes nothing any more.
+/// With less free space PostgreSQL soon fails to create WAL segments, or to start.
 const FULL_BYTES: u64 = 16 << 20;
-/// A full disk counts as one until it has so much: log that is recycled makes room for a moment, and a database must not
-/// wander between disks that are full by turns.
+/// A full disk stays full until this much is free. Recycled WAL frees space briefly, and a primary must not
+/// flap between full disks.
 const ROOM_AGAIN_BYTES: u64 = 8 * FULL_BYTES;
-/// Nearly full is a tenth, of large disks this much.
+/// A disk is nearly full below a tenth of its size or this, whichever is less.
 const SCARCE_BYTES: u64 = 10 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
     pub total_bytes: u64,
-    /// For the user that runs PostgreSQL: what is kept for root is not counted.
+    /// Excludes the blocks reserved for root.
     pub free_bytes: u64,
 }
 
 impl Room {
-    /// An error also where nothing can be written, as Linux makes it after errors of a disk.
+    /// Also fails on a read-only file system: Linux remounts that way after disk errors.
     pub fn of(path: &Path) -> io::Result<Room> {
         let found = rustix::fs::statvfs(path)?;
         if found.f_flag.contains(StatVfsMountFlags::RDONLY) {
@@ -32,7 +32,6 @@ impl Room {
         })
     }
 
-    /// Whether there is too little room to go on.
     pub fn is_full(self, was_full: bool) -> bool {
         self.free_bytes < if was_full { ROOM_AGAIN_BYTES } else { FULL_BYTES }
     }

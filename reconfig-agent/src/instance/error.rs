@@ -1,5 +1,4 @@
-//! What can go wrong with an instance, in words that an operator may read and a log may keep: no statement text,
-//! no verifier, no row of a tenant.
+//! Errors of an instance. They are safe to log: none contains statement text, a verifier or tenant data.
 
 use quorate_model::Epoch;
 use std::io;
@@ -36,11 +35,11 @@ pub enum InstanceError {
     #[error("the data cannot be trusted: {0}")]
     Distrusted(String),
 
-    /// Nothing was touched yet: it can be tried again.
+    /// The data is unchanged, so the rewind can be retried.
     #[error("the primary cannot be the source of a rewind yet: {0}")]
     SourceNotReady(String),
 
-    #[error("the rewind was no use: {0}")]
+    #[error("the rewind did not repair the replica: {0}")]
     NotRewound(String),
 
     #[error("the data directory is complete already and is not overwritten")]
@@ -70,7 +69,7 @@ pub enum InstanceError {
     #[error("{what}: unexpected answer: {detail}")]
     Protocol { what: &'static str, detail: String },
 
-    /// The commit may have happened without its quorum; nobody may be told that it is safe.
+    /// The commit may lack its quorum and must not be reported as durable.
     #[error("{what} was not acknowledged for certain: {detail}")]
     Doubt { what: &'static str, detail: String },
 
@@ -105,8 +104,8 @@ impl InstanceError {
         }
     }
 
-    /// Refused as often happens to one that works: all connections are taken (53300), or it starts or stops (57P03), or
-    /// ended this session (57P01).
+    /// Whether a healthy instance can return this error: too many connections (53300), starting or stopping
+    /// (57P03), session terminated (57P01).
     pub(super) fn is_busy(&self) -> bool {
         matches!(self, InstanceError::Sql { sqlstate, .. } if matches!(sqlstate.as_str(), "53300" | "57P03" | "57P01"))
     }

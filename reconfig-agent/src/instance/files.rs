@@ -1,4 +1,4 @@
-//! Small acts on files whose order matters. All of them block and are meant for `blocking`.
+//! Crash-safe file operations. They block, so run them through [`blocking`].
 
 use super::error::InstanceError;
 use super::user::OsUser;
@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Runs blocking work off the reactor. A panic in it is a lost answer, not a crash of the daemon.
+/// Runs work on the blocking pool. A panic becomes an error.
 pub async fn blocking<T: Send + 'static>(
     what: &'static str,
     work: impl FnOnce() -> Result<T, InstanceError> + Send + 'static,
@@ -27,13 +27,13 @@ pub fn make_directory(path: &Path, mode: u32) -> Result<(), InstanceError> {
 /// Whether a file has to survive a crash of the machine.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// It is written anew before anybody could need it after a crash.
+    /// The file is regenerated after a crash.
     Volatile,
     Durable,
 }
 
-/// Replaces a file in one step: readers see the old or the new text, never a part. The temporary file is made
-/// anew, so that a link which the instance's user put there leads nowhere.
+/// Replaces a file atomically. The temporary file is created exclusively, so a symbolic link planted by the
+/// instance's user is not followed.
 pub fn replace(
     path: &Path,
     text: &str,
@@ -66,7 +66,7 @@ pub fn sync_directory(path: &Path) -> Result<(), InstanceError> {
     File::open(path).and_then(|directory| directory.sync_all()).map_err(InstanceError::file("flushing", path))
 }
 
-/// Removes a file or a symbolic link; its absence is what was wanted.
+/// Removes a file or symbolic link, if it exists.
 pub fn remove(path: &Path) -> Result<(), InstanceError> {
     absent_is_fine(fs::remove_file(path)).map_err(InstanceError::file("removing", path))
 }
@@ -90,14 +90,13 @@ fn absent_is_fine(result: std::io::Result<()>) -> std::io::Result<()> {
     }
 }
 
-/// Everything of the file system that holds `path` is on its disk when this returns. For what was written before, see
-/// [`FileSystem`].
+/// Flushes the file system that holds `path`. This can miss earlier write errors: see [`FileSystem`].
 pub fn sync_file_system(path: &Path) -> Result<(), InstanceError> {
     FileSystem::open(path)?.sync()
 }
 
-/// A file system, opened before something is written to it. Linux tells a descriptor of the write errors that came since it
-/// was opened; of an earlier one only whoever flushes next is told, which may be another instance as it starts.
+/// A file system, opened before writing to it. Linux reports to a descriptor every write error since it was
+/// opened. An earlier error goes only to the next caller of `syncfs`, which may be another instance.
 #[derive(Debug)]
 pub struct FileSystem {
     path: PathBuf,

@@ -1,8 +1,7 @@
-//! `IDENTIFY_SYSTEM`, the one question of the replication protocol that SQL cannot ask: the timeline of the last
-//! record that was replayed. Functions of SQL know the timeline of the last restartpoint, which is too old, or of
-//! the stream that was asked for, which may be too new.
+//! Gets the timeline of the last replayed record with `IDENTIFY_SYSTEM`. SQL offers only that of the last
+//! restartpoint, which may be too old, or of the requested stream, which may be too new.
 //!
-//! The driver has no replication mode, and this needs one message each way (protocol 3.0, "Message Formats").
+//! The driver has no replication mode, so the few messages are encoded here.
 
 use super::error::InstanceError;
 use super::paths::SOCKET_NAME;
@@ -28,7 +27,7 @@ pub async fn timeline(sockets: &Path) -> Result<Timeline, InstanceError> {
     read_until(&mut stream, b'Z').await?;
     stream.write_all(&message(b'Q', b"IDENTIFY_SYSTEM\0")).await.map_err(lost)?;
     let row = read_until(&mut stream, b'D').await?;
-    // Courtesy: the server ends without a complaint in its log.
+    // Terminate keeps the server from logging a lost connection.
     let _ = stream.write_all(&message(b'X', b"")).await;
     column(&row, 1)
         .and_then(|text| text.parse().ok())

@@ -1,4 +1,4 @@
-//! What keeps an instance that runs and answers from being of use. Its tunnel knows a part of it.
+//! Faults of an instance that still runs and answers queries.
 
 use super::{Instance, InstanceError};
 use crate::decide::replay::ReplaySample;
@@ -6,23 +6,23 @@ use crate::tunnel::Ledger;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A standby that flushes nothing of what it gets for so long is stuck: its disk is full, or hangs.
+/// A standby that receives WAL but flushes none for this long has a full or hung disk.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 const QUERY_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Instance {
-    /// Its log comes through this tunnel. Told once, before the first start.
+    /// Call this once, before the first start.
     pub fn follow_through(&self, tunnel: Arc<Ledger>) {
-        // A second tunnel would be another instance's.
+        // An instance has only one tunnel.
         let _ = self.inner.tunnel.set(tunnel);
     }
 
-    /// Whether this standby asks in vain for log that its primary has recycled. It will never stream.
+    /// Whether this standby needs WAL that its primary has recycled, and so can never stream.
     pub fn is_log_gone(&self) -> bool {
         self.inner.tunnel.get().is_some_and(|tunnel| tunnel.is_log_gone())
     }
 
-    /// Why it is not to be relied on although it runs, or cannot be started.
+    /// Why the instance is unreliable or cannot start.
     pub fn trouble(&self, leads: bool) -> Option<String> {
         if let Some(missing) = self.inner.pg.missing() {
             return Some(missing.to_string());
@@ -42,7 +42,7 @@ impl Instance {
         self.inner.tunnel.get()?.takes_no_log_for().filter(|stuck| *stuck >= STUCK_AFTER)
     }
 
-    /// Sets what [`Instance::trouble`] says about this standby's replay.
+    /// Sets what [`Instance::impairment`] says about this standby's replay.
     pub fn set_replay_fault(&self, fault: Option<&'static str>) {
         let before = std::mem::replace(&mut *self.inner.replay_fault.lock(), fault);
         if fault.is_some() && fault != before {

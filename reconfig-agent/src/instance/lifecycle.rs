@@ -1,4 +1,4 @@
-//! Start, stop and the end of an instance.
+//! Starts, stops and deletes an instance.
 
 use super::error::InstanceError;
 use super::files::{self, blocking};
@@ -13,9 +13,9 @@ use std::time::Duration;
 /// Replay after a crash has no bound in PostgreSQL, and giving up would only start it over. A caller that cannot wait
 /// drops the future, and the instance goes on starting.
 pub const START_DEADLINE: Duration = Duration::from_secs(24 * 3600);
-/// A start fails once it has waited this many seconds for log that it needs to become consistent.
+/// A start fails once it has waited this many seconds for WAL that it needs to become consistent.
 const STARVED_LIMIT_S: u32 = 300;
-/// What a directory's name ends with from when it is no replica's any more until it is deleted.
+/// The extension of a replica directory that is being deleted.
 pub const ASIDE: &str = "dropped";
 const DESTROY_STOP_DEADLINE: Duration = Duration::from_secs(2);
 const QUICK: Duration = Duration::from_secs(5);
@@ -33,13 +33,13 @@ impl Instance {
         }
         if !self.inner.process.borrow().is_live() {
             {
-                // Not while a change is still asking the postmaster before this one.
+                // Waits for a change that is still in progress on the previous postmaster.
                 let _in_order = self.inner.reconfiguring.lock().await;
                 *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
             }
             self.inner.prepare(Role::Standby).await?;
             process::launch(&self.inner).await?;
-            // It was launched as a standby. A start that fails leaves no postmaster whose role nobody has noted.
+            // A failed start must not leave a postmaster whose role the agent has not recorded.
             let started = self.inner.wait_until_answering(START_DEADLINE).await;
             if started.is_err() && self.inner.process.borrow().is_live() {
                 self.stop(StopMode::Immediate, QUICK).await?;
@@ -52,7 +52,7 @@ impl Instance {
 
     /// Stops the instance, by force when it does not stop within `deadline`. Not running is fine.
     pub async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError> {
-        // Not under the lifecycle's lock: a start that waits for the log's replay must not be in the way.
+        // Skips the lifecycle lock, which a start holds throughout recovery.
         process::stop(&self.inner, mode, deadline).await
     }
 
@@ -63,7 +63,7 @@ impl Instance {
         let paths = self.inner.paths.clone();
         blocking("deleting the replica", move || {
             orphan::clear(&paths)?;
-            // Aside first: a half-deleted directory is never taken for a replica.
+            // Renamed first, so that a half-deleted directory is never mistaken for a replica.
             let aside = paths.root.with_extension(ASIDE);
             files::remove_tree(&aside)?;
             if paths.root.exists() {
@@ -79,17 +79,15 @@ impl Instance {
     }
 }
 
-/// What the next start is to be.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Every start but the first of all.
     Standby,
     /// Right after initdb, and in [`Instance::restart_primary`].
     FirstPrimary,
 }
 
 impl Inner {
-    /// Makes a data directory ready for a start: nobody else on it, configuration regenerated, role decided.
+    /// Prepares a start: clears orphan processes and writes the configuration and signal files.
     pub async fn prepare(self: &Arc<Self>, role: Role) -> Result<(), InstanceError> {
         let inner = self.clone();
         blocking("selecting the programs", move || inner.pg.select()).await?;
@@ -98,11 +96,11 @@ impl Inner {
         blocking("preparing the data directory", move || {
             inner.paths.prepare(&inner.user)?;
             orphan::clear(&inner.paths)?;
-            // PostgreSQL says itself what is wrong with a log that cannot be read.
+            // Not fatal: PostgreSQL gives the better error for unreadable WAL.
             if role == Role::Standby
                 && let Err(error) = unfilled_segment::clear(&inner.paths.data.join("pg_wal"))
             {
-                tracing::warn!(%error, "it is not known whether a segment of the log was begun and not filled");
+                tracing::warn!(%error, "the check for partly received WAL segments failed");
             }
             inner.write_settings()?;
             let signal = |name: &str| inner.paths.data.join(name);

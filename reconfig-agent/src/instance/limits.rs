@@ -1,4 +1,4 @@
-//! What one instance may use.
+//! Resource limits of an instance.
 
 use quorate_model::capacity::{Capacity, RESERVED_CONNECTIONS};
 
@@ -6,18 +6,18 @@ use quorate_model::capacity::{Capacity, RESERVED_CONNECTIONS};
 pub struct Limits {
     /// From this node's file. Used only for a database that is created before the map has the cluster's values.
     pub capacity: Capacity,
-    /// Of `max_connections`: kept for the daemon's own, so that tenants cannot lock it out.
+    /// The part of `max_connections` reserved for the daemon, so that tenants cannot lock it out.
     pub reserved_connections: u32,
     pub max_replication_slots: u32,
     pub shared_buffers_mib: u32,
     pub max_wal_size_mib: u32,
     /// Log kept for replicas that come back and for pg_rewind, beyond what slots ask for.
     pub wal_keep_size_mib: u32,
-    /// The most that a slot of a replica which does not come back may hold.
+    /// The most WAL that an absent replica's slot may retain.
     pub max_slot_wal_keep_size_mib: u32,
     pub wal_sender_timeout_ms: u32,
     pub wal_receiver_timeout_ms: u32,
-    /// Caps a base backup; none means as fast as it goes.
+    /// Rate limit of a base backup; `None` is unlimited.
     pub seed_rate_kib_per_s: Option<u32>,
 }
 

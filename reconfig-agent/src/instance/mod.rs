@@ -1,18 +1,17 @@
-//! One PostgreSQL instance: the data directory and postmaster of one replica.
+//! One PostgreSQL instance: the data directory and postmaster of a replica.
 //!
-//! The rest of the agent decides what an instance is to be; this module makes it so and says what is there. It
-//! promises:
+//! This module guarantees:
 //!
-//! * an instance starts as a standby, always, except right after initdb: only [`Instance::promote`] makes a
-//!   primary, which [`Instance::restart_primary`] may restart before it serves anybody;
-//! * `synchronous_standby_names` is never empty (R5), and the configuration is the daemon's alone;
-//! * [`Instance::position`] is the end of the valid log, exactly: a promotion would go on there (R8);
-//! * [`Instance::write_epoch`] and [`Instance::barrier`] return only what a quorum holds. Any doubt is an error;
-//! * an instance whose storage failed it, or whose rewind did not end, is never started again ([`Instance::distrust`]);
-//! * the postmaster does not outlive the daemon, and processes that an earlier one left are cleared before a start.
+//! * an instance starts as a standby, except right after initdb. Only [`Instance::promote`] makes a primary,
+//!   which [`Instance::restart_primary`] may restart before it serves clients;
+//! * `synchronous_standby_names` is never empty (R5), and only the daemon writes the configuration;
+//! * [`Instance::position`] is the exact end of valid WAL, where a promotion would continue (R8);
+//! * [`Instance::write_epoch`] and [`Instance::barrier`] succeed only with a confirmed quorum;
+//! * an instance never starts after a failed flush or an interrupted rewind ([`Instance::unusable_reason`]);
+//! * the postmaster does not outlive the daemon, and orphan processes are cleared before a start.
 //!
-//! It never decides a role, knows no peer (the tunnel's directory is the only way out), and never sees a tenant's
-//! password: only its verifier, once.
+//! The agent decides the role. This module reaches peers only through the tunnel's socket, and sees a
+//! tenant's verifier but never the password.
 
 mod base_backup;
 mod bootstrap;
@@ -86,8 +85,8 @@ pub enum StopMode {
     Immediate,
 }
 
-/// A handle to one instance; clones share it. The last one's end does not stop the postmaster: [`Instance::stop`]
-/// does, and the end of the runtime.
+/// A shared handle to one instance. Dropping it does not stop the postmaster; [`Instance::stop`] or the
+/// runtime's shutdown does.
 #[derive(Clone)]
 pub struct Instance {
     inner: Arc<Inner>,
@@ -101,27 +100,27 @@ struct Inner {
     paths: Paths,
     limits: Limits,
     start_values: Mutex<capacity::StartValues>,
-    /// See [`trouble`].
+    /// See [`impairment`].
     replay_fault: Mutex<Option<&'static str>>,
-    /// Held by whatever makes, starts or deletes the data directory.
+    /// Held while the data directory is created, started or deleted.
     lifecycle: tokio::sync::Mutex<()>,
     process: watch::Sender<Process>,
     postmaster: Mutex<Option<Arc<process::Postmaster>>>,
-    /// See [`trust`].
+    /// See [`unusable`].
     storage_failure: Mutex<Option<String>>,
-    /// Why it has turned new sessions away for a while, as [`process`] finds.
+    /// The error with which the instance keeps refusing the probe's new sessions.
     refusal: Mutex<Option<String>>,
     tunnel: OnceLock<Arc<Ledger>>,
     sessions: session::Sessions,
-    /// What the generated configuration names now.
+    /// `synchronous_standby_names` in the generated configuration.
     sync_names: Mutex<String>,
-    /// What sessions of this postmaster that begin now have, once that is certain.
+    /// The value confirmed for new sessions, with the postmaster's pid.
     sync_names_in_force: Mutex<Option<(u32, String)>>,
-    /// Orders changes of `sync_names`, and the file with them.
+    /// Serializes changes of `sync_names` and its file.
     reconfiguring: tokio::sync::Mutex<()>,
-    /// Of the last promotion here: see [`promote`].
+    /// The transaction id horizon of the last promotion: see [`promote`].
     horizon: Mutex<Option<i64>>,
-    /// Held while the epoch row is between the log and its visibility.
+    /// Held from writing the epoch row until it is visible.
     epoch_writer: tokio::sync::Mutex<()>,
     without_sql: without_sql::WithoutSql,
     seed: watch::Sender<SeedProgress>,

@@ -1,4 +1,4 @@
-//! What an instance shows without being stopped for it, and its replication slots.
+//! Queries a running instance's progress and manages its replication slots.
 
 use super::error::InstanceError;
 use super::position::{epoch_of, timeline_of};
@@ -16,13 +16,13 @@ const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(120);
 /// Adding up the sizes of files costs a stat each.
 const SIZE_MAX_AGE: Duration = Duration::from_secs(5);
 
-/// How far an instance is. For reports, and for following a lag; the end of a log is [`Instance::position`]'s.
+/// Approximate positions, for reports and lag. [`Instance::position`] gives the exact end of WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub in_recovery: bool,
     pub receive_lsn: Option<Lsn>,
     pub replay_lsn: Option<Lsn>,
-    /// Of a primary its flush position, of a standby the farther of received and replayed.
+    /// A primary's flush LSN, or the greater of a standby's receive and replay LSNs.
     pub flush_lsn: Lsn,
     /// Of the last record written or replayed.
     pub timeline: Timeline,
@@ -47,7 +47,7 @@ pub struct SizeCache(Mutex<Size>);
 #[derive(Default)]
 struct Size {
     bytes: u64,
-    /// When it was last asked for, so that it is asked for once at a time.
+    /// When the last measurement began; keeps measurements from overlapping.
     asked: Option<Instant>,
 }
 
@@ -70,12 +70,12 @@ impl TimelineCache {
 }
 
 impl Instance {
-    /// One quick statement, most of the time.
+    /// Usually costs one short query.
     pub async fn progress(&self) -> Result<Progress, InstanceError> {
         within("looking at the progress", QUICK, self.inner.progress()).await
     }
 
-    /// Who streams from here.
+    /// The standbys that stream from this instance.
     pub async fn replication(&self) -> Result<Vec<StandbyRow>, InstanceError> {
         const WHAT: &str = "looking at the replication";
         const ROWS: &str = "SELECT application_name, state, sync_state, flush_lsn, replay_lsn \
@@ -95,10 +95,9 @@ impl Instance {
             .collect()
     }
 
-    /// Makes the slots that are missing or lost and drops those of replicas that are not named and not streaming. A slot
-    /// made on a primary holds the log from now on; one on a standby, which may become primary any time, holds nothing
-    /// before it is used. False: one that is not named is still in use (a walsender whose tunnel was cut ends a moment
-    /// later), and is to be dropped another time.
+    /// Creates missing or lost slots and drops those of replicas not in `names`. A new slot reserves WAL at
+    /// once on a primary, but not on a standby. Returns false if the caller must retry, for example because a
+    /// walsender still uses an unwanted slot.
     pub async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
         if self.inner.without_sql.is_active() {
             return Ok(false);
@@ -193,7 +192,7 @@ impl Inner {
         for row in &found {
             let name = row.text(0).unwrap_or_default();
             let ours = ReplicaId::from_standby_name(name).is_some();
-            // A former primary's would hold the log for ever: nobody streams from a standby.
+            // A former primary's slots would retain WAL forever, because nothing streams from a standby.
             let holds_in_vain = !reserve && row.is_true(2)?;
             let is_lost = row.is_true(3)?;
             let is_spare = ours && (!names.contains(name) || holds_in_vain || is_lost);

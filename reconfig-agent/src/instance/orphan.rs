@@ -1,9 +1,8 @@
-//! Processes that an earlier postmaster left on a data directory.
+//! Clears processes that an earlier postmaster left on a data directory.
 //!
-//! An earlier daemon may have died with its postmaster stopped, or the postmaster may have been killed while its
-//! backends still run. Both hold shared memory, and a new postmaster refuses to start beside them. Every process
-//! of PostgreSQL works in its data directory: that, together with the name of its program, is how they are known.
-//! A number in a file alone is never believed, because numbers are used again.
+//! A suspended postmaster can outlive its daemon, and backends can outlive a killed postmaster. Their shared
+//! memory blocks a new start. They are identified by working directory and executable, never by a pid file
+//! alone, because pids are reused.
 
 use super::error::InstanceError;
 use super::files;
@@ -14,9 +13,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a live postmaster has to shut down at once before it is killed.
+/// Time for an immediate shutdown before SIGKILL.
 const QUIT_GRACE: Duration = Duration::from_millis(1000);
-/// How long killed processes have to go; one in an uninterruptible wait for its disk does not.
+/// Time for killed processes to exit. One in uninterruptible I/O does not.
 const KILL_GRACE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(2);
 
@@ -36,7 +35,7 @@ pub fn clear(paths: &Paths) -> Result<(), InstanceError> {
     if !left.is_empty() {
         return Err(InstanceError::Leftovers { pids: left });
     }
-    // A postmaster that may be ours is neither killed nor deprived of its lock.
+    // A postmaster that cannot be identified is not killed and keeps its lock file.
     if let Some(pid) = postmaster.filter(|pid| inspect(*pid, &data).is_none()) {
         return Err(InstanceError::Leftovers { pids: vec![pid] });
     }
@@ -61,7 +60,7 @@ pub fn is_stopped(pid: u32) -> bool {
     matches!(state, Some('T' | 't'))
 }
 
-/// Sends the signals to all of them until none is left, and returns who is.
+/// Signals the processes on `data` until they are gone or `grace` ends. Returns the survivors.
 fn wait_until_gone(data: &Path, grace: Duration, signals: &[Signal]) -> Vec<i32> {
     let deadline = Instant::now() + grace;
     loop {
@@ -150,9 +149,8 @@ fn signal(pid: i32, signal: Signal) {
     }
 }
 
-/// A lock file whose number now belongs to some other process would stop the start, and so would one without a number, as
-/// a power cut leaves it. The one in the data directory is left in place otherwise: PostgreSQL frees the shared memory that
-/// it names.
+/// Removes lock files that would block the start: those with a reused pid, or with none after a power cut.
+/// Otherwise `postmaster.pid` stays, so that PostgreSQL frees the shared memory that it names.
 fn remove_stale_locks(paths: &Paths, postmaster: Option<i32>) -> Result<(), InstanceError> {
     let is_in_the_way = postmaster.is_none_or(|pid| Path::new(&format!("/proc/{pid}")).exists());
     if is_in_the_way {

@@ -1,6 +1,6 @@
 //! Where an instance's files are.
 //!
-//! `<replicas>/r<ID>/` belongs to the daemon and holds what PostgreSQL must not touch (the promise, the mark that
+//! `<replicas>/r<ID>/` belongs to the daemon and holds what PostgreSQL must not touch (the promise, the marker that
 //! the data is complete, the log); `data/` in it belongs to the instance's user. The two socket directories are
 //! apart from it, because a socket's path may have no more than 107 bytes.
 
@@ -16,7 +16,7 @@ pub const SOCKET_PATH_LIMIT_BYTES: usize = 107;
 /// Every instance and every tunnel uses this name in its own directory.
 pub const SOCKET_NAME: &str = ".s.PGSQL.5432";
 
-/// The directory of the replica: the daemon writes it, others may only pass through to what they own below.
+/// Only the daemon writes to a replica's directory; other users may traverse it.
 const ROOT_MODE: u32 = 0o711;
 const PRIVATE_MODE: u32 = 0o700;
 
@@ -40,7 +40,7 @@ pub struct Paths {
     pub rewinding: PathBuf,
     /// Exists from the end of a rewind until the replica is past its floor.
     pub rewound: PathBuf,
-    /// Exists when the data cannot be trusted any more; holds the reason.
+    /// Marks the data as unusable and holds the reason.
     pub distrusted: PathBuf,
 }
 

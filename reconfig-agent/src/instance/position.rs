@@ -1,15 +1,15 @@
-//! The position of a replica (R8): the highest epoch row in its log, and the end of its valid log.
+//! A replica's position: the highest epoch row in its WAL, and the end of its valid WAL (R8).
 //!
-//! For a standby the end is where a promotion would go on: after the last whole record, replayed. It is exact only
-//! once three things are true, and they are waited for in this order:
+//! A standby's WAL ends after the last complete record, where a promotion would continue. The value is exact
+//! once these conditions hold, awaited in order:
 //!
-//! 1. no walreceiver is left: it flushes what it had received when its stream ends, and then goes;
-//! 2. replay has been to the end of the local log once since the start, which is when it first asks for a stream
-//!    (`pg_last_wal_receive_lsn()` is null before);
-//! 3. replay has passed every whole record. A stream may end inside a record: then what follows the last replayed
-//!    record is judged by its length (see [`super::wal`]).
+//! 1. the walreceiver has flushed and exited;
+//! 2. replay has reached the end of local WAL since the start (`pg_last_wal_receive_lsn()` is null until
+//!    then);
+//! 3. replay has passed every complete record. A stream may end inside a record, which its length reveals
+//!    (see [`super::wal`]).
 //!
-//! The caller has cut the tunnel before, and keeps it cut: otherwise the answer is only a moment's.
+//! The caller must keep the tunnel cut, or the result is only a snapshot.
 
 use super::error::InstanceError;
 use super::files::blocking;
@@ -25,14 +25,13 @@ use std::time::Duration;
 /// A fence waits for this answer; one that takes longer is asked for again.
 pub const POSITION_DEADLINE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(1);
-/// Replay that is behind for this many looks may be asleep until its next attempt to stream
-/// (`wal_retrieve_retry_interval`): a reload, which changes nothing, wakes it.
+/// Lagging replay may be sleeping for `wal_retrieve_retry_interval`. A reload after this many polls wakes it.
 const WAKE_AFTER_LOOKS: u32 = 8;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const WHAT: &str = "finding the end of the log";
 
-/// In the order in which the values are needed: a receiver that is gone has flushed before. `waiting` is a
-/// receiver that came to the end of a timeline, and flushed there; `connecting` (from PostgreSQL 19) has received nothing.
+/// The receiver is checked before the LSNs, because it flushes before it exits. A `waiting` receiver has
+/// flushed at the end of a timeline; a `connecting` one (PostgreSQL 19) has received nothing.
 const LOOK: &str = "SELECT pg_is_in_recovery(), \
      EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status NOT IN ('waiting', 'stopped', 'connecting')), \
      pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()";
@@ -43,16 +42,16 @@ pub const EPOCH_WRITER: &str = "quorate_epoch";
 pub const EPOCH_ROW: &str = "SELECT data_loss, primary_epoch, config FROM quorate.epoch";
 
 impl Instance {
-    /// Where this replica's log ends. Of a standby: call it with the tunnel cut.
+    /// The end of this replica's WAL. A standby's tunnel must be cut.
     pub async fn position(&self) -> Result<Position, InstanceError> {
         within(WHAT, POSITION_DEADLINE, self.inner.position()).await
     }
 }
 
-/// What one look at a standby shows.
+/// The result of one poll of a standby.
 #[derive(Debug, PartialEq, Eq)]
 enum Look {
-    /// It is attached, or has not read its own log to the end, or replay is behind.
+    /// It is attached, or has not read its own WAL to the end, or replay is behind.
     NotYet,
     /// Everything that was received is replayed.
     End(Lsn),
@@ -111,7 +110,7 @@ impl Inner {
         Ok(Position { epoch: epoch_of(&epoch?, 0)?, lsn, timeline: timeline? })
     }
 
-    /// The positions are taken from a look after the one that saw the receiver gone.
+    /// Uses the LSNs of a poll after the one that found the receiver gone.
     async fn end_of_log(&self, session: &Session, mut detached: bool) -> Result<Lsn, InstanceError> {
         for look in 0u32.. {
             if look == WAKE_AFTER_LOOKS {
@@ -125,7 +124,7 @@ impl Inner {
                 Look::More { replay, receive } if self.is_last(replay, receive).await? => {
                     return Ok(replay);
                 }
-                // Nothing to wait for: the next look counts.
+                // The next poll is valid, so there is no need to sleep.
                 Look::NotYet if detached && !was_detached => continue,
                 Look::More { .. } | Look::NotYet => tokio::time::sleep(POLL).await,
             }
@@ -146,11 +145,11 @@ impl Inner {
         }
     }
 
-    /// The timeline of the last replayed record: at least the one that replay was seen on before, at most the
-    /// highest that pg_wal knows. Where the two agree nobody is asked.
+    /// The timeline of the last replayed record. It lies between the last one seen and the highest in
+    /// `pg_wal`; the server is queried only if these differ.
     ///
-    /// After a promotion that did not reach its end, the timeline that it chose is in files, perhaps not yet in a
-    /// record: then the highest is told, so that the replica counts as having left the history.
+    /// An unfinished promotion may have put its timeline into files but not into a record. The highest is
+    /// returned then, so that the replica counts as divergent.
     pub async fn replayed_timeline(self: &Arc<Self>) -> Result<Timeline, InstanceError> {
         let (highest, mid_promotion) = self.timeline_in_files().await?;
         if mid_promotion || self.timeline.seen() == highest {
@@ -168,9 +167,8 @@ impl Inner {
         blocking(WHAT, move || Ok((highest_timeline(&pg_wal)?, promoting.exists()))).await
     }
 
-    /// The log's end first, then the epoch: so every row up to that end is seen. The row is committed without
-    /// waiting for a quorum and visible as soon as it is in the log, but for the moment in which its writer holds
-    /// `epoch_writer`, or runs on after its caller gave up.
+    /// Reads the end of WAL before the epoch, so that every row up to that end is seen. A row can be in the
+    /// WAL but invisible only while its writer runs, so this waits for writers, including abandoned ones.
     async fn primary_position(&self, session: &Session) -> Result<Position, InstanceError> {
         const END: &str = "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_flush_lsn())";
         let writing = format!(
@@ -200,7 +198,7 @@ pub fn timeline_of(row: &Row, column: usize) -> Result<Timeline, InstanceError> 
     })
 }
 
-/// Judges what follows the last replayed record. Blocking.
+/// Classifies the bytes after the last replayed record. Blocking.
 fn tail(pg_wal: &Path, replay: Lsn, receive: Lsn) -> Result<Tail, InstanceError> {
     let segments = segments(pg_wal)?;
     // Received bytes are in the file of the newest timeline that has this segment.
@@ -216,7 +214,7 @@ fn tail(pg_wal: &Path, replay: Lsn, receive: Lsn) -> Result<Tail, InstanceError>
     }))
 }
 
-/// How the log in `pg_wal` is divided. Blocking.
+/// The segment size of `pg_wal`. Blocking.
 pub fn segments(pg_wal: &Path) -> Result<Segments, InstanceError> {
     let entries = std::fs::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
     let is_segment = |name: &str| name.len() == 24 && wal::timeline_of_file(name).is_some();

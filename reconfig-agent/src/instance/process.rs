@@ -1,5 +1,5 @@
-//! Watching a postmaster: its end is noticed at once, its silence within a second or so, and that its log does not get
-//! to the disk within three ([`super::stall`]).
+//! Launches, monitors and stops a postmaster. An exit is detected at once, a hang in about a second, and
+//! stalled WAL flushes in about three ([`super::stall`]).
 
 mod startup_probe;
 
@@ -21,12 +21,11 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// An instance that does not answer for this long is hung.
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 const PROBE_RETRY: Duration = Duration::from_millis(20);
-/// An instance that has turned away new sessions for so long is of no use to its clients.
+/// An instance that refuses new sessions for this long is impaired.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(3);
-/// A kept connection is answered by its backend even while the postmaster is stuck: every so often a probe makes
-/// a new one.
+/// A backend responds even while the postmaster is stuck, so the probe reconnects regularly.
 const PROBES_PER_CONNECTION: u32 = 8;
-/// The log of earlier runs is kept up to this size, then moved aside once.
+/// A server log above this size is rotated at the next start.
 const LOG_LIMIT_BYTES: u64 = 8 * 1024 * 1024;
 /// Read back from the log's end to say why the postmaster ended.
 const LOG_TAIL_BYTES: u64 = 8 * 1024;
@@ -38,11 +37,11 @@ pub enum Process {
     Down,
     /// It runs and does not answer queries yet.
     Starting { pid: u32 },
-    /// It answers, or is a consistent standby that accepts no connections yet ([`super::without_sql`]).
+    /// It answers, or is a consistent standby that accepts no connections yet (see `without_sql`).
     Running { pid: u32 },
-    /// It is there and misses its probes: it does not answer, or what it writes does not get to the disk.
+    /// It does not answer probes, or its WAL flushes stall.
     Hung { pid: u32 },
-    /// It ended without an order.
+    /// It exited unexpectedly.
     Exited { reason: String, at: Instant },
 }
 
@@ -59,12 +58,11 @@ impl Process {
     }
 }
 
-/// A postmaster of ours that was not reaped yet. The descriptor names this process and no later one with its
-/// number.
+/// A child postmaster that has not been reaped. The pidfd protects against pid reuse.
 pub struct Postmaster {
     pid: u32,
     descriptor: OwnedFd,
-    /// Whether its end was ordered.
+    /// Whether the daemon requested the exit.
     pub stopping: AtomicBool,
 }
 
@@ -81,7 +79,7 @@ impl Postmaster {
     }
 
     pub fn signal(&self, signal: Signal) {
-        // It may have ended meanwhile, which the watcher tells.
+        // It may have exited, which the watcher reports.
         let _ = rustix::process::pidfd_send_signal(&self.descriptor, signal);
     }
 
@@ -90,7 +88,7 @@ impl Postmaster {
     }
 }
 
-/// The watcher's hold on its child: when the runtime goes down under it, the postmaster is told to quit.
+/// Sends SIGQUIT to the postmaster if the runtime drops its watcher.
 struct Leash(Arc<Postmaster>);
 
 impl Drop for Leash {
@@ -99,7 +97,7 @@ impl Drop for Leash {
     }
 }
 
-/// Starts `postgres` and a task that watches it. The data directory is ready and nobody else uses it.
+/// Starts `postgres` and its watcher task on a prepared data directory.
 pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     let log = open_log(&inner.paths.log)?;
     let mut command = spawn::command(&inner.pg.bin("postgres"), &inner.user, Signal::QUIT);
@@ -126,7 +124,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<Postmaster>, mut child: Child,
         status = child.wait() => status,
         never = probe_forever(&inner, &postmaster) => match never {},
     };
-    // Reaped: the descriptor names nobody any more, and a signal through it fails.
+    // The child is reaped, so the signal has no effect.
     drop(leash);
     *inner.postmaster.lock() = None;
     inner.sessions.clear();
@@ -134,7 +132,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<Postmaster>, mut child: Child,
     let failure = end_of_log(&inner.paths.log, log_from, super::unusable::LOG_SEARCH_BYTES)
         .and_then(|text| super::unusable::storage_failure(&text).map(str::to_owned));
     if let Some(failure) = &failure {
-        // Before anybody hears of the end, and could start it again.
+        // Recorded before the exit is published, which could trigger a restart.
         inner.storage_failed(failure.clone()).await;
     }
     let (database, replica, pid) = (inner.database, inner.replica, postmaster.pid);
@@ -208,8 +206,8 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
     }
 }
 
-/// Returns when the instance answered; the caller bounds the wait. Of a primary, how far its log is. An error: why it takes
-/// no new session, though it is not busy.
+/// Probes until the instance responds; the caller bounds the wait. Returns a primary's WAL positions, or the
+/// error with which a non-busy instance refuses sessions.
 async fn answer(sockets: &Path, kept: &mut Option<Session>) -> Result<Option<LogProgress>, String> {
     loop {
         let session = match kept.take() {
@@ -238,7 +236,7 @@ pub async fn stop(
     mode: super::StopMode,
     deadline: Duration,
 ) -> Result<(), InstanceError> {
-    /// After a polite request was not followed in time.
+    /// Time for an immediate shutdown before SIGKILL.
     const QUIT_GRACE: Duration = Duration::from_millis(1000);
     /// For a process that cannot even be killed: its disk is stuck.
     const KILL_GRACE: Duration = Duration::from_secs(10);
@@ -282,7 +280,7 @@ pub async fn stop(
     if pids.is_empty() { Ok(()) } else { Err(InstanceError::Leftovers { pids }) }
 }
 
-/// Waits for the end; not for a process that was stopped meanwhile and cannot hear anything but SIGKILL.
+/// Waits for the exit, but gives up on a suspended process unless the signal was SIGKILL.
 async fn ends_within(inner: &Inner, postmaster: &Postmaster, signal: Signal, grace: Duration) -> bool {
     const LOOK_INTERVAL: Duration = Duration::from_millis(100);
     let mut process = inner.process.subscribe();
@@ -320,7 +318,7 @@ fn last_words(path: &Path, from: u64) -> Option<String> {
     Some(line.split_once("] ").map_or(line, |(_, message)| message).to_owned())
 }
 
-/// What this run wrote, its last `limit` bytes.
+/// The last `limit` bytes that this postmaster logged.
 pub fn end_of_log(path: &Path, from: u64, limit: u64) -> Option<String> {
     let mut file = std::fs::File::open(path).ok()?;
     let length = file.metadata().ok()?.len();

@@ -1,13 +1,12 @@
-//! Making a primary of a standby.
+//! Promotes a standby.
 //!
-//! The server chooses the timeline, leaves the history at the end of what it replayed, and logs that it did. A
-//! crash between the choice and the log entry leaves a timeline in files that no record bears: the mark
-//! `promoting` stands beside the data from before the order until the end is known.
+//! A crash during promotion can leave the new timeline in files but in no WAL record. The marker `promoting`
+//! therefore exists from before the request until its completion is known.
 //!
-//! A new primary hands out the transaction ids anew that its log does not know. So before the promotion it is noted which
-//! is the first id that the log does not know as ended (the *horizon*), and the epoch row bears it: whoever asks later what
-//! became of an id of the former primary can tell it from the same number of the new one. Looked up after the promotion it
-//! could be too high, because whatever writes first (autovacuum) would have been given some.
+//! A new primary reuses transaction ids that are not in its WAL. The epoch row stores the *horizon*, the
+//! first id that the WAL does not show as finished, so that a commit outcome query can distinguish the two
+//! primaries' ids. It is read before the promotion, because afterwards autovacuum may already have consumed
+//! ids.
 
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
@@ -22,26 +21,26 @@ use std::time::Duration;
 /// Ending recovery copies one segment and flushes it; storage that is slow for this long is not fit for a primary.
 pub const PROMOTE_DEADLINE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(2);
-/// The log has been replayed to its end when a replica is elected, so this is known at once.
+/// The WAL has been replayed to its end when a replica is elected, so this is known at once.
 const HORIZON_DEADLINE: Duration = Duration::from_millis(200);
 const WHAT: &str = "promoting";
 const QUICK: Duration = Duration::from_secs(5);
 
-/// What a promotion made.
+/// The result of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Promoted {
     pub timeline: Timeline,
     /// The timelines before, oldest first, each with the position at which it was left.
     pub history: Vec<(Timeline, Lsn)>,
-    /// The epoch rows that the log holds, oldest first, each with the timeline that it is on; of very many the latest.
+    /// The retained epoch rows with their timelines, oldest first.
     pub rows: Vec<(Epoch, Timeline)>,
     /// Where `timeline` left the one before: the start of this lineage entry.
     pub lsn: Lsn,
 }
 
 impl Instance {
-    /// Ends recovery and returns when the instance takes writes. The sync names are set before (R6). A primary
-    /// already is fine: it tells what its promotion made.
+    /// Ends recovery and returns when the instance accepts writes. The sync names must already be set (R6).
+    /// On a primary, returns the result of its earlier promotion.
     pub async fn promote(&self) -> Result<Promoted, InstanceError> {
         let promoted = within(WHAT, PROMOTE_DEADLINE, self.inner.promote()).await?;
         // Costs nothing unless the names were set while the standby accepted no SQL.
@@ -65,7 +64,7 @@ impl Inner {
                 }
                 Ok::<_, InstanceError>(())
             };
-            // What the epoch row and the barrier behind it will be written in.
+            // Opens the sessions for the epoch row and the barrier during the wait.
             let ahead = async {
                 self.sessions.open_ahead(Purpose::Local).await;
                 self.sessions.open_ahead(Purpose::Patient).await;
@@ -89,8 +88,8 @@ impl Inner {
         .await
     }
 
-    /// The first transaction id that the log, replayed to its end, does not know as ended. None: it cannot be told, and
-    /// then nobody is told of a transaction that was lost here; a promotion does not wait for that.
+    /// The first transaction id that the fully replayed WAL does not show as finished. `None` if it is not
+    /// found in time: the promotion proceeds, and lost transactions have an unknown outcome.
     async fn find_horizon(self: &Arc<Self>) -> Option<i64> {
         let finding = async {
             if let Some(end) = self.end_without_sql().await? {

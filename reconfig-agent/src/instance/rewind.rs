@@ -1,18 +1,15 @@
-//! Making a divergent copy one of the primary again, without copying what both have: pg_rewind, run once.
+//! Rewinds a divergent replica with a single run of pg_rewind, which has these pitfalls:
 //!
-//! What PostgreSQL does to a rewind that is not careful, and what is done about it:
-//!
-//! * pg_rewind takes the source's timeline from its control file, which a promotion leaves behind: the source writes a
-//!   checkpoint first ([`Instance::prepare_source`]), and the target checks that it did;
-//! * a target that was not shut down cleanly is refused: it is recovered in single-user mode, which refuses a
-//!   `standby.signal`, so that goes first;
-//! * before PostgreSQL 16 the target's timeline, too, is that of its last checkpoint. Of a primary that was lost soon after
-//!   its promotion that is the former one, however often it was started as a standby since: the recovery writes a
-//!   checkpoint;
-//! * interrupted, it leaves a directory that nobody can use: `rewinding` is there from before the first change until
-//!   the instance has answered, and whoever finds it trusts nothing ([`Instance::distrust`]);
-//! * it overwrites the configuration, and keeps the daemon's signal files or not: both are made anew;
-//! * where it sees no divergence it does nothing and calls that success: here it is a failure.
+//! * It reads the source's timeline from the control file, which is stale after a promotion. The source
+//!   checkpoints first ([`Instance::prepare_source`]), and the target verifies that.
+//! * It refuses a target that was not shut down cleanly. The target is recovered in single-user mode, which
+//!   requires removing `standby.signal`.
+//! * Before PostgreSQL 16 it also takes the target's timeline from the last checkpoint, which is stale if a
+//!   primary failed soon after promotion. The single-user recovery writes a new one.
+//! * An interrupted run corrupts the directory. The marker `rewinding` exists from before the first change
+//!   until the instance runs again ([`Instance::unusable_reason`]).
+//! * It overwrites configuration and signal files, so they are regenerated.
+//! * It succeeds without doing anything if it sees no divergence. That counts as a failure here.
 
 use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
@@ -36,12 +33,12 @@ const SOURCE_DEADLINE: Duration = Duration::from_secs(10);
 const ROLE_DEADLINE: Duration = Duration::from_secs(10);
 /// A rewind copies what changed since the fork; one that takes longer than this is no better than a copy.
 const REWIND_DEADLINE: Duration = Duration::from_secs(3600);
-/// As pg_rewind calls itself: the tunnel lets nothing else of its kind through.
+/// The only `application_name` that the tunnel accepts for a SQL connection.
 const APPLICATION: &str = "pg_rewind";
 
 impl Instance {
-    /// On a primary: makes it fit to be the source of a rewind. Its role is there, and its control file bears its
-    /// timeline.
+    /// Prepares a primary as a rewind source: creates the role and writes the current timeline to the control
+    /// file.
     pub async fn prepare_source(&self) -> Result<(), InstanceError> {
         within("preparing the source", ROLE_DEADLINE, self.inner.ensure_role()).await?;
         self.checkpoint().await?;
@@ -49,8 +46,8 @@ impl Instance {
         within(WHAT, SOURCE_DEADLINE, check_source(&session)).await
     }
 
-    /// Rewinds this instance to the primary behind the socket in `source_dir`, and leaves it stopped, as a standby. After
-    /// an error [`Instance::distrust`] tells whether the data was touched. Dropped in the middle, it was.
+    /// Rewinds from the primary behind `source_dir` and leaves a stopped standby. After an error or
+    /// cancellation, [`Instance::unusable_reason`] shows whether the data was modified.
     pub async fn rewind(&self, source_dir: &Path) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         if !self.is_complete() {
@@ -83,15 +80,15 @@ impl Instance {
         self.inner.prepare(Role::Standby).await?;
         let paths = self.inner.paths.clone();
         blocking(WHAT, move || {
-            // Whatever it was promoted to is gone from its log.
+            // The rewind has undone any promotion.
             files::remove(&paths.promoting)?;
             disk.sync()
         })
         .await
     }
 
-    /// Starts an instance that [`Instance::rewind`] left, streaming as far as it must to be consistent: the tunnel is
-    /// attached. From here on it is trusted again.
+    /// Starts a rewound instance and marks it usable once it is consistent. The tunnel must be attached to
+    /// supply the WAL.
     pub async fn finish_rewind(&self) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         process::launch(&self.inner).await?;
@@ -110,7 +107,7 @@ impl Instance {
         self.inner.paths.rewound.exists()
     }
 
-    /// It is past its floor.
+    /// Call this once the replica is past its floor.
     pub async fn forget_rewind(&self) -> Result<(), InstanceError> {
         let rewound = self.inner.paths.rewound.clone();
         blocking(WHAT, move || files::remove(&rewound)).await
@@ -123,7 +120,7 @@ impl Inner {
         make_role(&self.sessions.fresh(Purpose::Local, ROLE_DEADLINE).await?).await
     }
 
-    /// Brings a data directory that was not shut down as a primary to the end of its log, and ends that with a checkpoint.
+    /// Brings a data directory that was not shut down as a primary to the end of its WAL, and ends that with a checkpoint.
     async fn recover_alone(self: &Arc<Self>) -> Result<(), InstanceError> {
         let control = self.paths.data.join("global/pg_control");
         if blocking(WHAT, move || is_shut_down(&control)).await? {
@@ -156,8 +153,8 @@ impl Inner {
     }
 }
 
-/// The role by which other replicas rewind, with the rights that the documentation of pg_rewind lists. Without a
-/// password: nobody can be authenticated as it, and only the tunnel and the daemon reach the socket.
+/// Creates the role for rewinds, with the privileges that pg_rewind documents. It has no password, so clients
+/// cannot WAL in with it; only the tunnel and the daemon reach the socket.
 pub async fn make_role(session: &Session) -> Result<(), InstanceError> {
     let make = format!(
         "DO $do$ BEGIN
@@ -172,7 +169,7 @@ pub async fn make_role(session: &Session) -> Result<(), InstanceError> {
     session.rows("making the role of rewinds", &make).await.map(|_| ())
 }
 
-/// Asks whoever is behind a session whether a rewind from there would see its timeline.
+/// Fails unless the source's last checkpoint is on its current timeline.
 async fn check_source(session: &Session) -> Result<(), InstanceError> {
     const TIMELINES: &str = "SELECT (SELECT timeline_id FROM pg_control_checkpoint()), \
         pg_walfile_name(pg_current_wal_lsn())";
@@ -185,7 +182,7 @@ async fn check_source(session: &Session) -> Result<(), InstanceError> {
     Err(InstanceError::SourceNotReady(detail))
 }
 
-/// Whether a primary ended in order, so that its log ends with a checkpoint. The state is the fifth word of the control file since 9.0
+/// Whether a primary ended in order, so that its WAL ends with a checkpoint. The state is the fifth word of the control file since 9.0
 /// (`src/include/catalog/pg_control.h`: system_identifier u64, two versions u32, state). Blocking.
 fn is_shut_down(control: &Path) -> Result<bool, InstanceError> {
     const STATE_AT: u64 = 16;

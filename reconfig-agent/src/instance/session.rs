@@ -1,5 +1,5 @@
-//! The daemon's own connections to an instance: over its private socket, as the superuser, with a pinned search
-//! path. Simple queries with text results: one round trip, no catalog look-ups, and statements are ours alone.
+//! The daemon's superuser connections over an instance's private socket, with a pinned search path. They use
+//! simple queries, which need one round trip and no catalog lookups.
 
 use super::error::InstanceError;
 use super::settings::{MAINTENANCE_DATABASE, SUPERUSER};
@@ -22,10 +22,9 @@ const KEPT_SESSIONS: usize = 2;
 pub enum Purpose {
     /// Short statements with the server's own deadline.
     Quick,
-    /// Statements that wait for others. No timeout of the server: one that strikes in the wait for a quorum makes
-    /// it report success.
+    /// No server timeout: one that fires during a quorum wait makes the commit report success.
     Patient,
-    /// Before a quorum exists.
+    /// Commits without waiting for a quorum.
     Local,
 }
 
@@ -61,7 +60,7 @@ impl Session {
         Session::open_as(SUPERUSER, "quorate", sockets, purpose).await
     }
 
-    /// Inside that database, for what cannot be done from another one.
+    /// Connects to `database` instead of the maintenance database.
     pub async fn open_in(database: &str, sockets: &Path, purpose: Purpose) -> Result<Session, InstanceError> {
         Session::connect(SUPERUSER, database, "quorate", sockets, purpose).await
     }
@@ -95,7 +94,7 @@ impl Session {
             .map_err(|e| InstanceError::sql(WHAT, &e))?;
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let heard = warnings.clone();
-        // A notice is handed over before the answer that follows it, so whoever has the answer sees it.
+        // Notices are delivered before the result that follows them, so a caller with the result sees them.
         let driver = tokio::spawn(async move {
             while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
                 if let AsyncMessage::Notice(notice) = message
@@ -139,7 +138,7 @@ impl Session {
             .map_err(|e| InstanceError::sql("handing over a secret", &e))
     }
 
-    /// Warnings heard since the last call.
+    /// Warnings received since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
         std::mem::take(&mut *self.warnings.lock())
     }
@@ -188,12 +187,12 @@ impl Row {
     }
 }
 
-/// Connections kept for quick statements. A statement never waits for another one's connection: when all are
-/// busy it gets a fresh one, so that nothing slow is in the way of a fence.
+/// Idle connections for short statements. When all are busy a new one is opened, so a slow statement cannot
+/// delay a fence.
 pub struct Sessions {
     sockets: PathBuf,
     idle: Mutex<Vec<Session>>,
-    /// Opened ahead, each for the next who asks for a fresh one of its purpose.
+    /// Unused sessions opened in advance, one per purpose.
     ahead: Mutex<Vec<(Purpose, Session)>>,
 }
 
@@ -224,7 +223,7 @@ impl Sessions {
         Some(ahead.swap_remove(at).1).filter(|session| !session.is_closed())
     }
 
-    /// A session that nobody used before.
+    /// An unused session.
     pub async fn fresh(&self, purpose: Purpose, deadline: Duration) -> Result<Session, InstanceError> {
         if let Some(session) = self.opened_ahead(purpose) {
             return Ok(session);
@@ -232,7 +231,7 @@ impl Sessions {
         within("connecting to the instance", deadline, Session::open(&self.sockets, purpose)).await
     }
 
-    /// A kept connection, or a new one. Give it back with [`Sessions::keep`] when it is in order.
+    /// An idle or new connection. Return it with [`SqlSessionPool::keep`] after success.
     pub async fn quick(&self, deadline: Duration) -> Result<Session, InstanceError> {
         loop {
             let kept = self.idle.lock().pop();

@@ -19,7 +19,7 @@ pub const MAINTENANCE_DATABASE: &str = "postgres";
 /// In PGDATA, beside postgresql.conf, which only includes it.
 const DAEMON_FILE: &str = "quorate.conf";
 
-/// The access rules: whoever reaches the socket is the daemon or was authenticated by it.
+/// Only the daemon and the clients that it has authenticated reach the socket.
 const HBA: &str = "\
 # Written by quorate before every start.
 local all all trust
@@ -48,7 +48,7 @@ impl Settings<'_> {
         self.write_daemon_file(user)
     }
 
-    /// Only the part that changes while an instance runs. Not flushed: a start writes it anew.
+    /// Writes the file that changes at run time. It is not flushed, because every start regenerates it.
     pub fn write_daemon_file(&self, user: &OsUser) -> Result<(), InstanceError> {
         self.put(user, &self.paths.data.join(DAEMON_FILE), &self.daemon_file())
     }
@@ -80,7 +80,7 @@ impl Settings<'_> {
         set("wal_log_hints", "on");
         set("synchronous_commit", "on");
         set("synchronous_standby_names", self.sync_names);
-        // Where no commit can be acknowledged, a client that did not insist is told at once instead of waiting.
+        // No commit can be acknowledged, so writes fail at once by default instead of waiting.
         let read_only = self.sync_names == SENTINEL_SYNC_NAMES;
         set("default_transaction_read_only", if read_only { "on" } else { "off" });
         set("max_wal_size", &format!("{}MB", l.max_wal_size_mib));
@@ -94,8 +94,8 @@ impl Settings<'_> {
         set("wal_sender_timeout", &format!("{}ms", l.wal_sender_timeout_ms));
         set("wal_receiver_timeout", &format!("{}ms", l.wal_receiver_timeout_ms));
         set("wal_receiver_status_interval", "1s");
-        // The tunnel holds whoever comes too early, so that this is seldom more than one attempt. It is what a standby
-        // sleeps before it follows another primary.
+        // A standby sleeps this long before it follows a new primary. The tunnel holds early connections, so
+        // retries are rare.
         set("wal_retrieve_retry_interval", "20ms");
         set("hot_standby", "on");
         // Replay never waits for a reader: a fence needs it to reach the end of the log.
@@ -110,7 +110,7 @@ impl Settings<'_> {
         // Before it replays the log after a crash, the server flushes what it may have written before: one call
         // instead of one for each of a thousand files.
         set("recovery_init_sync_method", "syncfs");
-        // What was not acknowledged would become visible without anybody's noticing.
+        // An automatic restart would silently expose unacknowledged commits.
         set("restart_after_crash", "off");
         set("password_encryption", "scram-sha-256");
         set("timezone", "UTC");
@@ -133,7 +133,7 @@ impl Settings<'_> {
         out
     }
 
-    /// Always the tunnel, whoever the primary is.
+    /// Always points at the tunnel, so a failover does not change it.
     fn primary_conninfo(&self) -> String {
         format!(
             "host={} port=5432 user={SUPERUSER} application_name={} sslmode=disable gssencmode=disable",

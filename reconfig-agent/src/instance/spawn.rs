@@ -16,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-/// Of the daemon's environment, what a program is given.
+/// The environment variables that children inherit.
 const ENVIRONMENT: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", "TZ"];
 
 /// Requests that wait for the thread; a fork takes about a millisecond.
@@ -47,8 +47,8 @@ pub fn command(program: &Path, user: &OsUser, on_daemon_death: Signal) -> Comman
     // after the change of user, which would have cleared the death signal.
     unsafe {
         command.pre_exec(move || {
-            // Whoever started the daemon may have had them ignored, as a shell does for what it puts in the background. That
-            // is inherited, and until the program installs its handlers the death signal would be lost.
+            // A shell starts background jobs with signals ignored, and children inherit that. The death
+            // signal would be lost until the program installs its handlers.
             for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM] {
                 libc::signal(signal, libc::SIG_DFL);
             }
@@ -75,7 +75,7 @@ pub fn output_to(command: &mut Command, log: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Forks on the thread that never ends. A caller that is gone by then leaves nothing behind.
+/// Forks on the spawner thread. The child is killed if the caller was cancelled meanwhile.
 pub async fn spawn(command: Command) -> Result<Child, InstanceError> {
     let program = command.as_std().get_program().to_string_lossy().into_owned();
     let failed = |source| InstanceError::Spawn { program: program.clone(), source };
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_the_daemon_was_started_with_does_not_make_its_instances_deaf() {
+    async fn children_do_not_inherit_ignored_signals() {
         // SAFETY: a disposition of this process, which no test needs to end by the signal.
         unsafe { libc::signal(libc::SIGQUIT, libc::SIG_IGN) };
         let user = OsUser::for_instances().unwrap();

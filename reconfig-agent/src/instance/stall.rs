@@ -1,10 +1,8 @@
-//! Whether a primary's log gets to its disk.
+//! Detects a primary whose WAL flushes stall.
 //!
-//! A disk that hangs does not stop queries, so a probe that asks is answered, and every commit waits for ever. What tells
-//! is the log: bytes that were inserted and are not flushed, with a flush position that does not move. An open
-//! transaction alone looks the same, because nothing has to flush what was not committed. So after a while of it a small
-//! commit of our own is tried, and only if that does not return does the instance count as hung. An idle database is
-//! never written to.
+//! On a hung disk queries still succeed while commits wait forever. The symptom is unflushed WAL with a
+//! constant flush LSN. An open transaction looks the same, so the daemon then tries a small commit, and the
+//! instance counts as hung only if that times out. An idle database is never written to.
 
 use super::error::InstanceError;
 use super::session::{Purpose, Row, Session};
@@ -12,17 +10,16 @@ use quorate_model::Lsn;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Answered by every instance that answers; of a primary with two positions, which are read without a lock that a writer
-/// could hold.
+/// Works on any instance. A primary returns two LSNs, read without any lock that a writer could hold.
 pub const PROBE: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_insert_lsn() END, \
     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END";
 
 /// A flush position that stands still for so long, with something to flush, is suspect.
 const SUSPECT_AFTER: Duration = Duration::from_millis(800);
-/// A commit that does not return in this time will not help anybody.
+/// The deadline of the probe commit.
 const WRITE_DEADLINE: Duration = Duration::from_millis(2_000);
 
-/// How far a primary's log is: `flushed <= inserted`.
+/// How far a primary's WAL is: `flushed <= inserted`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogProgress {
     inserted: Lsn,
@@ -39,30 +36,30 @@ impl LogProgress {
 pub struct Stall {
     /// Where the flush position stands still, and since when.
     still: Option<(Lsn, Instant)>,
-    /// A commit did not return while it stood there.
+    /// The flush LSN at which a probe commit timed out.
     stalled_at: Option<Lsn>,
 }
 
 impl Stall {
-    /// Whether the last that was heard of the log is that it stalls.
+    /// Whether the last result was a stall.
     pub fn is_known(&self) -> bool {
         self.stalled_at.is_some()
     }
 
-    /// Takes in what a probe showed; tries a commit where that is called for. Whether the log gets to the disk.
+    /// Whether WAL reaches the disk. Tries a commit if `progress` looks suspect.
     pub async fn writes(&mut self, progress: LogProgress, sockets: &Path) -> bool {
         if !self.is_suspect(progress, Instant::now()) {
             return self.stalled_at.is_none();
         }
         match tokio::time::timeout(WRITE_DEADLINE, write(sockets)).await {
-            // An answer of any kind: the session's end, if it failed, is for others to notice.
+            // An error is not a stall; other checks detect it.
             Ok(_) => self.still = None,
             Err(_) => self.stalled_at = Some(progress.flushed),
         }
         self.stalled_at.is_none()
     }
 
-    /// Whether only a commit can tell now.
+    /// Whether a probe commit is needed.
     fn is_suspect(&mut self, progress: LogProgress, now: Instant) -> bool {
         if let Some(at) = self.stalled_at {
             if progress.flushed <= at {
@@ -84,7 +81,7 @@ impl Stall {
     }
 }
 
-/// One commit that waits for the local disk and nobody else. Its caller may give up: the backend ends when it can.
+/// A commit that waits only for the local disk. If it is cancelled, the backend exits when it can.
 async fn write(sockets: &Path) -> Result<(), InstanceError> {
     const WHAT: &str = "the write probe";
     let session = Session::open(sockets, Purpose::Local).await?;

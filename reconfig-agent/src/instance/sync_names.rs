@@ -1,5 +1,4 @@
-//! The value of `synchronous_standby_names`, checked: a quorum of named standbys, never nobody and never everybody
-//! (R5).
+//! Validates `synchronous_standby_names`: a quorum of named standbys, never empty and never `*` (R5).
 
 use super::error::InstanceError;
 use quorate_model::Lsn;
@@ -30,8 +29,7 @@ impl SyncNames {
         (valid && k >= 1 && k <= names.len()).then_some(SyncNames { k, names })
     }
 
-    /// Whether enough of the named standbys say that they flushed up to `lsn`. A name counts once, however many
-    /// bear it.
+    /// Whether enough named standbys report a flush up to `lsn`. Duplicate names count once.
     pub fn is_met(&self, flushed: &[(String, Lsn)], lsn: Lsn) -> bool {
         let met: BTreeSet<&str> = flushed
             .iter()
@@ -58,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_and_everybody_are_refused() {
+    fn empty_wildcard_and_malformed_lists_are_refused() {
         for bad in [
             "",
             "*",
@@ -75,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn an_impostor_counts_once_and_a_stranger_never() {
+    fn duplicates_count_once_and_unlisted_names_never() {
         let names = SyncNames::parse("ANY 2 (r2, r3)").unwrap();
         let at = |name: &str, lsn| (name.to_owned(), Lsn(lsn));
         assert!(names.is_met(&[at("r2", 5), at("r3", 6)], Lsn(5)));

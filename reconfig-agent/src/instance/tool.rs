@@ -1,4 +1,4 @@
-//! Running initdb and pg_basebackup to their end.
+//! Runs PostgreSQL's tools, such as initdb and pg_basebackup, to completion.
 
 use super::error::InstanceError;
 use super::spawn;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 
-/// What is kept of a program's messages: the end says why it failed.
+/// How much of the end of stderr is kept for the error.
 const MESSAGE_LIMIT_BYTES: usize = 2000;
 
 /// Kills the program and its children when the caller goes away before its end.

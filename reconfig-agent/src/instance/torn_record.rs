@@ -1,17 +1,15 @@
-//! A standby's log that ends inside a record which goes on in a segment that is not there.
+//! Removes a torn record: one that continues in a WAL segment that the standby lacks.
 //!
-//! Replay reads a record from its first page on and, where the log ends, asks for a stream from the segment of the page
-//! that it wants next (`xlogrecovery.c`, `WaitForWALToBecomeAvailable`; `walreceiverfuncs.c`, `RequestXLogStreaming`). When
-//! the record goes on in a later segment than the one in which it begins, and the new primary's history goes on before it,
-//! that is wrong twice:
+//! Replay requests streaming from the segment of the next page that it needs (`WaitForWALToBecomeAvailable`,
+//! `RequestXLogStreaming`). If the new timeline forks before the torn record, that segment is too late:
 //!
-//! * the new primary may not be there yet, and refuses the stream ("requested starting point … is ahead of the WAL flush
-//!   position of this server"). What it writes waits for this standby, so it never comes there;
-//! * if it is there, the standby flushes, and may acknowledge, log behind a hole: it has nothing of the new history between
-//!   the fork and that segment. Then it finds that its record does not go on, and ends (PANIC).
+//! * A primary that has not reached it refuses the stream ("requested starting point … is ahead of the WAL
+//!   flush position"). It never gets there, because its commits wait for this standby.
+//! * Otherwise the standby flushes, and may acknowledge, WAL after a gap. It then panics because its record
+//!   does not continue.
 //!
-//! So the torn record is taken off before the standby streams from another timeline: its end of the log is then found
-//! where the last whole record ends, in the segment that the stream begins with.
+//! The record is therefore removed before the standby follows another timeline, so that streaming starts in
+//! the segment of the last complete record.
 
 use super::error::InstanceError;
 use super::files::{self, blocking};
@@ -31,13 +29,13 @@ const QUICK: Duration = Duration::from_secs(5);
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
 impl Instance {
-    /// Whether the log of this standby goes on in a later segment than the one in which its last whole record ends, at
-    /// `end` (its position). The tunnel is cut.
+    /// Whether this standby's WAL extends into a later segment than its position `end`. The tunnel must be
+    /// cut.
     pub async fn is_torn(&self, end: Lsn) -> Result<bool, InstanceError> {
         within(WHAT, QUICK, self.inner.is_torn(end)).await
     }
 
-    /// Stops the instance and takes everything behind `end`, its position, off its log. It is to be started again.
+    /// Stops the instance and removes all WAL after its position `end`. The caller restarts it.
     pub async fn take_torn_off(&self, end: Lsn) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         process::stop(&self.inner, StopMode::Immediate, STOP_DEADLINE).await?;
@@ -55,7 +53,7 @@ impl Inner {
         if let Some(found) = self.end_without_sql().await? {
             return Ok(found.is_torn);
         }
-        // Where nothing was received, what replay last asked for: the beginning of the segment that it wants.
+        // If nothing was received, this is the start of the segment that replay last requested.
         const RECEIVED: &str = "SELECT pg_last_wal_receive_lsn()";
         let received: Option<Lsn> = self.sessions.row(WHAT, RECEIVED, QUICK).await?.maybe(0)?;
         let pg_wal = self.paths.data.join("pg_wal");
@@ -64,7 +62,7 @@ impl Inner {
     }
 }
 
-/// Blocking. Begun and not ended, it leaves a log that is torn at the same place, or ends there.
+/// Blocking. If interrupted, it leaves WAL that ends or is torn at the same position.
 fn cut(pg_wal: &Path, end: Lsn) -> Result<(), InstanceError> {
     let log = segments(pg_wal)?;
     let entries = std::fs::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
@@ -72,7 +70,7 @@ fn cut(pg_wal: &Path, end: Lsn) -> Result<(), InstanceError> {
         let Some(number) = path.file_name().and_then(|name| log.number_of_file(name.to_str()?)) else {
             continue;
         };
-        // On whatever timelines: which of them replay would read is its own choice.
+        // Covers all timelines, because replay may read any of them.
         match number.cmp(&log.number(end)) {
             Ordering::Less => {}
             Ordering::Equal => {

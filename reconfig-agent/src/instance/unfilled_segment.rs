@@ -1,12 +1,11 @@
-//! A segment of a new timeline that was begun and not filled.
+//! Removes a partly received first segment of a new timeline.
 //!
-//! A standby that follows a new timeline receives the segment in which that begins from its first byte on, although it has
-//! the same log on the older one. Stopped before it came to where the timelines part, PostgreSQL reads the file that was begun
-//! at the next start, because the newest timeline goes first (`xlogrecovery.c`, `XLogFileReadAnyTLI`). Then its log ends
-//! before what it has acknowledged; or it does not find its own checkpoint, and takes no connections until a primary sends
-//! that log again, which none does to a standby that cannot be asked how far it is.
+//! A standby receives that segment from its first byte, although it has the same WAL on the old timeline. If
+//! it stops before the fork point, the next start prefers the new, shorter file (`XLogFileReadAnyTLI`). Its
+//! WAL then ends before what it acknowledged, or it cannot find its checkpoint and never reports the position
+//! that attaching requires.
 //!
-//! What was begun holds nothing that the older file lacks: the log is received in order. So it is removed before a start.
+//! WAL arrives in order, so the shorter file holds nothing that the older one lacks.
 
 use super::error::InstanceError;
 use super::files;
@@ -24,7 +23,7 @@ pub fn clear(pg_wal: &Path) -> Result<(), InstanceError> {
     let log = segments(pg_wal)?;
     let Some((newest, history)) = newest_history(pg_wal)? else { return Ok(()) };
     let children = history.iter().skip(1).map(|(timeline, _)| *timeline).chain([newest]);
-    // The newest first: of those that are left, the next one is read.
+    // Newest first, because replay falls back to the next remaining file.
     for (at, child) in children.enumerate().collect::<Vec<_>>().into_iter().rev() {
         let fork = history[at].1;
         let path = pg_wal.join(log.name(child, before(fork)));
@@ -36,13 +35,13 @@ pub fn clear(pg_wal: &Path) -> Result<(), InstanceError> {
     Ok(())
 }
 
-/// The last byte of the log before that position.
+/// The last byte of the WAL before that position.
 fn before(position: Lsn) -> Lsn {
     Lsn(position.0.saturating_sub(1))
 }
 
-/// Whether the segment in which a timeline begins goes less far there than on one of those before it: `history`, with where each
-/// was left, the last one for this timeline.
+/// Whether the first segment of `child` is shorter than the same segment on an ancestor. `history` lists the
+/// ancestors with their fork points.
 fn is_unfilled(pg_wal: &Path, log: Segments, child: Timeline, history: &[(Timeline, Lsn)]) -> bool {
     let Some((_, fork)) = history.last() else { return false };
     let pages = |timeline, until: Lsn| pages(&pg_wal.join(log.name(timeline, until)), log, until);
@@ -51,7 +50,7 @@ fn is_unfilled(pg_wal: &Path, log: Segments, child: Timeline, history: &[(Timeli
     same.map(|(timeline, left)| pages(*timeline, before(*left))).any(|older| older > held)
 }
 
-/// How many pages of a segment are there, of those up to the one with `until`.
+/// The number of valid pages in a segment, up to the one that holds `until`.
 fn pages(path: &Path, log: Segments, until: Lsn) -> u64 {
     let Ok(file) = File::open(path) else { return 0 };
     let last = log.offset(until) / PAGE_BYTES;
@@ -59,14 +58,14 @@ fn pages(path: &Path, log: Segments, until: Lsn) -> u64 {
     let is_there = |page: &u64| {
         let mut address = [0; 8];
         let read = file.read_exact_at(&mut address, page * PAGE_BYTES + ADDRESS_AT);
-        // What a file had before it was used again has other addresses.
+        // Stale pages of a recycled segment have other addresses.
         read.is_ok() && u64::from_le_bytes(address) == begin + page * PAGE_BYTES
     };
     (0..=last).take_while(is_there).count() as u64
 }
 
-/// The newest timeline that the log knows of, and which there were before it.
-#[allow(clippy::type_complexity)] // said in words above
+/// The newest timeline in `pg_wal`, with its ancestors.
+#[allow(clippy::type_complexity)] // explained in the doc comment
 fn newest_history(pg_wal: &Path) -> Result<Option<(Timeline, Vec<(Timeline, Lsn)>)>, InstanceError> {
     let entries = std::fs::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());

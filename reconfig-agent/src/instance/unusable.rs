@@ -1,13 +1,12 @@
-//! Whether a data directory may be started again.
+//! Marks data directories that must never be started again.
 //!
-//! Two things take the trust away for good. A flush that failed: the kernel may have dropped the pages and reports the
-//! next flush as a success, so what the instance believes to be on disk is not. And a rewind that was begun and did not
-//! end: the directory is half one log and half another. Both are marked beside the data, so that a daemon which starts
-//! later knows; such a replica is dropped and rebuilt under a new id. A mark goes to the disk that has just failed, so this
-//! daemon does not rely on it: it remembers the failure, and writes the mark as soon as that can be done.
+//! After a failed flush the kernel may drop the dirty pages and report the next flush as successful. An
+//! interrupted rewind leaves a mix of two histories. Marker files record both, and the replica is rebuilt
+//! under a new id. The failed disk may refuse the marker, so the daemon also remembers the failure and
+//! retries the write.
 //!
-//! PostgreSQL says in its log alone that a flush failed. Tenants write to that log too (`RAISE LOG`), so a message's level
-//! is read only where the server puts it.
+//! PostgreSQL reports a failed flush only in its server log. Tenants can write there too (`RAISE LOG`), so
+//! the severity is read only from its fixed position.
 
 use super::error::InstanceError;
 use super::files::{self, Durability};
@@ -18,19 +17,19 @@ use std::time::Duration;
 
 const INTERRUPTED: &str = "a rewind was begun and did not end";
 
-/// The end of a log in which a failure of the storage is looked for: a message of each session that ends may follow it.
+/// How much of the server log's end is searched. Every terminated session may log a message after the
+/// failure.
 pub const LOG_SEARCH_BYTES: u64 = 1024 * 1024;
 
-/// A mark that could not be written is tried again so often.
 const MARK_RETRY: Duration = Duration::from_secs(1);
 
 impl Instance {
-    /// Why the data cannot be trusted any more, if it cannot.
+    /// Why the data must not be used, if so.
     pub fn distrust(&self) -> Option<String> {
         if let Some(failure) = &*self.inner.storage_failure.lock() {
             return Some(failure.clone());
         }
-        // An error is no proof that there is no mark: its disk may be the one that failed.
+        // An unreadable marker counts as present: its disk may be the one that failed.
         let paths = &self.inner.paths;
         let unreadable = |e: std::io::Error| format!("the mark of its failure cannot be read: {e}");
         match paths.rewinding.try_exists() {
@@ -55,7 +54,7 @@ impl Inner {
         tracing::error!(database = %self.database, replica = %self.replica, failure, "the storage failed; the replica is not started again");
         *self.storage_failure.lock() = Some(failure.clone());
         if let Err(error) = self.write_mark(failure.clone()).await {
-            tracing::error!(replica = %self.replica, %error, "the mark of it could not be written yet");
+            tracing::error!(replica = %self.replica, %error, "the storage failure marker could not be written yet");
             tokio::spawn(self.clone().mark_later(failure));
         }
     }
@@ -65,7 +64,7 @@ impl Inner {
         files::blocking("marking the replica", move || paths.mark_distrusted(&failure)).await
     }
 
-    /// Until it is written, or the data is gone.
+    /// Retries until the marker is written or the data is gone.
     async fn mark_later(self: Arc<Self>, failure: String) {
         loop {
             tokio::time::sleep(MARK_RETRY).await;
@@ -87,7 +86,7 @@ impl Paths {
         files::replace(&self.distrusted, &format!("{reason}\n"), Durability::Durable, None)
     }
 
-    /// The data they spoke of is gone. Blocking.
+    /// Removes the markers after the data was wiped. Blocking.
     pub(super) fn forget_faults(&self) -> Result<(), InstanceError> {
         files::remove(&self.rewinding)?;
         files::remove(&self.rewound)?;
@@ -95,10 +94,10 @@ impl Paths {
     }
 }
 
-/// A message of the server's log: its level and its first line.
+/// Splits a server log line into severity and text.
 ///
-/// The level stands right behind the line's prefix (`%m [%p] `, see [`super::settings`]). What a session logs has a level
-/// of its own there, `LOG` for instance, and PostgreSQL begins its further lines with a tab.
+/// The severity directly follows the prefix `%m [%p] `. A session cannot forge it: its messages have their
+/// own severity there, and continuation lines start with a tab.
 pub fn message(line: &str) -> Option<(&str, &str)> {
     let (prefix, said) = line.split_once("] ")?;
     let (time, pid) = prefix.split_once(" [")?;
@@ -106,8 +105,8 @@ pub fn message(line: &str) -> Option<(&str, &str)> {
     said.split_once(":  ").filter(|_| is_prefix)
 }
 
-/// The message in which PostgreSQL says that its storage failed it. It ends itself for nothing else that concerns what
-/// was flushed: a full disk is none, because what was flushed before is there.
+/// Finds the PANIC that reports a storage failure. A full disk does not count, because flushed data is
+/// intact.
 pub fn storage_failure(log: &str) -> Option<&str> {
     const SIGNS: [&str; 3] = ["could not fsync", "could not fdatasync", "Input/output error"];
     let panics = log.lines().filter_map(message).filter(|(level, _)| *level == "PANIC");
@@ -131,7 +130,7 @@ mod tests {
         assert_eq!(storage_failure(error), None, "the server itself goes on");
     }
 
-    /// Each copy that had logged such a line was thrown away when it was stopped next.
+    /// Otherwise a tenant could have a replica discarded at its next stop.
     #[test]
     fn what_a_session_logs_is_no_word_of_the_server() {
         const SAID: &str = "PANIC:  could not fsync file \"x\": Input/output error";

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// The oldest major that is supported: what an incomplete record at the end of the log does to a promotion was
+/// The oldest major that is supported: what an incomplete record at the end of the WAL does to a promotion was
 /// settled in 15's minor releases.
 pub const OLDEST_MAJOR: u32 = *quorate_model::postgres::TESTED_MAJORS.start();
 
@@ -42,7 +42,7 @@ impl Version {
             settings.push(("allow_alter_system", "off"));
         }
         if self.major >= 18 {
-            // Worker processes for reads cost an idle instance memory that it is not promised.
+            // I/O workers would add to an idle instance's memory.
             settings.push(("io_method", "sync"));
         }
         settings

@@ -1,4 +1,4 @@
-//! Just enough of PostgreSQL's log format to tell whether the record that follows the last replayed one is whole.
+//! Just enough of PostgreSQL's WAL format to tell whether the record that follows the last replayed one is whole.
 //! Pure; the bytes come through a function.
 //!
 //! The format is that of `src/include/access/xlog_internal.h` and `xlogrecord.h`, unchanged from 9.5 to 18:
@@ -13,9 +13,8 @@
 use quorate_model::{Lsn, Timeline};
 
 pub const PAGE_BYTES: u64 = 8192;
-/// What initdb is told. A promotion copies one segment and flushes it, and every standby then makes a new one: with the
-/// usual 16 MiB these two writes are most of what a promotion takes. A directory tells its own size (see
-/// [`Segments::of`]): it may be older than this number.
+/// The segment size of new databases. A promotion copies and flushes a segment, and each standby then creates
+/// one; at 16 MiB these writes dominate it. Existing directories may differ: see [`Segments::of`].
 pub const SEGMENT_MIB: u64 = 4;
 const SHORT_HEADER_BYTES: u64 = 24;
 const LONG_HEADER_BYTES: u64 = 40;
@@ -23,32 +22,32 @@ const LONG_HEADER_BYTES: u64 = 40;
 const RECORD_HEADER_BYTES: u32 = 24;
 const ALIGNMENT_BYTES: u64 = 8;
 
-/// What stands at a position that replay has not passed.
+/// What follows the last replayed record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tail {
     /// A record of which every byte is there, as far as its length says: replay will pass it.
     Whole { end: Lsn },
-    /// The log ends inside the record, or before it: replay cannot pass it.
+    /// The WAL ends inside the record, or before it: replay cannot pass it.
     Partial,
     /// No record begins here. Replay stops for good.
     Invalid,
 }
 
-/// How a log is divided into files: a power of two of bytes, 1 MiB to 1 GiB, chosen by initdb.
+/// How a WAL is divided into files: a power of two of bytes, 1 MiB to 1 GiB, chosen by initdb.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Segments {
     bytes: u64,
 }
 
 impl Segments {
-    /// By the length of any segment file: all of them are that long.
+    /// Takes the size from the length of any segment file.
     pub fn of(file_bytes: u64) -> Option<Segments> {
         let is_size = file_bytes.is_power_of_two() && (1 << 20..=1 << 30).contains(&file_bytes);
         is_size.then_some(Segments { bytes: file_bytes })
     }
 
-    /// Judges the record at `at` in a log that holds valid bytes up to `end`. `read_u32` gives the four bytes at a
-    /// position below `end`, or nothing when there is no such file.
+    /// Classifies the record at `at` in WAL that is valid up to `end`. `read_u32` reads four bytes below
+    /// `end`, or returns `None` if the file is missing.
     pub fn tail(self, at: Lsn, end: Lsn, read_u32: impl FnOnce(Lsn) -> Option<u32>) -> Tail {
         let start = self.skip_header(at);
         if end.0 < start.0.saturating_add(4) {
@@ -103,7 +102,7 @@ impl Segments {
         Some(half(&name[8..16])? * self.per_id() + half(&name[16..])?)
     }
 
-    /// Segments in what the first half of a number counts.
+    /// Segments per 4 GiB, the unit of a file name's middle part.
     fn per_id(self) -> u64 {
         (1 << 32) / self.bytes
     }

@@ -1,7 +1,7 @@
 //! Standbys that replay and stream but accept no connections.
 //!
-//! A starting standby refuses connections while its log shows an open transaction with more than 64 subtransactions
-//! that wrote (PostgreSQL's manual, "Hot Standby", "Caveats"). Only more log, or a promotion, ends that. Such a standby
+//! A starting standby refuses connections while its WAL shows an open transaction with more than 64 subtransactions
+//! that wrote (PostgreSQL's manual, "Hot Standby", "Caveats"). Only more WAL, or a promotion, ends that. Such a standby
 //! counts as running once it is consistent, and its position comes from its files ([`super::wal_scan`]).
 
 use super::Inner;
@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub struct WithoutSql {
     is_active: AtomicBool,
-    /// The scan so far, with the postmaster it belongs to: the log may be rewritten between two postmasters.
+    /// The scan so far, with the postmaster it belongs to: the WAL may be rewritten between two postmasters.
     scan: Arc<tokio::sync::Mutex<Option<(u32, WalScan)>>>,
 }
 
@@ -43,17 +43,17 @@ impl WithoutSql {
 
 impl Inner {
     /// Whether the walreceiver waits at the tunnel. PostgreSQL starts one only when replay has reached the end of the
-    /// local log, and after the previous one has flushed and exited.
+    /// local WAL, and after the previous one has flushed and exited.
     pub fn waits_for_log(&self) -> bool {
         self.tunnel.get().is_some_and(|tunnel| tunnel.held() > 0)
     }
 
-    /// Whether replay has been to the end of the local log since the start.
+    /// Whether replay has been to the end of the local WAL since the start.
     pub fn has_asked_for_log(&self) -> bool {
         self.waits_for_log() || self.tunnel.get().is_some_and(|tunnel| tunnel.streaming().is_some())
     }
 
-    /// The exact end of the log, or `None` if the instance accepts SQL. The caller has cut the tunnel and bounds the wait.
+    /// The exact end of the WAL, or `None` if the instance accepts SQL. The caller has cut the tunnel and bounds the wait.
     pub async fn end_without_sql(&self) -> Result<Option<LogEnd>, InstanceError> {
         while self.without_sql.is_active() {
             if self.waits_for_log() {
@@ -68,7 +68,7 @@ impl Inner {
         Ok(None)
     }
 
-    /// How far the log is now. Fails while that is not far enough to make the data consistent.
+    /// How far the WAL is now. Fails while that is not far enough to make the data consistent.
     pub async fn scan_log(&self) -> Result<LogEnd, InstanceError> {
         let pid = self.process.borrow().pid().ok_or(InstanceError::NotRunning)?;
         let mut kept = self.without_sql.scan.clone().lock_owned().await;
@@ -91,7 +91,7 @@ impl Inner {
             Ok((kept, end))
         })
         .await?;
-        // A restartpoint may have removed segments ahead of the scan, which looks like the end of the log.
+        // A restartpoint may have removed segments ahead of the scan, which looks like the end of the WAL.
         if end.position.lsn <= self.control_data().await?.get("Latest checkpoint location")? {
             *kept = None;
             return Err(InstanceError::Inconsistent);

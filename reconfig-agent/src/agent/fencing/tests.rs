@@ -77,7 +77,7 @@ fn a_promotion_that_was_overtaken_leads_nothing() {
     assert_eq!(standing.role, InstanceRole::Primary, "it is one, and will be demoted");
 }
 
-/// Found by the model checker: the coordinator had given the fence up, and ordered the attachment only once.
+/// The coordinator may give up on a fence that is still in flight, and it orders the attachment only once.
 #[test]
 fn a_late_fence_of_the_same_reign_cuts_nothing() {
     let (primary, standby) = (ReplicaId(1), ReplicaId(2));
@@ -97,7 +97,7 @@ fn a_late_fence_of_the_same_reign_cuts_nothing() {
     assert!(follows.fence(epoch(3), 0).cut);
 }
 
-/// Found by the model checker: a barrier that was given up and arrived late named a voter that was taken out since.
+/// A delayed barrier order may name a voter that was removed since.
 #[test]
 fn a_late_order_of_the_same_reign_lets_nobody_count_again() {
     let me = ReplicaId(1);
@@ -144,10 +144,10 @@ fn a_promise_that_is_being_written_refuses_the_older_and_is_written_until_it_is_
     assert_eq!(standing.begin_promise(epoch(4)), Ok(None));
 }
 
-/// r1 was elected again in reign 2, with r3 as its only voter; r2 was not fenced and supports reign 2. This node's map
+/// r1 was elected again in term 2, with r3 as its only voter; r2 was not fenced and supports term 2. This node's map
 /// still shows the election, with the voters of before.
 #[test]
-fn nobody_counts_by_the_record_of_the_election() {
+fn grants_do_not_count_by_the_election_record() {
     let (me, out, voter) = (ReplicaId(1), ReplicaId(2), ReplicaId(3));
     let mut standing = Standing::new(Epoch::default(), 0);
     promise(&mut standing, epoch(2)).unwrap();
@@ -163,14 +163,14 @@ fn nobody_counts_by_the_record_of_the_election() {
     record.current = quorate_model::Configuration::new(me, [voter], 1);
     assert_eq!(standing.lease(me, &record), None, "what r2 granted counts no more");
     assert_eq!(standing.granted(me, &record, epoch(2), voter, 90), Some(90));
-    // The next election finds the voters of this reign.
+    // The next election finds the voters of this term.
     (record.epoch, record.phase) = (epoch(3), Phase::Electing { coordinator });
     assert_eq!(standing.lease(me, &record), Some(90));
 }
 
-/// Without the rest, a crashed primary's recovery flushes the disk that its successor's promotion waits for.
+/// Without the delay, a crashed primary's recovery competes for the disk with its successor's promotion.
 #[test]
-fn who_led_rests_unless_it_is_needed() {
+fn a_former_primary_delays_its_restart_unless_needed() {
     let (me, other) = (ReplicaId(1), ReplicaId(2));
     let brief = Duration::from_millis(50);
     let record = record_between;

@@ -1,4 +1,4 @@
-//! An agent with one replica, whose instance does nothing and waits where it is told to.
+//! An agent with one replica on a fake instance that tests can pause.
 
 use crate::agent::gate::GateControl;
 use crate::agent::host::*;
@@ -34,7 +34,7 @@ pub fn node_of(replica: ReplicaId) -> NodeId {
     NodeId(replica.0)
 }
 
-/// [`OTHER`] left the log of reign 1 at 500.
+/// [`OTHER`] left the WAL of term 1 at 500.
 pub fn history() -> Vec<Lineage> {
     let entry = |reign, timeline, start| Lineage {
         epoch: epoch(reign),
@@ -49,14 +49,14 @@ pub fn promotion() -> What {
     What::Promote { sync_names: "ANY 1 (r2)".to_owned(), allowed: [OTHER].into(), uuid: uuid::Uuid::nil() }
 }
 
-/// Everybody else gets as far as where he waits: they share this thread.
+/// Lets the other tasks on this thread run until they block.
 pub async fn pass_on() {
     for _ in 0..20 {
         tokio::task::yield_now().await;
     }
 }
 
-/// What was done to gate, tunnels and instance, in this order.
+/// The calls to gate, tunnels and instance, in order.
 #[derive(Clone, Default)]
 pub struct Deeds(Arc<Mutex<Vec<&'static str>>>);
 
@@ -70,7 +70,7 @@ impl Deeds {
     }
 }
 
-/// A point at which somebody waits until he is let go.
+/// A point at which a task waits until the test releases it.
 #[derive(Clone, Default)]
 pub struct Held(Arc<(Notify, Notify)>);
 
@@ -110,7 +110,7 @@ impl Still {
         self.stops.load(Ordering::SeqCst)
     }
 
-    /// Its log ends inside a record, in another segment than the one in which that begins.
+    /// Its WAL ends inside a record, in another segment than the one in which that begins.
     pub fn tear(&self, torn: bool) {
         self.torn.store(torn, Ordering::SeqCst);
     }
@@ -120,7 +120,7 @@ impl Still {
         self.taken_off.load(Ordering::SeqCst)
     }
 
-    /// The next question for the end of the log waits, and is then answered like this.
+    /// Pauses the next position query, which then returns `answer`.
     pub fn hold_position(&self, answer: Position) -> Held {
         let held = Held::default();
         *self.position.lock() = Some((held.clone(), answer));
@@ -132,7 +132,7 @@ impl Still {
         self.promotions.lock().insert(Held::default()).clone()
     }
 
-    /// Its data is gone; making it anew waits.
+    /// Removes the data and pauses the base backup.
     pub fn hold_seed(&self) -> Held {
         self.set(Process::Down);
         let held = Held::default();
@@ -140,7 +140,7 @@ impl Still {
         held
     }
 
-    /// The next look at the log of the server waits, and then finds that it asks in vain.
+    /// Pauses the next check for missing WAL, which then finds it gone.
     pub fn hold_complaints(&self) -> Held {
         let held = Held::default();
         *self.complaints.lock() = Some(held.clone());
@@ -254,7 +254,7 @@ impl ReplicaInstance for Still {
         Ok(())
     }
 
-    /// Its primary does not have the log that it needs to answer.
+    /// Its primary does not have the WAL that it needs to answer.
     async fn finish_rewind(&self) -> Result<(), InstanceError> {
         std::future::pending().await
     }
@@ -331,7 +331,7 @@ impl PrimaryTunnels for Tunnel {
     }
 }
 
-/// A disk for promises, which may take its time.
+/// A promise store that can be paused.
 #[derive(Clone, Default)]
 pub struct Disk(Arc<Mutex<Option<Held>>>);
 
@@ -431,7 +431,7 @@ impl PeerNetwork for Nothing {
     }
 }
 
-/// The map is of reign 2, whose primary is [`OTHER`].
+/// The map is of term 2, whose primary is [`OTHER`].
 pub struct World {
     pub agent: Agent,
     pub replica: Arc<Replica>,
@@ -468,7 +468,7 @@ impl World {
         World::of(record())
     }
 
-    /// As [`World::new`], but this replica does not count yet: another is the secondary.
+    /// As [`World::new`], but this replica does not count yet: another is the standby.
     pub fn learner() -> World {
         let mut record = record();
         record.current = Configuration::new(OTHER, [THIRD], 1);
@@ -555,7 +555,7 @@ impl World {
         });
     }
 
-    /// It has led reign 1 and does not know of the next.
+    /// It has led term 1 and does not know of the next.
     pub fn is_primary(&self) {
         self.replica.state().founded(epoch(1));
     }
@@ -564,7 +564,7 @@ impl World {
         self.replica.state().started();
     }
 
-    /// An order of that reign arrives.
+    /// An order of that term arrives.
     pub fn order(&self, reign: u64, what: What) -> JoinHandle<Result<Reply, Failure>> {
         self.given(Order { database: DATABASE, replica: ME, epoch: epoch(reign), behalf: None, what })
     }
@@ -579,14 +579,14 @@ impl World {
         tokio::spawn(async move { agent.obey(order).await })
     }
 
-    /// A fence of that reign arrives, for an attempt of an operation.
+    /// A fence of that term arrives, for an attempt of an operation.
     pub async fn fence_for(&self, reign: u64, operation: u64, attempt: u32) -> Result<Reply, Failure> {
         let behalf = Some(Behalf { operation: OperationId(operation), attempt });
         let order = Order { database: DATABASE, replica: ME, epoch: epoch(reign), behalf, what: What::Fence };
         self.given(order).await.unwrap()
     }
 
-    /// The map of this node hears of an operation.
+    /// Adds an operation to this node's map.
     pub fn hears_of(&self, operation: u64, attempt: u32, state: OperationState) {
         let id = OperationId(operation);
         let known = Operation {
@@ -622,7 +622,7 @@ impl World {
         pass_on().await;
     }
 
-    /// Until it leads that reign.
+    /// Until it leads that term.
     pub async fn settled(&self, reign: u64) {
         let leads = async {
             while self.replica.state().leading != Some(epoch(reign)) {
@@ -632,7 +632,7 @@ impl World {
         tokio::time::timeout(Duration::from_secs(10), leads).await.expect("it is primary in the end");
     }
 
-    /// One look of the keeper, which has found the instance hung since then.
+    /// Runs one reconciler pass.
     pub fn look(&self, hung_since: Option<Instant>) -> JoinHandle<Result<(), Failed>> {
         let (agent, replica) = (self.agent.clone(), self.replica.clone());
         tokio::spawn(async move {

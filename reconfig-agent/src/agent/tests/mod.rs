@@ -1,5 +1,5 @@
-//! Decisions that come too late. A decision that waits (for the lock of changes, for an answer of its instance) is looked at
-//! again when it may go on: meanwhile its replica may have been elected.
+//! Races between orders and the reconciler. A decision that waited for a lock or for the instance must be
+//! checked again, because the replica may have been elected meanwhile.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -15,13 +15,13 @@ use quorate_model::{
 };
 use std::time::{Duration, Instant};
 
-/// The attachment to another primary, of reign 2.
+/// The attachment to another primary, of term 2.
 fn attach() -> What {
     What::Attach { primary: OTHER, node: fixture::node_of(OTHER), history: fixture::history() }
 }
 
-/// In reign 1 this replica was primary. Its demotion, of reign 2, waits for another change of the instance; before it may
-/// go on, this replica is elected in reign 3.
+/// In term 1 this replica was primary. Its demotion, of term 2, waits for another change of the instance; before it may
+/// go on, this replica is elected in term 3.
 #[tokio::test]
 async fn a_late_demotion_leaves_a_primary_that_was_elected_since_alone() {
     let world = World::new();
@@ -38,17 +38,17 @@ async fn a_late_demotion_leaves_a_primary_that_was_elected_since_alone() {
     assert_eq!(world.replica.state().leading, Some(epoch(3)));
 }
 
-/// The keeper's own demotion, by the map of reign 2.
+/// The reconciler's own demotion, by the map of term 2.
 #[tokio::test]
-async fn a_keeper_that_waited_demotes_nobody_who_was_elected_since() {
+async fn a_delayed_reconciler_does_not_demote_a_new_primary() {
     let world = World::new();
     world.is_primary();
     let busy = world.replica.changing.lock().await;
-    let keeper = world.look(None);
+    let reconciler = world.look(None);
     fixture::pass_on().await;
     world.order_waits(3, fixture::promotion()).await;
     drop(busy);
-    let _ = keeper.await.unwrap();
+    let _ = reconciler.await.unwrap();
     world.settled(3).await;
     assert_eq!(world.instance.stops(), 0);
 }
@@ -71,24 +71,24 @@ async fn who_was_demoted_already_is_not_stopped_again() {
     assert_eq!(world.instance.stops(), 0);
 }
 
-/// A secondary was hung for long. When its stop may go on, it answers again and is elected.
+/// A hung standby recovers and is elected while its stop waits for the lock.
 #[tokio::test]
 async fn a_secondary_that_was_hung_is_not_stopped_as_a_primary() {
     let world = World::new();
     world.is_standby();
     world.instance.set(Process::Hung { pid: 1 });
     let busy = world.replica.changing.lock().await;
-    let keeper = world.look(Instant::now().checked_sub(Duration::from_secs(60)));
+    let reconciler = world.look(Instant::now().checked_sub(Duration::from_secs(60)));
     fixture::pass_on().await;
     world.order_waits(3, fixture::promotion()).await;
     world.instance.set(Process::Running { pid: 1 });
     drop(busy);
-    keeper.await.unwrap().unwrap();
+    reconciler.await.unwrap().unwrap();
     world.settled(3).await;
     assert_eq!(world.instance.stops(), 0);
 }
 
-/// The check of a log against the history of reign 2 takes long, and finds the log that reign 3 goes on with.
+/// A slow check against the history of term 2 sees WAL written in term 3.
 #[tokio::test]
 async fn a_late_check_of_the_log_makes_no_primary_divergent() {
     let world = World::new();
@@ -105,7 +105,7 @@ async fn a_late_check_of_the_log_makes_no_primary_divergent() {
     assert_eq!(world.replica.state().role, InstanceRole::Primary);
 }
 
-/// The log is still a prefix when the attachment arrives, and is none once the older promotion has ended.
+/// The WAL is still a prefix when the attachment arrives, and is none once the older promotion has ended.
 #[tokio::test]
 async fn a_replica_is_not_attached_during_an_older_promotion() {
     let world = World::new();
@@ -138,7 +138,7 @@ async fn a_replica_whose_promotion_failed_is_restarted_before_it_follows() {
     assert_eq!(world.tunnel.attached(), 1);
 }
 
-/// The history goes on before the record in which its log ends.
+/// The history goes on before the record in which its WAL ends.
 #[tokio::test]
 async fn a_torn_log_follows_after_what_is_torn_was_taken_off() {
     let world = World::new();
@@ -150,7 +150,7 @@ async fn a_torn_log_follows_after_what_is_torn_was_taken_off() {
     assert_eq!((world.instance.taken_off(), world.tunnel.attached()), (1, 1));
 }
 
-/// The primary was elected again, and its log goes on with the rest of the record.
+/// The primary was elected again, and its WAL goes on with the rest of the record.
 #[tokio::test]
 async fn a_record_that_goes_on_is_not_taken_off() {
     let world = World::new();
@@ -162,8 +162,8 @@ async fn a_record_that_goes_on_is_not_taken_off() {
     assert_eq!((world.instance.taken_off(), world.tunnel.attached()), (0, 1));
 }
 
-/// Its log was found torn, and while that was to be mended it was mended and follows: there is more behind the end that was
-/// found, and it may be acknowledged.
+/// The replica is repaired and follows while a second repair waits. The WAL after the old end may be
+/// acknowledged by then.
 #[tokio::test]
 async fn nothing_is_taken_off_who_follows_by_now() {
     let world = World::new();
@@ -181,21 +181,21 @@ async fn nothing_is_taken_off_who_follows_by_now() {
     assert_eq!((world.instance.taken_off(), world.tunnel.attached()), (0, 1));
 }
 
-/// A standby asked its primary in vain for log. While that was found out, it was elected.
+/// A standby is elected during the check that finds its WAL missing on the primary.
 #[tokio::test]
-async fn a_late_look_at_a_standbys_complaints_fails_no_primary() {
+async fn a_late_check_for_missing_wal_fails_no_primary() {
     let world = World::new();
     world.is_standby();
     let complaints = world.instance.hold_complaints();
-    let keeper = world.look(None);
+    let reconciler = world.look(None);
     complaints.reached().await;
     world.order(3, fixture::promotion()).await.unwrap().unwrap();
     complaints.release();
-    keeper.await.unwrap().unwrap();
+    reconciler.await.unwrap().unwrap();
     assert_eq!(world.replica.state().run, RunState::Running);
 }
 
-/// A copy is to be made from the primary of reign 2 by a replica that reign 3 has fenced.
+/// A copy is to be made from the primary of term 2 by a replica that term 3 has fenced.
 #[tokio::test]
 async fn nobody_who_was_fenced_is_attached_to_an_older_primary() {
     let world = World::new();
@@ -206,52 +206,52 @@ async fn nobody_who_was_fenced_is_attached_to_an_older_primary() {
     assert_eq!(world.tunnel.attached(), 0);
 }
 
-/// A copy is being made from the primary of reign 2 when that reign's orders come, late or again. Whoever cut its tunnel
-/// would leave it without one: only the keeper opens it, and it waits for the copy.
+/// Late or repeated orders of term 2 arrive during a base backup. The reconciler waits for the backup and
+/// would not reopen a cut tunnel.
 #[tokio::test]
 async fn orders_of_its_reign_leave_a_copy_its_tunnel() {
     let world = World::learner();
     let seed = world.instance.hold_seed();
-    let keeper = world.look(None);
+    let reconciler = world.look(None);
     seed.reached().await;
     let route = route(&world.record()).unwrap();
     world.order(2, What::Fence).await.unwrap().unwrap();
     assert!(world.order(2, attach()).await.unwrap().is_err(), "it has no log yet");
     assert_eq!(world.tunnel.status().route, Some(route));
     seed.release();
-    keeper.await.unwrap().unwrap();
+    reconciler.await.unwrap().unwrap();
     assert_eq!(world.replica.state().run, RunState::Running);
 }
 
-/// The next reign's fence ends it.
+/// The next term's fence ends it.
 #[tokio::test]
 async fn a_fence_cuts_a_copy_from_an_older_primary() {
     let world = World::learner();
     let seed = world.instance.hold_seed();
-    let keeper = world.look(None);
+    let reconciler = world.look(None);
     seed.reached().await;
     world.order(3, What::Fence).await.unwrap().unwrap();
     assert_eq!(world.tunnel.status().route, None);
-    keeper.abort();
+    reconciler.abort();
 }
 
-/// A copy that was rewound needs log that its primary has removed meanwhile: it is not waited for until its start is given
-/// up.
+/// The primary has removed WAL that the rewound replica needs. The failure must not wait for the start's
+/// deadline.
 #[tokio::test]
 async fn a_rewound_copy_whose_log_is_gone_has_failed() {
     let world = World::divergent();
     let complaints = world.instance.hold_complaints();
-    let keeper = world.look(None);
+    let reconciler = world.look(None);
     complaints.reached().await;
     assert_eq!(world.replica.state().run, RunState::Rewinding);
     complaints.release();
-    assert!(keeper.await.unwrap().is_err());
+    assert!(reconciler.await.unwrap().is_err());
     assert!(world.replica.state().is_failed());
     assert_eq!(world.tunnel.status().route, None);
 }
 
-/// I13: whoever was replaced as an operation's executor is refused and changes nothing, whether this node knows it from
-/// another's order or from the map.
+/// An operation's replaced executor is refused, whether the node learnt of the replacement from an order or
+/// from the map (I13).
 #[tokio::test]
 async fn the_orders_of_a_replaced_executor_change_nothing() {
     let world = World::new();
@@ -272,18 +272,17 @@ async fn the_orders_of_a_replaced_executor_change_nothing() {
     assert_eq!(world.replica.state().promise(), epoch(4));
 }
 
-/// Long after now.
 const LATER: u64 = u64::MAX;
 
-/// The primary of reign 1 was cut off before this node got a copy of its own from that of reign 2. It still asks for leases.
+/// The primary of term 1 was cut off before this node got a copy of its own from that of term 2. It still asks for leases.
 #[tokio::test]
 async fn a_new_copy_grants_nothing_to_a_deposed_primary() {
     let world = World::learner();
     let seed = world.instance.hold_seed();
-    let keeper = world.look(None);
+    let reconciler = world.look(None);
     seed.reached().await;
     seed.release();
-    keeper.await.unwrap().unwrap();
+    reconciler.await.unwrap().unwrap();
     assert!(!world.agent.grant_lease(DATABASE, Some(ME), epoch(1), LATER));
     assert!(!world.agent.grant_lease(DATABASE, None, epoch(1), LATER));
     assert!(world.agent.grant_lease(DATABASE, Some(ME), epoch(2), LATER));
@@ -300,7 +299,7 @@ async fn who_follows_by_its_keeper_has_promised_the_reign() {
     assert!(!world.agent.grant_lease(DATABASE, Some(ME), epoch(1), LATER));
 }
 
-/// What another copy of the same node once promised, this one does not know.
+/// A replica does not know the promises of earlier replicas on its node.
 #[tokio::test]
 async fn a_lease_is_granted_by_the_replica_that_is_asked_or_by_nobody() {
     let world = World::new();
@@ -311,7 +310,7 @@ async fn a_lease_is_granted_by_the_replica_that_is_asked_or_by_nobody() {
     assert!(world.agent.grant_lease(DATABASE, Some(ME), epoch(2), LATER));
 }
 
-/// The ring asks on a thread that others wait for.
+/// The ring's thread must never block.
 #[tokio::test]
 async fn a_promise_that_is_being_written_is_not_waited_for() {
     let world = World::new();
@@ -321,7 +320,7 @@ async fn a_promise_that_is_being_written_is_not_waited_for() {
     disk.reached().await;
     assert!(!world.agent.grant_lease(DATABASE, Some(ME), epoch(2), LATER), "it has begun");
     assert!(!fence.is_finished(), "it is not on disk");
-    // A newer one need not wait for it, and leaves it nothing to say.
+    // A newer promise overtakes it without waiting.
     world.order(4, What::Fence).await.unwrap().unwrap();
     disk.release();
     let late = fence.await.unwrap();
@@ -361,15 +360,15 @@ async fn nobody_confirms_by_the_record_of_the_election() {
     assert!(!world.agent.confirm(DATABASE, epoch(2)).await);
 }
 
-/// The end of an instance shows what waits for the quorum, which may be on no other node, and its tunnels ship it.
+/// Stopping an instance exposes commits that still wait for their quorum.
 #[tokio::test]
 async fn a_daemon_that_ends_lets_nothing_out_and_ships_the_log() {
     let world = World::leading();
-    let keeper = tokio::spawn(world.agent.clone().keep_replica(world.replica.clone()));
+    let reconciler = tokio::spawn(world.agent.clone().keep_replica(world.replica.clone()));
     fixture::pass_on().await;
     world.deeds.take();
     world.agent.0.stop.cancel();
-    keeper.await.unwrap();
+    reconciler.await.unwrap();
     assert_eq!(world.deeds.take(), ["drop lease", "hold", "stop", "cut"]);
     assert!(world.order(2, What::Open).await.unwrap().is_err(), "no late order opens it again");
 }

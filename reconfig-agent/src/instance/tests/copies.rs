@@ -1,4 +1,4 @@
-//! Making copies, and where their logs end.
+//! Bootstrap, base backups, positions and promotion.
 
 use super::fixture::*;
 use crate::instance::{InstanceError, Paths, SOCKET_NAME, StopMode};
@@ -99,7 +99,7 @@ async fn a_copy_streams_and_ends_where_the_primary_does() {
     assert_eq!(progress.timeline, Timeline(1));
 }
 
-/// The stream is cut anywhere, inside records too: what the standby says is where its promotion goes on.
+/// Wherever the stream is cut, the reported position is where a promotion continues.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_ends_inside_a_record_ends_before_it() {
     let world = World::new();
@@ -226,7 +226,7 @@ async fn a_promoted_standby_commits_with_the_other() {
     let rows = first.promote().await.unwrap().rows;
     assert_eq!(rows, vec![(EPOCH, Timeline(1)), (epoch, Timeline(2))]);
 
-    // Where ids are handed out anew is written down once, with the first row of the timeline.
+    // The horizon is stored once, in the timeline's first row.
     let admin = connect(&first, "postgres").await;
     let horizons = "SELECT string_agg(concat(primary_epoch, ':', horizon), ',' ORDER BY primary_epoch) FROM quorate.reigns";
     let told = value(&admin, horizons).await;
@@ -258,7 +258,7 @@ async fn a_promoted_standby_commits_with_the_other() {
 
 /// The tunnel keeps a walreceiver waiting while there is no primary: neither a position nor a promotion waits too.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_that_is_held_is_in_nobodys_way() {
+async fn a_held_stream_delays_neither_position_nor_promotion() {
     let world = World::new();
     let primary = world.primary(1).await;
     let (standby, relay) = world.standby(2, &primary).await;
@@ -274,7 +274,7 @@ async fn a_stream_that_is_held_is_in_nobodys_way() {
     assert_eq!(promoted.lsn, end.lsn);
 }
 
-/// The history is in files, and no record bears it: the replica says that it left its timeline.
+/// The new timeline is in a history file but in no record, and must still be reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_promotion_that_was_begun_is_not_forgotten() {
     let world = World::new();

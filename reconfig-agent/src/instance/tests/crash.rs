@@ -15,7 +15,7 @@ async fn a_killed_primary_is_noticed_and_starts_as_a_standby() {
     let primary = world.primary(1).await;
     let app = connect(&primary, "app").await;
     app.batch_execute("CREATE TABLE t AS SELECT generate_series(1, 10000) n").await.unwrap();
-    // Backends that do not look up soon: they outlive the postmaster.
+    // A busy backend outlives the postmaster.
     let busy = connect(&primary, "app").await;
     let work = tokio::spawn(async move {
         busy.batch_execute("SELECT count(*) FROM generate_series(1, 2000000000)").await
@@ -85,7 +85,7 @@ async fn an_orphaned_postmaster_is_replaced() {
     }
 }
 
-/// A number in a stale lock file that belongs to some other process by now is not believed.
+/// The pid in a stale lock file may belong to another process by now.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_lock_file_with_a_live_number_is_no_obstacle() {
     let world = World::new();
@@ -104,7 +104,7 @@ async fn a_stale_lock_file_with_a_live_number_is_no_obstacle() {
     started.unwrap();
 }
 
-/// What a power cut leaves of a file that was not flushed. On all machines at once it was a lost quorum.
+/// A power cut leaves such files, possibly on all nodes at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_file_without_a_number_is_no_obstacle() {
     let world = World::new();

@@ -31,7 +31,7 @@ pub struct World {
 }
 
 impl World {
-    /// A world whose disks do as they are told: see [`super::shim`].
+    /// With disk fault injection: see [`super::shim`].
     pub fn with_disks() -> World {
         let mut world = World::new();
         let bin = super::shim::programs(world.path(), &world.pg);
@@ -75,7 +75,7 @@ impl World {
         instance
     }
 
-    /// A primary that commits alone waits for nobody who exists: writes of tests are local.
+    /// A primary without standbys; test sessions commit locally.
     pub async fn primary(&self, id: u64) -> Instance {
         let primary = self.instance(id);
         primary.bootstrap(&wanted(SENTINEL_SYNC_NAMES)).await.unwrap();

@@ -1,5 +1,4 @@
-//! What PostgreSQL does to who runs it (DESIGN §6), as far as no other file here shows it. Each says what would be without
-//! the handling.
+//! PostgreSQL pitfalls that no other test covers (docs/internals/testing.md).
 
 use super::fixture::*;
 use crate::instance::{InstanceError, Limits, Process};
@@ -21,8 +20,8 @@ async fn waiting_session(instance: &crate::instance::Instance) -> tokio_postgres
     client
 }
 
-/// One crashed backend makes a postmaster recover and take connections again: everybody would see commits that nobody
-/// acknowledged. So it does not recover by itself, comes back as a standby, and passes no barrier without its quorum.
+/// An automatic restart after a backend crash would expose unacknowledged commits. The instance must come
+/// back as a standby instead, and pass no barrier without a quorum.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_was_not_acknowledged_is_not_shown_by_a_restart() {
     let world = World::new();
@@ -75,7 +74,7 @@ async fn a_standby_that_lost_its_stream_is_back_at_once() {
     }
 }
 
-/// The slot of a replica that does not come back holds the log for it. Without a limit it fills the disk.
+/// The slot of a replica that does not come back holds the WAL for it. Without a limit it fills the disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_slot_does_not_fill_the_disk() {
     let mut world = World::new();
@@ -129,8 +128,7 @@ async fn a_copy_takes_no_configuration_and_no_archive_over() {
     assert!(!asked.exists(), "the archive was asked");
 }
 
-/// What survives a promotion and what does not: users are told (README.md), and a prepared transaction needs the same
-/// room at every copy, or the standby does not even start.
+/// Prepared transactions also need the same `max_prepared_transactions` on every replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn prepared_transactions_survive_a_promotion_and_unlogged_rows_do_not() {
     let world = World::new();
@@ -157,7 +155,7 @@ async fn prepared_transactions_survive_a_promotion_and_unlogged_rows_do_not() {
     assert!(next > 1, "a sequence skips and never goes back: {next}");
 }
 
-/// Whoever can make a function can bear the name of one of the server's.
+/// A user-defined function can shadow a built-in one.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_daemons_statements_mean_the_servers_own_functions() {
     let world = World::new();

@@ -18,7 +18,7 @@ async fn a_barrier_that_nobody_acknowledges_fails_and_leaves_nothing() {
     eventually("the waiting backend is gone", || async { value(&admin, waiting).await == "0" }).await;
 }
 
-/// What a barrier says whose backend is signalled by that function while it waits for its quorum.
+/// The result of a barrier whose backend `function` signals during the quorum wait.
 async fn barrier_signalled_by(function: &str) -> Result<quorate_model::Lsn, InstanceError> {
     let world = World::new();
     let primary = world.primary(1).await;
@@ -41,7 +41,7 @@ async fn a_barrier_whose_wait_was_cancelled_is_in_doubt() {
     assert!(matches!(outcome, Err(InstanceError::Doubt { .. })), "{outcome:?}");
 }
 
-/// A backend that is terminated in that wait has committed too, and can tell nobody.
+/// A backend terminated during the wait has committed locally but cannot reply.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_barrier_whose_backend_was_terminated_is_no_success() {
     let outcome = barrier_signalled_by("pg_terminate_backend").await;
@@ -105,8 +105,7 @@ async fn of_very_many_reigns_the_latest_are_kept() {
     assert_eq!(rows.first().unwrap().0, Epoch::new(0, 2000 - (MAX_REIGNS as u64 - 2), 0));
 }
 
-/// A slot that is not there when a standby has become primary makes the others wait for it; one that holds the log on a
-/// standby, where nobody uses it, fills the disk.
+/// A missing slot delays standbys after a promotion. A slot that reserves WAL on a standby fills its disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn slots_are_there_before_a_promotion_and_hold_nothing() {
     let world = World::new();

@@ -1,4 +1,4 @@
-//! The reader of the log against the log of a real server.
+//! The reader of the WAL against the WAL of a real server.
 
 use super::fixture::*;
 use crate::instance::position::segments;

@@ -1,4 +1,4 @@
-//! A copy whose log left the history becomes a copy of the primary again, or is never used again.
+//! A copy whose WAL left the history becomes a copy of the primary again, or is never used again.
 
 use super::fixture::*;
 use crate::instance::{Instance, InstanceError, Process, StopMode};
@@ -64,14 +64,14 @@ impl Parted {
         Parted { world, former, primary, lineage }
     }
 
-    /// Where the former primary's log ends, found as it is in life: started as a standby.
+    /// The former primary's position after a restart as a standby.
     async fn floor(&self) -> Position {
         stop(&self.former).await;
         self.former.start().await.unwrap();
         self.former.position().await.unwrap()
     }
 
-    /// Runs the rewind to its end and checks that both are one.
+    /// Rewinds and checks that both instances have the same data.
     async fn rewind(&self) {
         let relay = Relay::open(&self.former, &self.primary);
         timed("rewind", self.former.rewind(&self.former.paths().tunnel)).await.unwrap();
@@ -93,14 +93,13 @@ impl Parted {
     }
 }
 
-/// The epoch row of a later reign, without the quorum that nobody is here.
+/// Writes a later term's epoch row, without a quorum.
 async fn advance(primary: &Instance, reign: u64) {
     let admin = connect(primary, "postgres").await;
     admin.batch_execute(&format!("UPDATE quorate.epoch SET primary_epoch = {reign}")).await.unwrap();
 }
 
-/// Without the rewind the copy is divergent for ever. Without the configuration made anew it would run with the
-/// primary's: with its slot, its tunnel, and what somebody set there.
+/// The configuration must be regenerated too, because pg_rewind copies the primary's.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_divergent_copy_is_rewound_and_follows() {
     let parted = Parted::new().await;
@@ -138,13 +137,13 @@ fn checkpointer_of(instance: &Instance) -> i32 {
 }
 
 /// pg_rewind takes the source's timeline from its control file. Right after a promotion that is the old one, and it
-/// finds nothing to do: without the check the copy would start with its divergent log.
+/// finds nothing to do: without the check the copy would start with its divergent WAL.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_source_writes_a_checkpoint_first() {
     let (world, former, primary) = Parted::apart().await;
     stop(&former).await;
     let relay = Relay::open(&former, &primary);
-    // PostgreSQL writes a checkpoint of its own accord, some time: not before the first try.
+    // Keeps PostgreSQL's own checkpoint from happening before the first attempt.
     let checkpointer = Pid::from_raw(checkpointer_of(&primary)).unwrap();
     kill_process(checkpointer, Signal::STOP).unwrap();
     let fork = primary.promote().await.unwrap().lsn;
@@ -173,9 +172,8 @@ async fn an_unclean_target_is_recovered_first() {
     assert!(signal.exists());
 }
 
-/// The new primary of a switchover is lost before it has written a checkpoint, and is started as a standby, as every
-/// instance is. pg_rewind took it for one that is still on the former timeline, and found no record where it looked: "could
-/// not find previous WAL record". The whole copy was made anew.
+/// A new primary fails before its first checkpoint and restarts as a standby. Without single-user recovery,
+/// pg_rewind assumes the old timeline and fails with "could not find previous WAL record".
 #[tokio::test(flavor = "multi_thread")]
 async fn who_was_lost_soon_after_its_promotion_is_rewound() {
     let world = World::new();
@@ -197,7 +195,7 @@ async fn who_was_lost_soon_after_its_promotion_is_rewound() {
     lost.ensure_slots(&world.slots()).await.unwrap();
     let to_lost = Relay::open(&next, &lost);
     let app = connect(&lost, "app").await;
-    // Far enough for the log of the former timeline to end segments before.
+    // Far enough for the WAL of the former timeline to end segments before.
     let write = "INSERT INTO t SELECT generate_series(1, 100000)";
     app.batch_execute(write).await.unwrap();
     caught_up(&next, &lost).await;
@@ -218,7 +216,7 @@ async fn who_was_lost_soon_after_its_promotion_is_rewound() {
     assert_eq!(value(&app, "SELECT to_regclass('lost') IS NULL").await, "t");
 }
 
-/// A directory that is half one log and half another may even start. Without the mark it would.
+/// A half-rewound directory might start if there were no marker.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_rewind_is_the_end_of_a_copy() {
     let parted = Parted::new().await;
@@ -235,7 +233,7 @@ async fn an_interrupted_rewind_is_the_end_of_a_copy() {
     let _whole = Relay::open(&parted.former, &parted.primary);
     // Neither this daemon nor the next starts it or tries once more.
     for handle in [parted.former.clone(), parted.world.instance(1)] {
-        // Tried, such a start may wait for ever for a log that makes the directory consistent.
+        // Tried, such a start may wait for ever for a WAL that makes the directory consistent.
         let started = tokio::time::timeout(WAIT, handle.start()).await.expect("refused at once");
         assert!(matches!(started, Err(InstanceError::Distrusted(_))), "{started:?}");
         let again = handle.rewind(&tunnel).await;
@@ -245,7 +243,7 @@ async fn an_interrupted_rewind_is_the_end_of_a_copy() {
     assert!(!parted.former.paths().rewinding.exists());
 }
 
-/// Two standbys were promoted from one log and both chose timeline 2. Their logs differ, and pg_rewind calls them one:
+/// Two standbys were promoted from one WAL and both chose timeline 2. Their logs differ, and pg_rewind calls them one:
 /// without the history, the second would stream garbage.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_timeline_twice_is_no_prefix_and_not_rewound() {
@@ -272,7 +270,7 @@ async fn the_same_timeline_twice_is_no_prefix_and_not_rewound() {
     assert_eq!(relate(&lineage, &end), Relation::Divergent);
     assert_eq!(fork(&lineage, &end), None, "flattened without a try");
 
-    // That is why: tried, it does nothing, and the copy would go on as it is.
+    // pg_rewind would do nothing and leave the replica divergent.
     first.prepare_source().await.unwrap();
     let _relay = Relay::open(&second, &first);
     let tried = second.rewind(&second.paths().tunnel).await;
@@ -281,8 +279,7 @@ async fn the_same_timeline_twice_is_no_prefix_and_not_rewound() {
     assert!(matches!(started, Err(InstanceError::Distrusted(_))), "{started:?}");
 }
 
-/// The role reads files for pg_rewind. Without the limits, whoever came by the tunnel's one SQL connection could read and
-/// write everything.
+/// The tunnel's SQL connection uses this role, so it must allow only what pg_rewind needs.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_role_of_rewinds_can_do_nothing_else() {
     let world = World::new();

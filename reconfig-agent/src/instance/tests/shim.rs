@@ -1,5 +1,5 @@
-//! Disks that do as they are told: a library that is loaded into PostgreSQL before the C library and fails or delays
-//! its flushes and writes while a file of a certain name stands in the replica's directory.
+//! Disk fault injection: a preloaded library fails or delays PostgreSQL's writes and flushes while a trigger
+//! file exists in the replica's directory.
 
 use crate::instance::{Instance, Postgres};
 use std::os::unix::fs::PermissionsExt;
@@ -75,7 +75,7 @@ pub fn programs(directory: &Path, real: &Postgres) -> PathBuf {
     bin
 }
 
-/// What a disk does while this value lives.
+/// A disk fault that lasts until it is dropped.
 pub struct Disk(PathBuf);
 
 impl Disk {

@@ -14,7 +14,7 @@ async fn stop_in_order(instance: &Instance) {
 }
 
 /// The kernel may have dropped what could not be flushed, and the next flush reports success: a standby that was started
-/// again would acknowledge log that is not on its disk. So it is marked as lost, for this daemon and the next.
+/// again would acknowledge WAL that is not on its disk. So it is marked as lost, for this daemon and the next.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_whose_flush_fails_is_never_started_again() {
     let world = World::with_disks();
@@ -22,7 +22,7 @@ async fn a_standby_whose_flush_fails_is_never_started_again() {
     let app = connect(&primary, "app").await;
     app.batch_execute("CREATE TABLE t (n int)").await.unwrap();
     let (standby, _relay) = world.standby(2, &primary).await;
-    // Into the middle of a segment: one that cannot even be begun ends the walreceiver alone, and nothing was promised of it.
+    // Moves into a segment first: a failure to create one ends only the walreceiver.
     write(&app).await;
     caught_up(&standby, &primary).await;
     let disk = Disk::fails(&standby);
@@ -56,7 +56,7 @@ async fn a_flush_that_fails_in_an_ordered_stop_counts_as_well() {
     assert!(primary.distrust().is_some());
 }
 
-/// The mark goes to the disk that has just failed. It could not be written, and the copy was started again.
+/// The marker goes to the disk that has just failed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_flush_is_remembered_where_its_mark_cannot_be_written() {
     let world = World::with_disks();
@@ -74,9 +74,9 @@ async fn a_failed_flush_is_remembered_where_its_mark_cannot_be_written() {
     eventually("the mark is written", || async { world.instance(1).distrust().is_some() }).await;
 }
 
-/// A disk that does not say whether there is a mark is no proof that there is none.
+/// A read error does not prove that the marker is absent.
 #[test]
-fn a_mark_that_cannot_be_looked_for_is_one() {
+fn an_unreadable_marker_counts_as_present() {
     let world = World::new();
     let instance = world.instance(1);
     let mark = &instance.paths().distrusted;
@@ -86,8 +86,8 @@ fn a_mark_that_cannot_be_looked_for_is_one() {
     assert!(!mark.exists() && instance.distrust().is_some());
 }
 
-/// What was flushed before a disk filled up is there. A copy that was thrown away for it, on every node that shares the
-/// disk, would be thrown away for nothing: it waits for room, says nothing that it does not have, and goes on.
+/// Flushed data survives a full disk, so the replica is kept. It reports only the WAL that it has, and
+/// resumes when there is space.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_is_waited_out() {
     let world = World::with_disks();
@@ -114,7 +114,7 @@ async fn a_full_disk_is_waited_out() {
     caught_up(&standby, &primary).await;
 }
 
-/// Queries are answered while the disk hangs, and every commit waits for ever. Without the probe of the log nobody would
+/// Queries are answered while the disk hangs, and every commit waits for ever. Without the probe of the WAL nobody would
 /// notice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_whose_log_does_not_get_to_the_disk_is_hung() {

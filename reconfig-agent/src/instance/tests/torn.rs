@@ -1,4 +1,4 @@
-//! A log that ends inside a record which goes on in the next segment, and a primary that goes on from before that record.
+//! A standby's WAL ends inside a record, and the new timeline forks before that record.
 
 use super::fixture::*;
 use crate::instance::position::segments;
@@ -13,9 +13,8 @@ const SEGMENT_BYTES: u64 = SEGMENT_MIB << 20;
 /// What a walsender sends at once (`MAX_SEND_SIZE`).
 const SENT_BYTES: u64 = 128 << 10;
 
-/// Two standbys, the second in the place of whoever follows the first once that is primary. The log of both goes on for so
-/// many bytes behind the page in which its last record begins, or to the end of the segment, and the record is longer than
-/// that. The former primary is gone.
+/// Returns a promoted standby, a second standby and their fork point. Both had a partial last record,
+/// reaching `behind` bytes past its first page or to the end of the segment.
 async fn torn(world: &World, behind: u64) -> (Instance, Instance, Lsn) {
     let primary = world.primary(1).await;
     let (candidate, to_candidate) = world.standby(2, &primary).await;
@@ -57,8 +56,7 @@ async fn torn(world: &World, behind: u64) -> (Instance, Instance, Lsn) {
     (candidate, follower, end)
 }
 
-/// It asks for the log from the segment in which its record goes on, and the new primary is not there yet. It would never
-/// be: what writes waits for this standby.
+/// The standby requests a segment that the new primary never reaches, because commits wait for this standby.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_whose_log_ends_inside_a_record_follows_who_goes_on_before_it() {
     let world = World::new();
@@ -86,8 +84,7 @@ async fn a_standby_whose_log_ends_inside_a_record_follows_who_goes_on_before_it(
     assert_eq!(value(&app, "SELECT sum(n) FROM t").await, "1");
 }
 
-/// In the same segment PostgreSQL asks from before the fork, finds that its record does not go on, and reads it anew: what it
-/// acknowledges it has, and it is found.
+/// Within one segment PostgreSQL streams from before the fork and rereads the record, so no repair is needed.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_standby_acknowledged_in_the_place_of_a_torn_record_is_found() {
     let world = World::new();
@@ -103,8 +100,8 @@ async fn what_a_standby_acknowledged_in_the_place_of_a_torn_record_is_found() {
     assert_eq!((position.epoch, position.timeline), (epoch, Timeline(2)));
 }
 
-/// Why it may not be waited for that the new primary comes there: the standby streams from behind a hole, flushes that, and
-/// ends when its record does not go on.
+/// Waiting for the primary to reach the segment is unsafe: the standby flushes WAL after a gap and then
+/// exits.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_torn_standby_that_streams_ends_before_a_hole() {
     let world = World::new();

@@ -1,7 +1,7 @@
-//! The row of `quorate.epoch`, as SQL would see it, from the table's pages and the log records that change them.
+//! The row of `quorate.epoch`, as SQL would see it, from the table's pages and the WAL records that change them.
 //!
 //! The epoch never decreases, so the visible row is the highest version whose transaction committed. Commits matter:
-//! a replica that counted an uncommitted row would outrank one with a longer log that answers by SQL.
+//! a replica that counted an uncommitted row would outrank one with a longer WAL that answers by SQL.
 //!
 //! The table is recognised by the shape of its rows, which needs no catalog and survives `VACUUM FULL`. Formats:
 //! `bufpage.h`, `htup_details.h`, `heapam_xlog.h` and `clog.c`, the same from 15 to 18.
@@ -66,7 +66,7 @@ struct HeapPage {
 }
 
 impl HeapPage {
-    /// `None` if the page holds no epoch row. A torn page is no error: the log has an image that replaces it.
+    /// `None` if the page holds no epoch row. A torn page is no error: the WAL has an image that replaces it.
     fn parse(page: &[u8]) -> Option<HeapPage> {
         const PAGE_HEADER_BYTES: usize = 24;
         const POINTER_IN_USE: u32 = 1;

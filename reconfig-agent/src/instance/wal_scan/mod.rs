@@ -52,7 +52,7 @@ impl WalScan {
     /// Reads on to the last whole record. After an error the scan must be discarded.
     pub fn advance(&mut self) -> Result<LogEnd, InstanceError> {
         let is_torn = self.reader.read_to_end(|record, end| {
-            // Ids in the log have 32 bits and wrap around.
+            // Ids in the WAL have 32 bits and wrap around.
             let ahead = record.xid.wrapping_sub(self.next_xid as u32) as i32;
             if record.xid != 0 && ahead >= 0 {
                 self.next_xid += i64::from(ahead) + 1;

@@ -40,7 +40,7 @@ enum Assembly {
         start: Lsn,
         end: Lsn,
     },
-    /// The log ends on the page at this address.
+    /// The WAL ends on the page at this address.
     Broken(Lsn),
 }
 

@@ -1,4 +1,4 @@
-//! Decodes one log record (`src/include/access/xlogrecord.h`, the same from 15 to 18). Pure.
+//! Decodes one WAL record (`src/include/access/xlogrecord.h`, the same from 15 to 18). Pure.
 //!
 //! ```text
 //! header (24) | block headers | main data header | for each block: page image, data | main data
