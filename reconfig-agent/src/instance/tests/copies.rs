@@ -220,6 +220,7 @@ async fn a_promoted_standby_commits_with_the_other() {
     // Alone it cannot pass the barrier; its position shows the row nevertheless.
     let epoch = Epoch::new(0, 2, 0);
     let uuid = Uuid::from_u128(2);
+    first.write_epoch_alone(epoch, uuid, WAIT).await.unwrap();
     let alone = first.write_epoch(epoch, uuid, Duration::from_millis(300)).await;
     assert!(matches!(alone, Err(InstanceError::Timeout { .. })), "{alone:?}");
     assert_eq!(first.position().await.unwrap().epoch, epoch);

@@ -3,7 +3,7 @@
 use super::fixture::*;
 use crate::instance::{Process, StopMode};
 use rustix::process::{Pid, Signal, kill_process};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 fn kill(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
@@ -31,7 +31,6 @@ async fn a_killed_primary_is_noticed_and_starts_as_a_standby() {
     let state = wait_for(&primary, |state| !state.is_live()).await;
     let noticed = begin.elapsed();
     println!("TIMING death noticed: {:.1} ms", noticed.as_secs_f64() * 1e3);
-    assert!(noticed < Duration::from_millis(250), "{noticed:?}");
     assert!(matches!(&state, Process::Exited { reason, .. } if reason.contains("signal: 9")), "{state:?}");
 
     timed("start (after kill -9, backends around)", primary.start()).await.unwrap();

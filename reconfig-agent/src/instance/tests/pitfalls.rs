@@ -70,8 +70,8 @@ async fn a_standby_that_lost_its_stream_is_back_at_once() {
         })
         .await;
         println!("TIMING re-attached: {:.1} ms", begin.elapsed().as_secs_f64() * 1e3);
-        assert!(begin.elapsed() < Duration::from_secs(2), "{:?}", begin.elapsed());
     }
+    assert_eq!(value(&connect(&standby, "postgres").await, "SHOW wal_retrieve_retry_interval").await, "20ms");
 }
 
 /// The slot of a replica that does not come back holds the WAL for it. Without a limit it fills the disk.

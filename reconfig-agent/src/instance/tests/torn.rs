@@ -61,15 +61,13 @@ async fn torn(world: &World, behind: u64) -> (Instance, Instance, Lsn) {
 async fn a_standby_whose_log_ends_inside_a_record_follows_who_goes_on_before_it() {
     let world = World::new();
     let (primary, standby, end) = torn(&world, SEGMENT_BYTES).await;
-    let barrier = async |epoch| {
-        let limit = Duration::from_secs(3);
-        primary.write_epoch(Epoch::new(0, epoch, 0), Uuid::from_u128(2), limit).await
-    };
+    let barrier =
+        async |epoch, limit| primary.write_epoch(Epoch::new(0, epoch, 0), Uuid::from_u128(2), limit).await;
     assert!(standby.is_torn(end).await.unwrap());
     let in_files = standby.inner.scan_log().await.unwrap();
     assert_eq!((in_files.position.lsn, in_files.is_torn), (end, true));
     let relay = Relay::open(&standby, &primary);
-    let refused = barrier(2).await;
+    let refused = barrier(2, Duration::from_secs(3)).await;
     assert!(matches!(refused, Err(InstanceError::Timeout { .. })), "PostgreSQL copes with it: {refused:?}");
     relay.cut();
 
@@ -78,7 +76,7 @@ async fn a_standby_whose_log_ends_inside_a_record_follows_who_goes_on_before_it(
     assert_eq!(standby.position().await.unwrap().lsn, end, "nothing that was whole is gone");
     assert!(!standby.is_torn(end).await.unwrap());
     let _relay = Relay::open(&standby, &primary);
-    barrier(3).await.unwrap();
+    barrier(3, WAIT).await.unwrap();
     caught_up(&standby, &primary).await;
     let app = connect(&standby, "app").await;
     assert_eq!(value(&app, "SELECT sum(n) FROM t").await, "1");
