@@ -31,7 +31,6 @@ impl Instance {
         }
         process::stop(&self.inner, super::StopMode::Immediate, Duration::ZERO).await?;
         let disk = self.inner.wipe().await?;
-        *self.inner.storage_failure.lock() = None;
         self.inner.seed.send_replace(SeedProgress::default());
         let user = self.inner.user.clone();
         let from = tunnel_dir.to_owned();

@@ -102,6 +102,7 @@ impl Inner {
             files::remove_durably(&inner.paths.complete)?;
             files::remove(&inner.paths.promoting)?;
             files::remove_tree(&inner.paths.data)?;
+            *inner.storage_failure.lock() = None;
             inner.paths.forget_faults()?;
             inner.paths.prepare(&inner.user)?;
             FileSystem::open(&inner.paths.data)

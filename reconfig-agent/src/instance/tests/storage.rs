@@ -143,3 +143,14 @@ async fn a_primary_whose_log_does_not_get_to_the_disk_is_hung() {
     commit.await.unwrap();
     wait_for(&primary, |s| *s == Process::Running { pid }).await;
 }
+
+#[tokio::test]
+async fn wiping_the_data_clears_its_storage_failure() {
+    let world = World::new();
+    let instance = world.instance(1);
+    instance.paths().prepare(&world.user).unwrap();
+    instance.inner.storage_failed("could not fsync".to_owned()).await;
+    assert!(instance.distrust().is_some());
+    instance.inner.wipe().await.unwrap();
+    assert_eq!(instance.distrust(), None);
+}
