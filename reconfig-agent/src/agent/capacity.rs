@@ -102,8 +102,12 @@ impl Agent {
 
     /// Lowers the values of a just-promoted instance, if that is the purpose of this switchover. The caller
     /// holds `changing` and has admitted no session or standby yet.
-    pub(super) async fn lower_capacity(&self, replica: &Replica) -> Result<(), InstanceError> {
-        let goal = replica.state().capacity.after_promotion.take();
+    pub(super) async fn lower_capacity(
+        &self,
+        replica: &Replica,
+        was_primary: bool,
+    ) -> Result<(), InstanceError> {
+        let goal = replica.state().capacity.take_goal(was_primary);
         let (Some(goal), Some(instance)) = (goal, replica.instance.real()) else { return Ok(()) };
         let before = instance.capacity();
         if before == goal.values || !before.covers(goal.values) || self.map().capacity_goal() != Some(goal) {

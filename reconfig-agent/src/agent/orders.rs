@@ -155,7 +155,7 @@ impl Agent {
             replica.instance.write_epoch_alone(epoch, uuid, ROW_DEADLINE)
         );
         slots.and(row).map_err(failed)?;
-        self.lower_capacity(replica).await.map_err(failed)?;
+        self.lower_capacity(replica, was_primary).await.map_err(failed)?;
         let since = {
             let mut state = replica.state();
             let since = state.lead(replica.id, epoch, was_primary)?;

@@ -9,7 +9,7 @@ use crate::decide::Failure;
 use crate::instance::{Bootstrap, InstanceError, Process, StopMode};
 use crate::tunnel::Route;
 use quorate_clock::{boot_now, nanos};
-use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState};
+use quorate_model::{Database, DatabaseId, InstanceRole, PartitionMap, Phase, ReplicaId, RunState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -265,6 +265,10 @@ impl Agent {
         let _changing = replica.changing.lock().await;
         // A promotion that lowers settings has restarted the instance while it held the lock.
         if replica.instance.process().borrow().is_live() {
+            // If that restart timed out after an exit was recorded, nothing would ever demote this primary.
+            if replica.state().role == InstanceRole::Unknown {
+                replica.instance.stop(StopMode::Immediate, STOP_DEADLINE).await?;
+            }
             return Ok(Next::Look);
         }
         {

@@ -53,6 +53,14 @@ pub struct CapacityChange {
     pub after_promotion: Option<CapacityGoal>,
 }
 
+impl CapacityChange {
+    /// The goal to restart with after a promote order. An instance that was already a primary may have
+    /// sessions, and a restart would expose their unacknowledged commits.
+    pub fn take_goal(&mut self, was_primary: bool) -> Option<CapacityGoal> {
+        self.after_promotion.take().filter(|_| !was_primary)
+    }
+}
+
 impl State {
     /// The last known end of its WAL; for a divergent replica, the position that was found divergent.
     pub fn position(&self) -> Option<Position> {

@@ -372,3 +372,20 @@ async fn a_daemon_that_ends_lets_nothing_out_and_ships_the_log() {
     assert_eq!(world.deeds.take(), ["drop lease", "hold", "stop", "cut"]);
     assert!(world.order(2, What::Open).await.unwrap().is_err(), "no late order opens it again");
 }
+
+/// A promotion restarts the instance twice: the first start exits, and the second outlasts its deadline.
+#[tokio::test]
+async fn a_postmaster_left_by_a_failed_restart_comes_back_as_a_standby() {
+    let world = World::new();
+    world.is_primary();
+    let promotion = world.replica.changing.lock().await;
+    world.instance.set(Process::Exited { reason: "bad settings".to_owned(), at: Instant::now() });
+    let reconciler = world.look(None);
+    fixture::pass_on().await;
+    world.instance.set(Process::Running { pid: 2 });
+    drop(promotion);
+    reconciler.await.unwrap().unwrap();
+    assert_eq!(world.instance.stops(), 1);
+    world.look(None).await.unwrap().unwrap();
+    assert_eq!(world.replica.state().role, InstanceRole::Standby);
+}
