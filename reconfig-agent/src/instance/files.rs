@@ -90,11 +90,6 @@ fn absent_is_fine(result: std::io::Result<()>) -> std::io::Result<()> {
     }
 }
 
-/// Flushes the file system that holds `path`. This can miss earlier write errors: see [`FileSystem`].
-pub fn sync_file_system(path: &Path) -> Result<(), InstanceError> {
-    FileSystem::open(path)?.sync()
-}
-
 /// A file system, opened before writing to it. Linux reports to a descriptor every write error since it was
 /// opened. An earlier error goes only to the next caller of `syncfs`, which may be another instance.
 #[derive(Debug)]
