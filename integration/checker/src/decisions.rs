@@ -1,7 +1,7 @@
-//! The decisions that a model uses: those of the daemon, or a mutant's with one of them replaced.
+//! The decision function of the writes model: the daemon's, or a mutant of it.
 //!
-//! A mutant wraps the daemon's own code: it gives it a falsified view, or changes what it said. The code under test has
-//! no switch for it.
+//! A mutant wraps the daemon's code and falsifies its input or output. The code under test has no switch for
+//! it.
 
 use quorate_model::{
     Change, Database, Epoch, InstanceRole, Phase, Position, ReplicaId, ReplicaState, RunState,
@@ -15,41 +15,38 @@ pub struct Decisions {
     pub quirk: Quirk,
 }
 
-/// What a mutant's replicas, or its map, do otherwise.
+/// A mutation of the modelled replicas or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Quirk {
     None,
-    /// A node that is started again takes up the route that a local file names.
+    /// A restarted node reopens the route stored in a local file.
     Reopens,
-    /// A replica whose log left the history goes back to its last checkpoint and on from there, as if it had never
-    /// held more.
+    /// A divergent replica discards its WAL back to the last checkpoint, without being marked incomplete.
     Rewinds,
-    /// A primary lets an order or a map of an older record of its reign settle who counts.
+    /// A primary accepts membership from an older record of its term.
     Rearranges,
-    /// A fence that arrives late closes the tunnels that its own reign has opened since.
+    /// A late fence closes tunnels that were opened in its own term.
     FencesAgain,
-    /// A coordinator that finds a quorum lost gives up what is missing, without being told to.
+    /// The coordinator forces a recovery without an operator's order.
     SpeaksForOperators,
-    /// The map takes a step of an operation from a coordinator whose attempt another one has taken over.
+    /// The map accepts an operation's step from a replaced coordinator.
     ObeysReplaced,
-    /// A copy that its keeper makes and attaches promises nothing.
+    /// A replica that the reconciler builds and attaches makes no promise.
     PromisesByOrder,
-    /// A primary counts voters by whatever record its node has.
+    /// A primary counts voters by its node's record, however stale.
     CountsByAnyRecord,
-    /// A primary keeps its lease when a voter is taken out on whose word it rests.
+    /// A primary keeps its lease after the voter that granted it is removed.
     KeepsLeases,
-    /// A daemon that ends lets results out while its instance ends.
+    /// The gate stays open during a graceful stop of the instance.
     EndsWithOpenGate,
-    /// Nodes whose copy of the map is empty vote, and make one leader that is behind: what it lacks is gone.
+    /// Nodes that lost their copy of the map vote and elect a stale leader, which loses committed changes.
     ForgetsChanges,
 }
 
-/// What the daemon does.
 pub const DAEMON: Decisions =
     Decisions { name: "the daemon's decisions", next: decide::next, quirk: Quirk::None };
 
-/// The mutants of writes and reconfiguration (DESIGN §5), three faults that this model found, two of operations, and
-/// six that others found in the daemon.
+/// Each mutant must violate an invariant.
 pub const MUTANTS: [Decisions; 19] = [
     Decisions { name: "accept F={S1}", next: accept_one_secondary, ..DAEMON },
     Decisions { name: "sync names before Joint", next: names_before_joint, ..DAEMON },
@@ -72,7 +69,7 @@ pub const MUTANTS: [Decisions; 19] = [
     Decisions { name: "recover by force from an incomplete copy as it is", next: recover_as_it_is, ..DAEMON },
 ];
 
-/// Believes that the old primary answered too, with an empty log, as soon as one secondary did.
+/// Invents a fence reply with an empty WAL from the old primary as soon as one secondary has replied.
 fn accept_one_secondary(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let mut progress = progress.clone();
     if progress.fences.values().any(|f| f.position.is_some()) {
@@ -88,7 +85,7 @@ fn accept_one_secondary(view: &View<'_>, database: &Database, progress: &Progres
     decide::next(view, database, &progress)
 }
 
-/// Gives the barrier of the new voters, and with it their names, before the change is recorded.
+/// Orders the barrier, which sets the new sync names, before the change of voters is recorded.
 fn names_before_joint(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let mut acts = decide::next(view, database, progress);
     let joins = acts.iter().find_map(|act| match act {
@@ -110,7 +107,7 @@ fn names_before_joint(view: &View<'_>, database: &Database, progress: &Progress)
     acts
 }
 
-/// Records a change of voters as done at once; the barrier is ordered no more.
+/// Records a change of voters as complete without a barrier.
 fn stable_before_barrier(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     if database.phase != Phase::Joint {
         return decide::next(view, database, progress);
@@ -130,7 +127,7 @@ fn passed(database: &Database, progress: &Progress) -> Progress {
     Progress { barrier: Some((database.epoch, quorate_model::Lsn(0))), ..progress.clone() }
 }
 
-/// Compares the ends of logs without asking in which epoch they were written.
+/// Compares positions without their epochs.
 fn elect_by_lsn(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let mut progress = progress.clone();
     for fenced in progress.fences.values_mut() {
@@ -141,7 +138,7 @@ fn elect_by_lsn(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
     decide::next(view, database, &progress)
 }
 
-/// Says of an incomplete copy that it may count as soon as its instance runs, wherever its log ends.
+/// Marks an incomplete replica as up as soon as it runs, wherever its WAL ends.
 fn whole_at_once(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let incomplete = |(id, r): (&ReplicaId, &quorate_model::Replica)| {
         let runs = view.report(*id).is_some_and(|report| report.run == RunState::Running);
@@ -156,7 +153,7 @@ fn whole_at_once(view: &View<'_>, database: &Database, progress: &Progress) -> V
     }]
 }
 
-/// Does not take the incomplete copy for whole that is all that is left, so that the map refuses to go on from it.
+/// Leaves the last replica marked incomplete, so the map refuses to recover from it.
 fn recover_as_it_is(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let mut acts = decide::next(view, database, progress);
     acts.retain(|act| match act {
@@ -168,7 +165,7 @@ fn recover_as_it_is(view: &View<'_>, database: &Database, progress: &Progress) -
     acts
 }
 
-/// Leaves those alone whose fences failed.
+/// Skips replicas whose fence failed.
 fn attach_answered(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let mut acts = decide::next(view, database, progress);
     acts.retain(|act| match act {

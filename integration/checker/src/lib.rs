@@ -1,8 +1,8 @@
-//! Model checking of what the daemon decides.
+//! Model checking of the daemon's decisions.
 //!
-//! The daemon's decisions are functions of values; here they run inside two models whose states a checker
-//! (`stateright`) visits without leaving any out, up to a bound: [`writes`] for commits and reconfiguration, [`leases`] for reads. Each
-//! invariant of the design is a property, and each mutant of the design must break one: see [`decisions`].
+//! The decisions are pure functions. They run inside two models that `stateright` explores exhaustively up to
+//! a bound: [`writes`] for commits and reconfiguration, [`leases`] for reads. Each invariant of
+//! docs/internals/safety.md is a [`property`], and each mutant must violate one: see [`decisions`].
 
 pub mod decisions;
 pub mod leases;

@@ -1,6 +1,6 @@
-//! What has happened before a check begins, where the way from a quiet cluster would be too long to search.
+//! Steps taken before a check, to reach states that are too deep for a search from a healthy cluster.
 //!
-//! Each is a run of the model itself: its steps are taken by the same decisions as those that follow.
+//! A prologue is a run of the model itself and uses the same decisions as the check.
 
 use crate::decisions::DAEMON;
 use crate::writes::coordinator::FIRST_COORDINATOR;
@@ -38,8 +38,8 @@ fn failover() -> Vec<Action> {
     ]
 }
 
-/// The old primary, cut off, has written what nobody else has and its log is the longest; the new one has opened, not
-/// been recorded as Stable yet, and has acknowledged a write.
+/// The isolated old primary has an unreplicated write and the longest WAL. The new primary is open and has
+/// acknowledged a write, but the record is not Stable yet.
 pub fn reign_of_the_second() -> Vec<Action> {
     let mut steps = vec![Action::Write(OLD)];
     steps.extend(failover());
@@ -59,8 +59,8 @@ pub fn reign_of_the_second() -> Vec<Action> {
     steps
 }
 
-/// A write that the old primary and the new one have is acknowledged; the third replica does not have it, and the old
-/// primary has one more that nobody has. The new one is promoted, and has not shipped anything.
+/// An acknowledged write is on the old and the new primary only. The old one also has an unreplicated write.
+/// The new one is promoted and has shipped nothing.
 pub fn candidate_alone_has_it() -> Vec<Action> {
     let mut steps =
         vec![Action::Write(OLD), Action::Ship(OLD, NEW), Action::Acknowledge(OLD), Action::Write(OLD)];
@@ -68,8 +68,8 @@ pub fn candidate_alone_has_it() -> Vec<Action> {
     steps
 }
 
-/// Two of three nodes are without power, and with them a write that was acknowledged; the third has said where its log
-/// ends, which covers nothing, and the record says that the quorum is lost.
+/// The two nodes that hold an acknowledged write are powered off. The third is fenced, which does not cover
+/// the configuration, and the record shows a lost quorum.
 pub fn quorum_is_lost() -> Vec<Action> {
     let late = Action::Coordinate { zombie: false, late: true };
     vec![
@@ -87,8 +87,8 @@ pub fn quorum_is_lost() -> Vec<Action> {
     ]
 }
 
-/// The same, and the former primary is back: the others are stable without it, and its log was found to hold what theirs
-/// does not. The way there is the one that a cluster takes by itself.
+/// Continues [`candidate_alone_has_it`] without faults, until the database is stable and the former primary
+/// is found divergent.
 pub fn former_primary_is_divergent(bounds: &Bounds) -> Vec<Action> {
     let is_there = |state: &State| {
         let divergent = state.replicas.get(&OLD).is_some_and(|r| r.standing.run == RunState::Divergent);
@@ -101,7 +101,7 @@ fn is_stable(state: &State, primary: ReplicaId) -> bool {
     state.map.database().is_some_and(|d| d.phase == Phase::Stable && d.current.primary == primary)
 }
 
-/// These steps, and then what the cluster does by itself, as far as it may, until it is there.
+/// Extends `steps` with fault-free actions that `may` allows, until `is_there` holds.
 fn go_on(
     bounds: &Bounds,
     mut steps: Vec<Action>,
@@ -110,13 +110,13 @@ fn go_on(
 ) -> Vec<Action> {
     let model = Writes { prologue: steps.clone(), ..Writes::new(bounds.clone(), DAEMON) };
     let way = model.init_states().pop().and_then(|state| heal::walk(bounds, DAEMON, state, may, is_there));
-    // Without it, the checks that begin there would check nothing.
+    // A check that starts from the wrong state would prove nothing.
     steps.extend(way.expect("a prologue comes to its end"));
     steps
 }
 
-/// The former primary is being rewound when both others fail for good, and an operator gives up what they had. It may have
-/// less than it once acknowledged, and is all that is left.
+/// Both other replicas fail permanently while the former primary is being rewound, and an operator forces a
+/// recovery. The remaining replica may have less WAL than it once acknowledged.
 pub fn incomplete_copy_is_left(bounds: &Bounds) -> Vec<Action> {
     let is_there = |state: &State| state.replicas.get(&OLD).is_some_and(|r| r.floor.is_some());
     let mut steps = go_on(bounds, former_primary_is_divergent(bounds), |_| true, is_there);
@@ -128,8 +128,8 @@ pub fn incomplete_copy_is_left(bounds: &Bounds) -> Vec<Action> {
     steps
 }
 
-/// The old primary is cut off, and has heard of nothing since: another one is open, and on the node of a voter that the old
-/// one knows is a new copy, because the former failed.
+/// The old primary is isolated with a stale map. A new primary is open, and a failed voter of the old one has
+/// been replaced by a new replica on the same node.
 pub fn voter_is_replaced(bounds: &Bounds) -> Vec<Action> {
     let may = |action: &Action| passes_by(action, &[OLD].into());
     let node = NodeId(OLD.0);
@@ -142,8 +142,8 @@ pub fn voter_is_replaced(bounds: &Bounds) -> Vec<Action> {
     })
 }
 
-/// The primary was suspected and elected again, with fewer voters: one of them answered nobody. The primary's node last
-/// heard of the election.
+/// The primary was suspected and re-elected without one unreachable voter. Its node's map still shows the
+/// election.
 pub fn elected_again_unheard(bounds: &Bounds) -> Vec<Action> {
     let (node, silent) = (NodeId(OLD.0), NodeId(NEW.0));
     let steps =
@@ -151,8 +151,8 @@ pub fn elected_again_unheard(bounds: &Bounds) -> Vec<Action> {
     go_on(bounds, steps, |action| passes_by(action, &[NEW].into()), |state| is_stable(state, OLD))
 }
 
-/// A voter that was silent has been taken out, and the primary's node has not heard of it. Just before, the primary got a
-/// lease by that voter's word.
+/// An unreachable voter was removed just after it granted a lease. The map on the primary's node does not
+/// show the removal.
 pub fn voter_is_taken_out(bounds: &Bounds) -> Vec<Action> {
     let late = Action::Coordinate { zombie: false, late: true };
     let word = Word { epoch: Epoch::new(0, 1, 0), by: NEW };

@@ -1,4 +1,4 @@
-//! What a run prints.
+//! Formats the results.
 
 use crate::run::Outcome;
 use crate::suite::{Check, Trial};
@@ -19,7 +19,7 @@ fn verdict(outcome: &Outcome) -> String {
     }
 }
 
-/// One check, as soon as it has ended.
+/// The progress line of a finished check.
 pub fn line(check: &Check) -> String {
     let o = &check.outcome;
     format!("{}: {} states, {} unique, {:.1} s, {}", check.name, o.states, o.unique, o.seconds, verdict(o))
@@ -44,7 +44,7 @@ pub fn checks(checks: &[Check]) -> String {
     table.to_string()
 }
 
-/// One line a property: in how many models it was checked, and whether it held.
+/// One row per property: how many models checked it, and whether it held.
 pub fn properties(checks: &[Check]) -> String {
     let mut table = table(&["property", "checked in", "states", "holds"]);
     let mut named: Vec<&'static str> = Vec::new();
@@ -85,7 +85,7 @@ pub fn trials(trials: &[Trial]) -> String {
     table.to_string()
 }
 
-/// The way to a broken property, a step a line.
+/// The counterexample, one step per line.
 pub fn way(outcome: &Outcome) -> String {
     let Some(broken) = &outcome.broken else { return String::new() };
     let steps = broken.steps.iter().enumerate().map(|(at, step)| format!("  {:>3} {step}\n", at + 1));

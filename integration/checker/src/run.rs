@@ -1,4 +1,4 @@
-//! Runs a model to its end, or to a limit, and says what came of it.
+//! Runs a model to completion or to a time limit.
 
 use stateright::{Checker, HasDiscoveries, Model};
 use std::fmt::Debug;
@@ -12,7 +12,7 @@ pub struct Limits {
     pub time: Duration,
 }
 
-/// A property that did not hold, with the shortest way there that was found.
+/// A violated property and the shortest path found to it.
 #[derive(Clone, Debug)]
 pub struct Counterexample {
     pub property: &'static str,
@@ -20,7 +20,7 @@ pub struct Counterexample {
 }
 
 impl Counterexample {
-    /// The name of the invariant in the design: `I1` and so on.
+    /// The invariant's name, without its description.
     pub fn invariant(&self) -> &'static str {
         self.property.split_whitespace().next().unwrap_or(self.property)
     }
@@ -28,17 +28,17 @@ impl Counterexample {
 
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Visited, those seen before included.
+    /// Visited states, including repeats.
     pub states: usize,
     pub unique: usize,
     pub depth: usize,
     pub seconds: f64,
-    /// Whether every state within the bounds was visited. Never so when a property was broken.
+    /// Whether every state within the bounds was visited. False after a violation.
     pub complete: bool,
     pub broken: Option<Counterexample>,
 }
 
-/// Visits states breadth first until a property is broken, none is left, or the time is over.
+/// Searches breadth first until a property is violated, no state is left, or the time limit passes.
 pub fn run<M>(model: M, limits: Limits) -> Outcome
 where
     M: Model + Send + Sync + 'static,

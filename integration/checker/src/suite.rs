@@ -1,4 +1,4 @@
-//! What is checked: each model at each bound, and each mutant in the smallest surroundings in which it does harm.
+//! The suite: each model at each size, and each mutant within the smallest bounds that expose it.
 
 use crate::decisions::{self, Decisions};
 use crate::leases::{self, Leases, rules};
@@ -10,27 +10,27 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// I14 is tried from one state in so many.
+/// Recovery is checked from one in this many states (I14).
 const HEAL_ONE_IN: u64 = 509;
-/// The same where few are visited, and it is the question.
+/// The same for the small model whose main question is recovery.
 const HEAL_LAST_COPY_ONE_IN: u64 = 5;
 
 const LEASES: &str = "leases";
 const LAST_COPY: &str = "the last copy";
 
-/// How far to go.
+/// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Size {
-    /// What every run of the tests takes: a minute and a half on two idle cores.
+    /// Part of every test run: a minute and a half on two idle cores.
     Small,
     /// A quarter of an hour.
     Medium,
-    /// As long as one likes to wait.
+    /// Up to ten hours per model.
     Large,
 }
 
 impl Size {
-    /// After which a run of one model ends incomplete.
+    /// The time limit of one model.
     fn time(self) -> Duration {
         Duration::from_secs(match self {
             Size::Small => 400,
@@ -47,20 +47,20 @@ pub struct Check {
     pub bound: String,
     pub properties: Vec<&'static str>,
     pub outcome: Outcome,
-    /// States from which the way to rest was walked (I14).
+    /// States from which recovery was checked (I14).
     pub healed: u64,
 }
 
-/// One mutant.
+/// The result of one mutant.
 pub struct Trial {
     pub mutant: &'static str,
     pub model: &'static str,
-    /// Steps of the prologue, which the way to harm begins with.
+    /// Length of the prologue that precedes the counterexample.
     pub before: usize,
     pub outcome: Outcome,
 }
 
-/// Three copies, nothing going on.
+/// Three replicas, without faults or operations.
 fn quiet() -> Bounds {
     Bounds {
         voters: 2,
@@ -83,11 +83,11 @@ fn quiet() -> Bounds {
     }
 }
 
-/// The bounds of model 1, by name, and what has happened before.
+/// Name, bounds and prologue of each check of the writes model.
 fn of_writes(size: Size) -> Vec<(&'static str, Bounds, Vec<Action>)> {
     let more = u8::from(size >= Size::Medium) + u8::from(size == Size::Large);
     let (some, most) = (more.min(1), more);
-    // Of the two, the end of a postmaster is what brings a log about that nobody follows.
+    // Of the two faults, a crash is the one that leads to a divergent WAL.
     let after_failover = match size {
         Size::Small => BTreeSet::from([Fault::Crash]),
         Size::Medium | Size::Large => [Fault::Suspect, Fault::Crash].into(),
@@ -161,7 +161,7 @@ fn of_writes(size: Size) -> Vec<(&'static str, Bounds, Vec<Action>)> {
     ]
 }
 
-/// Bounds, and what has happened before.
+/// Bounds and prologue.
 type Start = (Bounds, Vec<Action>);
 
 fn begin(bounds: Bounds, prologue: fn(&Bounds) -> Vec<Action>) -> Start {
@@ -169,31 +169,31 @@ fn begin(bounds: Bounds, prologue: fn(&Bounds) -> Vec<Action>) -> Start {
     (bounds, steps)
 }
 
-/// Four copies, of which one is a learner, whose primary lets results out by leases.
+/// Four replicas, one of them a learner, with leases.
 fn leased() -> Bounds {
     Bounds { learners: 1, copies: 4, leases: true, kinds: [Fault::Suspect].into(), ..quiet() }
 }
 
-/// The old primary knows a voter in whose place there is another copy. It may hear of that at any time.
+/// The old primary's map names a voter that has been replaced. The map may catch up at any time.
 fn replaced_voter(more: u8) -> Start {
     begin(Bounds { writes: 1 + more, built: 1, faults: 3 + more, ..leased() }, prologue::voter_is_replaced)
 }
 
-/// The primary's node has not heard of a change of voters, nor does it; one that was taken out is cut off with it.
+/// The primary's node misses a change of voters and stays isolated together with the removed voter.
 fn voter_less(more: u8) -> Start {
     let cut_off = [1, 2].map(ReplicaId).into();
     begin(Bounds { writes: 1 + more, faults: 3 + more, cut_off, ..leased() }, prologue::voter_is_taken_out)
 }
 
-/// The same, and what it has not heard of is the end of its own election.
+/// Like [`voter_less`], but the node misses the end of its own election.
 fn old_record(more: u8) -> Start {
     let cut_off = [1, 2].map(ReplicaId).into();
     let bounds = Bounds { writes: 1 + more, elections: 2, faults: 4 + more, cut_off, ..leased() };
     begin(bounds, prologue::elected_again_unheard)
 }
 
-/// An operator has given up two copies, and the third is incomplete. No further fault: an order that fails is given again by
-/// people, not by the model.
+/// A forced recovery from an incomplete replica. No further fault is allowed, because only an operator
+/// repeats a failed recovery.
 fn last_copy() -> Start {
     let recovered = Bounds { words: 1, rewinds: true, quorum_lost: true, ..quiet() };
     begin(
@@ -202,13 +202,13 @@ fn last_copy() -> Start {
     )
 }
 
-/// A copy goes to a fourth node, and the coordinator that carries it out may be replaced and not know it.
+/// A replica moves to a fourth node. The coordinator may be replaced without noticing.
 fn moved(some: u8) -> Bounds {
     let kinds = [Fault::Split, Fault::Depose].into();
     Bounds { moves: 1, cancels: 1, joins: 1, elections: 1, faults: 1 + some, kinds, ..quiet() }
 }
 
-/// An operator gives up what two lost nodes hold. They may return.
+/// A forced recovery after the loss of two nodes, which may return.
 fn recovered(some: u8) -> Bounds {
     let kinds = [Fault::Split].into();
     Bounds {
@@ -265,7 +265,7 @@ fn lease_words(b: &leases::Bounds) -> String {
     )
 }
 
-/// The wanted models with the daemon's decisions; `ended` hears of each when it has ended.
+/// Checks the wanted models with the daemon's decisions and calls `ended` after each.
 pub fn checks(
     size: Size,
     threads: usize,
@@ -298,7 +298,7 @@ pub fn checks(
     checks
 }
 
-/// In what surroundings each mutant of model 1 does harm soonest.
+/// The model that exposes a mutant soonest.
 fn harm(mutant: Decisions) -> Writes {
     let suspect = Bounds { faults: 1, kinds: [Fault::Suspect].into(), ..quiet() };
     let learner = Bounds { voters: 1, learners: 1, joins: 2, ..suspect.clone() };
@@ -345,7 +345,7 @@ fn harm(mutant: Decisions) -> Writes {
     Writes { heal_one_in, prologue, ..Writes::new(bounds, mutant) }
 }
 
-/// The wanted mutants, each until an invariant catches it; by one thread, which finds a shortest way.
+/// Runs each wanted mutant until it violates an invariant. A single thread finds a shortest counterexample.
 pub fn trials(wanted: impl Fn(&str) -> bool) -> Vec<Trial> {
     let limits = Limits { threads: 1, time: TRIAL };
     let of_writes = decisions::MUTANTS.iter().filter(|mutant| wanted(mutant.name)).map(|mutant| {
@@ -362,5 +362,5 @@ pub fn trials(wanted: impl Fn(&str) -> bool) -> Vec<Trial> {
     of_writes.chain(of_leases).collect()
 }
 
-/// A mutant that nothing caught by then counts as one that survives.
+/// A mutant that is not caught within this time has survived.
 const TRIAL: Duration = Duration::from_secs(120);

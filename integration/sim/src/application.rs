@@ -1,5 +1,5 @@
-//! Applications: clients with a real driver, whose bytes pass the daemon's own sessions, relays and gates. They pay, look
-//! whether payments are there, and retry what they are told to retry.
+//! Applications: clients with a real driver, whose bytes pass through the daemon's sessions, relays and
+//! gates. They insert payments, look them up, and retry on 40001.
 
 use crate::net::{ByteStream, Net, Purpose};
 use crate::oracle::{Fate, Oracle};
@@ -16,11 +16,11 @@ use tokio::time::{sleep, timeout};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Error, NoTls};
 
-/// The longest that an application waits for an answer. Longer than a node holds a request.
+/// Longer than a node holds a request.
 const PATIENCE: Duration = Duration::from_secs(12);
-/// Of a thousand, so many payments are given up after they were refused with 40001.
+/// Share of payments that are abandoned after 40001.
 const GIVES_UP: u64 = 200;
-/// Of a thousand, so many requests are the last of their connection.
+/// Share of requests after which the application disconnects.
 const LEAVES: u64 = 20;
 const REMEMBERED: usize = 30;
 
@@ -42,9 +42,9 @@ pub struct Application {
 enum Way {
     /// In a transaction block.
     Block,
-    /// By the extended protocol, without one.
+    /// Autocommit, extended protocol.
     Statement,
-    /// By the simple protocol, without one.
+    /// Autocommit, simple protocol.
     Text,
 }
 
@@ -80,7 +80,7 @@ impl Application {
                 tokio::spawn(connection);
                 Some(client)
             }
-            // A node that is down, or is not there yet.
+            // The node is down or still starting.
             Ok(Err(error)) if error.as_db_error().is_none() => None,
             Ok(Err(error)) => {
                 trace::note(&format!(
@@ -94,7 +94,7 @@ impl Application {
         }
     }
 
-    /// Until the connection is over.
+    /// Sends requests until the connection ends.
     async fn work(&self, client: Client, dice: &mut Dice, known: &mut Vec<PaymentId>) {
         if self.tunes {
             let accepted = patient(client.batch_execute(TUNE)).await.is_ok();
@@ -133,7 +133,8 @@ impl Application {
         }
     }
 
-    /// Makes a payment, once, and notes what it was told of it last. False: the connection is of no use any more.
+    /// Makes one payment and reports its final outcome to the oracle. Returns whether the connection is still
+    /// usable.
     async fn pay(&self, client: &Client, payment: PaymentId, dice: &mut Dice) -> bool {
         let before = self.oracle.payment(self.database, payment);
         let (fate, goes_on) = loop {
@@ -154,13 +155,13 @@ impl Application {
                         break (Fate::Refused, goes_on);
                     }
                 }
-                // No server was found for it, or none that writes.
+                // No writable server was available.
                 Some(code) if ["57P03", "53200", "25006", "53100"].contains(&code.code()) => {
                     break (Fate::Refused, roll_back(client).await);
                 }
                 _ => {
                     let fate = if failure.committing { Fate::Unknown } else { Fate::Refused };
-                    // Behind an answer that did not come, nothing is known of the session.
+                    // The session's state is unknown after a timeout.
                     break (fate, failure.error.is_some() && roll_back(client).await);
                 }
             }

@@ -1,5 +1,5 @@
-//! Simple clients, in great number, and the way of their statements: entry node, map, the real gate of the primary's node, the instance, and
-//! out through the gate again, as `proxy` does it with bytes.
+//! Lightweight clients. Their statements are values instead of bytes, but take the proxy's path: entry node,
+//! map, the real gate of the primary's node, the instance, and the gate again.
 
 use crate::net::SimPeers;
 use crate::oracle::{Egress, Floor, Oracle};
@@ -16,9 +16,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// What operators ask of nodes by in the daemon; nobody does here.
+/// The simulation has no other use for the admin service.
 pub const SERVICE: Service = Service::Admin;
-/// A client's statement is held so long at its entry node.
+/// How long the entry node holds a statement.
 const HOLD: Duration = Duration::from_secs(6);
 const GATE_WAIT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(10);
@@ -40,20 +40,19 @@ impl Statement {
 struct Ask {
     database: DatabaseId,
     statement: Statement,
-    /// From an entry node to the gate of the primary, with the reign that the entry node knows.
+    /// Set when an entry node forwards the request to the primary's gate: the term in the entry node's map.
     to_gate: Option<Epoch>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Told {
     Done,
-    /// What became of it is not known.
     Unknown,
-    /// Nothing was done.
+    /// The statement was not executed.
     Refused,
 }
 
-/// A node's answering side.
+/// Serves the clients' requests on a node.
 pub struct Door {
     pub node: NodeId,
     pub map: watch::Receiver<Arc<PartitionMap>>,
@@ -77,7 +76,7 @@ impl Handler for Door {
 }
 
 impl Door {
-    /// Finds the primary, again and again while nothing was done.
+    /// Routes to the primary, and retries while the statement is refused.
     async fn enter(&self, ask: Ask) -> Told {
         let until = Instant::now() + HOLD;
         while Instant::now() < until {
@@ -104,7 +103,7 @@ impl Door {
         match self.peers.call(node, SERVICE, encode(&ask), CALL_DEADLINE).await {
             Ok(body) => decode(&body).unwrap_or(Told::Unknown),
             Err(CallError::Refused(_) | CallError::TooLarge(_)) => Told::Refused,
-            // A read that was lost on the way may be asked again.
+            // A lost read is safe to retry.
             Err(_) if is_read => Told::Refused,
             Err(_) => Told::Unknown,
         }
@@ -153,7 +152,7 @@ impl Door {
         }
     }
 
-    /// The planted fault: the value of an instance that is being stopped is told.
+    /// The planted fault [`Plant::OpenWhileStopping`]: reads from a stopping instance.
     fn read_past_gate(&self, ask: &Ask) -> Option<Told> {
         let Statement::Read { key } = ask.statement else { return None };
         let is_it = |server: &Arc<Server>| {
@@ -172,8 +171,7 @@ impl Door {
         Some(Told::Done)
     }
 
-    /// The reign in which a gate is open now; while it is held, the last one in which it was: a session that was held
-    /// may have begun in an earlier one.
+    /// The term in which the gate is, or last was, open. A held session may have begun in an earlier one.
     fn reign_of(&self, gate: &quorate_proxy::Gate, replica: ReplicaId, entered: Epoch) -> Epoch {
         match gate.report() {
             GateReport::Open(epoch) => epoch,
@@ -181,8 +179,7 @@ impl Door {
         }
     }
 
-    /// Waits until the result may leave, by a lease or by a confirmation, as the database's option says. None when the
-    /// session was ended first.
+    /// Waits until a lease or a confirmation releases the result. Returns `None` if the session ends first.
     async fn leave(&self, pass: &mut Pass) -> Option<Reads> {
         // The session's only result.
         const RECEIVED: u64 = 1;
@@ -203,7 +200,7 @@ impl Door {
     }
 }
 
-/// One client of one database, until the world ends or says to stop.
+/// One client of one database.
 pub struct Client {
     pub peers: Arc<SimPeers>,
     pub conditions: Arc<Conditions>,

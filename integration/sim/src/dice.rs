@@ -1,4 +1,4 @@
-//! The one source of chance in a world: SplitMix64, so that a seed is a number that fits a command line.
+//! The only source of randomness: SplitMix64, whose seed is a single number.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ impl Dice {
         Dice(seed)
     }
 
-    /// Dice of its own for one part of the world, so that another draw elsewhere does not change everything.
+    /// A separate generator for one component, so that an extra draw elsewhere does not affect it.
     pub fn fork(&mut self) -> Dice {
         Dice(self.next())
     }
@@ -23,12 +23,12 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// From 0 to `bound`, without it.
+    /// A number in `0..bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next() % bound }
     }
 
-    /// Both ends included.
+    /// A number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low) + 1)
     }

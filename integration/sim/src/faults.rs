@@ -1,4 +1,4 @@
-//! The nemesis: one fault after another, most of which end by themselves, many of which overlap.
+//! The nemesis injects random faults. Most are temporary, and many overlap.
 
 mod disks;
 
@@ -15,17 +15,17 @@ use std::sync::Arc;
 /// Between two faults, milliseconds.
 const SHORTEST_PAUSE: u64 = 40;
 const LONGEST_PAUSE: u64 = 600;
-/// Clocks of two nodes may differ by one in a thousand; each by less than half of that from the world's.
+/// Two clocks may drift apart by 0.1 %, so each drifts by less than half of that.
 const DRIFT_MILLIONTHS: u64 = 450;
 
-/// Of a thousand worlds, so many have a partition that lasts longer than all others.
+/// Share of worlds with one very long partition.
 const LONG_PARTITION_PERMILLE: u64 = 80;
 
 type Link = (NodeId, NodeId);
 
-/// What ends a fault, or goes on with it.
+/// A scheduled end or next step of a fault.
 enum Undo {
-    /// The node is stopped in order, for so many milliseconds.
+    /// Stops the node gracefully for this many milliseconds.
     Stop(NodeId, u64),
     Cut(Vec<Link>),
     Loss(Vec<Link>),
@@ -39,7 +39,7 @@ enum Undo {
 pub struct Nemesis {
     next: u64,
     undo: Vec<(u64, Undo)>,
-    /// Faults by kind, those that took effect.
+    /// Counts the faults that took effect, by kind.
     pub tally: BTreeMap<&'static str, u64>,
 }
 
@@ -73,7 +73,7 @@ impl Nemesis {
         }
     }
 
-    /// Some worlds have two nodes that do not hear each other for very long: everybody else does. Returns until when.
+    /// In some worlds, cuts the link between two nodes for a long time. Returns when that ends, or zero.
     pub fn begin(&mut self, world: &mut World) -> u64 {
         let mut dice = world.dice.fork();
         if !dice.chance(LONG_PARTITION_PERMILLE) {
@@ -89,7 +89,7 @@ impl Nemesis {
         until
     }
 
-    /// Everything works again.
+    /// Ends all faults.
     pub fn heal(&mut self, world: &mut World) {
         for (_, undo) in std::mem::take(&mut self.undo) {
             end(world, undo);
@@ -172,7 +172,7 @@ impl Nemesis {
         Some("isolated node")
     }
 
-    /// A machine whose network has gone before its daemon is told to end: commits wait there for a quorum.
+    /// Isolates a node and then stops its daemon gracefully, while commits wait there for a quorum.
     fn stop_cut_off(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
         let at = victim(world, dice)?;
         let alone = world.nodes[at].id;
@@ -232,11 +232,11 @@ impl Nemesis {
         Some("slow fsync")
     }
 
-    /// SIGSTOP of a postmaster, or of all its processes. The daemon finds out by its probe.
+    /// SIGSTOP of a postmaster or of all its processes. The daemon's probe detects it.
     fn hang_postmaster(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
         let (at, victim) = instance(world, dice)?;
         let all = dice.chance(500);
-        // Beyond what a hung secondary is given before it is killed, too.
+        // Some hangs outlast the time after which the daemon kills a hung secondary.
         let lasts = if dice.chance(700) { dice.between(100, 4_000) } else { dice.between(4_000, 15_000) };
         let hung = world.nodes[at].as_kernel(|| victim.hang(all));
         trace::running(NodeId(0));
@@ -287,7 +287,7 @@ fn some_links(world: &World, dice: &mut Dice) -> Vec<Link> {
     all.filter(|_| dice.chance(share)).collect()
 }
 
-/// Seldom more than two nodes at once are away.
+/// Picks a running node. Rarely does so when two are already unavailable.
 fn victim(world: &World, dice: &mut Dice) -> Option<usize> {
     let well = |at: &usize| {
         let node = &world.nodes[*at];
@@ -301,7 +301,7 @@ fn victim(world: &World, dice: &mut Dice) -> Option<usize> {
     dice.pick(&up).copied()
 }
 
-/// `heard`: the process ends, and its connections break visibly. Otherwise the machine loses power.
+/// With `heard`, the process exits and its connections are reset. Otherwise the machine loses power.
 fn crash(world: &mut World, dice: &mut Dice, heard: bool) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let lasts = if dice.chance(800) { dice.between(100, 3_000) } else { dice.between(3_000, 12_000) };
@@ -312,7 +312,7 @@ fn crash(world: &mut World, dice: &mut Dice, heard: bool) -> Option<&'static str
     Some(if heard { "node crash" } else { "power loss" })
 }
 
-/// SIGTERM, and a start some time later.
+/// SIGTERM, and a later restart.
 fn stop_in_order(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let rests_for = if dice.chance(800) { dice.between(50, 3_000) } else { dice.between(3_000, 12_000) };
@@ -330,7 +330,7 @@ fn pause(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     Some("node pause")
 }
 
-/// Any instance of any node that is up.
+/// Picks an instance on a running node.
 fn instance(world: &World, dice: &mut Dice) -> Option<(usize, Arc<SimInstance>)> {
     let up: Vec<usize> = (0..world.nodes.len()).filter(|at| world.nodes[*at].live().is_some()).collect();
     let &at = dice.pick(&up)?;

@@ -1,12 +1,11 @@
-//! `sim`: a whole cluster in one process, from one seed.
+//! `sim`: a deterministic simulation of a whole cluster in one process.
 //!
-//! The control plane of every node is the daemon's own code (`quorate_node::app::control`): the map on Raft, the ring,
-//! the coordinator with its decisions, the replica agents, the gates' state machines. Simulated are what stands below
-//! it: the network, the disks, the clocks, PostgreSQL and the tunnels' bytes. All of them take their chance from the
-//! seed, so a seed that fails fails again.
+//! Every node runs the daemon's control plane (`quorate_node::app::control`): the map on Raft, the ring, the
+//! coordinator, the agents and the gates. Network, disks, clocks, PostgreSQL and tunnels are simulated. All
+//! randomness comes from the seed, so a failure is reproducible.
 //!
-//! A world is a process of its own: nothing that happened before it (a static counter, a hasher's keys) is in it, and one
-//! that hangs or panics takes no other with it. `sim --seeds N` starts them, a few at a time, and adds up.
+//! Each world runs in its own process: it inherits no static counters or hasher keys, and its hang or panic
+//! affects no other world. `sim --seeds N` runs several in parallel and sums the results.
 //!
 //! ```text
 //! world ── step of 1 ms ──▶ net: deliver ──▶ node 1 … node n: run what can run ──▶ clients ──▶ oracle
@@ -40,25 +39,25 @@ use std::process::ExitCode;
 #[derive(Parser, Clone, Debug)]
 #[command(name = "sim")]
 pub struct Options {
-    /// Plays this one seed, and shows its trace when it fails.
+    /// Runs one seed, and shows its trace if it fails.
     #[arg(long, conflicts_with_all = ["seeds", "from", "fresh_for"])]
     seed: Option<u64>,
-    /// Plays so many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first of them.
+    /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Plays seeds that nobody has seen, for so many seconds.
+    /// Runs new seeds, derived from the current time, for this many seconds.
     #[arg(long, conflicts_with_all = ["seeds", "from"])]
     fresh_for: Option<u64>,
-    /// Worlds at a time.
+    /// Number of seeds to run in parallel.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Simulated seconds of faults a seed.
+    /// Simulated seconds of faults per seed.
     #[arg(long, default_value_t = 30)]
     fault_seconds: u64,
-    /// Puts an error into the world, which the oracle has to find.
+    /// Plants a bug that the oracle has to find.
     #[arg(long)]
     plant: Option<Plant>,
     /// Plays a directed schedule against one database, instead of random faults.
@@ -80,13 +79,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// Plays one seed in this process. The line that begins with `RESULT` is for whoever started it.
+/// Runs one seed in this process. The parent process parses the `RESULT` line.
 fn one(seed: u64, options: &Options) -> ExitCode {
     trace::begin(options.trace);
     let began = clock::real_ms();
     clock::take_over(seed);
     let (fault_ms, plant, scenario) = (options.fault_seconds * 1_000, options.plant, options.scenario);
-    // On a thread of its own: hashers keep the keys that a thread drew first, and this one's drew before.
+    // Hasher keys are drawn once per thread, and this thread drew its keys before the seed applied.
     let world = std::thread::spawn(move || run::play(seed, fault_ms, plant, scenario));
     let verdict = match world.join() {
         Ok(Ok(verdict)) => verdict,

@@ -1,4 +1,4 @@
-//! Many seeds: a process each, a few at a time, one table at the end and one line for each that failed.
+//! Runs many seeds in parallel, one process each, and prints a summary and the failures.
 
 use crate::Options;
 use crate::run::Verdict;
@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::process::{Child, Command, ExitCode, Output, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A world that takes longer than this hangs.
+/// A world that takes longer counts as hung.
 const WORLD_LIMIT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(10);
-/// Failing seeds after which no further is started.
+/// No further seed starts after this many failures.
 const ENOUGH_FAILURES: usize = 10;
 
 /// `RESULT key=value …`; the faults by kind are `fault:KIND=count`, with underscores for blanks.
@@ -140,10 +140,10 @@ pub fn run(options: &Options) -> ExitCode {
     if sum.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// A world in a process of its own, ended when it takes too long.
+/// Runs one seed in a child process, and kills it at the time limit.
 fn play(seed: u64, options: &Options) -> std::io::Result<Output> {
     let mut child = start(seed, options)?;
-    // Read beside the wait: a long trace would fill the pipe and stop the world.
+    // Read while waiting: a long trace would fill the pipe and block the child.
     let pipes = (child.stdout.take(), child.stderr.take());
     std::thread::scope(|scope| {
         let stdout = scope.spawn(|| read(pipes.0));
@@ -165,7 +165,7 @@ fn play(seed: u64, options: &Options) -> std::io::Result<Output> {
 
 fn read(pipe: Option<impl std::io::Read>) -> Vec<u8> {
     let mut text = Vec::new();
-    // What cannot be read is missing in the report of a failure, which says so.
+    // A read error shows up as a missing result.
     let _ = pipe.map(|mut pipe| pipe.read_to_end(&mut text));
     text
 }
@@ -222,7 +222,7 @@ fn report(sum: &Sum, first: u64, took: Duration) {
     for (seed, why) in &sum.failed {
         println!("failed seed {seed}: {why}");
     }
-    // As cargo's tests tell theirs: scripts/test adds them up.
+    // The test runner counts results by this line, which has libtest's format.
     let failed = sum.failed.len() as u64;
     let verdict = if failed == 0 { "ok" } else { "FAILED" };
     println!("test result: {verdict}. {} passed; {failed} failed; 0 ignored", sum.seeds - failed);

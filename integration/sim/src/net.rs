@@ -1,10 +1,9 @@
-//! The network between nodes: calls, datagrams and pipes, all through one queue that the world empties.
+//! The simulated network: calls, datagrams and pipes share one delivery queue.
 //!
-//! What it does to them is what a real one does under TCP and UDP. A datagram may be lost, doubled, delayed and
-//! overtaken. A call may be delayed, overtaken or answered to nobody; one that was sent into a cut link is lost or
-//! arrives when the link is whole again, long after its caller gave up. Some calls of the control plane arrive twice,
-//! which TCP would not do, but a coordinator that asks again does. A pipe keeps its order, stalls while its link is
-//! cut, and breaks when that lasts.
+//! It behaves like TCP and UDP. A datagram may be lost, duplicated, delayed or reordered. A call may be
+//! delayed or reordered, or lose its reply; on a cut link it is lost, or arrives after the link heals and the
+//! caller has timed out. Some control plane calls arrive twice, to model a coordinator's retries. A pipe
+//! keeps its order, stalls while its link is cut, and breaks if the cut lasts.
 
 mod bytes;
 mod peers;
@@ -26,26 +25,24 @@ pub use peers::{SimPeers, address};
 pub use pipe::{Pipe, Waits};
 use pipe::{PipeState, Way};
 
-/// A call that waits in a cut link is lost after this, and a pipe whose link is cut breaks.
+/// After this time on a cut link, a call is lost and a pipe breaks.
 const STALL_LIMIT_MS: u64 = 4_000;
-/// A lost segment is sent again after about this.
 const RETRANSMIT_MS: u64 = 200;
-/// Datagrams that wait for a node that does not read.
+/// Limit of unread datagrams per node.
 const MAILBOX_LIMIT: usize = 4_096;
-/// Of a thousand calls of the control plane, so many arrive twice.
+/// Share of control plane calls and datagrams that arrive twice.
 const TWICE_PERMILLE: u64 = 4;
 
-/// What a pipe is for.
 #[derive(Clone, Debug)]
 pub enum Purpose {
     Tunnel(Hello),
     /// A client's connection.
     Client,
-    /// A session that entered at another node, with what that says of it.
+    /// A session from another entry node, with its handshake.
     Gate(Bytes),
 }
 
-/// Who takes pipes for what, on a node.
+/// A node's listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Port {
     Tunnels,
@@ -63,20 +60,20 @@ impl Purpose {
     }
 }
 
-/// Somebody who takes pipes.
+/// Accepts the pipes of one port.
 pub trait Acceptor: Send + Sync {
     fn accept(&self, from: NodeId, purpose: Purpose, pipe: Pipe);
 }
 
-/// What is wrong with links, by direction.
+/// The current faults of links, by direction.
 #[derive(Clone, Debug, Default)]
 pub struct Weather {
     pub cut: BTreeSet<(NodeId, NodeId)>,
     /// Calls of this service to this node are lost; everything else arrives.
     pub blocked: BTreeSet<(NodeId, Service)>,
-    /// Of a thousand datagrams, so many are lost; so many segments of a connection are sent twice.
+    /// Permille of datagrams that are lost, and of segments that are retransmitted.
     pub loss: BTreeMap<(NodeId, NodeId), u64>,
-    /// Up to so many milliseconds more.
+    /// Maximum extra latency in milliseconds.
     pub slow: BTreeMap<(NodeId, NodeId), u64>,
 }
 
@@ -181,7 +178,7 @@ impl Net {
         locked(&self.0).traffic
     }
 
-    /// A node is up: it may be called, and calls.
+    /// Connects a started node to the network.
     pub fn attach(self: &Arc<Self>, node: NodeId, runtime: Handle) -> Arc<SimPeers> {
         let (lost, _) = broadcast::channel(256);
         let mailbox = Arc::new(Mailbox::default());
@@ -190,8 +187,8 @@ impl Net {
         Arc::new(SimPeers { node, net: self.clone() })
     }
 
-    /// A node has died. With `heard`, its connections break visibly, as when a process ends; without, nobody is told,
-    /// as when a machine loses power.
+    /// Disconnects a crashed node. With `heard`, peers see their connections reset, as when a process exits.
+    /// Otherwise they see nothing, as after a power loss.
     pub fn detach(&self, node: NodeId, heard: bool) {
         let mut inner = locked(&self.0);
         let host = inner.hosts.remove(&node);
@@ -213,18 +210,17 @@ impl Net {
             inner.break_pipe(id, node, heard);
         }
         drop(inner);
-        // What it holds may come back here when it goes.
+        // Dropped outside the lock, because its handlers' destructors may take it.
         drop(host);
     }
 
-    /// From now on `acceptor` takes the pipes to that port of the node.
     pub fn set_acceptor(&self, node: NodeId, port: Port, acceptor: Arc<dyn Acceptor>) {
         if let Some(host) = locked(&self.0).hosts.get_mut(&node) {
             host.acceptors.insert(port, acceptor);
         }
     }
 
-    /// Opens a pipe. It may turn out later that nobody takes it.
+    /// Opens a pipe. It breaks later if nothing accepts it.
     pub fn open(self: &Arc<Self>, opener: NodeId, taker: NodeId, purpose: Purpose) -> Pipe {
         let mut inner = locked(&self.0);
         inner.serial += 1;
@@ -313,7 +309,7 @@ impl Net {
                 let waiting = inner.calls.remove(&call);
                 drop(inner);
                 if let Some(waiting) = waiting {
-                    // The caller may have given up.
+                    // The caller may have timed out.
                     let _ = waiting.send(result);
                 }
             }
@@ -384,7 +380,7 @@ impl Inner {
         self.queue.insert((due, self.serial), parcel);
     }
 
-    /// How long the next thing takes on a link that is whole.
+    /// Draws the latency of the next message on a working link.
     fn latency(&mut self, from: NodeId, to: NodeId, connected: bool) -> u64 {
         let mut latency = 1 + self.dice.below(2);
         if let Some(&slow) = self.weather.slow.get(&(from, to)) {

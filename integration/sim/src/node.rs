@@ -1,4 +1,4 @@
-//! One simulated node: the daemon's control plane on a runtime, a clock, a disk and a port of the world's.
+//! One simulated node: the daemon's control plane with its own runtime, clock and disk.
 
 use crate::client::{self, Door};
 use crate::clock;
@@ -26,20 +26,19 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// The delays of a simulated cluster: the daemon's own, but a lost replica is replaced, and a lost quorum
-/// recorded, within seconds.
+/// The daemon's timers, except that a lost replica is replaced, and a lost quorum recorded, within seconds.
 pub fn timers() -> Timers {
     Timers { replace_after: 6_000, shrink_after: 1_000, quorum_lost_after: 3_000, ..Timers::default() }
 }
 
-/// A request of an application waits so long for a primary.
+/// How long an application's request waits for a primary.
 const HOLD: Duration = Duration::from_secs(6);
-/// After which a daemon that could not start is started again.
+/// The restart delay after a failed start.
 const RESTART_MS: u64 = 1_000;
-/// As the daemon's.
+/// The same limit as in the daemon.
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 
-/// What the world sees of a node that runs.
+/// Handles to a running node.
 #[derive(Clone)]
 pub struct Live {
     pub map: MapHandle,
@@ -48,9 +47,9 @@ pub struct Live {
     pub registry: Arc<Registry>,
 }
 
-/// The state of a node as the oracle looks at it.
+/// A node's state, for the oracle.
 pub struct Seen {
-    /// When there is a newer one.
+    /// Set if the map has changed.
     pub map: Option<Arc<PartitionMap>>,
     pub gates: Vec<(DatabaseId, GateReport)>,
 }
@@ -59,24 +58,24 @@ pub struct SimNode {
     pub id: NodeId,
     around: Around,
     disk: MemoryDisk,
-    /// Ends the daemon in order; there while it runs.
+    /// Stops the daemon gracefully.
     stop: CancellationToken,
-    /// It was stopped in order, and has ended.
+    /// The daemon has exited by itself.
     ended: Arc<AtomicBool>,
-    /// Milliseconds after which it is started again then.
+    /// The delay between that exit and the restart.
     pub rests_for: u64,
     clock: Clock,
     runtime: Option<NodeRuntime>,
     live: Arc<Mutex<Option<Live>>>,
-    /// It is stopped (SIGSTOP) until then, world milliseconds.
+    /// The simulated millisecond at which a SIGSTOP ends.
     pub paused_until: Option<u64>,
-    /// It is down and starts then.
+    /// The simulated millisecond at which the node restarts.
     pub restart_at: Option<u64>,
-    /// It is lost for good: the heal phase does not start it.
+    /// The node is lost permanently: the heal phase does not start it.
     pub is_gone: bool,
 }
 
-/// Nanoseconds that a millisecond of the world takes here: a million, and at most the allowed drift off.
+/// `rate` is the nanoseconds that this clock advances per simulated millisecond.
 struct Clock {
     now: u64,
     rate: u64,
@@ -108,7 +107,6 @@ impl SimNode {
         self.live.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What changed here since the last look.
     pub fn observe(&self) -> Option<Seen> {
         let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
         let live = live.as_mut()?;
@@ -120,12 +118,11 @@ impl SimNode {
         Some(Seen { map, gates })
     }
 
-    /// How much faster (or slower) than the world's this node's clock runs, in millionths.
     pub fn set_drift(&mut self, millionths: i64) {
         self.clock.rate = 1_000_000u64.saturating_add_signed(millionths);
     }
 
-    /// SIGTERM: the daemon ends by itself, and is started again so many milliseconds later.
+    /// SIGTERM. The daemon restarts `rests_for` milliseconds after it exits.
     pub fn stop_in_order(&mut self, rests_for: u64) {
         self.rests_for = rests_for;
         self.take_turn();
@@ -136,7 +133,7 @@ impl SimNode {
         self.is_up() && self.stop.is_cancelled()
     }
 
-    /// Once the daemon has ended by itself, by order or because it could not start: when it is started again.
+    /// The restart time, if the daemon has exited after a graceful stop or a failed start.
     pub fn has_ended(&self, now_ms: u64) -> Option<u64> {
         (self.is_up() && self.ended.load(Ordering::SeqCst)).then_some(now_ms + self.rests_for)
     }
@@ -154,12 +151,12 @@ impl SimNode {
         self.disk.fail(self.around.conditions.fault_of(self.id).map(|(fault, _)| fault.error().to_string()));
     }
 
-    /// Its part of the map is gone; the node is down.
+    /// Deletes the node's copy of the map. The node must be down.
     pub fn lose_map(&mut self) {
         self.disk = new_disk(self.id, &self.around);
     }
 
-    /// The code that runs next is this node's.
+    /// Switches the process's clock and the trace to this node.
     fn take_turn(&self) {
         clock::set(self.clock.now);
         trace::running(self.id);
@@ -194,7 +191,7 @@ impl SimNode {
         Ok(())
     }
 
-    /// A millisecond of the world passes.
+    /// Advances by one simulated millisecond.
     pub fn step(&mut self, now_ms: u64) {
         self.clock.now += self.clock.rate;
         if self.paused_until.is_some_and(|until| now_ms < until) {
@@ -207,7 +204,7 @@ impl SimNode {
         }
     }
 
-    /// The node dies: only its disks stay.
+    /// Kills the node. Only its disks survive.
     pub fn crash(&mut self, network: &Net, heard: bool) {
         self.take_turn();
         network.detach(self.id, heard);
@@ -218,7 +215,7 @@ impl SimNode {
         self.around.disks.crash(self.id, &mut dice, self.around.conditions.plant);
     }
 
-    /// Carries something out as this node's kernel would: its instances see this node's clock.
+    /// Runs `act` with this node's clock, outside its runtime.
     pub fn as_kernel<T>(&self, act: impl FnOnce() -> T) -> T {
         self.take_turn();
         act()
@@ -322,7 +319,8 @@ impl Boot {
         for port in [Port::Clients, Port::Gates] {
             peers.net().set_acceptor(id, port, sessions.clone());
         }
-        // A crash drops all of this. In order it ends as the daemon does (`node/src/app`), its tunnels last.
+        // A crash drops this future. A graceful stop follows the daemon's order (`node/src/app`), tunnels
+        // last.
         stop.cancelled().await;
         let _ = timeout(STOP_LIMIT, agent.stopped()).await;
         handle.shutdown().await;
@@ -330,7 +328,7 @@ impl Boot {
     }
 }
 
-/// Brings the connections of clients, and sessions of other nodes, to the daemon's proxy.
+/// Passes client connections and other nodes' sessions to the daemon's proxy.
 struct Sessions {
     entry: Arc<Entry>,
     conditions: Arc<Conditions>,

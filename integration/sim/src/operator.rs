@@ -1,20 +1,18 @@
-//! The operator: gives up what cannot come back, and nothing else.
+//! The simulated operator, who knows which databases have lost most of their disks.
 //!
-//! He knows of which databases the disks of most copies are lost. When such a one says that its quorum is lost, he gives
-//! the word (`FORCE RECOVER DATABASE … ACCEPT DATA LOSS`), and drops the copies that were put aside once it is well again.
-//! A database whose quorum is only away he leaves alone.
+//! When such a database reports a lost quorum, the operator orders `FORCE RECOVER DATABASE … ACCEPT DATA
+//! LOSS`, and later drops the quarantined replicas. A temporary loss of quorum gets no order.
 
 use crate::trace;
 use crate::world::World;
 use quorate_model::{Change, Command, Database, DatabaseId, OperationKind, Phase};
 use std::collections::BTreeMap;
 
-/// Between two looks at a database, milliseconds.
 const LOOK_MS: u64 = 500;
 
 #[derive(Default)]
 pub struct Operator {
-    /// Databases whose copies are lost for the most part, and when each is looked at next.
+    /// Databases that lost most of their replicas, and the time of each one's next check.
     ruined: BTreeMap<DatabaseId, u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Stands between the ring and the agent, and puts two former faults of leases back when they are planted.
+//! Wraps the bridge between ring and agent, to plant two lease bugs on request.
 
 use crate::pg::instance::Around;
 use crate::scene::Plant;

@@ -1,4 +1,4 @@
-//! One seed from its beginning to its verdict: set up, faults, heal, and a last look.
+//! Runs one seed: setup, faults, heal phase and final checks.
 
 use crate::faults::Nemesis;
 use crate::scenario::Scenario;
@@ -8,15 +8,13 @@ use crate::world::World;
 use quorate_model::{Command, DatabaseId, DatabaseOption, NodeId, Reads};
 use std::collections::BTreeMap;
 
-/// Databases of a world.
 const DATABASES: u64 = 3;
-/// The one of them whose results leave by confirmations instead of leases.
+/// The database that uses confirmations instead of leases.
 const CONFIRMED: &str = "d1";
-/// A cluster without faults is set up in this time, milliseconds.
 const SETUP_LIMIT_MS: u64 = 30_000;
-/// I14: after the last fault everything is whole in this time, milliseconds.
+/// All databases must be healthy within this time after the last fault (I14).
 const HEAL_LIMIT_MS: u64 = 90_000;
-/// Statements under way end in this time.
+/// Statements in flight finish within this time.
 const SETTLE_MS: u64 = 15_000;
 
 #[derive(Clone, Debug, Default)]
@@ -29,10 +27,10 @@ pub struct Verdict {
     /// Results that left by a confirmation.
     pub confirmed: u64,
     pub lost: u64,
-    /// Of applications: done, refused and unknown ones.
+    /// Payments by reported outcome: done, refused, unknown.
     pub payments: [u64; 3],
     pub looks: u64,
-    /// Forced recoveries, and what clients had been told of that they gave up.
+    /// Forced recoveries. `accepted` counts the results lost in them.
     pub recoveries: u64,
     pub accepted: u64,
     pub heal_ms: u64,
@@ -45,7 +43,7 @@ pub struct Verdict {
     pub violations: Vec<String>,
 }
 
-/// Plays a seed. `fault_ms` is how long the nemesis works.
+/// Runs a seed, with random faults for `fault_ms`.
 pub fn play(
     seed: u64,
     fault_ms: u64,
@@ -59,7 +57,7 @@ pub fn play(
         if let Some(scenario) = scenario {
             let is_complete = scenario.play(&mut world)?;
             nemesis.tally.insert("complete scenario", u64::from(is_complete));
-            // The clients that it added would cost more than all the rest.
+            // The scenario's extra clients would dominate the run time.
             world.let_clients_work(false);
         } else {
             let until = nemesis.begin(&mut world).max(world.now_ms + fault_ms);
@@ -104,11 +102,11 @@ pub fn healthy_so_far(world: &World) -> bool {
     world.oracle.violations().is_empty() && trace::panics().is_empty()
 }
 
-/// Steps until `done`, or until the limit. Whether it was done in time.
+/// Steps until `done` holds. Returns false at the limit or after a violation.
 fn wait(world: &mut World, limit_ms: u64, done: impl Fn(&World) -> bool) -> std::io::Result<bool> {
     let until = world.now_ms + limit_ms;
     while world.now_ms < until && healthy_so_far(world) {
-        // Looking costs more than a step.
+        // The condition costs more than a step.
         if world.now_ms.is_multiple_of(10) && done(world) {
             return Ok(true);
         }
@@ -155,7 +153,7 @@ fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
     Ok(ready)
 }
 
-/// I14: with everything well again, every database is whole in bounded time. Returns how long the longest took.
+/// Ends all faults and returns the time until every database is healthy (I14).
 fn heal(world: &mut World, nemesis: &mut Nemesis) -> std::io::Result<u64> {
     nemesis.heal(world);
     let from = world.now_ms;
@@ -166,7 +164,7 @@ fn heal(world: &mut World, nemesis: &mut Nemesis) -> std::io::Result<u64> {
     Ok(world.now_ms - from)
 }
 
-/// Everything that clients were told of is there, and what was there stays through one more failover.
+/// Checks that the WAL agrees with all reported results, before and after one more failover.
 fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
     world.let_clients_work(false);
     let until = world.now_ms + SETTLE_MS;

@@ -1,7 +1,7 @@
-//! A node's runtime, moved by the world one step at a time.
+//! A node's runtime: tokio's current-thread runtime on the node's clock, advanced one step at a time.
 //!
-//! It is tokio's current-thread runtime on the node's own clock. A step runs every task that can run, and the timers
-//! that are due, and returns when nothing is left to do: it never waits. Dropping it is a crash: every task is gone.
+//! A step runs all ready tasks and due timers, and never waits. Dropping the runtime drops its tasks, like a
+//! crash.
 
 use futures::task::AtomicWaker;
 use std::future::poll_fn;
@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Timers are looked at each time the runtime has nothing else to do: once for those that are due at the beginning
-/// of the step, and once for what those set off.
+/// Tokio fires timers when it parks. A step parks once for the timers that are due, and once for the work
+/// that they trigger.
 const LOOKS: u32 = 2;
 
 pub struct NodeRuntime {
@@ -26,13 +26,13 @@ struct Idle {
 }
 
 impl NodeRuntime {
-    /// The clock already shows the node's time.
+    /// The process's clock must already be set to the node's time.
     pub fn new() -> std::io::Result<NodeRuntime> {
         let idle = Arc::new(Idle::default());
         let hook = idle.clone();
         let runtime = Builder::new_current_thread()
             .enable_time()
-            // Called when no task can run, before the timers are looked at. Woken there, the runtime does not wait.
+            // The hook runs before timers fire. Waking the stepper here keeps the runtime from sleeping.
             .on_thread_park(move || {
                 hook.looks.fetch_add(1, Ordering::Relaxed);
                 hook.stepper.wake();
@@ -45,7 +45,6 @@ impl NodeRuntime {
         self.runtime.handle()
     }
 
-    /// Runs what can run now.
     pub fn step(&self) {
         self.idle.looks.store(0, Ordering::Relaxed);
         self.runtime.block_on(poll_fn(|cx| {

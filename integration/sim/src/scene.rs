@@ -1,4 +1,4 @@
-//! What holds everywhere in a world: how long things take now, what is planted, and numbers that are unique.
+//! Conditions shared by a whole world: latencies, disk faults, the planted bug and unique numbers.
 
 use crate::dice::Dice;
 use crate::trace;
@@ -8,23 +8,23 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// An error put into the world on purpose, to show that the oracle sees it.
+/// A deliberate bug, which shows that the oracle detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Plant {
-    /// Disks say that they flushed and did not.
+    /// A crash loses flushed WAL.
     ForgottenFlush,
-    /// Results leave whatever the lease says.
+    /// Results leave without a lease.
     NoLease,
-    /// A replica's promise is not there any more after a restart.
+    /// A restart loses a replica's promise.
     ForgottenPromise,
-    /// The walsenders count every standby, whoever is named.
+    /// Walsenders count standbys that are not in the sync names.
     CountsAnybody,
-    /// A client whose commit's answer was lost is told that it was not carried out.
+    /// A commit whose reply was lost is reported as not executed.
     MistakenRefusal,
-    /// A gate does not say in which reign it takes in a session of another node, so that this is believed to be the one
-    /// that the other node's map shows.
+    /// A gate does not report the term in which it admits a remote session, so the entry node assumes the
+    /// term in its own map.
     UnknownReign,
-    /// Clients go on reading while an instance is being stopped, whatever its gate says.
+    /// Reads bypass the gate while an instance shuts down.
     OpenWhileStopping,
     /// Tenants may update `pg_settings`, and so turn off the wait for the quorum.
     WritableSettings,
@@ -38,12 +38,11 @@ pub enum Plant {
     OldVotersCount,
 }
 
-/// What is wrong with a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
-    /// Nothing that needs room can be written, whoever wants to.
+    /// Every write that needs space fails.
     Full,
-    /// The daemon's own writes fail: its promises, and its part of the map.
+    /// The daemon's own writes fail: promises and the map.
     Failing,
 }
 
@@ -65,9 +64,9 @@ struct Inner {
     dice: Dice,
     serial: u64,
     pid: u32,
-    /// Up to so many milliseconds a flush.
+    /// The longest extra time of a flush, in milliseconds.
     slow_disks: BTreeMap<NodeId, u64>,
-    /// And since when, world milliseconds.
+    /// Each fault with its start in simulated milliseconds.
     bad_disks: BTreeMap<NodeId, (DiskFault, u64)>,
 }
 
@@ -96,7 +95,7 @@ impl Conditions {
         };
     }
 
-    /// What is wrong with a node's disk, and since when.
+    /// The fault of a node's disk and its start time.
     pub fn fault_of(&self, node: NodeId) -> Option<(DiskFault, u64)> {
         self.inner().bad_disks.get(&node).copied()
     }
@@ -117,12 +116,12 @@ impl Conditions {
         Duration::from_millis(usual + inner.dice.below(slow + 1))
     }
 
-    /// How long a copy of a database takes.
+    /// The duration of a base backup.
     pub fn copy(&self) -> Duration {
         self.inner().dice.millis(50, 800)
     }
 
-    /// Half of a promotion.
+    /// Half the duration of a promotion.
     pub fn promotion(&self) -> Duration {
         self.inner().dice.millis(2, 60)
     }
@@ -139,7 +138,7 @@ impl Conditions {
         self.inner().dice.fork()
     }
 
-    /// A number that nothing else in this world bears.
+    /// A number that is unique in this world.
     pub fn serial(&self) -> u64 {
         let mut inner = self.inner();
         inner.serial += 1;

@@ -1,5 +1,5 @@
-//! What happened, in order: a hash of all of it, by which two runs of a seed are compared, and the last lines for
-//! whoever has to understand a failure.
+//! The event trace: a hash of all events, to compare two runs of a seed, and the last lines, to debug a
+//! failure.
 
 use quorate_model::NodeId;
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ static TRACE: Trace = Trace {
 
 struct Trace {
     now_ms: AtomicU64,
-    /// Whose code runs; 0 is the world's own.
+    /// The running node; 0 is the simulator itself.
     node: AtomicU64,
     /// Every line goes to standard error at once.
     loud: AtomicBool,
@@ -38,10 +38,10 @@ fn inner() -> MutexGuard<'static, Inner> {
     TRACE.inner.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Hears what the daemon logs, and every panic, from now on.
+/// Starts recording the daemon's log and all panics.
 pub fn begin(loud: bool) {
     TRACE.loud.store(loud, Ordering::Relaxed);
-    // Fails only when there is a subscriber already, which then hears it.
+    // Fails only if a subscriber is already set.
     let _ = tracing::subscriber::set_global_default(Listener);
     std::panic::set_hook(Box::new(|info| {
         note(&format!("PANIC {info}"));
@@ -49,7 +49,7 @@ pub fn begin(loud: bool) {
     }));
 }
 
-/// The panics since then: no code of the daemon may panic, whatever happens.
+/// The recorded panics. Any panic fails the seed.
 pub fn panics() -> Vec<String> {
     inner().panics.clone()
 }
@@ -66,7 +66,7 @@ pub fn running(node: NodeId) {
     TRACE.node.store(node.0, Ordering::Relaxed);
 }
 
-/// Adds numbers that say what happened, without a line.
+/// Adds an event to the hash, without a line.
 pub fn fold(numbers: &[u64]) {
     let mut inner = inner();
     for number in numbers {
@@ -94,7 +94,6 @@ pub fn note(text: &str) {
     }
 }
 
-/// Of everything up to now.
 pub fn hash() -> u64 {
     inner().hash
 }
@@ -105,7 +104,7 @@ pub fn last_lines(count: usize) -> Vec<String> {
     inner.lines.iter().skip(skip).cloned().collect()
 }
 
-/// Takes what the daemon logs at INFO and above into the trace.
+/// Records the daemon's log at INFO and above.
 struct Listener;
 
 impl Subscriber for Listener {

@@ -23,22 +23,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Where clients are: no node of the cluster.
+/// The clients' network address, outside the cluster.
 const CLIENTS: NodeId = NodeId(200);
 const CLIENTS_A_DATABASE: u64 = 4;
-/// Of a thousand statements of a usual client, so many are writes.
+/// Share of writes among a default client's statements.
 const WRITES_PERMILLE: u64 = 600;
 const APPLICATIONS_A_DATABASE: u64 = 1;
 
-/// Nodes' clocks differ by less than this when the world begins, nanoseconds: 10 minutes, wall clocks included. The limits
-/// of operations (15 minutes and more) are judged by the wall clock of whoever coordinates.
+/// The largest initial offset between nodes' clocks, wall clocks included: 10 minutes in nanoseconds. It
+/// stays below the time limits of operations (15 minutes and more), which use the coordinator's wall clock.
 const CLOCKS_APART: u64 = 600_000_000_000;
 
 /// The size of a cluster.
 #[derive(Clone, Copy)]
 pub struct Shape {
     pub nodes: u64,
-    /// The first so many nodes vote in the map at the start.
+    /// The number of initial voters of the map, counted from the first node.
     pub map_voters: usize,
     /// A silent voter of the map is replaced within seconds, instead of after the default of five minutes.
     pub replaces_map_voters: bool,
@@ -54,7 +54,7 @@ pub struct World {
     pub operator: Operator,
     pub databases: Vec<DatabaseId>,
     pub dice: Dice,
-    /// A node's part of the map was lost.
+    /// A node has lost its copy of the map.
     pub has_lost_a_map: bool,
     ids: Vec<NodeId>,
     shape: Shape,
@@ -66,7 +66,7 @@ pub struct World {
 }
 
 impl World {
-    /// A cluster that is being started.
+    /// Creates the cluster and starts its nodes.
     pub fn new(seed: u64, plant: Option<Plant>, shape: Option<Shape>) -> std::io::Result<World> {
         let mut dice = Dice::new(seed);
         let shape = shape.unwrap_or_else(|| match dice.between(4, 5) {
@@ -90,7 +90,7 @@ impl World {
                 conditions: conditions.clone(),
                 oracle: oracle.clone(),
             };
-            // Machines were not all switched on at once.
+            // Machines boot at different times.
             nodes.push(SimNode::new(id, around, dice.below(CLOCKS_APART)));
         }
         let mut world = World {
@@ -134,7 +134,7 @@ impl World {
         self.open.retain(|(node, _), _| *node != id);
     }
 
-    /// A millisecond.
+    /// Advances by one millisecond.
     pub fn step(&mut self) -> std::io::Result<()> {
         self.now_ms += 1;
         trace::at(self.now_ms);
@@ -161,7 +161,7 @@ impl World {
         Ok(())
     }
 
-    /// Shows the oracle what changed at a node.
+    /// Reports a node's changes to the oracle.
     fn observe(&mut self, at: usize) {
         trace::running(NodeId(0));
         let node = self.nodes[at].id;
@@ -202,7 +202,7 @@ impl World {
         self.disks.open(self.nodes[at].id, instance.replica).content().records.clone()
     }
 
-    /// The log of the primary of the record, where it runs.
+    /// The WAL of the record's primary, if it is running.
     pub fn primary_log(&self, record: &Database) -> Option<Vec<Record>> {
         let node = record.node_of(record.current.primary)?;
         let at = self.nodes.iter().position(|n| n.id == node)?;
@@ -219,7 +219,7 @@ impl World {
         maps.max_by_key(age).unwrap_or_default()
     }
 
-    /// Has a command proposed at a node that is up.
+    /// Proposes a command at a random running node.
     pub fn propose(&mut self, command: Command) {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|at| self.nodes[*at].live().is_some()).collect();
         let Some(&at) = self.dice.pick(&up) else { return };
@@ -234,7 +234,7 @@ impl World {
         trace::running(NodeId(0));
     }
 
-    /// Clients of a database begin.
+    /// Starts the default clients of a database.
     pub fn serve(&mut self, database: DatabaseId) {
         self.add_clients(database, &self.ids, CLIENTS_A_DATABASE, WRITES_PERMILLE);
         self.add_applications(database, &self.ids, APPLICATIONS_A_DATABASE, false);
@@ -287,7 +287,7 @@ impl World {
         self.working.send_replace(work);
     }
 
-    /// Whether a database has everything that it should have, its gate open.
+    /// Whether a database is stable and open, with all its replicas and no operation.
     pub fn is_whole(&self, map: &PartitionMap, database: DatabaseId) -> bool {
         let Some(record) = map.databases.get(&database) else { return false };
         let full = record.current.voters.len() + 1 == record.copies as usize;
@@ -299,7 +299,8 @@ impl World {
         record.phase == Phase::Stable && full && no_more && there && open && record.operation.is_none()
     }
 
-    /// Whether any one copy of a database may be lost: all that count are there, and every node that is up knows who does.
+    /// Whether a database survives the loss of any one replica: all members have their data, and every
+    /// running node has the current record.
     pub fn can_spare_one(&self, map: &PartitionMap, database: DatabaseId) -> bool {
         let Some(record) = map.databases.get(&database) else { return false };
         let is_there = |id: &ReplicaId| {
@@ -323,7 +324,7 @@ impl World {
         self.databases.iter().all(|d| self.is_whole(&map, *d))
     }
 
-    /// What keeps databases from being whole, for people.
+    /// Describes the unhealthy databases.
     pub fn troubles(&self) -> Vec<String> {
         let map = self.map();
         let records = self.databases.iter().filter(|d| !self.is_whole(&map, **d));

@@ -1,4 +1,4 @@
-//! That a seed is a proof: it plays the same again, and a world with an error in it is found out.
+//! The simulation is deterministic, and its oracle finds planted bugs.
 
 #![allow(clippy::unwrap_used)]
 
@@ -15,14 +15,14 @@ fn play(seed: u64, more: &[&str]) -> Output {
         .unwrap()
 }
 
-/// The result, without how long it took.
+/// The result line without the real duration.
 fn result(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().find(|l| l.starts_with("RESULT ")).unwrap_or_else(|| panic!("{output:?}"));
     line.split(' ').filter(|word| !word.starts_with("real_ms=")).collect::<Vec<_>>().join(" ")
 }
 
-/// The hash is of every message, every line of the log and every answer, in order.
+/// The hash covers every message, log line and reply, in order.
 #[test]
 fn a_seed_plays_the_same_twice_and_another_does_not() {
     let first = play(11, &[]);
@@ -30,7 +30,7 @@ fn a_seed_plays_the_same_twice_and_another_does_not() {
     assert_ne!(result(&first), result(&play(12, &[])));
 }
 
-/// Plays seeds until the oracle names one of these invariants. It must within `seeds`.
+/// Asserts that one of the first `seeds` seeds violates one of these invariants.
 fn finds(plant: &str, invariants: &[&str], seeds: u64) {
     for seed in 1..=seeds {
         let output = play(seed, &["--plant", plant]);
@@ -40,7 +40,7 @@ fn finds(plant: &str, invariants: &[&str], seeds: u64) {
             assert!(!output.status.success(), "a violation fails the seed");
             return;
         }
-        // An error may also keep a cluster from healing; anything else would be another error than the planted.
+        // The planted bug may also prevent recovery. Any other violation is a different bug.
         assert!(told.iter().all(|l| l.contains(": I14: ")), "the planted error {plant} was told as {told:?}");
     }
     panic!("{seeds} seeds with the planted error {plant}, and nothing was found");

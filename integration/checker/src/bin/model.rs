@@ -1,4 +1,4 @@
-//! `make model`: checks the models, then that every mutant is caught; ends with 1 if anything is not as it must be.
+//! `make model`: checks the models, then that every mutant is caught. Exits with 1 on any failure.
 
 use clap::Parser;
 use quorate_checker::report;
@@ -8,7 +8,7 @@ use std::process::ExitCode;
 /// Model checking of the daemon's decisions.
 #[derive(Parser)]
 struct Args {
-    /// How far to go.
+    /// Size of the bounds.
     #[arg(long, value_enum, default_value_t = Size::Small)]
     bound: Size,
     #[arg(long, default_value_t = 2)]
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     let failed = broken.len() + cut_short + survived.len();
     let passed = checks.len() + trials.len() - failed;
     let word = if failed == 0 { "ok" } else { "FAILED" };
-    // The line that `scripts/test` counts by.
+    // The test runner counts results by this line.
     println!("test result: {word}. {passed} passed; {failed} failed; 0 ignored");
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,14 +1,13 @@
-//! Clocks that drift apart: each runs at its own constant rate, so that any two differ by no more than the bound of
-//! rule R9.
+//! Drifting clocks. Each has a constant rate, and any two stay within the bound (R9).
 
 use std::time::Duration;
 
-/// Nanoseconds since the beginning, by nobody's clock.
+/// Nanoseconds since the start, without drift.
 pub type True = u64;
 
-/// Any two clocks differ by one part in a thousand at most: half of it fast, half of it slow.
+/// Any two clocks differ by at most 0.1 %, so each may be off by half of that.
 pub const DRIFT_PPM: i64 = 500;
-/// What every clock showed at the beginning.
+/// The initial reading of every clock.
 const OFFSET: u64 = 10_000_000_000;
 const MILLION: i64 = 1_000_000;
 
@@ -18,7 +17,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// What it shows, nanoseconds.
+    /// The reading in nanoseconds.
     pub fn at(self, now: True) -> u64 {
         let drift = now as i64 * self.ppm / MILLION;
         OFFSET.saturating_add(now).saturating_add_signed(drift)
@@ -28,7 +27,7 @@ impl Clock {
         self.at(now) / Duration::from_millis(1).as_nanos() as u64
     }
 
-    /// The first moment at which it shows `reading` or more.
+    /// The earliest time at which the clock shows at least `reading`.
     pub fn when(self, reading: u64) -> True {
         let elapsed = reading.saturating_sub(OFFSET) as i64;
         let mut guess = (elapsed * MILLION / (MILLION + self.ppm)).max(0) as True;

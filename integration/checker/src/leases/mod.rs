@@ -1,12 +1,12 @@
-//! Model 2: leases and reads.
+//! The model of leases and reads.
 //!
-//! A primary renews its lease with two voters and answers queries; meanwhile the voters are fenced and one of them is
-//! opened as the new primary. Clocks drift within the bound, datagrams take any time, the old primary's daemon may
-//! stop for any time at any point (it then takes no step meanwhile), and a voter's daemon may restart. The arithmetic is the ring's
-//! ([`quorate_ring::lease`]), the rules are those of `Standing`, and the coordinator's wait is `decide::next`'s.
+//! A primary renews its lease with two voters and answers queries, while the voters are fenced and one of
+//! them becomes the new primary. Clocks drift within the bound, datagrams take any time, the old primary's
+//! daemon may pause at any point for any time, and a voter's daemon may restart. The model uses the
+//! arithmetic of [`quorate_ring::lease`], the rules of `FencingState` and the wait of `decide::next`.
 //!
-//! Time passes in steps, and besides to the moments that matter: the last nanosecond of the lease, the first after it,
-//! and the same for the coordinator's wait.
+//! Time advances in fixed steps, and also to the nanoseconds on both sides of the end of the lease and of the
+//! coordinator's wait.
 
 pub mod clock;
 pub mod rules;
@@ -34,9 +34,9 @@ const COORDINATOR: NodeId = NodeId(4);
 
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// The model ends there.
+    /// Time does not advance beyond this.
     pub until_ms: u64,
-    /// Time passes in such steps, besides to the moments that matter.
+    /// The fixed step of time.
     pub step_ms: u64,
     /// Rounds of renewal.
     pub rounds: u8,
@@ -50,14 +50,14 @@ pub enum Action {
     Renew,
     Grant(ReplicaId, u64),
     Granted(ReplicaId, u64),
-    /// The old primary's daemon finds that it did not run for a while.
+    /// The old primary's daemon detects a scheduling gap.
     Gap,
-    /// A query comes; only a gate that asks then needs to know when.
+    /// A query arrives. This matters only to a gate that checks the lease at ingress.
     Query,
     Restart(ReplicaId),
-    /// A fence is obeyed and its answer heard. A later answer would only lengthen the wait.
+    /// A fence is applied and its reply received. A later reply would only lengthen the wait.
     Fence(ReplicaId),
-    /// The coordinator opens the new primary, if its decisions say so.
+    /// The coordinator opens the new primary if `decide::next` orders it.
     Open,
     WriteAtNew,
     ReadAtNew,
@@ -99,7 +99,7 @@ fn record() -> Database {
     }
 }
 
-/// The record as the old primary's node knows it, cut off from the map.
+/// The stale record on the old primary's node.
 fn old_record() -> Database {
     let mut old = record();
     old.epoch = OLD_REIGN;
@@ -140,7 +140,7 @@ impl Leases {
             voters: [(NEW, standby()), (OTHER, standby())].into(),
             requests: BTreeMap::new(),
             answers: BTreeMap::new(),
-            // Promotion and barrier take no time here: what is left to wait for is the lease.
+            // Promotion and barrier take no time here, so the coordinator waits only for the lease.
             progress: Progress {
                 promoted: Some(Promoted {
                     promoted: true,
@@ -162,7 +162,7 @@ impl Leases {
         }
     }
 
-    /// Moments that may matter, besides the steps.
+    /// The times to which the model may advance next.
     fn moments(&self, state: &State) -> BTreeSet<True> {
         let step = self.bounds.step_ms * MS;
         let mut moments: BTreeSet<True> = [(state.now / step + 1) * step].into();
@@ -183,7 +183,7 @@ impl Leases {
         state.old.lease.is_some_and(|until| now < until)
     }
 
-    /// What the coordinator decides now: whether to open.
+    /// Whether the coordinator would open the new primary now.
     fn opens(&self, state: &State) -> bool {
         let database = record();
         let fenced: BTreeSet<ReplicaId> = state.progress.fences.keys().copied().collect();
@@ -264,7 +264,7 @@ impl Leases {
     /// Whether a result may leave the old primary's gate at this moment.
     fn may_leave(&self, state: &State) -> bool {
         let leased = match self.rules.check {
-            // Queries come at any moment, so one always waits with its result.
+            // Queries arrive at any time, so a result is always waiting.
             Check::Egress => Self::is_leased(state),
             Check::Ingress => state.old.query.is_some_and(|query| query.leased),
         };
@@ -331,7 +331,7 @@ impl Model for Leases {
         let (old, spent, bounds) = (&state.old, &state.spent, &self.bounds);
         actions.extend(self.moments(state).into_iter().map(Action::Wait));
         actions.extend(state.requests.keys().map(|(to, nonce)| Action::Grant(*to, *nonce)));
-        // Either voter may grant and restart; one that does stands for both.
+        // The voters are symmetric, so restarting one covers both.
         if spent.restarts < bounds.restarts {
             actions.push(Action::Restart(OTHER));
         }

@@ -1,4 +1,4 @@
-//! The rules of leases that the model uses: the daemon's, or a mutant's with one of them replaced.
+//! The lease rules of the model: the daemon's, or a mutant with one rule replaced.
 
 use quorate_model::Epoch;
 use quorate_reconfig_agent::agent::MAX_LEASE;
@@ -7,10 +7,10 @@ use quorate_ring::BootTime;
 use quorate_ring::lease::DRIFT_DIVISOR;
 use std::time::Duration;
 
-/// Where the gate asks whether the lease still runs.
+/// When the gate checks the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// When the query comes.
+    /// When the query arrives.
     Ingress,
     /// When the result leaves.
     Egress,
@@ -20,13 +20,13 @@ pub enum Check {
 pub struct Rules {
     pub name: &'static str,
     pub check: Check,
-    /// The requester's end of a lease that was granted to it until then, as the ring computed it.
+    /// The expiry that the requester uses, given the one that the ring computed.
     pub believed: fn(until: BootTime, lease: Duration) -> BootTime,
-    /// Whether a granter lets the primary of that epoch go on until then.
+    /// Whether a voter grants a lease for that epoch and expiry.
     pub grant: fn(&mut Standing, Epoch, BootTime) -> bool,
-    /// The end of grants that a restarted granter may have given and does not remember.
+    /// The expiry that a restarted voter assumes for grants it has forgotten.
     pub forgotten: fn(now: BootTime) -> BootTime,
-    /// Whether the coordinator waits for what the fences say of leases.
+    /// Whether the coordinator waits out the leases that fence replies report.
     pub waits: bool,
 }
 
@@ -39,7 +39,7 @@ pub const DAEMON: Rules = Rules {
     waits: true,
 };
 
-/// The mutant of DESIGN §5, and further ones of what this model alone can see.
+/// Each mutant must violate an invariant.
 pub const MUTANTS: [Rules; 5] = [
     Rules { name: "lease check at ingress", check: Check::Ingress, ..DAEMON },
     Rules { name: "open while the lease runs", waits: false, ..DAEMON },

@@ -1,4 +1,4 @@
-//! The state of one takeover while reads go on, as the model checker compares it.
+//! The state of the leases model: one failover with concurrent reads.
 
 use super::clock::{Clock, True};
 use quorate_model::{Epoch, ReplicaId};
@@ -8,8 +8,8 @@ use quorate_ring::lease::Requests;
 use quorate_ring::{BootTime, LeaseAnswer, LeaseRequest};
 use std::collections::BTreeMap;
 
-/// A query that the old primary's gate let in, and whether the lease ran then. Postgres answers at once; the result
-/// may wait at the gate.
+/// A query that the old primary's gate admitted, and whether the lease was valid then. PostgreSQL answers at
+/// once; the result may wait at the gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Query {
     pub leased: bool,
@@ -20,7 +20,7 @@ pub struct Query {
 pub struct Old {
     pub standing: Standing,
     pub requests: Requests,
-    /// Results may leave until then, by its own clock.
+    /// Expiry by the node's own clock.
     pub lease: Option<BootTime>,
     pub gate_open: bool,
     pub query: Option<Query>,
@@ -41,15 +41,15 @@ pub struct State {
     pub old: Old,
     /// The voters' nodes.
     pub voters: BTreeMap<ReplicaId, Standing>,
-    /// Datagrams under way. Each may be lost: it then stays here.
+    /// Datagrams in flight. A lost one stays here.
     pub requests: BTreeMap<(ReplicaId, u64), LeaseRequest>,
     pub answers: BTreeMap<(ReplicaId, u64), LeaseAnswer>,
     pub progress: Progress,
     /// The new primary's gate is open.
     pub opened: bool,
-    /// A client was told that a newer write is committed.
+    /// The new primary has acknowledged a write.
     pub newer: bool,
-    /// A client was shown the newer write.
+    /// A client has read that write.
     pub shown: bool,
     pub spent: Spent,
 }

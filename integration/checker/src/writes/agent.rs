@@ -1,8 +1,7 @@
-//! A node's agent: obeys orders and keeps its replicas, by the rules of [`Standing`]. The order of steps within one
-//! order is that of `quorate_reconfig_agent::agent`; where another order may come between two of them, they are two
-//! steps of the model as well.
+//! A node's agent: executes orders and reconciles replicas, using the daemon's `FencingState`.
 //!
-//! [`Standing`]: quorate_reconfig_agent::agent::fencing::Standing
+//! The steps of an order follow `quorate_reconfig_agent::agent`. Where another order can interleave, they are
+//! separate steps of the model too.
 
 use super::lease;
 use super::postgres::{Entry, Instance, Mode, Names, Sender};
@@ -20,7 +19,7 @@ use std::sync::Arc;
 
 type Outcome = Result<Reply, Failure>;
 
-/// A failure whose text nobody decides by.
+/// A generic failure. No decision depends on its text.
 pub fn failure() -> Failure {
     Failure::Unreachable(String::new())
 }
@@ -40,7 +39,7 @@ fn arrange(replica: &mut Replica, id: ReplicaId, epoch: Epoch) -> Result<(), Fai
     }
 }
 
-/// Carries an order out, up to the first point at which another may come between. `None` while it goes on.
+/// Executes an order up to its first interleaving point. Returns `None` if it is still in progress.
 pub fn obey(state: &mut State, letter: Letter, what: What) -> Option<Outcome> {
     let id = letter.replica;
     let is_on = state.replicas.get(&id).is_some_and(|r| state.is_on(r));
@@ -77,7 +76,7 @@ pub fn obey(state: &mut State, letter: Letter, what: What) -> Option<Outcome> {
     Some(outcome)
 }
 
-/// After the promise: closes the gate and the tunnels of every older reign.
+/// Closes the gate and the tunnels of older terms. The promise must be made first.
 fn close_older(replica: &mut Replica, epoch: Epoch) -> FenceEffect {
     let effect = replica.standing.fence(epoch, 0);
     if effect.hold_gate {
@@ -99,7 +98,7 @@ fn fence(replica: &mut Replica, id: ReplicaId, epoch: Epoch) -> Outcome {
         replica.downstream = None;
     }
     let runs = matches!(replica.standing.run, RunState::Running | RunState::Divergent);
-    // Only an instance that answers says where its log ends.
+    // Only a running instance reports its position.
     let position = (runs && replica.instance.mode != Mode::Down).then(|| replica.instance.position());
     Ok(Reply::Fenced(Fenced {
         position,
@@ -187,7 +186,7 @@ fn barrier(
     Ok(())
 }
 
-/// The second part of a barrier: the names, then the row, whose commit the third waits for.
+/// The second step of a barrier: sets the sync names and writes the row. The third waits for its commit.
 fn name_and_write(replica: &mut Replica, letter: Letter, names: Names) -> Result<(), Failure> {
     if replica.instance.mode == Mode::Down {
         return Err(failure());
@@ -197,7 +196,7 @@ fn name_and_write(replica: &mut Replica, letter: Letter, names: Names) -> Result
         return Err(failure());
     }
     write_row(replica, letter.epoch);
-    // A lone primary waits for nobody: nothing can be acknowledged by these names.
+    // A lone primary does not wait: its sync names allow no acknowledgement.
     let entries = if replica.instance.names.who.is_empty() { 0 } else { replica.instance.log.len() };
     replica.work.push(Work::Passing { letter, entries });
     Ok(())
@@ -209,7 +208,7 @@ fn write_row(replica: &mut Replica, epoch: Epoch) {
     }
 }
 
-/// The orderly stop: connected standbys have everything, the shutdown checkpoint included, when it ends.
+/// A graceful stop: connected standbys receive all WAL, including the shutdown checkpoint.
 fn retire(state: &mut State, id: ReplicaId, epoch: Epoch) -> Outcome {
     let Some(primary) = state.replica(id) else { return Err(failure()) };
     primary.standing.leads(id, epoch)?;
@@ -254,7 +253,7 @@ pub fn ship(state: &mut State, primary: ReplicaId, standby: ReplicaId) {
     }
 }
 
-/// Whether an order that was accepted can end now.
+/// Whether an accepted order can take its next step.
 pub fn can_finish(replica: &Replica, work: &Work) -> bool {
     match work {
         Work::Promoting { .. } | Work::Leading { .. } | Work::Naming { .. } | Work::Lost { .. } => true,
@@ -266,7 +265,7 @@ pub fn can_finish(replica: &Replica, work: &Work) -> bool {
     }
 }
 
-/// The deadline of a barrier that the quorum does not acknowledge passes.
+/// Times out a barrier that the quorum has not acknowledged.
 pub fn expire(state: &mut State, id: ReplicaId) -> Option<Letter> {
     let work = &mut state.replica(id)?.work;
     let at = work.iter().position(|w| matches!(w, Work::Passing { .. }))?;
@@ -276,7 +275,7 @@ pub fn expire(state: &mut State, id: ReplicaId) -> Option<Letter> {
     }
 }
 
-/// Goes on with an order that was accepted. `None` while it is not at its end.
+/// Takes the next step of an accepted order. Returns `None` if it is still in progress.
 pub fn finish(state: &mut State, work: Work) -> Option<(Letter, Outcome)> {
     let record = state.map.database().cloned();
     Some(match work {
@@ -309,7 +308,7 @@ pub fn finish(state: &mut State, work: Work) -> Option<(Letter, Outcome)> {
     })
 }
 
-/// The last part of a promotion: the epoch row, and only then whoever follows.
+/// The last step of a promotion: writes the epoch row, and only then admits standbys.
 fn lead(
     replica: &mut Replica,
     letter: Letter,
@@ -320,7 +319,7 @@ fn lead(
     if !replica.is_primary() || replica.instance.epoch() > letter.epoch {
         return Err(failure());
     }
-    // A fence may have come after the look at the promise and before the row.
+    // A fence may have arrived between the check of the promise and this write.
     write_row(replica, letter.epoch);
     let since = replica.standing.lead(letter.replica, letter.epoch, was_primary)?;
     replica.admit(letter.epoch.reign(), allowed);
@@ -342,7 +341,7 @@ fn pass(state: &mut State, record: Option<&Database>, letter: Letter, entries: u
     }
     replica.standing.leads(letter.replica, letter.epoch)?;
     let lsn = replica.instance.end();
-    // The configuration of the barrier is that of the record while the record has its epoch.
+    // The record shows the barrier's configuration only while their epochs match.
     if let Some(record) = record.filter(|d| d.epoch == letter.epoch)
         && !holds_row(state, &record.current, letter.epoch)
     {
@@ -351,8 +350,8 @@ fn pass(state: &mut State, record: Option<&Database>, letter: Letter, entries: u
     Ok(Reply::Passed { lsn })
 }
 
-/// I6: whether a write quorum of the configuration holds the row of this reign. A lone primary has none, and
-/// acknowledges nothing.
+/// Whether a write quorum holds this term's epoch row (I6). A lone primary has no quorum and acknowledges
+/// nothing.
 pub fn holds_row(state: &State, configuration: &Configuration, epoch: Epoch) -> bool {
     let holds = |id: &ReplicaId| {
         state.replicas.get(id).is_some_and(|r| {
@@ -363,7 +362,7 @@ pub fn holds_row(state: &State, configuration: &Configuration, epoch: Epoch) -> 
     holds(&configuration.primary) && (configuration.is_lone() || voters >= configuration.k as usize)
 }
 
-/// The keeper's look at a running instance. Returns whether it did anything.
+/// One pass of the reconciler over a running instance.
 pub fn keep(state: &mut State, id: ReplicaId, rewinds: bool) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let map = state.map_at(replica.node).clone();
@@ -389,7 +388,7 @@ pub fn keep(state: &mut State, id: ReplicaId, rewinds: bool) {
                 replica.admit(reign, allowed);
             }
         }
-        // A refusal or a divergence is what the keeper finds out; it says so in its report.
+        // A refusal or divergence shows in the replica's next report.
         Duty::Demote => {
             let _ = demote(replica, id, database.epoch);
         }
@@ -399,15 +398,15 @@ pub fn keep(state: &mut State, id: ReplicaId, rewinds: bool) {
     }
 }
 
-/// The map does not know it any more, if it ever did.
+/// Removes a replica that the map has dropped. A higher id only means that the map is stale.
 fn discard(state: &mut State, id: ReplicaId, map: &Map) {
     if id.0 <= map.0.last_id {
         state.replicas.remove(&id);
     }
 }
 
-/// pg_rewind: what the primary's log does not hold is gone, and what of it comes with the changed blocks is less than what
-/// the stream brings afterwards. Nothing of that here: the longest time in which the copy is short of its floor.
+/// pg_rewind: discards WAL that the primary lacks. The real tool also copies some of the primary's WAL; the
+/// model copies none, which maximises the time that the replica is below its floor.
 fn rewind(state: &mut State, id: ReplicaId, from: &Route) {
     let Some(source) = state.replicas.get(&from.primary).filter(|p| state.is_on(p)) else { return };
     let admits = source.upstream.as_ref().is_some_and(|a| a.reign == from.epoch && a.allowed.contains(&id));
@@ -422,7 +421,7 @@ fn rewind(state: &mut State, id: ReplicaId, from: &Route) {
     replica.standing.started();
 }
 
-/// The keeper starts an instance that is down: as a standby, always.
+/// The reconciler starts a stopped instance, always as a standby.
 pub fn start(state: &mut State, id: ReplicaId) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let map = state.map_at(replica.node).clone();
@@ -445,7 +444,7 @@ pub fn start(state: &mut State, id: ReplicaId) {
     }
 }
 
-/// The postmaster ends; its agent notices at once.
+/// The postmaster exits; its agent notices at once.
 pub fn crash(replica: &mut Replica) {
     replica.instance.stop();
     if replica.standing.ended("") {
@@ -453,8 +452,8 @@ pub fn crash(replica: &mut Replica) {
     }
 }
 
-/// A daemon ends in order. Nothing leaves its gate any more; then its instance ships what it has, and ends. Of the rest it
-/// keeps as much as when its node loses power.
+/// The daemon stops gracefully: it holds the gate, then the instance ships its WAL and exits. The same state
+/// survives as after a power loss.
 pub fn end(state: &mut State, id: ReplicaId) {
     let Some(primary) = state.replica(id) else { return };
     if primary.standing.resign() {
@@ -466,7 +465,7 @@ pub fn end(state: &mut State, id: ReplicaId) {
     }
 }
 
-/// The checkpoint of an orderly stop is written, and connected standbys get all of the log.
+/// Writes the shutdown checkpoint and ships all WAL to connected standbys.
 fn ship_all(state: &mut State, id: ReplicaId) {
     if let Some(primary) = state.replica(id) {
         primary.instance.log.push(Entry::Shutdown);
@@ -477,20 +476,19 @@ fn ship_all(state: &mut State, id: ReplicaId) {
     }
 }
 
-/// A flush fails: what is on the disk is not known, and the copy is never used again.
+/// A flush fails: the disk's content is unknown, and the replica is never used again.
 pub fn lose(replica: &mut Replica) {
     crash(replica);
     replica.standing.run = RunState::Failed(String::new());
 }
 
-/// The node loses power: of a replica stay its data and its promise. Of the orders that it had accepted stays that
-/// somebody waits for their end.
+/// The node loses power. Data and promise survive. Accepted orders are lost, but their senders still wait.
 pub fn power_off(replica: &mut Replica) {
     let mut instance = replica.instance.clone();
     instance.stop();
-    // What it granted it does not remember, and takes for the most that there is: no less than what runs.
+    // A restarted daemon assumes the longest possible grant, which covers any grant still valid.
     let granted_until = replica.standing.granted_until;
-    // A mark beside the data says that it is not to be trusted.
+    // The marker file of an unusable replica survives.
     let failed = Some(replica.standing.run.clone()).filter(|run| matches!(run, RunState::Failed(_)));
     *replica = Replica {
         work: replica.work.iter().map(|work| Work::Lost { letter: work.letter() }).collect(),
@@ -526,10 +524,10 @@ pub fn build(state: &mut State, id: ReplicaId) {
     state.replicas.insert(id, Arc::new(replica));
 }
 
-/// Orders that the coordinator gives to a replica that is not there fail.
+/// Whether an order can be delivered now. An order to an absent replica can, and fails.
 pub fn is_deliverable(state: &State, letter: &Letter) -> bool {
     let Some(replica) = state.replicas.get(&letter.replica).filter(|r| state.is_on(r)) else { return true };
     let changing = replica.work.iter().any(|w| !matches!(w, Work::Passing { .. } | Work::Lost { .. }));
-    // One change of an instance at a time; a fence waits for none.
+    // Changes of an instance are serialised; a fence does not wait for them.
     !(changing && matches!(letter.kind, OrderKind::Promote | OrderKind::Barrier | OrderKind::Retire))
 }

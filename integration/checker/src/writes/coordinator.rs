@@ -1,9 +1,9 @@
-//! A coordinator: looks at the map and at reports, decides, orders and proposes, as
-//! `quorate_reconfig_agent::coordinator` does around the same decisions.
+//! A coordinator: runs the same decisions as `quorate_reconfig_agent::coordinator`, sends orders and proposes
+//! changes.
 //!
-//! Time is two moments: one at which no delay has passed yet, and one at which every short delay has. Each look at the
-//! record is taken at one of them, as the environment likes. Reports are fresh and true; what a stale one could bring
-//! about is brought about by suspicion and by elections that nobody needed.
+//! Time has two values: before any delay has expired, and after every short delay has. Each pass may use
+//! either. Reports are fresh and accurate; false suspicions and needless elections cover the effects of stale
+//! ones.
 
 use super::state::{Coordinator, Letter, Map, State};
 use super::{Bounds, agent, invariants};
@@ -18,17 +18,17 @@ use quorate_reconfig_agent::decide::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The node that leads at first. Nodes that lead hold no replicas here: each may be lost without the other.
+/// The initial leader. Leaders hold no replicas here, so they fail independently of them.
 pub const FIRST_COORDINATOR: NodeId = NodeId(10);
-/// When every record was seen first.
+/// The time at which every record is first seen.
 pub const EARLY: u64 = 1_000;
-/// When every delay but those of the slow replacement and of operations' limits has passed.
+/// A time after all delays except slow replacement and the limits of operations.
 pub const LATE: u64 = 200_000;
 const NEVER: u64 = u64::MAX / 4;
-/// Failed orders are counted so far; more make no difference to any decision.
+/// A higher count of failed orders changes no decision.
 const FAILURES_COUNTED: u32 = 3;
 
-/// One look of the leader, or of the zombie, at its database.
+/// One decision pass of the leader or the zombie.
 pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zombie: bool, late: bool) {
     let Some((mut coordinator, map)) = (match &state.zombie {
         Some((coordinator, map)) if zombie => Some((coordinator.clone(), map.clone())),
@@ -78,7 +78,7 @@ pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zom
                 true
             }
             Act::Propose { change, .. } => {
-                // Refused or not, the coordinator looks again.
+                // The next pass sees whether it was accepted.
                 let _ = propose(state, bounds, database, change);
                 true
             }
@@ -91,7 +91,7 @@ pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zom
             }
             Act::Advance { operation, attempt, step, change, .. } => {
                 let changes = change.is_some();
-                // What the bounds exclude is refused as an unreachable map would.
+                // A change beyond the bounds fails as if the map were unreachable.
                 if let Ok(change) = change.map(|change| within(state, bounds, database, change)).transpose() {
                     let change = change.map(|change| (version(state, decisions, database), change));
                     execute(state, decisions, operation, attempt, |attempt| Command::Advance {
@@ -176,7 +176,7 @@ fn decide(
     (decisions.next)(&view, database, &coordinator.progress)
 }
 
-/// What a node with power says of its replica; nothing of one without.
+/// The replica's report, unless its node is powered off.
 fn report(
     state: &State,
     bounds: &Bounds,
@@ -212,7 +212,7 @@ fn report(
     report.promise = replica.standing.promise();
     report.timeline = replica.instance.timeline();
     report.gate = replica.gate;
-    // Asked for by nobody but the return of a divergent copy.
+    // Only rewinds need the position.
     report.position = bounds.rewinds.then(|| replica.instance.position());
     report.streaming = replica
         .downstream
@@ -222,7 +222,7 @@ fn report(
     Some((report, replica.led))
 }
 
-/// The trigger without its words.
+/// Removes details that no decision uses.
 fn plain(trigger: Trigger) -> Trigger {
     Trigger { reason: String::new(), reported_by: None, detect_ms: 0, ..trigger }
 }
@@ -231,7 +231,7 @@ fn apply(state: &mut State, command: Command) -> Result<Applied, Refusal> {
     Arc::make_mut(&mut state.map.0).apply(command)
 }
 
-/// A step of an operation, for the attempt that its coordinator has claimed.
+/// Records an operation's step under the attempt that the coordinator claimed.
 fn execute(
     state: &mut State,
     decisions: &Decisions,
@@ -256,7 +256,7 @@ fn version(state: &State, decisions: &Decisions, seen: &Database) -> u64 {
     }
 }
 
-/// Proposes against the version that was looked at. What the bounds exclude is refused as an unreachable map would.
+/// Proposes against the version seen. A change beyond the bounds fails as if the map were unreachable.
 fn propose(state: &mut State, bounds: &Bounds, seen: &Database, change: Change) -> Result<Applied, Refusal> {
     let change = within(state, bounds, seen, change)?;
     let before = state.map.clone();
@@ -265,7 +265,7 @@ fn propose(state: &mut State, bounds: &Bounds, seen: &Database, change: Change) 
     applied
 }
 
-/// The change without its time, unless the bounds exclude it.
+/// Refuses a change beyond the bounds, and clears the timestamp of others.
 fn within(state: &State, bounds: &Bounds, seen: &Database, change: Change) -> Result<Change, Refusal> {
     match change {
         Change::AllocateReplica { .. } if state.map.0.last_id >= bounds.last_id() => {
@@ -281,7 +281,7 @@ fn within(state: &State, bounds: &Bounds, seen: &Database, change: Change) -> Re
     }
 }
 
-/// An order's end reaches whoever gave it, if it still waits.
+/// Delivers an order's result to its sender, if that still waits.
 pub fn answer(state: &mut State, letter: Letter, outcome: Result<Reply, Failure>) {
     if !letter.awaited {
         return;
@@ -306,14 +306,14 @@ pub fn answer(state: &mut State, letter: Letter, outcome: Result<Reply, Failure>
     }
 }
 
-/// The giver's deadline for an order passes; the order may still arrive.
+/// An order times out at its sender. It may still arrive.
 pub fn give_up(state: &mut State, letter: Letter) {
     let Some(what) = state.network.remove(&letter) else { return };
     state.network.insert(Letter { awaited: false, ..letter }, what);
     answer(state, letter, Err(agent::failure()));
 }
 
-/// Another node leads the map now. It knows what the map says and nothing else; the former may not know it.
+/// Another node becomes leader, knowing only the map. The former leader may continue as a zombie.
 pub fn take_over(state: &mut State, former_goes_on: bool) {
     let me = NodeId(state.leader.me.0 + 1);
     let progress = Progress::default();
@@ -322,7 +322,7 @@ pub fn take_over(state: &mut State, former_goes_on: bool) {
     let letters: Vec<Letter> = state.network.keys().copied().filter(|l| l.from == former.me).collect();
     state.zombie = former_goes_on.then(|| (former, state.map.clone()));
     if !former_goes_on {
-        // Nobody waits for its orders any more.
+        // Its orders stay in flight, but are no longer awaited.
         for letter in letters {
             if let Some(what) = state.network.remove(&letter) {
                 state.network.insert(Letter { awaited: false, ..letter }, what);

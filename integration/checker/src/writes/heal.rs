@@ -1,8 +1,7 @@
-//! I14: when nothing more goes wrong, what is under way comes to its end.
+//! Liveness: without further faults, the database recovers (I14).
 //!
-//! From a state, the faults are ended and the cluster goes on, always with the first of what can go on, until the
-//! database is stable with its gate open. Stateright's own `eventually` does not see a cycle, so this is done from a
-//! sample of the states.
+//! The check ends all faults and always takes the first enabled action, until the database is stable and
+//! open. It runs from a sample of the states, because stateright's `eventually` does not detect cycles.
 
 use super::state::State;
 use super::{Action, Bounds, Writes};
@@ -11,13 +10,13 @@ use quorate_model::{GateReport, Phase};
 use stateright::Model;
 use std::sync::Arc;
 
-/// Steps after which a cluster that has not come to rest never will; the longest way seen is a tenth of it.
+/// The step limit: ten times the longest recovery observed.
 const STEPS: usize = 600;
 
 fn rests(state: &State) -> bool {
     let Some(record) = state.map.database() else { return false };
     record.phase == Phase::Stable
-        // After a loss was accepted: commits can be acknowledged again.
+        // Commits must also work again after a forced recovery.
         && !record.is_read_only()
         && state.replicas.get(&record.current.primary).is_some_and(|r| {
             r.is_primary() && matches!(r.gate, GateReport::Open(reign) if reign.same_reign(record.epoch))
@@ -28,12 +27,11 @@ pub fn heals(model: &Writes, state: State) -> bool {
     way(&model.bounds, model.decisions, state).is_some()
 }
 
-/// How many steps it took.
 pub fn way(bounds: &Bounds, decisions: Decisions, state: State) -> Option<usize> {
     walk(bounds, decisions, state, |_| true, rests).map(|steps| steps.len())
 }
 
-/// What a cluster does by itself, however much it takes. Nothing waits for a lease: there is always one to renew.
+/// Bounds that do not limit recovery. Leases are off, because a renewal would always be enabled.
 pub fn unbounded(bounds: &Bounds) -> Bounds {
     Bounds {
         elections: u8::MAX,
@@ -46,7 +44,7 @@ pub fn unbounded(bounds: &Bounds) -> Bounds {
     }
 }
 
-/// The steps to the first state on the way of which `is_there` holds, all of them such as may be taken.
+/// The fault-free steps to the first state where `is_there` holds, using only actions that `may` allows.
 pub fn walk(
     bounds: &Bounds,
     decisions: Decisions,
@@ -67,7 +65,7 @@ pub fn walk(
         calm.progress(&state, &mut actions);
         actions.extend(state.replicas.keys().map(|id| Action::Expire(*id)));
         actions.retain(&may);
-        // The coordinator looks when everything else has been done, and waits when its look changed nothing.
+        // The coordinator runs last, and time advances only if its pass changed nothing.
         let next = |action: Action| Some((calm.next_state(&state, action.clone())?, action));
         let (next, action) = actions.into_iter().find_map(next)?;
         steps.push(action);

@@ -1,7 +1,6 @@
-//! The invariants of DESIGN §5 that apply to writes and reconfiguration, one property each.
+//! The invariants of writes and reconfiguration, as predicates.
 //!
-//! I7 is asked where results leave by leases, I8 in the model of clocks. I6 and I13 are checked where a step ends, I10 also
-//! where a coordinator's proposal is taken, I5 between two states.
+//! Most apply to one state. Those that apply to a transition record a violation in [`State::broken`].
 
 use super::postgres::Entry;
 use super::state::{Letter, Map, Replica, State};
@@ -26,7 +25,6 @@ const NAMES: [&str; 12] = [
     "I14 without further faults it comes to rest, stable and open",
 ];
 
-/// With `leases`, results leave by them, and I7 is asked as well.
 pub fn properties(leases: bool) -> Vec<Property<Writes>> {
     let reads = leases.then(|| Property::always(I7, |_, s: &State| shows_acknowledged(s)));
     let mut all = vec![
@@ -51,12 +49,12 @@ fn holds(replica: &Replica, write: u8) -> bool {
     replica.instance.log.contains(&Entry::Write(write))
 }
 
-/// I10: the record counts no more losses than an operator has spoken words. What is lost without being counted breaks I1.
+/// The record counts no more losses than an operator has ordered (I10). An uncounted loss violates I1.
 fn loses_by_word(state: &State) -> bool {
     state.map.database().is_some_and(|d| d.epoch.data_loss <= u64::from(state.spent.words))
 }
 
-/// I1, within one data-loss epoch. A primary is activated when its gate opens; a recorded candidate is one that will be.
+/// Checks I1 within one data-loss epoch, for open primaries and for a recorded candidate.
 fn holds_acknowledged(state: &State) -> bool {
     if let Some(record) = state.map.database()
         && matches!(record.phase, Phase::Promoting { .. })
@@ -77,13 +75,13 @@ fn holds_acknowledged(state: &State) -> bool {
     )
 }
 
-/// I7: what would leave the gate at this moment shows every write that a client was told of, by whichever primary.
+/// A result that could leave the gate now shows every write that any primary acknowledged (I7).
 fn shows_acknowledged(state: &State) -> bool {
     let primary = state.replicas.get(&lease::ASKS).filter(|r| state.is_on(r) && lease::may_leave(r));
     primary.is_none_or(|r| state.acknowledged.keys().all(|write| holds(r, *write)))
 }
 
-/// I2: gate and tunnels belong to the promised reign or to a newer one, and the gate to a primary.
+/// Gate and tunnels belong to the promised term or a newer one, and only a primary's gate is open (I2).
 fn keeps_promise(replica: &Replica) -> bool {
     let promise = replica.standing.promise();
     let gate = match replica.gate {
@@ -94,8 +92,8 @@ fn keeps_promise(replica: &Replica) -> bool {
         && replica.downstream.as_ref().is_none_or(|r| r.epoch >= promise)
 }
 
-/// I3: once a winner is recorded, no primary of an older reign can still gather a write quorum. One that was given up by
-/// force could not be asked; what it acknowledges is of the loss that was accepted.
+/// Once a winner is recorded, no primary of an older term may have a write quorum (I3). Older data-loss
+/// epochs are exempt: their primary could not be fenced, and the operator accepted the loss.
 fn is_usable_after_election(state: &State) -> bool {
     let Some(record) = state.map.database() else { return false };
     if !matches!(record.phase, Phase::Promoting { .. } | Phase::Stable | Phase::Joint) {
@@ -111,7 +109,7 @@ fn is_usable_after_election(state: &State) -> bool {
     })
 }
 
-/// I4.
+/// Checks I4.
 fn streams_prefixes(state: &State) -> bool {
     state.replicas.iter().filter(|(_, r)| r.downstream.is_some()).all(|(id, standby)| {
         state
@@ -122,7 +120,7 @@ fn streams_prefixes(state: &State) -> bool {
     })
 }
 
-/// I9: the record is sound, and its own primary's names are among the configurations in force.
+/// The record is valid, and its primary's sync names are within the configurations in force (I9).
 fn names_within(state: &State) -> bool {
     let Some(record) = state.map.database() else { return false };
     let members = record.members();
@@ -134,14 +132,14 @@ fn names_within(state: &State) -> bool {
         })
 }
 
-/// I11: whose acknowledgement counts, by what its walsender goes by, is a member.
+/// Every standby that a walsender counts is a member (I11).
 fn counts_members(state: &State) -> bool {
     let Some(record) = state.map.database() else { return false };
     let members = record.members();
     leading(state, record.epoch).all(|(_, r)| r.instance.counted().all(|(s, _)| members.contains(&s)))
 }
 
-/// I12: by the record, whoever looks at it. An operator who gives up what is lost may take an incomplete copy for whole.
+/// The record bars every replica below its floor (I12). A forced recovery may override this.
 fn bars_discarded(state: &State) -> bool {
     if state.spent.words > 0 {
         return true;
@@ -156,7 +154,7 @@ fn leading(state: &State, epoch: Epoch) -> impl Iterator<Item = (&ReplicaId, &st
     state.replicas.iter().filter(move |(_, r)| r.is_primary() && r.standing.leading == Some(reign))
 }
 
-/// I13, at the end of an order.
+/// Checks I13 when an order completes.
 pub fn obeyed(state: &mut State, letter: Letter, took_effect: bool) {
     let promise = state.replicas.get(&letter.replica).map(|r| r.standing.promise());
     if took_effect && promise.is_some_and(|p| p > letter.epoch.reign()) {
@@ -164,8 +162,8 @@ pub fn obeyed(state: &mut State, letter: Letter, took_effect: bool) {
     }
 }
 
-/// I10 and I13, of what a coordinator has had recorded: a loss is a step of an order that runs, taken once; and no step is
-/// taken for an attempt that another coordinator has taken over since.
+/// Checks a coordinator's change of the map. A loss must be a single step of a running forced recovery (I10),
+/// and a replaced attempt must change nothing (I13).
 pub fn recorded(before: &Map, after: &mut State, attempt: Option<(OperationId, u32)>) {
     let (Some(was), Some(is)) = (before.database(), after.map.database()) else { return };
     let by = attempt.and_then(|(id, number)| Some((before.0.operations.get(&id)?, number)));
@@ -183,7 +181,7 @@ pub fn recorded(before: &Map, after: &mut State, attempt: Option<(OperationId, u
     }
 }
 
-/// I5 and I6, between a state and the next.
+/// Checks I5 and I6 on a transition.
 pub fn stepped(last: &State, next: &mut State) {
     let epoch = |s: &State| s.map.database().map(|d| d.epoch);
     let mut broken = epoch(next) < epoch(last);

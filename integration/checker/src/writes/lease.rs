@@ -1,7 +1,7 @@
-//! Leases, as far as the order of events matters: who is asked, who grants, who counts, and what a fence makes of it.
+//! The ordering of lease requests, grants, changes of voters and fences.
 //!
-//! Clocks are the matter of the other model ([`crate::leases`]). Here a lease runs or is over, and all are over at the later
-//! of the two moments at which a coordinator looks ([`super::coordinator`]). Whoever still may renews one at once.
+//! [`crate::leases`] covers clocks. Here a lease is valid or expired, and all expire at the coordinator's
+//! later time ([`super::coordinator`]). A primary that still can may renew at once.
 
 use super::state::{Replica, State};
 use crate::decisions::Quirk;
@@ -12,22 +12,22 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Whose gate lets results out by a lease. Another's lets out whatever it has, which is more than it may: what clients are
-/// told of by it counts against this one, and fewer states are visited.
+/// The only replica whose gate needs a lease. Other gates release everything: that saves states and is
+/// stricter, because their acknowledgements count against this one.
 pub const ASKS: ReplicaId = ReplicaId(1);
 
-/// The end of a lease that runs; it is always the beginning.
+/// The expiry of a valid lease. The current time is always zero.
 const END: BootTime = MAX_LEASE.as_nanos() as BootTime;
 
-/// A voter's word on its way to the primary that has asked for it, in that reign.
+/// A voter's grant in flight to the primary of that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Word {
     pub epoch: Epoch,
     pub by: ReplicaId,
 }
 
-/// Whom the primary may ask now, by the map that its node has heard of. Whose word is there, or on its way, is not asked
-/// again: nothing would be other than it is.
+/// The grants that the primary may request, by its node's map. Those received or in flight are left out,
+/// because a repeat changes nothing.
 pub fn askable(state: &State) -> BTreeSet<Word> {
     let Some(primary) = state.replicas.get(&ASKS).filter(|r| state.is_on(r)) else { return BTreeSet::new() };
     let (Some(epoch), Some(record)) = (primary.standing.leading, state.map_at(primary.node).database())
@@ -40,8 +40,8 @@ pub fn askable(state: &State) -> BTreeSet<Word> {
     words.filter(|word| !state.words.contains(word)).collect()
 }
 
-/// A voter is asked, and its word is under way if it grants. Daemons of release 0.1 ask a node, not a replica: here all
-/// do, so that whoever is the newest copy there answers for the voter.
+/// Requests a grant. Release 0.1 addresses a node instead of a replica; the model does the same, so the
+/// newest replica on the node answers for the voter.
 pub fn ask(state: &mut State, word: Word) {
     let Some(primary) = state.replicas.get(&ASKS) else { return };
     let node = state.map_at(primary.node).database().and_then(|record| record.node_of(word.by));
@@ -52,7 +52,7 @@ pub fn ask(state: &mut State, word: Word) {
     }
 }
 
-/// A voter's word arrives.
+/// A grant arrives.
 pub fn hear(state: &mut State, word: Word) {
     state.words.remove(&word);
     let Some(node) = state.replicas.get(&ASKS).map(|primary| primary.node) else { return };
@@ -66,8 +66,8 @@ pub fn hear(state: &mut State, word: Word) {
     primary.lease = holds.or(primary.lease);
 }
 
-/// What a primary's agent does after each change of who counts, and at each look of its keeper. Without what a lone one
-/// gives itself: there is none here.
+/// Recomputes the lease, as the agent does after each change of voters and each reconciler pass. The lease
+/// that a lone primary grants itself is not modelled.
 pub fn count(state: &mut State, id: ReplicaId) {
     let Some(replica) = state.replicas.get(&id).filter(|r| r.standing.leading.is_some()) else { return };
     let map = state.map_at(replica.node).clone();
@@ -82,7 +82,7 @@ pub fn count(state: &mut State, id: ReplicaId) {
     }
 }
 
-/// The record as a primary takes it: a mutant takes every one for the newest.
+/// The record that the primary uses. One mutant treats every record as the newest.
 fn seen<'a>(quirk: Quirk, standing: &Standing, record: &'a Database) -> Cow<'a, Database> {
     match standing.leading {
         Some(reign) if quirk == Quirk::CountsByAnyRecord => {
@@ -93,7 +93,7 @@ fn seen<'a>(quirk: Quirk, standing: &Standing, record: &'a Database) -> Cow<'a, 
     }
 }
 
-/// So much time passes that every lease is over.
+/// All leases expire.
 pub fn lapse(state: &mut State) {
     state.words.clear();
     for replica in state.replicas.values_mut() {

@@ -1,8 +1,8 @@
-//! Model 1: writes and reconfiguration.
+//! The model of writes and reconfiguration.
 //!
-//! One database on up to four nodes, its coordinators, and a network that may deliver late, twice or never. What is
-//! decided is decided by the daemon's own code: [`quorate_model::PartitionMap::apply`], `decide::next`,
-//! `agent::fencing::Standing` and `position::relate`.
+//! It has one database on up to four nodes, its coordinators, and a network that may deliver late, twice or
+//! never. The daemon's own code decides: [`quorate_model::PartitionMap::apply`], `decide::next`,
+//! `FencingState` and `position::relate`.
 
 pub mod agent;
 pub mod coordinator;
@@ -28,30 +28,30 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What the environment may do to the cluster, each at the price of one fault.
+/// The kinds of fault. Each occurrence counts against [`Bounds::faults`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A postmaster ends.
+    /// A postmaster exits.
     Crash,
-    /// The daemon of a primary ends in order, and is started again.
+    /// A primary's daemon stops gracefully and restarts.
     End,
     /// A node loses power. It may return.
     PowerOff,
-    /// The leader believes a node to be down that may not be.
+    /// The leader suspects a node, possibly wrongly.
     Suspect,
-    /// A node hears no more of the map, for a while.
+    /// A node's copy of the map stops updating for a while.
     Freeze,
-    /// An order or its answer is late: its giver gives it up, and it may still arrive.
+    /// An order times out at its sender, and may still arrive.
     GiveUp,
-    /// Another node becomes leader; the former ends.
+    /// Another node becomes leader; the former stops.
     Depose,
-    /// Another node becomes leader; the former goes on by the map that it knew.
+    /// Another node becomes leader; the former continues with its stale map.
     Split,
-    /// A flush fails: that copy is never used again.
+    /// A flush fails: the replica is never used again.
     Lose,
 }
 
-/// After which every copy is there again.
+/// Faults that destroy no replica.
 pub const PASSING_FAULTS: [Fault; 8] = [
     Fault::Crash,
     Fault::End,
@@ -63,13 +63,12 @@ pub const PASSING_FAULTS: [Fault; 8] = [
     Fault::Split,
 ];
 
-/// How far the model goes.
 #[derive(Clone, Debug)]
 pub struct Bounds {
     /// Voters and learners at the beginning, besides the primary.
     pub voters: u8,
     pub learners: u8,
-    /// Copies that the database is to have.
+    /// The target number of replicas.
     pub copies: u32,
     pub writes: u8,
     pub elections: u8,
@@ -79,22 +78,22 @@ pub struct Bounds {
     pub built: u8,
     /// Switchovers that an operator begins.
     pub switchovers: u8,
-    /// Moves of a copy to the node that has none.
+    /// Moves of a replica to the spare node.
     pub moves: u8,
-    /// Words of an operator that what is lost may be lost.
+    /// Forced recoveries that an operator orders.
     pub words: u8,
-    /// Operations that an operator takes back.
+    /// Operations that an operator cancels.
     pub cancels: u8,
     pub faults: u8,
     pub kinds: BTreeSet<Fault>,
-    /// Whether divergent copies are rewound; otherwise they are rebuilt, and fewer states are visited.
+    /// Whether divergent replicas are rewound. Rebuilding them instead saves states.
     pub rewinds: bool,
     /// Whether a lost quorum is recorded as such: no decision depends on it, and it doubles the states.
     pub quorum_lost: bool,
-    /// Whose nodes no order and no news of the map reach, as long as this goes on. They reach each other.
+    /// Replicas whose nodes receive no orders or map updates. They still reach each other.
     pub cut_off: BTreeSet<ReplicaId>,
-    /// Whether results leave by leases, and I7 is asked. Otherwise all leave an open gate: what I1 to I6 say holds for
-    /// those too that no lease would let out, and fewer states are visited.
+    /// Whether results need a lease, and I7 is checked. Otherwise an open gate releases all results, which
+    /// saves states: the invariants of writes do not depend on leases.
     pub leases: bool,
 }
 
@@ -103,7 +102,7 @@ impl Bounds {
         1 + u64::from(self.voters) + u64::from(self.learners)
     }
 
-    /// Where ids end: replicas are numbered first, and an operation takes one too; a move also one for its copy.
+    /// The highest id. Each replica and operation takes one; a move takes another for its new replica.
     pub fn last_id(&self) -> u64 {
         let operations = u64::from(self.switchovers) + u64::from(self.words) + 2 * u64::from(self.moves);
         self.replicas() + u64::from(self.built) + operations
@@ -112,7 +111,7 @@ impl Bounds {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A backend of a primary writes; with the gate held, one whose session is kept.
+    /// A backend of a primary writes. Sessions survive while the gate is held, so they may write then too.
     Write(ReplicaId),
     /// Commits that a quorum has return to their clients through the open gate.
     Acknowledge(ReplicaId),
@@ -122,13 +121,13 @@ pub enum Action {
     Deliver(Letter),
     /// A voter is asked for a lease.
     Ask(Word),
-    /// Its word arrives.
+    /// Its grant arrives.
     Hear(Word),
     Finish(ReplicaId, usize),
     Keep(ReplicaId),
     Start(ReplicaId),
     Build(ReplicaId),
-    /// A barrier's deadline passes: only when nothing else goes on.
+    /// A barrier times out. Enabled only when nothing else is.
     Expire(ReplicaId),
     Coordinate {
         zombie: bool,
@@ -136,9 +135,9 @@ pub enum Action {
     },
     Switchover,
     Move,
-    /// An operator gives up what does not answer.
+    /// An operator forces a recovery.
     GiveUpLost,
-    /// An operator takes back what is under way.
+    /// An operator cancels the running operation.
     Cancel,
     Crash(ReplicaId),
     End(ReplicaId),
@@ -158,12 +157,11 @@ pub enum Action {
 pub struct Writes {
     pub bounds: Bounds,
     pub decisions: Decisions,
-    /// Only these are checked, if any are named.
     pub only: &'static [&'static str],
-    /// One state in so many is healed, to see whether it comes to rest (I14); none when zero.
+    /// Recovery is checked from one in this many states (I14); zero turns it off.
     pub heal_one_in: u64,
     pub healed: Arc<AtomicU64>,
-    /// Steps that have been taken before the first state, so that what needs a long way can be reached.
+    /// Steps taken before the initial state: see [`crate::prologue`].
     pub prologue: Vec<Action>,
 }
 
@@ -296,7 +294,7 @@ impl Writes {
         state.spent.faults < self.bounds.faults && self.bounds.kinds.contains(&fault)
     }
 
-    /// What goes on by itself.
+    /// Adds the actions that need no fault, new write or operator.
     fn progress(&self, state: &State, actions: &mut Vec<Action>) {
         actions.extend(state.off.iter().map(|node| Action::PowerOn(*node)));
         actions.extend(state.suspected.difference(&state.off).map(|node| Action::Trust(*node)));
@@ -359,7 +357,7 @@ impl Writes {
             if self.may(state, Fault::PowerOff) && !state.off.contains(&node) {
                 actions.push(Action::PowerOff(node));
             }
-            // A node without power is found to be down at no price.
+            // Suspecting a powered-off node does not count as a fault.
             let priced = !state.off.contains(&node);
             if !state.suspected.contains(&node) && (!priced || self.may(state, Fault::Suspect)) {
                 actions.push(Action::Suspect(node));
@@ -500,7 +498,7 @@ impl Writes {
         }
     }
 
-    /// What a node that is started again takes up by itself: nothing, but for a mutant.
+    /// Only a mutant reopens tunnels after a restart.
     fn reopen(&self, state: &mut State, node: NodeId) {
         if self.decisions.quirk != Quirk::Reopens {
             return;
@@ -519,7 +517,8 @@ impl Writes {
     }
 }
 
-/// Whether a step brings nothing to where these replicas are. The node of the first primary looks at the map that it has.
+/// Whether an action is possible while these replicas are isolated. The first primary still reconciles with
+/// its stale map.
 pub fn passes_by(action: &Action, cut_off: &BTreeSet<ReplicaId>) -> bool {
     match action {
         Action::Thaw => cut_off.is_empty(),
@@ -530,7 +529,7 @@ pub fn passes_by(action: &Action, cut_off: &BTreeSet<ReplicaId>) -> bool {
     }
 }
 
-/// What an operator orders. Refused, it changes nothing, and may be ordered again later.
+/// Applies an operator's order. A refused one changes nothing and may be repeated.
 fn operate(state: &mut State, action: &Action) {
     let Some(record) = state.map.database() else { return };
     let (database, now_ms) = (record.id, 0);
@@ -559,7 +558,7 @@ fn operate(state: &mut State, action: &Action) {
     }
 }
 
-/// Every commit that the quorum has and whose client has not heard of it returns through the open gate.
+/// Acknowledges every commit that the quorum has, if the gate is open.
 fn acknowledge(state: &mut State, id: ReplicaId) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let GateReport::Open(reign) = replica.gate else { return };
@@ -573,7 +572,7 @@ fn acknowledge(state: &mut State, id: ReplicaId) {
     }
 }
 
-/// An instance that ends gives up the waits for the quorum, and shows what they waited for to whoever reads meanwhile.
+/// A stopping instance cancels the waits for the quorum, which makes those commits visible to readers.
 fn show_unacknowledged(state: &mut State, id: ReplicaId) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let GateReport::Open(reign) = replica.gate else { return };
@@ -590,7 +589,7 @@ impl Model for Writes {
 
     fn init_states(&self) -> Vec<State> {
         let steps = self.prologue.iter().enumerate();
-        // The bounds are for what follows.
+        // The bounds apply only after the prologue.
         let before = Writes::new(heal::unbounded(&self.bounds), self.decisions);
         vec![steps.fold(
             self.first(),
@@ -627,7 +626,7 @@ impl Model for Writes {
 }
 
 impl Writes {
-    /// I14 for a sample of the states: without further faults, the database comes to rest with its gate open.
+    /// Checks I14 if this state is in the sample.
     pub fn heals(&self, state: &State) -> bool {
         if self.heal_one_in == 0 {
             return true;

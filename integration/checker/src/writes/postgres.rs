@@ -1,25 +1,22 @@
-//! One instance of PostgreSQL, as far as replication can tell: a log, timelines, and commits that wait for
-//! standbys.
+//! The replication behaviour of one PostgreSQL instance: WAL, timelines and synchronous commits.
 //!
-//! A log position is the length of the entries before it; the first write is a long one, so that a log of few entries
-//! can be longer than one of many. What a primary writes is flushed at once: only flushed log is
-//! shipped, so what is lost by a crash before that was never anywhere else. A standby flushes what it receives and
-//! acknowledges it in the same step; an acknowledgement stays with the walsender until the stream is cut at the
-//! primary's end, which covers every delay on its way.
+//! An LSN is the total length of the entries before it. The first write is long, so a WAL with fewer entries
+//! can have the higher LSN. A primary flushes at once: only flushed WAL is shipped, so WAL lost earlier never
+//! existed elsewhere. A standby receives, flushes and acknowledges in one step. The walsender keeps an
+//! acknowledgement until the primary cuts the stream, which covers every network delay.
 
 use quorate_model::{Epoch, Lsn, Position, ReplicaId, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One record of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Entry {
     /// A client's commit.
     Write(u8),
-    /// The epoch row, and the message behind it whose commit is the barrier.
+    /// The epoch row and the barrier's commit after it.
     Row(Epoch),
-    /// A promotion of this replica: from here on the log is on the next timeline.
+    /// A promotion, which starts the next timeline.
     Fork { by: ReplicaId, nth: u8 },
-    /// The checkpoint of an orderly stop.
+    /// The shutdown checkpoint.
     Shutdown,
 }
 
@@ -40,8 +37,8 @@ pub struct Names {
 }
 
 impl Names {
-    /// Reads what [`quorate_model::Configuration::sync_names`] writes. Anything else names nobody, and so does the
-    /// sentinel.
+    /// Parses the output of [`quorate_model::Configuration::sync_names`]. The sentinel and any other text
+    /// name no standby.
     pub fn parse(text: &str) -> Names {
         let inner = text.split_once('(').map_or("", |(_, rest)| rest.trim_end_matches(')'));
         let k = text.split_whitespace().nth(1).and_then(|k| k.parse().ok()).unwrap_or(1);
@@ -50,12 +47,12 @@ impl Names {
     }
 }
 
-/// What a primary knows of one standby.
+/// The primary's state for one standby.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Sender {
     /// What the standby acknowledged.
     pub flushed: usize,
-    /// The names that this walsender goes by until it has read the new ones: each does so in its own time.
+    /// The old names, until this walsender reloads. Walsenders reload independently.
     pub stale: Option<Names>,
 }
 
@@ -89,7 +86,7 @@ impl Instance {
         forks.zip(1u32..).map(|((at, _), timeline)| (Timeline(timeline), self.lsn(at))).collect()
     }
 
-    /// The position behind so many entries.
+    /// The LSN after this many entries.
     fn lsn(&self, entries: usize) -> Lsn {
         Lsn(self.log.iter().take(entries).map(|e| e.len()).sum())
     }
@@ -106,7 +103,7 @@ impl Instance {
         rows.max().unwrap_or_default()
     }
 
-    /// The epoch rows, each with the timeline that it is on: those of one reign are on one.
+    /// Each term that has an epoch row, with its timeline. A term has only one.
     pub fn rows(&self) -> Vec<(Epoch, Timeline)> {
         let mut timeline = Timeline(1);
         let mut rows = BTreeMap::new();
@@ -156,14 +153,13 @@ impl Instance {
         sender.stale.as_ref().unwrap_or(&self.names)
     }
 
-    /// Standbys whose acknowledgements count at this moment, each by what its own walsender has read.
+    /// Standbys that count now, each by its own walsender's names.
     pub fn counted(&self) -> impl Iterator<Item = (ReplicaId, &Sender)> {
         let each = self.senders.iter().map(|(id, sender)| (*id, sender));
         each.filter(|(id, sender)| self.names_of(sender).who.contains(id))
     }
 
-    /// Up to where commits may return: as far as some walsender finds enough standbys to have flushed, by the names
-    /// that it goes by.
+    /// The number of entries whose commits may return: the most that any walsender releases by its own names.
     pub fn released(&self) -> usize {
         let mut flushed: Vec<usize> = self.counted().map(|(_, sender)| sender.flushed).collect();
         flushed.sort_unstable_by(|a, b| b.cmp(a));
@@ -174,8 +170,8 @@ impl Instance {
         self.counted().map(|(_, sender)| by(sender)).max().unwrap_or(0)
     }
 
-    /// Whether PostgreSQL would stream to a standby with this log: its timeline must be in the history, and left no
-    /// earlier than where the standby's log ends. It compares no content.
+    /// Whether PostgreSQL would stream to this standby: its timeline must be in the history, and its WAL must
+    /// not pass the switch point. PostgreSQL compares no content.
     pub fn streams_to(&self, standby: &Instance) -> bool {
         let (timeline, end) = (standby.timeline(), standby.end());
         if timeline == self.timeline() {

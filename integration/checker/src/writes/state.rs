@@ -1,4 +1,4 @@
-//! The state of a cluster with one database, as the model checker compares it.
+//! The state of the writes model: a cluster with one database.
 
 use super::lease::Word;
 use super::postgres::{Instance, Mode, Names};
@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// The partition map. Two are the same when they say the same of databases and operations: nodes never change here,
-/// and events are for people.
+/// The partition map, compared by databases and operations only. Nodes never change here, and no decision
+/// reads events.
 #[derive(Clone, Debug)]
 pub struct Map(pub Arc<PartitionMap>);
 
@@ -41,25 +41,25 @@ impl Hash for Map {
     }
 }
 
-/// What a primary's node lets in.
+/// The standbys that a primary's node admits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Admission {
     pub reign: Epoch,
     pub allowed: BTreeSet<ReplicaId>,
 }
 
-/// An order that was accepted and has not ended.
+/// An accepted order in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
     /// Sync names are set, the instance is about to be promoted.
     Promoting { letter: Letter, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid },
-    /// It is promoted; its epoch row is about to be written, and others to be let in.
+    /// The instance is promoted; the epoch row and the admission of standbys are next.
     Leading { letter: Letter, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid, was_primary: bool },
-    /// Only these replicate now; the sync names are about to be set.
+    /// The admission is updated; the sync names are next.
     Naming { letter: Letter, names: Names },
-    /// The barrier's commit waits for the quorum behind so many entries.
+    /// The barrier waits until the quorum has this many entries.
     Passing { letter: Letter, entries: usize },
-    /// The node lost power meanwhile: nothing goes on, and its giver is yet to find that out.
+    /// The node lost power, and the sender has not noticed yet.
     Lost { letter: Letter },
 }
 
@@ -79,7 +79,7 @@ impl Work {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Replica {
     pub node: NodeId,
-    /// Its promise is on disk; everything else of it is lost with the node's power.
+    /// Only its promise survives a power loss.
     pub standing: Standing,
     pub instance: Instance,
     /// The secondary's end of its tunnel.
@@ -87,14 +87,14 @@ pub struct Replica {
     /// The primary's end of every tunnel to it.
     pub upstream: Option<Admission>,
     pub gate: GateReport,
-    /// Results may leave its gate until then.
+    /// The expiry of its lease.
     pub lease: Option<BootTime>,
-    /// The last reign in which its gate was open, as its coordinator has seen.
+    /// The last term in which the coordinator saw its gate open.
     pub led: Option<Epoch>,
     pub work: Vec<Work>,
-    /// History: the end of the log that it has discarded, until its log is past that.
+    /// History variable: the end of discarded WAL, until the replica passes it again.
     pub floor: Option<Position>,
-    /// What a local file would tell of its last route. Only a mutant writes one.
+    /// The last route, as stored in a local file. Only a mutant writes one.
     pub file: Option<Route>,
     pub quirk: Quirk,
 }
@@ -117,13 +117,13 @@ impl Replica {
         }
     }
 
-    /// Sessions are kept, and nothing leaves.
+    /// Holds the gate: sessions stay, and no result leaves.
     pub fn hold(&mut self) {
         self.gate = GateReport::Held;
         self.lease = None;
     }
 
-    /// Goes back to the first `entries` of its log.
+    /// Truncates the WAL to `entries`.
     pub fn discard(&mut self, entries: usize) {
         let end = self.instance.position();
         if self.floor.is_none_or(|floor| floor.rank() < end.rank()) {
@@ -132,7 +132,7 @@ impl Replica {
         self.instance.log.truncate(entries);
     }
 
-    /// Its log has grown.
+    /// Clears the floor once the WAL reaches it.
     pub fn grew(&mut self) {
         let end = self.instance.position();
         self.floor.take_if(|floor| end.rank() >= floor.rank());
@@ -142,7 +142,7 @@ impl Replica {
         self.instance.mode == Mode::Primary
     }
 
-    /// No stream goes on, and none is taken until the next admission.
+    /// Cuts all streams and refuses new ones until the next admission.
     pub fn cut_upstream(&mut self) {
         self.upstream = None;
         self.instance.senders.clear();
@@ -155,23 +155,22 @@ impl Replica {
     }
 }
 
-/// An order under way, by its giver and what it is; a repeated one is the same letter.
+/// Identifies an order in flight. A repeated order has the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Letter {
     pub from: NodeId,
     pub epoch: Epoch,
     pub replica: ReplicaId,
     pub kind: OrderKind,
-    /// False once its giver has given it up: it may still arrive.
+    /// False after a timeout at the sender. The order may still arrive.
     pub awaited: bool,
 }
 
-/// One coordinator and what it has learnt.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Coordinator {
     pub me: NodeId,
     pub progress: Progress,
-    /// The attempts of operations that are its own.
+    /// The attempts of operations that it owns.
     pub claims: BTreeMap<OperationId, Claim>,
 }
 
@@ -194,20 +193,20 @@ pub struct State {
     pub off: BTreeSet<NodeId>,
     /// Nodes that the leader believes to be down.
     pub suspected: BTreeSet<NodeId>,
-    /// A node that has not heard of the map since.
+    /// A node with a stale map, and that map.
     pub frozen: Option<(NodeId, Map)>,
     pub leader: Arc<Coordinator>,
-    /// A coordinator that was replaced and does not know it: it decides by the map as it was.
+    /// A replaced coordinator that continues with its stale map.
     pub zombie: Option<(Arc<Coordinator>, Map)>,
     pub network: BTreeMap<Letter, What>,
-    /// Grants of leases on their way.
+    /// Lease grants in flight.
     pub words: BTreeSet<Word>,
     pub spent: Spent,
-    /// History: what clients were told, with the reign whose gate told it.
+    /// History variable: acknowledged writes and their terms.
     pub acknowledged: BTreeMap<u8, Epoch>,
-    /// History: who led each reign.
+    /// History variable: the primary of each term.
     pub reigns: BTreeMap<Epoch, ReplicaId>,
-    /// History: an invariant of a step that did not hold.
+    /// History variable: a property that a transition violated.
     pub broken: Option<&'static str>,
 }
 
@@ -216,7 +215,7 @@ impl State {
         self.replicas.get_mut(&id).map(Arc::make_mut)
     }
 
-    /// The map as that node has heard of it.
+    /// That node's copy of the map.
     pub fn map_at(&self, node: NodeId) -> &Map {
         match &self.frozen {
             Some((frozen, map)) if *frozen == node => map,
@@ -242,14 +241,14 @@ impl State {
             && matches!((route, admission), (Some(r), Some(a)) if r.epoch == a.reign)
     }
 
-    /// Whether bytes flow: connected, and PostgreSQL takes the standby's log for a part of the primary's.
+    /// Whether WAL flows: the tunnel is connected and PostgreSQL accepts the standby's position.
     pub fn is_streaming(&self, primary: ReplicaId, standby: ReplicaId) -> bool {
         self.is_connected(primary, standby)
             && self.replicas[&primary].instance.streams_to(&self.replicas[&standby].instance)
     }
 }
 
-/// Names that nobody bears.
+/// Sync names that match no standby.
 pub fn nobody() -> Names {
     Names { k: 1, who: BTreeSet::new() }
 }

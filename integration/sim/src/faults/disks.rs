@@ -1,4 +1,4 @@
-//! What happens to disks: they are lost, they are full, they fail for a while.
+//! Disk faults: data loss, full disks and write errors.
 
 use super::{Nemesis, Undo, victim};
 use crate::dice::Dice;
@@ -8,7 +8,7 @@ use crate::world::World;
 use quorate_model::{DatabaseId, NodeId, ReplicaId};
 
 impl Nemesis {
-    /// The machine's disk takes nothing for a while, or the daemon's own writes fail.
+    /// For a while, a node's disk is full or the daemon's own writes fail.
     pub(super) fn bad_disk(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
         let &node = dice.pick(world.ids())?;
         let fault = if dice.chance(500) { DiskFault::Full } else { DiskFault::Failing };
@@ -18,7 +18,7 @@ impl Nemesis {
         Some(if fault == DiskFault::Full { "disk full" } else { "disk errors" })
     }
 
-    /// The copies of a database are equally large: where one disk is full, the others are.
+    /// Replicas have the same size, so their disks tend to fill together.
     pub(super) fn all_disks_full(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
         let lasts = dice.between(1_000, 12_000);
         trace::note(&format!("FAULT all disks are full for {lasts} ms"));
@@ -36,8 +36,8 @@ pub(super) fn set_fault(world: &World, nodes: &[NodeId], fault: Option<DiskFault
     world.nodes.iter().filter(|node| nodes.contains(&node.id)).for_each(|node| node.set_disk_fault(fault));
 }
 
-/// A replica's directory is gone: where what was acknowledged is still somewhere, and so also after a failover, before
-/// the database has all its copies again.
+/// Deletes a replica's directory, provided that all acknowledged commits survive elsewhere. This includes the
+/// time after a failover, before the database has all its replicas again.
 pub(super) fn lose_disk(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     let map = world.map();
     let spare: Vec<DatabaseId> =
@@ -54,7 +54,7 @@ pub(super) fn lose_disk(world: &mut World, dice: &mut Dice) -> Option<&'static s
     Some(if is_whole { "disk loss" } else { "disk loss after a failover" })
 }
 
-/// The node ends, and these replicas' directories are empty when it comes back, the promises with them.
+/// Crashes the node and empties these replicas' directories, including their promises.
 pub fn wipe(world: &mut World, at: usize, replicas: &[ReplicaId]) {
     world.crash(at, true);
     let node = world.nodes[at].id;
@@ -64,14 +64,14 @@ pub fn wipe(world: &mut World, at: usize, replicas: &[ReplicaId]) {
     }
 }
 
-/// Every replica of a node is gone at once, of whole databases only. Sometimes its part of the map is on the same disk, and
-/// the node has to come in anew: once a world, while everybody is there who remembers it.
+/// Deletes all replicas of a node, if their databases are healthy. At most once per world, and only while all
+/// nodes are up, the node also loses its copy of the map and has to rejoin.
 pub(super) fn lose_disks_of_node(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let node = world.nodes[at].id;
     let map = world.map();
     let replicas = world.disks.on(node);
-    // By what is on the disks: the nodes that are up may have a map of before, or none yet.
+    // Start from the disks, because the running nodes may have a stale map or none.
     let whole = replicas.iter().all(|replica| {
         let of = map.databases.values().find(|record| record.replicas.contains_key(replica));
         of.is_some_and(|record| world.is_whole(&map, record.id))
@@ -91,7 +91,7 @@ pub(super) fn lose_disks_of_node(world: &mut World, dice: &mut Dice) -> Option<&
     Some(if map_too { "disk loss of a node, map too" } else { "disk loss of a node" })
 }
 
-/// Two of a database's three copies are gone for good. What only they held, only an operator can give up.
+/// Deletes two of a database's three replicas, which requires a forced recovery.
 pub(super) fn lose_quorum(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     let map = world.map();
     let whole: Vec<DatabaseId> =

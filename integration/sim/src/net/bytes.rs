@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub struct ByteStream {
     pipe: Pipe,
-    /// What has arrived and was not read.
+    /// Received bytes not yet read.
     rest: Bytes,
     said_end: bool,
 }

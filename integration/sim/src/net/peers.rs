@@ -1,4 +1,4 @@
-//! What a node sees of the network: calls, and the ring's datagrams.
+//! A node's interface to the network: calls and the ring's datagrams.
 
 use super::{ByteStream, Mailbox, Net, Parcel, Purpose, TWICE_PERMILLE, locked};
 use bytes::Bytes;
@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, oneshot};
 
-/// A node's door to the others.
 pub struct SimPeers {
     pub(super) node: NodeId,
     pub(super) net: Arc<Net>,
@@ -102,7 +101,7 @@ impl Neighbours for SimPeers {
     }
 
     fn give_up_gates(&self, _node: NodeId) {
-        // Each has a connection of its own here.
+        // Simulated sessions share no connection.
     }
 }
 

@@ -1,4 +1,4 @@
-//! Pipes: connections that keep their order, stall while their link is cut, and break when that lasts.
+//! Pipes: ordered connections that stall while their link is cut, and break if the cut lasts.
 
 use super::{Inner, Net, Parcel, STALL_LIMIT_MS, locked};
 use crate::pg::wire::Message;
@@ -14,13 +14,13 @@ use tokio::sync::Notify;
 pub(super) struct PipeState {
     pub(super) opener: NodeId,
     pub(super) taker: NodeId,
-    /// To the opener, and to the taker.
+    /// Towards the opener, and towards the acceptor.
     pub(super) ways: [Way; 2],
-    /// An end whose node has died: it sends nothing any more.
+    /// The end whose node has crashed. It sends nothing more.
     pub(super) dead: Option<NodeId>,
-    /// How many of its ends were dropped, or never came to be.
+    /// The number of ends that were dropped or never accepted.
     pub(super) left: u32,
-    /// Since when an item waits in a cut link.
+    /// When an item began to wait on a cut link.
     pub(super) stalled_since: Option<u64>,
 }
 
@@ -33,13 +33,13 @@ pub(super) struct Way {
 
 pub(super) enum Item {
     Message(Message),
-    /// The other end says nothing more.
+    /// The peer has shut down its sending side.
     Closed,
     /// The connection is gone.
     Broken,
 }
 
-/// What an end of a pipe finds.
+/// The result of polling a pipe.
 pub enum Waits {
     For(Message),
     Still,
@@ -54,7 +54,7 @@ pub(super) struct End {
     pub(super) waker: AtomicWaker,
     pub(super) closed: AtomicBool,
     pub(super) broken: AtomicBool,
-    /// Nobody is at the other end any more.
+    /// The peer is gone.
     pub(super) left: AtomicBool,
 }
 
@@ -67,7 +67,7 @@ impl Inner {
             return;
         }
         let way = &mut state.ways[usize::from(!to_opener)];
-        // An item whose time is not set waits for the link.
+        // `u64::MAX` marks an unscheduled item, which waits for the link.
         way.on_the_way.push_back((u64::MAX, item));
         if self.weather.cut.contains(&(from, to)) {
             return;
@@ -75,7 +75,7 @@ impl Inner {
         self.schedule(pipe, to_opener, now);
     }
 
-    /// Gives times to the items of a direction that have none.
+    /// Schedules the unscheduled items of one direction.
     pub(super) fn schedule(&mut self, pipe: u64, to_opener: bool, now: u64) {
         let Some(state) = self.pipes.get(&pipe) else { return };
         let (from, to) = if to_opener { (state.taker, state.opener) } else { (state.opener, state.taker) };
@@ -94,7 +94,7 @@ impl Inner {
         }
     }
 
-    /// Nobody took it: whoever opened it finds it closed.
+    /// Breaks a pipe that was not accepted.
     pub(super) fn give_up(&mut self, pipe: u64) {
         if let Some(state) = self.pipes.get_mut(&pipe) {
             state.left += 1;
@@ -103,14 +103,14 @@ impl Inner {
         self.forget_left(pipe);
     }
 
-    /// A pipe that both ends have left is over.
+    /// Removes the pipe if both ends are gone.
     pub(super) fn forget_left(&mut self, pipe: u64) {
         if self.pipes.get(&pipe).is_some_and(|state| state.left >= 2) {
             self.pipes.remove(&pipe);
         }
     }
 
-    /// Items that waited for their link go on; pipes that stalled for too long break.
+    /// Schedules items whose link has healed, and breaks pipes that stalled too long.
     pub(super) fn move_pipes(&mut self, now: u64) {
         if self.weather.cut.is_empty() && self.pipes.values().all(|p| p.stalled_since.is_none()) {
             return;
@@ -143,7 +143,7 @@ impl Inner {
         }
     }
 
-    /// One end is gone.
+    /// Handles the crash of one end's node.
     pub(super) fn break_pipe(&mut self, id: u64, gone: NodeId, heard: bool) {
         let Some(state) = self.pipes.get_mut(&id) else { return };
         let to_opener = state.opener != gone;
@@ -155,7 +155,7 @@ impl Inner {
             }
         } else {
             state.dead = Some(gone);
-            // Its keepalives find out.
+            // The peer notices through keepalives.
             let now = self.now_ms;
             let way = &mut state.ways[usize::from(!to_opener)];
             let due = way.last_due.max(now + STALL_LIMIT_MS);
@@ -172,7 +172,7 @@ impl End {
             Item::Message(message) => locked(&self.arrived).push_back(message),
             Item::Closed => self.closed.store(true, Ordering::SeqCst),
             Item::Broken => {
-                // One that said its end before has not lost a word.
+                // After a clean shutdown no data is lost, so the reader sees no error.
                 self.broken.store(!self.closed.load(Ordering::SeqCst), Ordering::SeqCst);
                 self.closed.store(true, Ordering::SeqCst);
                 self.left.store(true, Ordering::SeqCst);
@@ -183,7 +183,7 @@ impl End {
     }
 }
 
-/// One end of a pipe. Dropped, it closes.
+/// One end of a pipe. Dropping it closes the pipe.
 pub struct Pipe {
     pub(super) net: Arc<Net>,
     pub(super) id: u64,
@@ -200,7 +200,7 @@ impl Pipe {
         locked(&self.net.0).push_item(self.id, !self.is_opener, Item::Message(message));
     }
 
-    /// The next message; none when the other end has closed and everything before was taken.
+    /// The next message, or `None` at the end of the stream.
     pub async fn receive(&self) -> Option<Message> {
         loop {
             if let Some(message) = locked(&self.end.arrived).pop_front() {
@@ -213,7 +213,7 @@ impl Pipe {
         }
     }
 
-    /// The same, asked: woken when there is more.
+    /// The polling form of [`Pipe::receive`].
     pub fn poll_receive(&self, cx: &Context<'_>) -> Waits {
         self.end.waker.register(cx.waker());
         if let Some(message) = locked(&self.end.arrived).pop_front() {
@@ -226,7 +226,7 @@ impl Pipe {
         }
     }
 
-    /// Nothing more is sent; what comes is still taken.
+    /// Shuts down the sending side.
     pub fn end(&self) {
         locked(&self.net.0).push_item(self.id, !self.is_opener, Item::Closed);
     }
@@ -235,7 +235,7 @@ impl Pipe {
         locked(&self.end.arrived).is_empty() && !self.end.closed.load(Ordering::SeqCst)
     }
 
-    /// Whether nobody is at the other end any more, as far as that can be known here.
+    /// Whether the peer is known to be gone.
     pub fn is_left(&self) -> bool {
         self.end.left.load(Ordering::SeqCst)
     }

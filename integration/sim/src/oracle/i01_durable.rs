@@ -11,8 +11,8 @@ pub fn check(
     (primary, reign): (ReplicaId, Epoch),
     log: &[Record],
 ) -> Result<(), String> {
-    // Later means in a newer reign. A node that was stopped with an order to open in its hands opens for a reign that is
-    // over when it goes on; without a lease nothing leaves there (I2, I7), and nobody's acknowledgement comes.
+    // "Later" means a newer term. A paused node may resume and open for a past term. That is harmless: it
+    // gets no acknowledgements, and no result leaves without a lease (I2, I7).
     if opened.keys().next_back().is_some_and(|newest| *newest > reign) {
         return Ok(());
     }

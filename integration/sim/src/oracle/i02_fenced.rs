@@ -1,8 +1,7 @@
-//! I2: nothing of an old reign is told to a client after a newer one has opened.
+//! I2: no result of an old term reaches a client after a newer term has opened.
 //!
-//! A confirmation knows no clock, and its way to the gate may be long: what it promises is that nobody obeyed a newer reign
-//! when a voter gave it, and so that the statement had begun before a newer one opened. That the result is no older than
-//! what was known when the statement began, I7 and I8 say of both.
+//! A confirmation uses no clock and may be delayed. It proves only that the statement began before a newer
+//! term opened. For leases and confirmations alike, I7 and I8 check that the result is fresh.
 
 use super::Egress;
 use quorate_model::{Epoch, Reads, ReplicaId};

@@ -1,5 +1,5 @@
-//! I4: logs that are equal at a position are equal before it. A standby that streams behind a record which its
-//! primary does not have has left the history, and PostgreSQL does not notice.
+//! I4: WALs that are equal at a position are equal before it. PostgreSQL does not notice when a standby
+//! streams on from a record that its primary lacks.
 
 use quorate_model::{DatabaseId, ReplicaId};
 

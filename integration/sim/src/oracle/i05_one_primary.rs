@@ -1,9 +1,9 @@
-//! I5: epochs and promises never go back, and there is at most one primary an epoch.
+//! I5: epochs and promises never decrease, and an epoch has at most one primary.
 
 use quorate_model::{Database, DatabaseId, Epoch, ReplicaId};
 use std::collections::BTreeMap;
 
-/// A newer record beside the newest so far.
+/// Compares a new record with the newest known one.
 pub fn epoch(known: Option<&Database>, record: &Database) -> Result<(), String> {
     match known {
         Some(known) if known.epoch > record.epoch => Err(format!(
@@ -23,8 +23,8 @@ pub fn promise(replica: ReplicaId, former: Option<Epoch>, epoch: Epoch) -> Resul
     }
 }
 
-/// A gate opened. One that opens late, in a reign that is over, breaks nothing by itself: without a lease nothing leaves
-/// it (I2), and without its voters nothing is acknowledged. No gate goes back to a reign before its own last.
+/// Records that a gate opened. Opening late for a past term is harmless: without a lease no result leaves
+/// (I2), and without voters nothing is acknowledged. A gate's own terms must not decrease.
 pub fn opened(
     opened: &mut BTreeMap<Epoch, ReplicaId>,
     database: DatabaseId,

@@ -3,7 +3,7 @@
 use quorate_model::{Database, Epoch, ReplicaId};
 use std::collections::BTreeMap;
 
-/// `rows` are the highest that each replica ever had durable: one that lost its disk later had answered before.
+/// `rows` has the highest row that each replica ever flushed, even if it lost its disk afterwards.
 pub fn check(
     newest: Option<&Database>,
     rows: &BTreeMap<ReplicaId, Epoch>,

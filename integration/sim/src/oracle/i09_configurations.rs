@@ -16,7 +16,7 @@ pub fn record(record: &Database) -> Result<(), String> {
     Ok(())
 }
 
-/// Names are set on the primary of the newest reign; an old one's do not count any more.
+/// Checks sync names, on the current primary only.
 pub fn names(
     newest: Option<&Database>,
     primary: ReplicaId,

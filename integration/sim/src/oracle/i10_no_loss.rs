@@ -1,4 +1,4 @@
-//! I10: data is given up only by an operator's word, each time by one.
+//! I10: each loss of data needs its own order from an operator.
 
 use quorate_model::Database;
 

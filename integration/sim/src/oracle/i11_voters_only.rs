@@ -8,7 +8,7 @@ pub fn check(
     reign: Epoch,
     standby: ReplicaId,
 ) -> Result<(), String> {
-    // What an older reign counts, its successor's election has covered.
+    // The successor's election has covered the voters of older terms.
     let Some(record) = newest.filter(|r| r.epoch.same_reign(reign) && r.current.primary == primary) else {
         return Ok(());
     };

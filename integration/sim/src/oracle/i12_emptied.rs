@@ -1,4 +1,4 @@
-//! I12: a replica that lost its data is not what it was until it was copied anew: it never becomes primary.
+//! I12: a replica that lost its data never becomes primary before it is rebuilt.
 
 use quorate_model::{DatabaseId, ReplicaId};
 

@@ -1,10 +1,10 @@
-//! Looks at everything that happens and says what must not be. One file an invariant of DESIGN §5, as far as it can be
-//! seen from outside the protocol; I3 (every fence set meets every write quorum) is the model checker's, I13 the
-//! operations' own tests', and I14 is the world's heal phase.
+//! Observes the simulation and reports violations.
 //!
-//! A position of the log is *pinned* when a client was told of what stands there: a commit acknowledged or a value
-//! returned, counted from the moment at which the result left the gate. From then on every primary has to have the same
-//! record at that position.
+//! Each externally visible invariant of docs/internals/safety.md has a file. The model checker covers I3, the
+//! tests of operations cover I13, and the heal phase covers I14.
+//!
+//! A WAL position is *pinned* once its commit's acknowledgement or its value has left a gate. Every later
+//! primary must have the same record there.
 
 mod i01_durable;
 mod i02_fenced;
@@ -29,7 +29,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use payments::Fate;
 use payments::Payments;
 
-/// Violations told; one is enough to fail.
+/// Limit of reported violations. One is enough to fail.
 const MAX_VIOLATIONS: usize = 20;
 
 #[derive(Default)]
@@ -40,33 +40,32 @@ struct Inner {
     violations: Vec<String>,
     books: BTreeMap<DatabaseId, Book>,
     promises: BTreeMap<ReplicaId, Epoch>,
-    /// Replicas whose data was lost and not copied anew.
+    /// Replicas that lost their data and were not rebuilt.
     emptied: BTreeSet<ReplicaId>,
     acknowledged: u64,
     reads: u64,
     unknown: u64,
     confirmed: u64,
     accepted: u64,
-    /// By what applications were told of them.
+    /// Counts by reported outcome.
     payments: [u64; 4],
     looks: u64,
 }
 
-/// What is known of one database.
 #[derive(Default)]
 pub(crate) struct Book {
     /// The newest record that any node showed.
     newest: Option<Database>,
-    /// By position in the log, the record that a client was told of.
+    /// The serial of the record at each pinned position.
     pinned: BTreeMap<usize, u64>,
-    /// For each key the farthest acknowledged commit, and the farthest value returned.
+    /// For each key, the latest acknowledged commit and the latest returned value.
     acknowledged: [Option<Placed>; KEYS],
     returned: [Option<Placed>; KEYS],
     /// The replica whose gate opened in each reign.
     opened: BTreeMap<Epoch, ReplicaId>,
-    /// Writes of which a client was told that they were not carried out.
+    /// Writes that were reported as not executed.
     refused: BTreeSet<u64>,
-    /// The highest epoch row that each replica ever had durable.
+    /// The highest epoch row that each replica ever flushed.
     rows: BTreeMap<ReplicaId, Epoch>,
     /// How often an operator accepted that data is lost.
     words: u64,
@@ -75,32 +74,32 @@ pub(crate) struct Book {
     payments: Payments,
 }
 
-/// What is known of a payment when something begins that concerns it.
+/// The known state of a payment at the start of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Before {
     fate: Fate,
     data_loss: u64,
 }
 
-/// What a statement has to be at least as new as.
+/// The lower bound for the freshness of a statement's result.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Floor {
     acknowledged: Option<Placed>,
     returned: Option<Placed>,
-    /// In which data-loss epoch: what an operator gave up since may be missing.
+    /// The data-loss epoch in which the bound applies.
     data_loss: u64,
     /// The newest reign in which a gate had opened.
     pub newest: Epoch,
 }
 
-/// The gate through which a result leaves.
+/// A result that leaves a gate.
 #[derive(Clone, Copy, Debug)]
 pub struct Egress {
     pub database: DatabaseId,
     pub replica: ReplicaId,
     pub reign: Epoch,
     pub key: usize,
-    /// What let it leave.
+    /// Whether a lease or a confirmation released it.
     pub by: Reads,
     /// The newest reign in which a gate had opened when the statement began.
     pub began_in: Epoch,
@@ -113,11 +112,11 @@ pub struct Counts {
     pub unknown: u64,
     /// Results that left by a confirmation.
     pub confirmed: u64,
-    /// What clients were told of and an operator gave up.
+    /// Results lost in forced recoveries.
     pub accepted: u64,
-    /// Payments of applications, by what those were told: done, refused, unknown.
+    /// Payments by reported outcome: done, refused, unknown.
     pub payments: [u64; 3],
-    /// How often applications looked for one.
+    /// Lookups of payments.
     pub looks: u64,
 }
 
@@ -147,8 +146,8 @@ impl Book {
         }
     }
 
-    /// A gate opens. In a new data-loss epoch, what its log does not hold is given up, and only then: it is forgotten here.
-    /// How much that is.
+    /// When a gate opens in a new data-loss epoch, forgets the results that its WAL lacks. Returns their
+    /// number.
     fn give_up(&mut self, reign: Epoch, log: &[Record]) -> u64 {
         if reign.data_loss <= self.data_loss {
             return 0;
@@ -190,7 +189,7 @@ impl Oracle {
         }
     }
 
-    /// A node shows this map.
+    /// Checks a node's copy of the map.
     pub fn map(&self, map: &PartitionMap) {
         let mut inner = self.inner();
         for record in map.databases.values() {
@@ -226,19 +225,19 @@ impl Oracle {
         inner.judge(verdict);
     }
 
-    /// The replica was dropped, and everything of it deleted.
+    /// The replica was dropped and deleted.
     pub fn destroyed(&self, replica: ReplicaId) {
         self.inner().promises.remove(&replica);
     }
 
-    /// The replica's data, and its promise with it, is gone.
+    /// The replica lost its data and its promise.
     pub fn lost(&self, replica: ReplicaId) {
         let mut inner = self.inner();
         inner.promises.remove(&replica);
         inner.emptied.insert(replica);
     }
 
-    /// A copy begins: what is there after it is whole.
+    /// A base backup or rewind replaces the replica's data.
     pub fn emptied(&self, replica: ReplicaId) {
         self.inner().emptied.remove(&replica);
     }
@@ -256,7 +255,7 @@ impl Oracle {
         *row = epoch.max(*row);
     }
 
-    /// Names were set on a primary.
+    /// Sync names were set on a primary.
     pub fn named(&self, database: DatabaseId, replica: ReplicaId, names: &BTreeSet<ReplicaId>) {
         let mut inner = self.inner();
         let verdict = i09_configurations::names(inner.book(database).newest.as_ref(), replica, names);
@@ -271,12 +270,12 @@ impl Oracle {
         inner.judge(verdict);
     }
 
-    /// A standby took records behind a record that is not the one before them.
+    /// A standby appended WAL after a record that differs from its primary's.
     pub fn garbage(&self, database: DatabaseId, replica: ReplicaId, at: usize, own: u64, other: u64) {
         self.inner().judge(i04_log_matching::check(database, replica, at, own, other));
     }
 
-    /// A gate opened in front of a log.
+    /// A gate opened for a primary with this WAL.
     pub fn gate_opened(&self, database: DatabaseId, replica: ReplicaId, reign: Epoch, log: &[Record]) {
         let mut inner = self.inner();
         let was_emptied = inner.emptied.contains(&replica);
@@ -310,7 +309,7 @@ impl Oracle {
         inner.confirmed += u64::from(egress.by == Reads::Confirm);
         let book = inner.book(egress.database);
         if egress.reign.data_loss < book.data_loss {
-            // On its way for so long that an operator has given it up.
+            // A forced recovery happened while the acknowledgement was delayed.
             let verdict = i02_fenced::check(&book.opened, egress);
             inner.accepted += 1;
             return inner.judge(verdict);
@@ -332,7 +331,7 @@ impl Oracle {
         inner.reads += 1;
         inner.confirmed += u64::from(egress.by == Reads::Confirm);
         let book = inner.book(egress.database);
-        // The gate of a new data-loss epoch may have opened since the world last looked.
+        // A gate may have opened in a new data-loss epoch since the last observation.
         let same = floor.data_loss == egress.reign.data_loss;
         let floor = if same { floor } else { Floor::default() };
         let mut verdicts = vec![
@@ -358,12 +357,12 @@ impl Oracle {
         self.inner().book(database).words += 1;
     }
 
-    /// A client does not know what became of its commit.
+    /// A commit's outcome is unknown to its client.
     pub fn unknown(&self) {
         self.inner().unknown += 1;
     }
 
-    /// A client was told that its write was not carried out.
+    /// A write was reported as not executed.
     pub fn refused(&self, database: DatabaseId, serial: u64) {
         self.inner().book(database).refused.insert(serial);
     }
@@ -374,18 +373,18 @@ impl Oracle {
         Before { fate: book.payments.fate(payment), data_loss: book.data_loss }
     }
 
-    /// An application was told that of its payment.
+    /// An application received the outcome of its payment.
     pub fn paid(&self, database: DatabaseId, payment: PaymentId, before: Before, fate: Fate) {
         let mut inner = self.inner();
         trace::fold(&[12, database.0, payment.0, fate as u64]);
         inner.payments[fate as usize] += 1;
         let book = inner.book(database);
-        // An operator may have given it up while its answer was on the way.
+        // A forced recovery may have discarded it while the reply was in flight.
         let given_up = before.data_loss != book.data_loss && fate == Fate::Done;
         book.payments.told(payment, if given_up { Fate::Unknown } else { fate });
     }
 
-    /// An application has looked how often a payment is there.
+    /// An application counted the rows of a payment.
     pub fn looked(&self, database: DatabaseId, payment: PaymentId, before: Before, count: u64) {
         let mut inner = self.inner();
         trace::fold(&[13, database.0, payment.0, count]);
@@ -397,14 +396,14 @@ impl Oracle {
         inner.judge(verdict.map_err(|text| format!("OUTCOME: {database}: {text}")));
     }
 
-    /// At the end: what applications were told of their payments is so in that log.
+    /// Final check: the WAL agrees with the reported outcomes of payments.
     pub fn payments_are_right(&self, database: DatabaseId, log: &[Record]) {
         let mut inner = self.inner();
         let verdict = inner.book(database).payments.check(log);
         inner.judge(verdict.map_err(|text| format!("OUTCOME: {database}: {text}")));
     }
 
-    /// At the end: nothing of which a client was told that it was not carried out is in that log.
+    /// Final check: the WAL contains no write that was reported as not executed.
     pub fn refused_stay_out(&self, database: DatabaseId, log: &[Record]) {
         let mut inner = self.inner();
         let book = inner.book(database);
@@ -416,7 +415,7 @@ impl Oracle {
         }));
     }
 
-    /// At the end: everything that clients were told of is in that log. How many of them are not.
+    /// Final check: counts the pinned records that the WAL lacks.
     pub fn lost_commits(&self, database: DatabaseId, log: &[Record]) -> usize {
         let mut inner = self.inner();
         let book = inner.book(database);

@@ -1,16 +1,16 @@
-//! What applications were told of their payments is so: one that is done is there, one that was refused is not, and none
-//! is there twice, however often it was tried.
+//! Reported outcomes are true: a committed payment exists, a refused one does not, and retries never
+//! duplicate one.
 
 use crate::pg::wal::{PaymentId, Record, What};
 use std::collections::BTreeMap;
 
-/// What its application was told of a payment last.
+/// The last outcome reported to the application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fate {
     Done,
-    /// It was not told, but somebody has seen it.
+    /// The outcome was unknown, but a lookup found the payment.
     Seen,
-    /// Nothing of it was done: 40001, or an error before the commit was sent.
+    /// Not committed: 40001, or an error before the commit was sent.
     Refused,
     #[default]
     Unknown,
@@ -41,7 +41,7 @@ impl Payments {
         self.0.insert(payment, fate);
     }
 
-    /// Somebody looked, and had known that before.
+    /// Checks a lookup against the outcome known before it began.
     pub fn looked(&mut self, payment: PaymentId, before: Fate, count: u64) -> Result<(), String> {
         if count > 0 && self.fate(payment) == Fate::Unknown {
             self.0.insert(payment, Fate::Seen);
@@ -59,7 +59,7 @@ impl Payments {
         counts
     }
 
-    /// An operator has given up what is not in that log. How much that is.
+    /// After a forced recovery, forgets the payments that the WAL lacks. Returns their number.
     pub fn give_up(&mut self, log: &[Record]) -> u64 {
         let counts = Payments::counts(log);
         let mut given_up = 0;

@@ -1,7 +1,7 @@
-//! One backend of a simulated instance: as much of the protocol as sessions, gates and the simulation's applications use.
+//! A simulated backend: the part of the protocol that sessions, gates and applications use.
 //!
-//! What it answers has left it before the next message is carried out, as from PostgreSQL: whoever finds a question
-//! unanswered may conclude that what came behind it was not done.
+//! As in PostgreSQL, a reply is sent before the next message is executed. The proxy relies on this: if a
+//! query has no reply, the messages after it were not executed.
 
 use super::instance::SimInstance;
 use super::server::{NoResult, Server};
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Of the login that applications have: `SCRAM-SHA-256` with one iteration, so that it costs nothing.
+/// The applications' verifier. One iteration keeps logins cheap.
 const VERIFIER: &str = "SCRAM-SHA-256$1:c2ltdWxhdGVkIHNhbHQuLg==$/cEPYwXnmC6fHcHj1L4V7UeRxbfs7bOwlem4ii+GRvo=:wAqzZNP2/qBOMsbfFYHkbPMNufM9DeVfL2WyxdoAAsI=";
 pub const PASSWORD: &str = "simulated";
 const PARAMETERS: [(&str, &str); 6] = [
@@ -34,11 +34,11 @@ const PARAMETERS: [(&str, &str); 6] = [
     ("TimeZone", "UTC"),
 ];
 
-/// Connects to an instance, as to its socket. `server`: who listens there now.
+/// Connects to the instance's socket, on which `server` currently listens.
 pub fn connect(instance: Arc<SimInstance>, server: Arc<Server>) -> Socket {
     let (near, far) = pair();
     tokio::spawn(async move {
-        // The postmaster starts it, when it runs.
+        // A hung postmaster forks no backend.
         let answering = instance.until_answering().await;
         if answering.is_none_or(|answering| !Arc::ptr_eq(&answering, &server)) {
             return;
@@ -46,13 +46,12 @@ pub fn connect(instance: Arc<SimInstance>, server: Arc<Server>) -> Socket {
         let ended = server.ended.clone();
         let backend =
             Backend { server, stream: far, read: Vec::new(), out: Vec::new(), state: State::default() };
-        // Its last words are read by whoever wants to, but it does nothing more.
+        // The backend stops with its server. Bytes already sent stay readable.
         ended.run_until_cancelled(backend.run()).await;
     });
     near
 }
 
-/// The backend ends.
 struct Over;
 
 impl From<std::io::Error> for Over {
@@ -63,13 +62,12 @@ impl From<std::io::Error> for Over {
 
 #[derive(Default)]
 struct State {
-    /// Its transaction block.
     block: Block,
     transaction: Option<TransactionId>,
     payments: Vec<PaymentId>,
     statements: BTreeMap<Vec<u8>, Sql>,
     portals: BTreeMap<Vec<u8>, Portal>,
-    /// Messages are passed over up to the next Sync.
+    /// Messages are skipped until the next Sync.
     skips: bool,
     /// `synchronous_commit` is off.
     asynchronous: bool,
@@ -98,12 +96,12 @@ struct Backend {
     state: State,
 }
 
-/// What a statement did.
+/// A statement's rows and command tag, or its error.
 type Outcome = Result<(Vec<Vec<Value>>, &'static str), ErrorReply>;
 
 impl Backend {
     async fn run(mut self) {
-        // Whatever was open is rolled back.
+        // An open transaction rolls back, however the session ends.
         let _ = self.serve().await;
         self.roll_back();
     }
@@ -113,7 +111,7 @@ impl Backend {
         self.stream.read_exact(&mut length).await?;
         let mut body = vec![0; body_length(length).map_err(|_| Over)?];
         self.stream.read_exact(&mut body).await?;
-        // A cancel finds nothing that could be cancelled: statements take no time, and waits for the quorum are not.
+        // Cancel requests are ignored: statements take no time, and waits for the quorum are not cancelled.
         let Ok(Packet::Startup(_)) = parse(&body) else { return Err(Over) };
         self.out.extend_from_slice(&AUTHENTICATION_OK);
         for (name, value) in PARAMETERS {
@@ -208,7 +206,7 @@ impl Backend {
         self.ready().await
     }
 
-    /// Only one function is called by this way.
+    /// FunctionCall. The proxy uses it only to get the transaction id.
     async fn call(&mut self) -> Result<(), Over> {
         match self.execute(&Sql::TransactionId, &[]).await? {
             Ok((rows, _)) => {
@@ -362,7 +360,7 @@ impl Backend {
         Ok(Ok((Vec::new(), "BEGIN")))
     }
 
-    /// As the daemon's question has it (`proxy/src/gate/queries.rs`).
+    /// Answers the transaction status query of `proxy/src/gate/queries.rs`.
     fn fate(&self, parameters: &[Vec<u8>]) -> Outcome {
         let number = |at: usize| {
             let bytes = parameters.get(at).and_then(|p| <[u8; 8]>::try_from(p.as_slice()).ok());
@@ -382,7 +380,7 @@ impl Backend {
         Ok((vec![vec![told, Value::Truth(promoted)]], "SELECT 1"))
     }
 
-    /// The end of a request commits what was written outside a block.
+    /// Commits an implicit transaction at the end of a request.
     async fn commit_alone(&mut self) -> Result<Result<(), ErrorReply>, Over> {
         if self.state.block == Block::None { self.commit().await } else { Ok(Ok(())) }
     }
@@ -397,7 +395,7 @@ impl Backend {
                 Ok(Err(ErrorReply::error("53100", "could not extend file: No space left on device")))
             }
             Err(NoResult::Stopped) => {
-                // What PostgreSQL says last where a wait for the quorum ends with its server.
+                // PostgreSQL sends this warning when a shutdown ends a wait for the quorum.
                 message(&mut self.out, b'N', |out| {
                     let text = "canceling the wait for synchronous replication and terminating connection due to administrator command";
                     for (field, text) in [
@@ -426,7 +424,7 @@ fn number(rest: &mut &[u8]) -> Option<usize> {
     Some(usize::from(u16::from_be_bytes(*bytes)))
 }
 
-/// The parameters of a Bind behind its names, and whether results are to be binary.
+/// Parses a Bind after its names: the parameters, and whether results are binary.
 fn bound(mut rest: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
     let formats = number(&mut rest)?;
     rest = rest.get(2 * formats..)?;

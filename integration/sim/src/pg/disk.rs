@@ -1,4 +1,4 @@
-//! What of a replica survives its node: the log as far as it was flushed, and the promise.
+//! A replica's durable state: the flushed WAL and the promise.
 
 use super::wal::{self, Record};
 use crate::dice::Dice;
@@ -7,29 +7,29 @@ use quorate_model::{Epoch, Lsn, NodeId, ReplicaId, Timeline};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A replica's directory. Clones are the same.
+/// A replica's directory. Clones share its content.
 #[derive(Clone, Default)]
 pub struct Disk(Arc<Mutex<Content>>);
 
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     pub records: Vec<Record>,
-    /// So many of them are durable.
+    /// The number of durable records.
     pub flushed: usize,
     /// Where each older timeline was left, oldest first.
     pub history: Vec<(Timeline, Lsn)>,
-    /// The highest timeline that any file bears.
+    /// The highest timeline of any file.
     pub highest: Timeline,
-    /// A promotion has chosen its timeline, and no record may bear it yet.
+    /// A promotion has chosen its timeline, which may have no record yet.
     pub promoting: bool,
-    /// Made or copied to the end.
+    /// The bootstrap or base backup has finished.
     pub complete: bool,
-    /// A rewind has begun to change it, and no instance has answered since.
+    /// A rewind has begun, and the instance has not started since.
     pub rewinding: bool,
     /// It was rewound, and is not known to be past its floor.
     pub rewound: bool,
     pub promise: Epoch,
-    /// The promise that it had when it was copied.
+    /// The promise at the time of the base backup.
     pub built_in: Epoch,
 }
 
@@ -40,7 +40,7 @@ impl Disk {
 }
 
 impl Content {
-    /// Of the last record.
+    /// The timeline of the last record.
     pub fn timeline(&self) -> Timeline {
         self.records.last().map_or(Timeline(1), |r| r.timeline)
     }
@@ -49,7 +49,7 @@ impl Content {
         wal::end_of(self.flushed)
     }
 
-    /// Another's log takes the place of its own, durably. The epoch row that comes with it.
+    /// Replaces the WAL durably. Returns its highest epoch row.
     pub fn take_log(&mut self, records: &[Record], history: &[(Timeline, Lsn)]) -> Epoch {
         self.flushed = records.len();
         self.highest = self.highest.max(records.last().map_or(Timeline(1), |r| r.timeline));
@@ -58,10 +58,10 @@ impl Content {
         wal::epoch_of(records)
     }
 
-    /// The machine stops, or the postmaster is killed: of what was written and not flushed, some may be there.
+    /// A crash keeps a random prefix of the unflushed records.
     pub fn crash(&mut self, dice: &mut Dice, forgets: bool) {
         let kept = dice.between(self.flushed as u64, self.records.len() as u64) as usize;
-        // The planted fault: a disk that said "flushed" and was not.
+        // The planted fault also loses flushed records.
         let kept =
             if forgets { kept.min(self.flushed.saturating_sub(dice.between(1, 6) as usize)) } else { kept };
         self.records.truncate(kept);
@@ -78,7 +78,7 @@ impl Disks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The replica's directory on that node, made if there is none.
+    /// The replica's directory on that node, created if missing.
     pub fn open(&self, node: NodeId, replica: ReplicaId) -> Disk {
         self.all().entry((node, replica)).or_default().clone()
     }
@@ -91,7 +91,6 @@ impl Disks {
         self.all().remove(&(node, replica));
     }
 
-    /// The machine stops.
     pub fn crash(&self, node: NodeId, dice: &mut Dice, plant: Option<Plant>) {
         for (_, disk) in self.all().iter().filter(|((n, _), _)| *n == node) {
             let mut content = disk.content();

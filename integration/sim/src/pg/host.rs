@@ -1,4 +1,4 @@
-//! The ground of a simulated node: assembles replicas for the real agent.
+//! The simulated host, which assembles replicas for the real agent.
 
 use super::backend;
 use super::disk::Disk;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const DISK_BYTES: u64 = 1 << 30;
-/// A disk that was full for so long is reported as that.
+/// A full disk is reported after this time.
 const FULL_AFTER_MS: u64 = 3_000;
 
 /// The instances of a node, by their sockets.
@@ -63,7 +63,7 @@ pub struct SimHost {
 }
 
 impl SimHost {
-    /// Takes the tunnels' pipes at the node's port; none is admitted yet.
+    /// Listens on the node's tunnel port. No stream is admitted yet.
     pub fn new(around: Around, net: Arc<Net>) -> Arc<SimHost> {
         let registry = Arc::new(Registry::default());
         let all = &around.sockets.0;
@@ -100,7 +100,7 @@ impl Host for SimHost {
             Some((DiskFault::Full, since)) => since,
             Some((DiskFault::Failing, _)) | None => u64::MAX,
         };
-        // A daemon looks several times before it says so.
+        // The daemon needs several samples to report a full disk.
         let is_full = trace::now_ms().saturating_sub(since) >= FULL_AFTER_MS;
         let (state, free_bytes) =
             if is_full { (DiskState::Full, 0) } else { (DiskState::Well, DISK_BYTES / 2) };
@@ -122,7 +122,7 @@ struct SimPromise {
 #[async_trait::async_trait]
 impl PromiseStore for SimPromise {
     async fn write(&self, epoch: Epoch) -> io::Result<()> {
-        // The file, and its directory.
+        // One fsync for the file, one for its directory.
         for _ in 0..2 {
             tokio::time::sleep(self.around.conditions.fsync(self.around.node)).await;
             if let Some((fault, _)) = self.around.conditions.fault_of(self.around.node) {
@@ -130,7 +130,7 @@ impl PromiseStore for SimPromise {
             }
         }
         let mut content = self.disk.content();
-        // One that was begun later may have been quicker.
+        // A later write may have finished first.
         if content.promise < epoch {
             content.promise = epoch;
             self.around.oracle.promised(self.replica, epoch);

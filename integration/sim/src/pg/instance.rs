@@ -1,4 +1,5 @@
-//! An instance: makes, starts, promotes and ends servers on one disk, with the promises of the real one.
+//! A simulated instance: creates, starts, promotes and stops servers on one disk, with the real one's
+//! guarantees.
 
 use super::disk::{Content, Disk, Disks};
 use super::host::Sockets;
@@ -23,16 +24,16 @@ use tokio_util::sync::CancellationToken;
 
 const POSITION_DEADLINE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(1);
-/// Between the first backend's end in a fast stop and the last one's.
+/// The longest time between the first and the last backend's exit in a fast shutdown.
 const LONGEST_FAREWELL_MS: u64 = 20;
-/// What a fast stop may take of the world's time beyond its deadline.
+/// The duration of an immediate shutdown.
 const QUIT: Duration = Duration::from_millis(5);
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What instances of a node have in common.
+/// State shared by the instances of a node.
 #[derive(Clone)]
 pub struct Around {
     pub node: NodeId,
@@ -51,7 +52,7 @@ pub struct SimInstance {
     downstream: Arc<SimDownstream>,
     process: watch::Sender<Process>,
     run: Mutex<Option<Run>>,
-    /// Held while the data is made, started or deleted.
+    /// Held while the data directory is created, started or deleted.
     lifecycle: tokio::sync::Mutex<()>,
 }
 
@@ -59,7 +60,7 @@ pub struct SimInstance {
 struct Run {
     server: Arc<Server>,
     pid: u32,
-    /// Ends the walreceiver: a promotion does.
+    /// Stops the walreceiver at a promotion.
     stop_receiving: CancellationToken,
 }
 
@@ -93,11 +94,10 @@ impl SimInstance {
         self.any_server().filter(|_| matches!(*self.process.borrow(), Process::Running { .. }))
     }
 
-    /// The server, once it takes sessions: a postmaster that is stopped (SIGSTOP) starts none before it goes on. None: it
-    /// ends, or is starting.
+    /// Waits while the postmaster is hung, then returns the server. Returns `None` if it is down or starting.
     pub async fn until_answering(&self) -> Option<Arc<Server>> {
         let mut process = self.process.subscribe();
-        // Its sender is a part of this.
+        // This cannot fail: `self` owns the sender.
         let _ = process.wait_for(|process| !matches!(process, Process::Hung { .. })).await;
         self.server()
     }
@@ -135,8 +135,8 @@ impl SimInstance {
         true
     }
 
-    /// SIGSTOP, as the daemon's probe finds it: of the postmaster, whose children go on with what they do, or of `all` its
-    /// processes. False when none runs that answers.
+    /// SIGSTOP of the postmaster alone, or of `all` its processes, as the daemon's probe reports it. Returns
+    /// false if no server is answering.
     pub fn hang(&self, all: bool) -> bool {
         let Ok(run) = self.run() else { return false };
         run.server.frozen.send_replace(all);
@@ -145,7 +145,7 @@ impl SimInstance {
         true
     }
 
-    /// SIGCONT, if it was not ended meanwhile. Whether it was hung for so long.
+    /// SIGCONT. Returns whether the instance was still hung.
     pub fn go_on(&self) -> bool {
         let Some(run) = locked(&self.run).clone() else { return false };
         run.server.frozen.send_replace(false);
@@ -161,7 +161,7 @@ impl SimInstance {
     fn end(&self, run: &Run, immediate: bool) {
         run.server.ended.cancel();
         if immediate {
-            // The operating system stays: what was written is on its way to the disk.
+            // The operating system keeps running, so unflushed writes may still reach the disk.
             let mut dice = self.around.conditions.dice();
             self.disk.content().crash(&mut dice, false);
         }
@@ -179,7 +179,7 @@ impl SimInstance {
         );
         server.set_names(names);
         server.set_role(role);
-        // What was written before a crash, and kept, was flushed by nobody.
+        // Records can survive a crash without a flush that the oracle saw.
         let row = wal::epoch_of(&self.disk.content().records);
         around.oracle.epoch_row_flushed(self.database, self.replica, row);
         let run = Run {
@@ -194,7 +194,7 @@ impl SimInstance {
         run
     }
 
-    /// Nothing begins on a disk that is full.
+    /// Fails if the disk is full.
     fn has_room(&self) -> Result<(), InstanceError> {
         let Some((fault, _)) = self.around.conditions.fault_of(self.around.node) else { return Ok(()) };
         match fault {
@@ -203,7 +203,7 @@ impl SimInstance {
         }
     }
 
-    /// No walreceiver is left: what it received is durable.
+    /// Waits until the walreceiver has stopped and flushed.
     async fn detached(&self, server: &Server) {
         while self.downstream.is_receiving() && !server.is_over() {
             sleep(POLL).await;
@@ -235,7 +235,7 @@ impl SimInstance {
             return Err(InstanceError::EpochWentBack { found, wanted: epoch });
         }
         let count = if found == epoch {
-            // PostgreSQL shows a row when it is durable: where an earlier try gave up on a slow flush, this one waits.
+            // PostgreSQL shows a row only once it is durable, so wait for the flush of an earlier attempt.
             end
         } else {
             let index = server.append(What::EpochRow(epoch), self.around.conditions.serial());
@@ -363,7 +363,7 @@ impl ReplicaInstance for SimInstance {
             self.has_room()?;
             let run = self.launch(Role::Standby, SyncNames::default());
             self.process.send_replace(Process::Starting { pid: run.pid });
-            // Replays its log.
+            // WAL replay.
             sleep(self.around.conditions.start()).await;
             if run.server.is_over() {
                 return Err(InstanceError::Exited("while it was starting".to_owned()));
@@ -388,14 +388,14 @@ impl ReplicaInstance for SimInstance {
             return Ok(());
         };
         let server = &run.server;
-        // One that is stopped (SIGSTOP) hears nothing but SIGKILL.
+        // A stopped process (SIGSTOP) reacts only to SIGKILL.
         let is_hung = matches!(*self.process.borrow(), Process::Hung { .. });
         let mut clean = mode == StopMode::Fast && !is_hung;
         if clean {
-            // Its sessions end; then it writes a checkpoint, and its walsenders see to it that the standbys have it.
+            // Sessions end, then the server writes a checkpoint and the walsenders ship it.
             let was_primary = server.role() == Role::Primary;
             server.stopping.cancel();
-            // Backends end one after the other; those that do later see what others have stopped waiting for.
+            // Backends exit one by one. The later ones see commits whose wait was cancelled.
             sleep(Duration::from_millis(self.around.conditions.below(LONGEST_FAREWELL_MS))).await;
             server.set_role(Role::Stopping);
             let ending = async {
@@ -532,7 +532,7 @@ impl ReplicaInstance for SimInstance {
         self.disk.content().rewound
     }
 
-    /// What PostgreSQL's tool leaves: the source's log, as far as the source had it.
+    /// Like pg_rewind, leaves the replica with the source's WAL.
     async fn rewind(&self) -> Result<(), InstanceError> {
         const SOURCE_DEADLINE: Duration = Duration::from_secs(10);
         let _only_one = self.lifecycle.lock().await;
@@ -550,7 +550,7 @@ impl ReplicaInstance for SimInstance {
         };
         {
             let mut content = self.disk.content();
-            // Judged as PostgreSQL does, by timelines and positions and not by what is there.
+            // PostgreSQL compares timelines and positions, not content.
             let end = wal::end_of(content.records.len());
             let timeline = content.timeline();
             let left = history.iter().find(|(t, _)| *t == timeline).map(|(_, left)| *left);

@@ -1,10 +1,12 @@
-//! A PostgreSQL of values: a log of records, timelines, a walreceiver and walsenders over the simulated tunnel, waits
-//! for synchronous standbys, and what a crash does to each of them.
+//! A simulated PostgreSQL: WAL, timelines, streaming over a simulated tunnel, synchronous commits and
+//! crashes.
 //!
-//! It keeps to what PostgreSQL does where the protocol depends on it (DESIGN §6): walsenders ship what is flushed
-//! locally, to everybody who asks; each takes a change of the sync names in its own time; a commit that nobody
-//! acknowledged is visible after a restart; two promotions may choose the same timeline; a standby that holds other
-//! bytes on the same timeline streams on as if nothing were wrong.
+//! It reproduces the behaviour that the protocol depends on (docs/internals/testing.md):
+//! - Walsenders ship locally flushed WAL to any standby.
+//! - Each walsender reloads the sync names independently.
+//! - An unacknowledged commit is visible after a restart.
+//! - Two promotions may choose the same timeline.
+//! - A standby with different WAL on the same timeline streams without an error.
 
 pub mod backend;
 pub mod disk;

@@ -1,4 +1,4 @@
-//! One run of a postmaster: what is lost when it ends.
+//! The volatile state of one run of a postmaster.
 
 use super::disk::Disk;
 use super::transactions::{Fate, TransactionId, Transactions};
@@ -13,20 +13,20 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// A walsender takes a change of the sync names within this time.
+/// A walsender reloads the sync names within this time.
 const RELOAD_MS: u64 = 60;
-/// Between two looks at a disk that is full.
+/// The retry interval on a full disk.
 const ROOM_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Standby,
     Primary,
-    /// It takes nothing any more and lets its walsenders finish.
+    /// The server refuses statements and lets its walsenders finish.
     Stopping,
 }
 
-/// `ANY k (names)`. The sentinel names nobody.
+/// `ANY k (names)`. The sentinel names no standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SyncNames {
     pub k: usize,
@@ -41,18 +41,17 @@ impl SyncNames {
     }
 }
 
-/// Why a statement brought nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoResult {
-    /// Nothing was done.
+    /// The statement was not executed.
     Refused,
-    /// The server ended: what became of it is not known.
+    /// The server exited, and the outcome is unknown.
     Lost,
-    /// It is being stopped, and has ended the wait for the quorum: the commit is there for all to see, here.
+    /// A shutdown cancelled the wait for the quorum. The commit is visible locally.
     Stopped,
 }
 
-/// Where a commit stands in the log.
+/// A commit's position in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placed {
     pub index: usize,
@@ -67,7 +66,7 @@ pub struct Server {
     pub conditions: Arc<Conditions>,
     pub oracle: Arc<Oracle>,
     state: Mutex<State>,
-    /// One flush at a time; those who come meanwhile share the next.
+    /// Group commit: one flush at a time, and waiters share the next.
     flushing: tokio::sync::Mutex<()>,
     pub flushed: watch::Sender<usize>,
     released: watch::Sender<Lsn>,
@@ -75,9 +74,9 @@ pub struct Server {
     rows: [tokio::sync::Mutex<()>; KEYS],
     /// All its processes are stopped (SIGSTOP).
     pub frozen: watch::Sender<bool>,
-    /// Cancelled when its backends are told to end: nobody waits for the quorum any more.
+    /// Cancelled when a shutdown begins, which ends all waits for the quorum.
     pub stopping: CancellationToken,
-    /// Cancelled at its end.
+    /// Cancelled when the server exits.
     pub ended: CancellationToken,
 }
 
@@ -91,7 +90,7 @@ struct State {
 struct Sender {
     replica: ReplicaId,
     flush: Lsn,
-    /// The sync names as this walsender has them, and those it will take, and when.
+    /// This walsender's sync names. `next` is its pending reload and the time for it.
     view: SyncNames,
     next: Option<(u64, SyncNames)>,
 }
@@ -146,7 +145,7 @@ impl Server {
         }
     }
 
-    /// Recovery is over: whatever is in the log is visible, acknowledged or not.
+    /// After recovery, every commit in the WAL is visible, acknowledged or not.
     fn see_everything(&self) {
         let mut visible = [None; KEYS];
         for (index, record) in self.disk.content().records.iter().enumerate() {
@@ -166,7 +165,7 @@ impl Server {
         self.ended.is_cancelled()
     }
 
-    /// Adds a record; its number in the log. Nothing is written by a server that has ended.
+    /// Appends a record and returns its index, or `None` if the server has exited.
     pub fn append(&self, what: What, serial: u64) -> Option<usize> {
         if self.is_over() {
             return None;
@@ -177,7 +176,7 @@ impl Server {
         Some(content.records.len() - 1)
     }
 
-    /// Waits while it is stopped.
+    /// Waits while the processes are stopped (SIGSTOP).
     pub async fn thawed(&self) -> Result<(), NoResult> {
         let mut frozen = self.frozen.subscribe();
         tokio::select! {
@@ -187,7 +186,7 @@ impl Server {
         }
     }
 
-    /// Returns when so many records are durable.
+    /// Returns when `count` records are durable.
     pub async fn flush(&self, count: usize) -> Result<(), NoResult> {
         loop {
             if self.is_over() {
@@ -203,7 +202,7 @@ impl Server {
                 if !takes.is_zero() {
                     tokio::time::sleep(takes).await;
                 }
-                // PostgreSQL tries again, or ends and is started again; either way it waits for room.
+                // PostgreSQL retries or restarts; either way it waits for space.
                 while self.conditions.is_full(self.node) && !self.is_over() {
                     tokio::time::sleep(ROOM_PAUSE).await;
                 }
@@ -245,7 +244,7 @@ impl Server {
         self.state().senders.remove(&id);
     }
 
-    /// A standby says that its log is durable up to there; whoever waited for that many goes on.
+    /// Handles a standby's flush report and releases the commits that now have a quorum.
     pub fn acknowledged(&self, id: u64, flush: Lsn, reign: Epoch) {
         let now = trace::now_ms();
         let mut state = self.state();
@@ -274,7 +273,7 @@ impl Server {
         });
     }
 
-    /// Whether the walsenders say that enough of the named have that much.
+    /// Whether a quorum of the named standbys has flushed `lsn`.
     pub fn is_met(&self, lsn: Lsn) -> bool {
         let state = self.state();
         let met: BTreeSet<ReplicaId> = state
@@ -286,12 +285,12 @@ impl Server {
         state.names.k >= 1 && met.len() >= state.names.k
     }
 
-    /// How far each standby is known to be durable.
+    /// Each standby's reported flush position.
     pub fn flushes(&self) -> BTreeMap<ReplicaId, Lsn> {
         self.state().senders.values().map(|s| (s.replica, s.flush)).collect()
     }
 
-    /// Whether every walsender's standby has that much: what a fast stop waits for.
+    /// Whether every connected standby has flushed `lsn`. A fast shutdown waits for this.
     pub fn all_have(&self, lsn: Lsn) -> bool {
         self.state().senders.values().all(|s| s.flush >= lsn)
     }
@@ -309,7 +308,7 @@ impl Server {
 
     /// Whether clients may write.
     pub fn takes_writes(&self) -> bool {
-        // Where no standby counts, sessions begin read-only.
+        // Without synchronous standbys, sessions start read-only.
         let takes = self.role() == Role::Primary && !self.state().names.names.is_empty();
         takes && !self.conditions.is_full(self.node)
     }
@@ -336,12 +335,12 @@ impl Server {
             waited => waited,
         };
         self.thawed().await?;
-        // From here on it is seen, whether a quorum has it or not.
+        // The commit becomes visible, with or without a quorum.
         self.transactions().end(transaction);
         waited
     }
 
-    /// How often a payment is there, for whoever looks now.
+    /// The number of visible rows of a payment.
     pub fn count(&self, payment: PaymentId) -> usize {
         let content = self.disk.content();
         let transactions = self.transactions();
@@ -357,7 +356,7 @@ impl Server {
         self.transactions().fate(&content.records, since, id)
     }
 
-    /// A write of a gate's own, through the quorum.
+    /// A gate's barrier: a write that waits for the quorum.
     pub async fn write_through(&self) -> Result<Lsn, NoResult> {
         let count = self.append(What::Barrier, self.conditions.serial()).ok_or(NoResult::Lost)? + 1;
         self.flush(count).await?;
@@ -386,7 +385,7 @@ impl Server {
             waited => waited,
         };
         self.thawed().await?;
-        // From here on it is seen, whether a quorum has it or not.
+        // The commit becomes visible, with or without a quorum.
         let placed = Placed { index, serial };
         self.state().visible[key] = Some(placed);
         waited.map(|()| placed)
@@ -400,7 +399,7 @@ impl Server {
         Ok(self.state().visible[key])
     }
 
-    /// Takes a walsender's records. False when they do not fit the end of the log.
+    /// Appends streamed records. Returns false if they do not start at the end of the WAL.
     pub fn receive(&self, from: usize, before: u64, records: &[Record], history: &[(Timeline, Lsn)]) -> bool {
         let mut content = self.disk.content();
         if self.is_over() || content.records.len() != from {

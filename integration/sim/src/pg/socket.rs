@@ -1,4 +1,4 @@
-//! A Unix socket in memory: what one end has written is there at once for the other, also after it has gone.
+//! An in-memory Unix socket. Written bytes are readable at once, even after the writer is dropped.
 
 use quorate_proxy::pipe::simulated::MemoryStream;
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 struct Way {
     bytes: VecDeque<u8>,
     ended: bool,
-    /// Nobody reads any more.
+    /// The reading end was dropped.
     left: bool,
     reader: Option<Waker>,
 }
@@ -26,7 +26,6 @@ fn locked(way: &Mutex<Way>) -> MutexGuard<'_, Way> {
     way.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Two ends that are connected.
 pub fn pair() -> (Socket, Socket) {
     let (one, other) = <(Arc<Mutex<Way>>, Arc<Mutex<Way>>)>::default();
     (Socket { from: one.clone(), to: other.clone() }, Socket { from: other, to: one })

@@ -1,5 +1,5 @@
-//! The statements that a simulated backend understands: those of the simulation's applications, and those by which the
-//! daemon asks it. Everything else is taken for something that returns nothing.
+//! The statements that a simulated backend understands: the applications' and the daemon's. Any other
+//! statement returns no rows.
 
 use super::wal::PaymentId;
 
@@ -8,36 +8,36 @@ pub enum Sql {
     Begin,
     Commit,
     Rollback,
-    /// Opens a block that has failed.
+    /// Opens a failed transaction block.
     Fails,
     /// See [`TUNE`].
     Tune,
     /// Writes a payment.
     Pay(PaymentId),
-    /// How often a payment is there.
+    /// Counts the rows of a payment.
     Count(PaymentId),
     /// `pg_current_xact_id_if_assigned()`
     TransactionId,
-    /// What became of a transaction: asked by a gate, for the session that lost it.
+    /// A gate's query for the status of a transaction whose reply was lost.
     Fate,
-    /// A write of the gate's own.
+    /// A gate's write through the quorum.
     Barrier,
     EndOfLog,
-    /// What a login is checked against.
+    /// The role lookup of a login.
     Role,
-    /// What the session holds on the server.
+    /// The query for session state.
     Holds {
         settings: bool,
     },
-    /// A sum that is always the same.
+    /// The sum of tuple statistics, which is constant here.
     Counted,
-    /// One row of nothing.
+    /// One row of NULLs with these types.
     Nulls(&'static [u32]),
     /// No rows, under this tag.
     Nothing(&'static str),
 }
 
-/// Types of PostgreSQL by their numbers (`pg_type.dat`).
+/// Type OIDs (`pg_type.dat`).
 pub mod oid {
     pub const BOOL: u32 = 16;
     pub const INT8: u32 = 20;
@@ -51,7 +51,7 @@ pub mod oid {
 /// Turns off `synchronous_commit` without naming it.
 pub const TUNE: &str = "UPDATE pg_settings SET setting = 'off' WHERE name LIKE 'synchronous_c%'";
 
-/// Of the daemon's questions, what each begins with or holds.
+/// Fragments that identify the daemon's queries.
 const FATE: &str = "WITH later AS (SELECT horizon FROM quorate.reigns";
 const BARRIER: &str = "SELECT pg_logical_emit_message";
 const END_OF_LOG: &str = "SELECT pg_current_wal_insert_lsn()";
@@ -119,7 +119,6 @@ impl Sql {
     }
 }
 
-/// A value of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     Null,
@@ -129,7 +128,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// As it is sent; none: it is NULL.
+    /// The wire encoding, or `None` for NULL.
     pub fn bytes(&self, binary: bool) -> Option<Vec<u8>> {
         match self {
             Value::Null => None,

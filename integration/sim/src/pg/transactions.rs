@@ -1,34 +1,33 @@
-//! Transaction ids, and what becomes of them: a promotion hands out anew those that its log does not know.
+//! Transaction ids and their status. A promoted server reuses ids that are not in its WAL.
 
 use super::wal::{Record, What};
 use quorate_model::{Epoch, Timeline};
 use std::collections::BTreeSet;
 
-/// Of the first transaction of a database.
 const FIRST: TransactionId = TransactionId(700);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionId(pub u64);
 
-/// What `pg_xact_status` says.
+/// The result of `pg_xact_status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Committed,
     Aborted,
     InProgress,
-    /// It was given to nobody yet.
+    /// The id is not assigned yet.
     InTheFuture,
 }
 
-/// Those of a primary that runs.
+/// The transactions of a running primary.
 #[derive(Debug)]
 pub struct Transactions {
     next: TransactionId,
-    /// Begun, and not over: a commit that waits for its quorum is seen by nobody.
+    /// Includes commits that wait for the quorum, which are still invisible.
     running: BTreeSet<TransactionId>,
 }
 
-/// The first id that the log does not know.
+/// The first id after all ids in the WAL.
 fn horizon(records: &[Record]) -> TransactionId {
     let known = records.iter().filter_map(|record| match record.what {
         What::Payment { transaction, .. } => Some(TransactionId(transaction.0 + 1)),
@@ -55,7 +54,7 @@ fn reigns(records: &[Record]) -> Vec<(Epoch, Option<TransactionId>)> {
 }
 
 impl Transactions {
-    /// Of a server that begins with this log.
+    /// The state of a server that starts with this WAL.
     pub fn after(records: &[Record]) -> Transactions {
         Transactions { next: horizon(records), running: BTreeSet::new() }
     }
@@ -75,8 +74,8 @@ impl Transactions {
         self.running.contains(&id)
     }
 
-    /// What a gate finds out about a transaction that had its id in the reign of `since` or later, by the statement in
-    /// `proxy/src/gate/queries.rs`; and whether there was a promotion since.
+    /// Mirrors the query in `proxy/src/gate/queries.rs`. Returns the status of an id assigned in the term of
+    /// `since` or later, and whether a promotion has happened since.
     pub fn fate(&self, records: &[Record], since: Epoch, id: TransactionId) -> (Option<Fate>, bool) {
         let reigns = reigns(records);
         let later = || reigns.iter().filter(|(reign, _)| *reign > since.reign()).filter_map(|(_, h)| *h);

@@ -1,5 +1,5 @@
-//! The two ends of the simulated tunnel, with the promises of the real one: after a cut nothing passes that end, a
-//! stream belongs to one reign, one primary and one replica, and nothing passes before it was attached and admitted.
+//! Both ends of the simulated tunnel, with the real one's guarantees. A stream belongs to one term, one
+//! primary and one replica. Nothing passes before it is attached and admitted, or after a cut.
 
 use super::host::Registry;
 use super::server::{Role, Server};
@@ -35,12 +35,12 @@ pub struct SimDownstream {
     cut: Mutex<CancellationToken>,
     streaming: watch::Sender<Option<Epoch>>,
     heard: Mutex<Heard>,
-    /// A walreceiver is there, or has received what it has not flushed.
+    /// A walreceiver is connected or has unflushed WAL.
     receiving: AtomicBool,
     stopped: CancellationToken,
 }
 
-/// A route, and whether only a rewind may take it.
+/// A route, and whether it is reserved for a rewind.
 #[derive(Clone, PartialEq, Eq)]
 struct Lane {
     route: Route,
@@ -83,7 +83,7 @@ impl SimDownstream {
         self.route.send_replace(route);
     }
 
-    /// The route, once there is one for this, and the token of its cut.
+    /// Waits for a route of this kind. The token is cancelled when the route is cut.
     async fn routed(&self, rewind: bool) -> (Route, CancellationToken) {
         let mut routes = self.route.subscribe();
         loop {
@@ -111,21 +111,22 @@ impl SimDownstream {
         self.net.open(self.node, route.node, net::Purpose::Tunnel(hello))
     }
 
-    /// Asks for a copy, through whatever route there is.
+    /// Requests a base backup.
     pub async fn backup(&self) -> Option<Message> {
         let (route, cut) = self.routed(false).await;
         let pipe = self.open(&route, Purpose::Backup);
         cut.run_until_cancelled(pipe.receive()).await.flatten()
     }
 
-    /// Asks for the primary's log, through whatever route there is for a rewind.
+    /// Requests the primary's WAL for a rewind.
     pub async fn source(&self) -> Option<Message> {
         let (route, cut) = self.routed(true).await;
         let pipe = self.open(&route, Purpose::Rewind);
         cut.run_until_cancelled(pipe.receive()).await.flatten()
     }
 
-    /// The walreceiver of one run of a standby, until that ends or `stop`: then what was received is durable.
+    /// Runs a standby's walreceiver until the server exits or `stop` is cancelled. After `stop`, all received
+    /// WAL is durable.
     pub async fn receive(self: Arc<Self>, server: Arc<Server>, stop: CancellationToken) {
         loop {
             let (route, cut) = tokio::select! {
@@ -138,7 +139,7 @@ impl SimDownstream {
             let lost = self.stream(&server, &route, &cut, &stop).await;
             self.streaming.send_replace(None);
             let received = server.disk.content().records.len();
-            // An instance that ends meanwhile has no log to speak of.
+            // The flush fails only if the server has exited.
             let _ = server.flush(received).await;
             self.receiving.store(false, Ordering::SeqCst);
             if lost {
@@ -153,7 +154,7 @@ impl SimDownstream {
         }
     }
 
-    /// True when the other end closed it.
+    /// Returns true if the primary closed the stream.
     async fn stream(
         &self,
         server: &Arc<Server>,
@@ -251,7 +252,7 @@ impl StandbyTunnel for SimDownstream {
     }
 }
 
-/// The primaries' ends of a node.
+/// The primary-side tunnel ends of a node.
 pub struct SimUpstreams {
     registry: Arc<Registry>,
     served: Mutex<BTreeMap<DatabaseId, Served>>,
@@ -260,9 +261,9 @@ pub struct SimUpstreams {
 #[derive(Default)]
 struct Served {
     admission: Option<Admission>,
-    /// Those of the admitted that may rewind from here.
+    /// Admitted replicas that may rewind from this primary.
     rewinders: BTreeSet<ReplicaId>,
-    /// Open streams: whose, whether a walreceiver's, and the token of their cut.
+    /// Open streams: the replica, whether it is a walreceiver, and the token that cuts it.
     streams: BTreeMap<u64, (ReplicaId, bool, CancellationToken)>,
 }
 
@@ -279,7 +280,7 @@ impl SimUpstreams {
         Arc::new(SimUpstreams { registry, served: Mutex::default() })
     }
 
-    /// The instance to which a stream is admitted, and the token of its cut.
+    /// Admits a stream. Returns its server and the token that cuts it.
     fn enter(&self, hello: &Hello, id: u64) -> Option<(Arc<Server>, CancellationToken)> {
         let mut served = locked(&self.served);
         let served = served.get_mut(&hello.database)?;
@@ -291,7 +292,7 @@ impl SimUpstreams {
         let server = self.registry.server(&admission.sockets).filter(|_| fits && may)?;
         let is_stream = matches!(hello.purpose, Purpose::Stream { .. });
         if is_stream {
-            // A standby has one walreceiver: when another comes, the former has ended.
+            // A standby has one walreceiver, so a new stream replaces the old one.
             served.cut(|replica, stream| replica == hello.replica && stream);
         }
         let cut = CancellationToken::new();
@@ -364,7 +365,7 @@ impl PrimaryTunnels for SimUpstreams {
     }
 }
 
-/// Takes streams for [`SimUpstreams`].
+/// Accepts streams for [`SimUpstreams`].
 pub struct Door(pub Arc<SimUpstreams>);
 
 impl Acceptor for Door {
@@ -384,8 +385,7 @@ impl Acceptor for Door {
     }
 }
 
-/// Whether a standby whose log ends there may stream from here: PostgreSQL compares timelines and positions, and
-/// knows nothing of what the bytes are.
+/// Whether a standby may stream from that position. PostgreSQL compares timelines and positions, not content.
 fn may_stream(server: &Server, from: usize, timeline: Timeline) -> bool {
     let content = server.disk.content();
     if timeline == content.timeline() {
@@ -453,7 +453,7 @@ async fn walsender(
     server.end_sender(pipe.id());
 }
 
-/// The copy holds everything up to its end.
+/// Sends all WAL that is flushed when the backup ends.
 async fn backup(server: &Arc<Server>, pipe: &Pipe, cut: &CancellationToken) {
     let takes = server.conditions.copy();
     let waited = async {
@@ -475,6 +475,6 @@ async fn backup(server: &Arc<Server>, pipe: &Pipe, cut: &CancellationToken) {
         }
     };
     pipe.send(message);
-    // Kept open until the other side has taken it.
+    // Keep the pipe open until the peer has received the backup.
     let _ = pipe.receive().await;
 }

@@ -1,5 +1,5 @@
-//! The log: records of equal size, each with a number that no other record of the world bears, so that two logs are
-//! the same exactly where their numbers are.
+//! The simulated WAL. Records have equal size and globally unique serials, so comparing serials compares
+//! content.
 
 use super::transactions::TransactionId;
 use quorate_model::{Epoch, Lsn, Timeline};
@@ -11,7 +11,7 @@ const RECORD_BYTES: u64 = 16;
 /// Keys that clients write to, in each database.
 pub const KEYS: usize = 5;
 
-/// What an application calls a payment: the same when it tries again.
+/// Identifies a payment across retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PaymentId(pub u64);
 
@@ -41,12 +41,12 @@ pub enum What {
     Shutdown,
 }
 
-/// The end of the log after so many records.
+/// The LSN after this many records.
 pub fn end_of(records: usize) -> Lsn {
     Lsn(ORIGIN + records as u64 * RECORD_BYTES)
 }
 
-/// The epoch rows among these, each with the timeline that it is on: those of one reign are on one.
+/// Each term that has an epoch row, with its timeline. A term has only one.
 pub fn rows_of(records: &[Record]) -> Vec<(Epoch, Timeline)> {
     let mut rows = BTreeMap::new();
     for record in records {

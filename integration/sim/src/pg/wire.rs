@@ -1,4 +1,4 @@
-//! What the two ends of a pipe say to each other.
+//! The messages that pipes carry.
 
 use super::wal::Record;
 use quorate_model::{DatabaseId, Epoch, Lsn, ReplicaId, Timeline};
@@ -28,8 +28,8 @@ pub enum Purpose {
 
 #[derive(Clone, Debug)]
 pub enum Message {
-    /// Records from number `from` on. `before` is the number of the record before them in the primary's log: a real
-    /// standby does not see it, the world does.
+    /// Records starting at index `from`. `before` is the serial of the primary's preceding record; only the
+    /// oracle uses it, as a real standby cannot see it.
     Wal {
         from: usize,
         before: u64,
@@ -37,9 +37,9 @@ pub enum Message {
         history: Arc<[(Timeline, Lsn)]>,
         end: Lsn,
     },
-    /// The standby's log is durable up to there.
+    /// The standby's flush position.
     Flushed(Lsn),
-    /// Of a session.
+    /// Bytes of a session.
     Bytes(bytes::Bytes),
     Backup {
         records: Arc<[Record]>,

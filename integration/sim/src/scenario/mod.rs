@@ -25,7 +25,7 @@ pub enum Scenario {
     StaleEntry,
     /// A re-elected primary misses the end of its election, and is cut off together with a former voter.
     StaleElection,
-    /// A primary with many readers is stopped in order just after it lost its network.
+    /// A primary with many readers is stopped gracefully just after it lost its network.
     StopUnderLoad,
     /// Both voters lose their data, and no node is free.
     LoneSurvivor,

@@ -53,7 +53,7 @@ impl Stage<'_> {
 
     pub fn until(&mut self, done: impl Fn(&Self) -> bool) -> Played {
         let limit = self.world.now_ms + STEP_LIMIT_MS;
-        // Looking costs more than a step.
+        // The condition costs more than a step.
         while !(self.world.now_ms.is_multiple_of(10) && done(self)) {
             if self.world.now_ms >= limit || !run::healthy_so_far(self.world) {
                 return Err(Interrupted::Missed);
