@@ -28,7 +28,6 @@ pub use config::RingConfig;
 pub use event::{RingEvent, RingMember};
 pub use lease::Leases;
 pub use packet::{LeaseAnswer, LeaseEntry, LeaseRequest, MAX_DATAGRAM};
-pub use quorate_clock::{BootTime, boot_now};
 pub use ring::Ring;
 pub use udp::Datagrams;
 

@@ -7,6 +7,7 @@
 pub mod decisions;
 pub mod leases;
 pub mod prologue;
+pub mod property;
 pub mod report;
 pub mod run;
 pub mod suite;

@@ -4,9 +4,7 @@
 
 use crate::decisions::DAEMON;
 use crate::writes::coordinator::FIRST_COORDINATOR;
-use crate::writes::lease::Word;
-use crate::writes::state::Letter;
-use crate::writes::state::State;
+use crate::writes::state::{Letter, State, Word};
 use crate::writes::{Action, Bounds, Writes, heal, passes_by};
 use quorate_model::{Epoch, NodeId, Phase, ReplicaId, RunState};
 use quorate_reconfig_agent::decide::OrderKind;
@@ -155,14 +153,14 @@ pub fn elected_again_unheard(bounds: &Bounds) -> Vec<Action> {
 /// show the removal.
 pub fn voter_is_taken_out(bounds: &Bounds) -> Vec<Action> {
     let late = Action::Coordinate { zombie: false, late: true };
-    let word = Word { epoch: Epoch::new(0, 1, 0), by: NEW };
+    let grant = Word { epoch: Epoch::new(0, 1, 0), by: NEW };
     let steps = vec![
         Action::Suspect(NodeId(NEW.0)),
         late.clone(),
         Action::Freeze(NodeId(OLD.0)),
         late,
-        Action::Ask(word),
-        Action::Hear(word),
+        Action::Ask(grant),
+        Action::Hear(grant),
     ];
     go_on(bounds, steps, |action| passes_by(action, &[NEW].into()), |state| is_stable(state, OLD))
 }

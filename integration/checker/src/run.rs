@@ -22,7 +22,7 @@ pub struct Counterexample {
 impl Counterexample {
     /// The invariant's name, without its description.
     pub fn invariant(&self) -> &'static str {
-        self.property.split_whitespace().next().unwrap_or(self.property)
+        self.property.split(':').next().unwrap_or(self.property)
     }
 }
 

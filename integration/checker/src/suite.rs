@@ -3,6 +3,7 @@
 use crate::decisions::{self, Decisions};
 use crate::leases::{self, Leases, rules};
 use crate::prologue;
+use crate::property;
 use crate::run::{Limits, Outcome, run};
 use crate::writes::{Action, Bounds, Fault, PASSING_FAULTS, Writes, invariants};
 use quorate_model::ReplicaId;
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Recovery is checked from one in this many states (I14).
+/// Recovery is checked from one in this many states (safety:eventual-recovery).
 const HEAL_ONE_IN: u64 = 509;
 /// The same for the small model whose main question is recovery.
 const HEAL_LAST_COPY_ONE_IN: u64 = 5;
@@ -47,7 +48,7 @@ pub struct Check {
     pub bound: String,
     pub properties: Vec<&'static str>,
     pub outcome: Outcome,
-    /// States from which recovery was checked (I14).
+    /// States from which recovery was checked (safety:eventual-recovery).
     pub healed: u64,
 }
 
@@ -242,11 +243,11 @@ fn words(b: &Bounds) -> String {
         format!("{} faults of {} kinds", b.faults, b.kinds.len()),
     ];
     for (count, what) in [
-        (b.joins, "changes of voters a reign"),
+        (b.joins, "changes of voters per term"),
         (b.switchovers, "switchovers"),
         (b.moves, "moves"),
         (b.words, "forced recoveries"),
-        (b.cancels, "operations taken back"),
+        (b.cancels, "operations cancelled"),
     ] {
         if count > 0 {
             words.push(format!("{count} {what}"));
@@ -290,7 +291,7 @@ pub fn checks(
         let bounds = of_leases(size);
         let bound = lease_words(&bounds);
         let outcome = run(Leases { bounds, rules: rules::DAEMON }, limits);
-        let (properties, healed) = (vec![leases::I7, leases::I8], 0);
+        let (properties, healed) = (vec![property::FRESH_READS, property::STABLE_READS], 0);
         let check = Check { name: LEASES, bound, properties, outcome, healed };
         ended(&check);
         checks.push(check);

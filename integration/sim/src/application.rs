@@ -1,12 +1,12 @@
 //! Applications: clients with a real driver, whose bytes pass through the daemon's sessions, relays and
 //! gates. They insert payments, look them up, and retry on 40001.
 
+use crate::conditions::Conditions;
 use crate::net::{ByteStream, Net, Purpose};
 use crate::oracle::{Fate, Oracle};
 use crate::pg::backend::PASSWORD;
 use crate::pg::sql::TUNE;
-use crate::pg::wal::PaymentId;
-use crate::scene::Conditions;
+use crate::wal::PaymentId;
 use crate::{dice::Dice, trace};
 use quorate_model::{DatabaseId, NodeId};
 use std::sync::Arc;
@@ -84,7 +84,7 @@ impl Application {
             Ok(Err(error)) if error.as_db_error().is_none() => None,
             Ok(Err(error)) => {
                 trace::note(&format!(
-                    "an application does not get into {} at {entry}: {}",
+                    "an application cannot connect to {} at {entry}: {}",
                     self.name,
                     told(&error)
                 ));

@@ -1,12 +1,12 @@
 //! Lightweight clients. Their statements are values instead of bytes, but take the proxy's path: entry node,
 //! map, the real gate of the primary's node, the instance, and the gate again.
 
+use crate::conditions::{Conditions, Plant};
 use crate::net::SimPeers;
 use crate::oracle::{Egress, Floor, Oracle};
-use crate::pg::host::Registry;
+use crate::pg::registry::Registry;
 use crate::pg::server::{NoResult, Role, Server};
-use crate::pg::wal::KEYS;
-use crate::scene::{Conditions, Plant};
+use crate::wal::KEYS;
 use quorate_model::{DatabaseId, Epoch, GateReport, NodeId, PartitionMap, Reads, ReplicaId};
 use quorate_proxy::{Gates, Pass, Slot};
 use quorate_transport::{CallError, Fault, Handler, PeerNetwork, Service, decode, encode};
@@ -67,11 +67,11 @@ pub struct Door {
 impl Handler for Door {
     async fn call(&self, _from: NodeId, body: bytes::Bytes) -> Result<bytes::Bytes, Fault> {
         let ask = decode::<Ask>(&body)?;
-        let told = match ask.to_gate {
+        let outcome = match ask.to_gate {
             Some(epoch) => self.at_gate(&ask, epoch).await,
             None => self.enter(ask).await,
         };
-        Ok(encode(&told))
+        Ok(encode(&outcome))
     }
 }
 
@@ -85,13 +85,13 @@ impl Door {
                 let record = map.databases.get(&ask.database);
                 record.and_then(|r| Some((r.primary_node()?, r.epoch.reign())))
             };
-            let told = match primary {
+            let outcome = match primary {
                 Some((node, epoch)) if node == self.node => self.at_gate(&ask, epoch).await,
                 Some((node, epoch)) => self.ask_gate(node, Ask { to_gate: Some(epoch), ..ask.clone() }).await,
                 None => Told::Refused,
             };
-            if told != Told::Refused {
-                return told;
+            if outcome != Told::Refused {
+                return outcome;
             }
             sleep(PAUSE).await;
         }
@@ -110,8 +110,8 @@ impl Door {
     }
 
     async fn at_gate(&self, ask: &Ask, epoch: Epoch) -> Told {
-        if let Some(told) = self.read_past_gate(ask) {
-            return told;
+        if let Some(outcome) = self.read_past_gate(ask) {
+            return outcome;
         }
         let Some(gate) = self.gates.find(ask.database) else { return Told::Refused };
         let slot = Arc::new(Slot::default());
@@ -227,11 +227,11 @@ impl Client {
             };
             let Some(&entry) = dice.pick(&self.nodes) else { return };
             let ask = Ask { database: self.database, statement, to_gate: None };
-            let told = self.peers.call(entry, SERVICE, encode(&ask), CALL_DEADLINE).await;
-            let told = told.ok().and_then(|body| decode::<Told>(&body).ok()).unwrap_or(Told::Unknown);
+            let outcome = self.peers.call(entry, SERVICE, encode(&ask), CALL_DEADLINE).await;
+            let outcome = outcome.ok().and_then(|body| decode::<Told>(&body).ok()).unwrap_or(Told::Unknown);
             let Statement::Write { serial, .. } = statement else { continue };
             let mistakes = self.conditions.plant == Some(Plant::MistakenRefusal);
-            match told {
+            match outcome {
                 Told::Done => {}
                 Told::Unknown if !mistakes => self.oracle.unknown(),
                 Told::Unknown | Told::Refused => self.oracle.refused(self.database, serial),

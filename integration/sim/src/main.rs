@@ -12,27 +12,27 @@
 //! ```
 
 mod application;
+mod batch;
 mod client;
 mod clock;
+mod conditions;
 mod dice;
 mod faults;
-mod many;
 mod net;
 mod node;
-mod operator;
 mod oracle;
 mod pg;
 mod planted_leases;
 mod run;
 mod runtime;
 mod scenario;
-mod scene;
 mod trace;
+mod wal;
 mod world;
 
 use clap::Parser;
+use conditions::Plant;
 use scenario::Scenario;
-use scene::Plant;
 use std::process::ExitCode;
 
 /// Simulates a cluster under faults and checks that nothing acknowledged is lost.
@@ -75,7 +75,7 @@ fn main() -> ExitCode {
     let options = Options::parse();
     match options.seed {
         Some(seed) => one(seed, &options),
-        None => many::run(&options),
+        None => batch::run(&options),
     }
 }
 
@@ -98,7 +98,7 @@ fn one(seed: u64, options: &Options) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    println!("{}", many::line(seed, &verdict, clock::real_ms() - began));
+    println!("{}", batch::line(seed, &verdict, clock::real_ms() - began));
     if verdict.violations.is_empty() {
         return ExitCode::SUCCESS;
     }

@@ -2,14 +2,15 @@
 
 use crate::client::{self, Door};
 use crate::clock;
+use crate::conditions::{Conditions, DiskFault, Plant};
 use crate::net::{self, Acceptor, ByteStream, Net, Pipe, Port, Purpose};
-use crate::pg::host::{Registry, SimHost};
+use crate::pg::host::{SimHost, Sockets};
 use crate::pg::instance::Around;
+use crate::pg::registry::Registry;
 use crate::planted_leases::PlantedLeases;
 use crate::runtime::NodeRuntime;
-use crate::scene::{Conditions, DiskFault, Plant};
 use crate::trace;
-use crate::world::Shape;
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, GateReport, NodeId, NodeRecord, PartitionMap};
 use quorate_node::app::{Ground, LeaseBridge, control};
 use quorate_partition_map::{MapConfig, MapHandle, MemoryDisk};
@@ -19,8 +20,8 @@ use quorate_reconfig_agent::decide::Timers;
 use quorate_ring::{Ring, RingConfig};
 use quorate_transport::{PeerNetwork, encode};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -37,6 +38,16 @@ const HOLD: Duration = Duration::from_secs(6);
 const RESTART_MS: u64 = 1_000;
 /// The same limit as in the daemon.
 const STOP_LIMIT: Duration = Duration::from_secs(20);
+
+/// The size of a cluster.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    pub nodes: u64,
+    /// The number of initial voters of the map, counted from the first node.
+    pub map_voters: usize,
+    /// A silent voter of the map is replaced within seconds, instead of after the default of five minutes.
+    pub replaces_map_voters: bool,
+}
 
 /// Handles to a running node.
 #[derive(Clone)]
@@ -57,6 +68,7 @@ pub struct Seen {
 pub struct SimNode {
     pub id: NodeId,
     around: Around,
+    sockets: Sockets,
     disk: MemoryDisk,
     /// Stops the daemon gracefully.
     stop: CancellationToken,
@@ -82,11 +94,12 @@ struct Clock {
 }
 
 impl SimNode {
-    pub fn new(id: NodeId, around: Around, offset: u64) -> SimNode {
+    pub fn new(id: NodeId, around: Around, sockets: Sockets, offset: u64) -> SimNode {
         SimNode {
             id,
             disk: new_disk(id, &around),
             around,
+            sockets,
             stop: CancellationToken::new(),
             ended: Arc::default(),
             rests_for: 0,
@@ -104,11 +117,11 @@ impl SimNode {
     }
 
     pub fn live(&self) -> Option<Live> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.live.lock().clone()
     }
 
     pub fn observe(&self) -> Option<Seen> {
-        let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut live = self.live.lock();
         let live = live.as_mut()?;
         let map = match live.view.has_changed() {
             Ok(true) => Some(live.view.borrow_and_update().clone()),
@@ -173,6 +186,7 @@ impl SimNode {
         let boot = Boot {
             id: self.id,
             around: self.around.clone(),
+            sockets: self.sockets.clone(),
             disk: self.disk.clone(),
             nodes: nodes.to_vec(),
             shape,
@@ -205,10 +219,10 @@ impl SimNode {
     }
 
     /// Kills the node. Only its disks survive.
-    pub fn crash(&mut self, network: &Net, heard: bool) {
+    pub fn crash(&mut self, network: &Net, resets: bool) {
         self.take_turn();
-        network.detach(self.id, heard);
-        *self.live.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        network.detach(self.id, resets);
+        *self.live.lock() = None;
         self.runtime = None;
         self.paused_until = None;
         let mut dice = self.around.conditions.dice();
@@ -237,6 +251,7 @@ fn new_disk(id: NodeId, around: &Around) -> MemoryDisk {
 struct Boot {
     id: NodeId,
     around: Around,
+    sockets: Sockets,
     disk: MemoryDisk,
     nodes: Vec<NodeId>,
     shape: Shape,
@@ -282,14 +297,14 @@ impl Boot {
             Ring::over(datagrams, ring_config, Arc::new(planted), stop.clone())?;
         tokio::spawn(driver);
 
-        let host = SimHost::new(self.around.clone(), peers.net().clone());
+        let host = SimHost::new(self.around.clone(), &self.sockets, peers.net().clone());
         let live = Live {
             map: map.clone(),
             view: map.watch(),
             gates: gates.clone(),
             registry: host.registry().clone(),
         };
-        *self.live.lock().unwrap_or_else(PoisonError::into_inner) = Some(live);
+        *self.live.lock() = Some(live);
         let door = Door {
             node: id,
             map: map.watch(),
@@ -337,11 +352,11 @@ struct Sessions {
 impl Acceptor for Sessions {
     fn accept(&self, from: NodeId, purpose: Purpose, pipe: Pipe) {
         let (entry, stream) = (self.entry.clone(), Box::new(ByteStream::new(pipe)));
-        let tells_reign = self.conditions.plant != Some(Plant::UnknownReign);
+        let reports_term = self.conditions.plant != Some(Plant::UnknownReign);
         tokio::spawn(async move {
             match purpose {
                 Purpose::Client => entry.client(stream).await,
-                Purpose::Gate(hello) if tells_reign => entry.session_of(from, hello, stream).await,
+                Purpose::Gate(hello) if reports_term => entry.session_of(from, hello, stream).await,
                 Purpose::Gate(hello) => {
                     let Ok(mut hello) = Hello::parse(&hello) else { return };
                     hello.understands &= !understands::ENTERED;

@@ -1,11 +1,12 @@
 //! Wraps the bridge between ring and agent, to plant two lease bugs on request.
 
+use crate::conditions::Plant;
 use crate::pg::instance::Around;
-use crate::scene::Plant;
+use quorate_clock::BootTime;
 use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Phase, ReplicaId};
 use quorate_node::app::LeaseBridge;
 use quorate_proxy::Gates;
-use quorate_ring::{BootTime, Leases};
+use quorate_ring::Leases;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -1,8 +1,8 @@
 //! Runs one seed: setup, faults, heal phase and final checks.
 
+use crate::conditions::Plant;
 use crate::faults::Nemesis;
 use crate::scenario::Scenario;
-use crate::scene::Plant;
 use crate::trace;
 use crate::world::World;
 use quorate_model::{Command, DatabaseId, DatabaseOption, NodeId, Reads};
@@ -12,7 +12,7 @@ const DATABASES: u64 = 3;
 /// The database that uses confirmations instead of leases.
 const CONFIRMED: &str = "d1";
 const SETUP_LIMIT_MS: u64 = 30_000;
-/// All databases must be healthy within this time after the last fault (I14).
+/// All databases must be healthy within this time after the last fault (safety:eventual-recovery).
 const HEAL_LIMIT_MS: u64 = 90_000;
 /// Statements in flight finish within this time.
 const SETTLE_MS: u64 = 15_000;
@@ -61,15 +61,15 @@ pub fn play(
             world.let_clients_work(false);
         } else {
             let until = nemesis.begin(&mut world).max(world.now_ms + fault_ms);
-            while world.now_ms < until && healthy_so_far(&world) {
+            while world.now_ms < until && world.has_no_failure() {
                 nemesis.step(&mut world);
                 world.step()?;
             }
         }
-        if healthy_so_far(&world) {
+        if world.has_no_failure() {
             verdict.heal_ms = heal(&mut world, &mut nemesis)?;
         }
-        if healthy_so_far(&world) {
+        if world.has_no_failure() {
             last_look(&mut world, &mut verdict)?;
         }
     }
@@ -98,14 +98,10 @@ pub fn play(
     Ok(verdict)
 }
 
-pub fn healthy_so_far(world: &World) -> bool {
-    world.oracle.violations().is_empty() && trace::panics().is_empty()
-}
-
 /// Steps until `done` holds. Returns false at the limit or after a violation.
 fn wait(world: &mut World, limit_ms: u64, done: impl Fn(&World) -> bool) -> std::io::Result<bool> {
     let until = world.now_ms + limit_ms;
-    while world.now_ms < until && healthy_so_far(world) {
+    while world.now_ms < until && world.has_no_failure() {
         // The condition costs more than a step.
         if world.now_ms.is_multiple_of(10) && done(world) {
             return Ok(true);
@@ -145,7 +141,7 @@ fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
     }
     ready &= wait(world, SETUP_LIMIT_MS, World::are_whole)?;
     databases.into_iter().for_each(|d| world.serve(d));
-    if !ready && healthy_so_far(world) {
+    if !ready && world.has_no_failure() {
         let text = format!("a cluster without faults was not set up in time: {:?}", world.troubles());
         world.oracle.fail(text);
     }
@@ -153,12 +149,12 @@ fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
     Ok(ready)
 }
 
-/// Ends all faults and returns the time until every database is healthy (I14).
+/// Ends all faults and returns the time until every database is healthy (safety:eventual-recovery).
 fn heal(world: &mut World, nemesis: &mut Nemesis) -> std::io::Result<u64> {
     nemesis.heal(world);
     let from = world.now_ms;
-    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && healthy_so_far(world) {
-        let text = format!("I14: not healed within {HEAL_LIMIT_MS} ms: {:?}", world.troubles());
+    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && world.has_no_failure() {
+        let text = format!("eventual-recovery: not healed within {HEAL_LIMIT_MS} ms: {:?}", world.troubles());
         world.oracle.fail(text);
     }
     Ok(world.now_ms - from)
@@ -168,7 +164,7 @@ fn heal(world: &mut World, nemesis: &mut Nemesis) -> std::io::Result<u64> {
 fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
     world.let_clients_work(false);
     let until = world.now_ms + SETTLE_MS;
-    while world.now_ms < until && healthy_so_far(world) {
+    while world.now_ms < until && world.has_no_failure() {
         world.step()?;
     }
     wait(world, HEAL_LIMIT_MS, World::are_whole)?;
@@ -176,7 +172,7 @@ fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
     let mut before = Vec::new();
     for record in map.databases.values() {
         let Some(log) = world.primary_log(record) else {
-            world.oracle.fail(format!("I14: {} has no primary at the end", record.id));
+            world.oracle.fail(format!("eventual-recovery: {} has no primary at the end", record.id));
             continue;
         };
         verdict.lost += world.oracle.lost_commits(record.id, &log) as u64;
@@ -195,25 +191,25 @@ fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
     }
     trace::note("LAST FAILOVER");
     world.step()?;
-    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && healthy_so_far(world) {
-        world.oracle.fail(format!("I14: the last failover did not end: {:?}", world.troubles()));
+    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && world.has_no_failure() {
+        world
+            .oracle
+            .fail(format!("eventual-recovery: the last failover did not end: {:?}", world.troubles()));
     }
-    if !healthy_so_far(world) {
+    if !world.has_no_failure() {
         return Ok(());
     }
     let map = world.map();
     for (id, log) in before {
         let after = map.databases.get(&id).and_then(|record| world.primary_log(record)).unwrap_or_default();
         if !after.starts_with(&log) {
-            world.oracle.fail(format!(
-                "I8: {id}: what stood in the log before the last failover is not there after it"
-            ));
+            world.oracle.fail(format!("stable-reads: {id}: the last failover lost WAL"));
         }
         verdict.lost += world.oracle.lost_commits(id, &after) as u64;
         world.oracle.payments_are_right(id, &after);
     }
     if verdict.lost > 0 {
-        world.oracle.fail(format!("I1: {} commits that clients were told of are lost", verdict.lost));
+        world.oracle.fail(format!("durable-commits: {} commits that clients saw are lost", verdict.lost));
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
 //! The event trace: a hash of all events, to compare two runs of a seed, and the last lines, to debug a
 //! failure.
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::NodeId;
 use std::collections::VecDeque;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
@@ -35,7 +35,7 @@ struct Inner {
 }
 
 fn inner() -> MutexGuard<'static, Inner> {
-    TRACE.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    TRACE.inner.lock()
 }
 
 /// Starts recording the daemon's log and all panics.

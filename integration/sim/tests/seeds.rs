@@ -35,40 +35,44 @@ fn finds(plant: &str, invariants: &[&str], seeds: u64) {
     for seed in 1..=seeds {
         let output = play(seed, &["--plant", plant]);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        let told: Vec<&str> = text.lines().filter(|l| l.starts_with(&format!("seed {seed}: "))).collect();
-        if told.iter().any(|l| invariants.iter().any(|i| l.contains(&format!(": {i}: ")))) {
+        let violations: Vec<&str> =
+            text.lines().filter(|l| l.starts_with(&format!("seed {seed}: "))).collect();
+        if violations.iter().any(|l| invariants.iter().any(|i| l.contains(&format!(": {i}: ")))) {
             assert!(!output.status.success(), "a violation fails the seed");
             return;
         }
         // The planted bug may also prevent recovery. Any other violation is a different bug.
-        assert!(told.iter().all(|l| l.contains(": I14: ")), "the planted error {plant} was told as {told:?}");
+        assert!(
+            violations.iter().all(|l| l.contains(": eventual-recovery: ")),
+            "the planted error {plant} was reported as {violations:?}"
+        );
     }
     panic!("{seeds} seeds with the planted error {plant}, and nothing was found");
 }
 
 #[test]
 fn a_disk_that_forgets_what_it_flushed_is_found() {
-    finds("forgotten-flush", &["I1", "I4", "I8", "I7"], 40);
+    finds("forgotten-flush", &["durable-commits", "log-matching", "stable-reads", "fresh-reads"], 40);
 }
 
 #[test]
 fn results_that_leave_without_a_lease_are_found() {
-    finds("no-lease", &["I2", "I7", "I8"], 60);
+    finds("no-lease", &["fenced-acks", "fresh-reads", "stable-reads"], 60);
 }
 
 #[test]
 fn a_promise_that_is_forgotten_is_found() {
-    finds("forgotten-promise", &["I5"], 10);
+    finds("forgotten-promise", &["one-primary"], 10);
 }
 
 #[test]
-fn a_client_that_is_told_of_a_failure_that_was_none_is_found() {
+fn a_commit_reported_as_refused_is_found() {
     finds("mistaken-refusal", &["OUTCOME"], 10);
 }
 
 #[test]
 fn a_learner_that_counts_is_found() {
-    finds("counts-anybody", &["I1", "I11"], 40);
+    finds("counts-anybody", &["durable-commits", "only-voters-count"], 40);
 }
 
 /// Seeds in which a scenario has to reach its situation. Nearly every seed does, so none of them is special.
@@ -97,17 +101,17 @@ fn a_session_that_turns_off_the_quorum_is_found() {
 
 #[test]
 fn a_map_that_is_not_reopened_is_found() {
-    finds_in("full-disks", "map-stays-failed", "I14");
+    finds_in("full-disks", "map-stays-failed", "eventual-recovery");
 }
 
 #[test]
 fn map_voters_that_are_never_replaced_are_found() {
-    finds_in("lost-machines", "fixed-map-voters", "I14");
+    finds_in("lost-machines", "fixed-map-voters", "eventual-recovery");
 }
 
 #[test]
 fn a_lease_from_a_rebuilt_replica_is_found() {
-    finds_in("rebuilt-voter", "unpromised-copy", "I2");
+    finds_in("rebuilt-voter", "unpromised-copy", "fenced-acks");
 }
 
 #[test]
@@ -117,12 +121,12 @@ fn a_commit_reported_as_aborted_is_found() {
 
 #[test]
 fn a_lease_from_a_former_voter_is_found() {
-    finds_in("stale-election", "old-voters-count", "I2");
+    finds_in("stale-election", "old-voters-count", "fenced-acks");
 }
 
 #[test]
 fn a_gate_left_open_during_a_stop_is_found() {
-    finds_in("stop-under-load", "open-while-stopping", "I1");
+    finds_in("stop-under-load", "open-while-stopping", "durable-commits");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Drifting clocks. Each has a constant rate, and any two stay within the bound (R9).
+//! Drifting clocks. Each has a constant rate, and any two stay within the bound (safety:bounded-clock-drift).
 
 use std::time::Duration;
 

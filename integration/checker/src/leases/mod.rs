@@ -12,6 +12,7 @@ pub mod clock;
 pub mod rules;
 pub mod state;
 
+use crate::property;
 use clock::{Clock, DRIFT_PPM, True};
 use quorate_model::{
     Configuration, Database, DatabaseId, LeaseTargets, Lineage, Lsn, NodeId, PartitionMap, Phase, Position,
@@ -67,9 +68,6 @@ pub struct Leases {
     pub bounds: Bounds,
     pub rules: Rules,
 }
-
-pub const I7: &str = "I7 a result shows every write acknowledged before it leaves";
-pub const I8: &str = "I8 a value once returned never vanishes";
 
 /// The record while the new primary is being promoted.
 fn record() -> Database {
@@ -370,8 +368,12 @@ impl Model for Leases {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(I7, |model: &Leases, s: &State| !(s.newer && model.may_leave(s))),
-            Property::always(I8, |model: &Leases, s: &State| !(s.shown && model.may_leave(s))),
+            Property::always(property::FRESH_READS, |model: &Leases, s: &State| {
+                !(s.newer && model.may_leave(s))
+            }),
+            Property::always(property::STABLE_READS, |model: &Leases, s: &State| {
+                !(s.shown && model.may_leave(s))
+            }),
         ]
     }
 }

@@ -1,9 +1,9 @@
 //! The lease rules of the model: the daemon's, or a mutant with one rule replaced.
 
+use quorate_clock::BootTime;
 use quorate_model::Epoch;
 use quorate_reconfig_agent::agent::MAX_LEASE;
 use quorate_reconfig_agent::agent::fencing::Standing;
-use quorate_ring::BootTime;
 use quorate_ring::lease::DRIFT_DIVISOR;
 use std::time::Duration;
 

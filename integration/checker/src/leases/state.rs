@@ -1,11 +1,12 @@
 //! The state of the leases model: one failover with concurrent reads.
 
 use super::clock::{Clock, True};
+use quorate_clock::BootTime;
 use quorate_model::{Epoch, ReplicaId};
 use quorate_reconfig_agent::agent::fencing::Standing;
 use quorate_reconfig_agent::decide::Progress;
 use quorate_ring::lease::Requests;
-use quorate_ring::{BootTime, LeaseAnswer, LeaseRequest};
+use quorate_ring::{LeaseAnswer, LeaseRequest};
 use std::collections::BTreeMap;
 
 /// A query that the old primary's gate admitted, and whether the lease was valid then. PostgreSQL answers at

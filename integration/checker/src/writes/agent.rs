@@ -7,6 +7,7 @@ use super::lease;
 use super::postgres::{Entry, Instance, Mode, Names, Sender};
 use super::state::{Letter, Map, Replica, State, Work, nobody};
 use crate::decisions::Quirk;
+use crate::property;
 use quorate_model::position::{Relation, relate};
 use quorate_model::{
     Configuration, Database, Epoch, GateReport, InstanceRole, Lineage, NodeId, ReplicaId, RunState,
@@ -345,13 +346,13 @@ fn pass(state: &mut State, record: Option<&Database>, letter: Letter, entries: u
     if let Some(record) = record.filter(|d| d.epoch == letter.epoch)
         && !holds_row(state, &record.current, letter.epoch)
     {
-        state.broken = Some("I6");
+        state.broken = Some(property::OPEN_AFTER_BARRIER);
     }
     Ok(Reply::Passed { lsn })
 }
 
-/// Whether a write quorum holds this term's epoch row (I6). A lone primary has no quorum and acknowledges
-/// nothing.
+/// Whether a write quorum holds this term's epoch row (safety:open-after-barrier). A lone primary has no
+/// quorum and acknowledges nothing.
 pub fn holds_row(state: &State, configuration: &Configuration, epoch: Epoch) -> bool {
     let holds = |id: &ReplicaId| {
         state.replicas.get(id).is_some_and(|r| {

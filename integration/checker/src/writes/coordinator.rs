@@ -48,8 +48,8 @@ pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zom
         && matches!(database.phase, Phase::QuorumLost { .. })
         && database.operation.is_none()
     {
-        let word = Command::BeginForceRecover { database: database.id, candidate: None, now_ms: 0 };
-        let _ = apply(state, word);
+        let order = Command::BeginForceRecover { database: database.id, candidate: None, now_ms: 0 };
+        let _ = apply(state, order);
     }
     let acts = decide(state, bounds, decisions, inner, &map, database, if late { LATE } else { EARLY });
     for act in acts {
@@ -240,11 +240,11 @@ fn execute(
     command: impl FnOnce(u32) -> Command,
 ) {
     let before = state.map.clone();
-    let told = match before.0.operations.get(&operation) {
+    let claimed = match before.0.operations.get(&operation) {
         Some(current) if decisions.quirk == Quirk::ObeysReplaced => current.attempt,
         _ => attempt,
     };
-    let _ = apply(state, command(told));
+    let _ = apply(state, command(claimed));
     invariants::recorded(&before, state, Some((operation, attempt)));
 }
 

@@ -1,4 +1,4 @@
-//! Liveness: without further faults, the database recovers (I14).
+//! Liveness: without further faults, the database recovers (safety:eventual-recovery).
 //!
 //! The check ends all faults and always takes the first enabled action, until the database is stable and
 //! open. It runs from a sample of the states, because stateright's `eventually` does not detect cycles.
@@ -8,7 +8,8 @@ use super::{Action, Bounds, Writes};
 use crate::decisions::Decisions;
 use quorate_model::{GateReport, Phase};
 use stateright::Model;
-use std::sync::Arc;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::Ordering;
 
 /// The step limit: ten times the longest recovery observed.
 const STEPS: usize = 600;
@@ -23,12 +24,20 @@ fn rests(state: &State) -> bool {
         })
 }
 
-pub fn heals(model: &Writes, state: State) -> bool {
-    way(&model.bounds, model.decisions, state).is_some()
-}
-
-pub fn way(bounds: &Bounds, decisions: Decisions, state: State) -> Option<usize> {
-    walk(bounds, decisions, state, |_| true, rests).map(|steps| steps.len())
+impl Writes {
+    /// Checks safety:eventual-recovery if this state is in the sample.
+    pub fn heals(&self, state: &State) -> bool {
+        if self.heal_one_in == 0 {
+            return true;
+        }
+        let mut hasher = DefaultHasher::new();
+        state.hash(&mut hasher);
+        if !hasher.finish().is_multiple_of(self.heal_one_in) {
+            return true;
+        }
+        self.healed.fetch_add(1, Ordering::Relaxed);
+        walk(&self.bounds, self.decisions, state.clone(), |_| true, rests).is_some()
+    }
 }
 
 /// Bounds that do not limit recovery. Leases are off, because a renewal would always be enabled.
@@ -55,8 +64,7 @@ pub fn walk(
     state.zombie = None;
     let mut steps = Vec::new();
     let bounds = unbounded(bounds);
-    let calm =
-        Writes { bounds, decisions, only: &[], heal_one_in: 0, healed: Arc::default(), prologue: Vec::new() };
+    let calm = Writes::new(bounds, decisions);
     for _ in 0..STEPS {
         if is_there(&state) {
             return Some(steps);

@@ -3,11 +3,12 @@
 //! [`crate::leases`] covers clocks. Here a lease is valid or expired, and all expire at the coordinator's
 //! later time ([`super::coordinator`]). A primary that still can may renew at once.
 
-use super::state::{Replica, State};
+use super::state::{Replica, State, Word};
 use crate::decisions::Quirk;
+use quorate_clock::BootTime;
 use quorate_model::{Database, Epoch, Phase, ReplicaId};
+use quorate_reconfig_agent::agent::MAX_LEASE;
 use quorate_reconfig_agent::agent::fencing::Standing;
-use quorate_reconfig_agent::agent::{BootTime, MAX_LEASE};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,13 +19,6 @@ pub const ASKS: ReplicaId = ReplicaId(1);
 
 /// The expiry of a valid lease. The current time is always zero.
 const END: BootTime = MAX_LEASE.as_nanos() as BootTime;
-
-/// A voter's grant in flight to the primary of that term.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Word {
-    pub epoch: Epoch,
-    pub by: ReplicaId,
-}
 
 /// The grants that the primary may request, by its node's map. Those received or in flight are left out,
 /// because a repeat changes nothing.
@@ -37,32 +31,32 @@ pub fn askable(state: &State) -> BTreeSet<Word> {
     let voters = record.configurations().flat_map(|c| c.voters.iter());
     let asked = voters.filter(|by| !primary.standing.grants.contains_key(by));
     let words = asked.map(|by| Word { epoch, by: *by });
-    words.filter(|word| !state.words.contains(word)).collect()
+    words.filter(|grant| !state.words.contains(grant)).collect()
 }
 
 /// Requests a grant. Release 0.1 addresses a node instead of a replica; the model does the same, so the
 /// newest replica on the node answers for the voter.
-pub fn ask(state: &mut State, word: Word) {
+pub fn ask(state: &mut State, grant: Word) {
     let Some(primary) = state.replicas.get(&ASKS) else { return };
-    let node = state.map_at(primary.node).database().and_then(|record| record.node_of(word.by));
+    let node = state.map_at(primary.node).database().and_then(|record| record.node_of(grant.by));
     let here = state.replicas.iter().rfind(|(_, r)| Some(r.node) == node && state.is_on(r));
     let Some(newest) = here.map(|(id, _)| *id).and_then(|id| state.replica(id)) else { return };
-    if newest.standing.remembers() && newest.standing.grant(word.epoch, END) {
-        state.words.insert(word);
+    if newest.standing.remembers() && newest.standing.grant(grant.epoch, END) {
+        state.words.insert(grant);
     }
 }
 
 /// A grant arrives.
-pub fn hear(state: &mut State, word: Word) {
-    state.words.remove(&word);
+pub fn hear(state: &mut State, grant: Word) {
+    state.words.remove(&grant);
     let Some(node) = state.replicas.get(&ASKS).map(|primary| primary.node) else { return };
     let map = state.map_at(node).clone();
     let (Some(record), Some(primary)) = (map.database(), state.replica(ASKS)) else { return };
-    if primary.standing.leads(ASKS, word.epoch).is_err() {
+    if primary.standing.leads(ASKS, grant.epoch).is_err() {
         return;
     }
     let record = seen(primary.quirk, &primary.standing, record);
-    let holds = primary.standing.granted(ASKS, &record, word.epoch, word.by, END);
+    let holds = primary.standing.granted(ASKS, &record, grant.epoch, grant.by, END);
     primary.lease = holds.or(primary.lease);
 }
 

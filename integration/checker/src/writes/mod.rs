@@ -5,109 +5,24 @@
 //! `FencingState` and `position::relate`.
 
 pub mod agent;
+mod bounds;
 pub mod coordinator;
 pub mod heal;
+mod initial;
 pub mod invariants;
 pub mod lease;
 pub mod postgres;
 pub mod state;
 
 use crate::decisions::{Decisions, Quirk};
-use lease::Word;
-use postgres::{Entry, Instance, Mode, Names};
-use quorate_model::{
-    AllowList, ClientAuth, Command, Configuration, Database, DatabaseId, Epoch, GateReport, Lineage, Lsn,
-    NodeId, NodeRecord, PartitionMap, Phase, ReplicaId, ReplicaState, Server, ServerId, Timeline,
-};
-use quorate_reconfig_agent::decide::Progress;
-use quorate_reconfig_agent::tunnel::Route;
-use state::{Coordinator, Letter, Map, Replica, Spent, State, Work};
+pub use bounds::{Bounds, Fault, PASSING_FAULTS};
+use postgres::{Entry, Mode};
+use quorate_model::{Command, GateReport, NodeId, ReplicaId};
+use state::{Letter, State, Word, Work};
 use stateright::{Model, Property};
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-/// The kinds of fault. Each occurrence counts against [`Bounds::faults`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
-    /// A postmaster exits.
-    Crash,
-    /// A primary's daemon stops gracefully and restarts.
-    End,
-    /// A node loses power. It may return.
-    PowerOff,
-    /// The leader suspects a node, possibly wrongly.
-    Suspect,
-    /// A node's copy of the map stops updating for a while.
-    Freeze,
-    /// An order times out at its sender, and may still arrive.
-    GiveUp,
-    /// Another node becomes leader; the former stops.
-    Depose,
-    /// Another node becomes leader; the former continues with its stale map.
-    Split,
-    /// A flush fails: the replica is never used again.
-    Lose,
-}
-
-/// Faults that destroy no replica.
-pub const PASSING_FAULTS: [Fault; 8] = [
-    Fault::Crash,
-    Fault::End,
-    Fault::PowerOff,
-    Fault::Suspect,
-    Fault::Freeze,
-    Fault::GiveUp,
-    Fault::Depose,
-    Fault::Split,
-];
-
-#[derive(Clone, Debug)]
-pub struct Bounds {
-    /// Voters and learners at the beginning, besides the primary.
-    pub voters: u8,
-    pub learners: u8,
-    /// The target number of replicas.
-    pub copies: u32,
-    pub writes: u8,
-    pub elections: u8,
-    /// Changes of voters under one primary.
-    pub joins: u8,
-    /// Replicas built in place of others.
-    pub built: u8,
-    /// Switchovers that an operator begins.
-    pub switchovers: u8,
-    /// Moves of a replica to the spare node.
-    pub moves: u8,
-    /// Forced recoveries that an operator orders.
-    pub words: u8,
-    /// Operations that an operator cancels.
-    pub cancels: u8,
-    pub faults: u8,
-    pub kinds: BTreeSet<Fault>,
-    /// Whether divergent replicas are rewound. Rebuilding them instead saves states.
-    pub rewinds: bool,
-    /// Whether a lost quorum is recorded as such: no decision depends on it, and it doubles the states.
-    pub quorum_lost: bool,
-    /// Replicas whose nodes receive no orders or map updates. They still reach each other.
-    pub cut_off: BTreeSet<ReplicaId>,
-    /// Whether results need a lease, and I7 is checked. Otherwise an open gate releases all results, which
-    /// saves states: the invariants of writes do not depend on leases.
-    pub leases: bool,
-}
-
-impl Bounds {
-    fn replicas(&self) -> u64 {
-        1 + u64::from(self.voters) + u64::from(self.learners)
-    }
-
-    /// The highest id. Each replica and operation takes one; a move takes another for its new replica.
-    pub fn last_id(&self) -> u64 {
-        let operations = u64::from(self.switchovers) + u64::from(self.words) + 2 * u64::from(self.moves);
-        self.replicas() + u64::from(self.built) + operations
-    }
-}
+use std::sync::atomic::AtomicU64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -157,8 +72,7 @@ pub enum Action {
 pub struct Writes {
     pub bounds: Bounds,
     pub decisions: Decisions,
-    pub only: &'static [&'static str],
-    /// Recovery is checked from one in this many states (I14); zero turns it off.
+    /// Recovery is checked from one in this many states (safety:eventual-recovery); zero turns it off.
     pub heal_one_in: u64,
     pub healed: Arc<AtomicU64>,
     /// Steps taken before the initial state: see [`crate::prologue`].
@@ -171,118 +85,7 @@ const SPARE: NodeId = NodeId(4);
 
 impl Writes {
     pub fn new(bounds: Bounds, decisions: Decisions) -> Writes {
-        Writes { bounds, decisions, only: &[], heal_one_in: 0, healed: Arc::default(), prologue: Vec::new() }
-    }
-
-    fn record(&self) -> Database {
-        let voters = (2..2 + u64::from(self.bounds.voters)).map(ReplicaId);
-        let replica =
-            |id| (ReplicaId(id), quorate_model::Replica { node: NodeId(id), state: ReplicaState::Up });
-        Database {
-            id: DatabaseId(1),
-            server: ServerId(1),
-            name: "d".to_owned(),
-            version: 1,
-            epoch: Epoch::new(0, 1, 0),
-            phase: Phase::Stable,
-            current: Configuration::new(FIRST, voters, 1),
-            primary_since: Epoch::new(0, 1, 0),
-            previous: Vec::new(),
-            replicas: (1..=self.bounds.replicas()).map(replica).collect(),
-            lineage: vec![Lineage {
-                epoch: Epoch::new(0, 1, 0),
-                timeline: Timeline(1),
-                start_lsn: Lsn(0),
-                uuid: uuid::Uuid::nil(),
-            }],
-            operation: None,
-            options: Default::default(),
-            copies: self.bounds.copies,
-        }
-    }
-
-    fn map(&self) -> Map {
-        let text = |id: u64| format!("n{id}");
-        let node = |id: u64| NodeRecord {
-            id: NodeId(id),
-            name: text(id),
-            fault_domain: text(id),
-            update_domain: String::new(),
-            region: String::new(),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-            http: String::new(),
-            version: String::new(),
-        };
-        let server = Server {
-            id: ServerId(1),
-            name: "s".to_owned(),
-            admin: String::new(),
-            verifier: String::new(),
-            allow: AllowList::default(),
-            client_auth: ClientAuth::Password,
-            client_ca: String::new(),
-        };
-        Map(Arc::new(PartitionMap {
-            nodes: (1..=4).map(|id| (NodeId(id), node(id))).collect(),
-            servers: [(server.id, server)].into(),
-            databases: [(DatabaseId(1), self.record())].into(),
-            last_id: self.bounds.replicas(),
-            ..PartitionMap::default()
-        }))
-    }
-
-    /// Stable, with the gate open.
-    fn first(&self) -> State {
-        let record = self.record();
-        let reign = record.epoch.reign();
-        let others: BTreeSet<ReplicaId> = record.replicas.keys().copied().filter(|r| *r != FIRST).collect();
-        let mut replicas = BTreeMap::new();
-        for (id, placed) in &record.replicas {
-            let names =
-                if *id == FIRST { Names::parse(&record.current.sync_names()) } else { state::nobody() };
-            let mode = if *id == FIRST { Mode::Primary } else { Mode::Standby };
-            let instance = Instance::new(mode, vec![Entry::Row(reign)], names);
-            let mut replica = Replica::new(placed.node, reign, instance);
-            replica.quirk = self.decisions.quirk;
-            if *id == FIRST {
-                replica.standing.founded(reign);
-                replica.admit(reign, others.clone());
-                replica.gate = GateReport::Open(reign);
-                replica.led = Some(reign);
-            } else {
-                replica.standing.started();
-                replica.standing.validated = Some(reign);
-                let route = Route { node: NodeId(FIRST.0), primary: FIRST, epoch: reign };
-                replica.file = (self.decisions.quirk == Quirk::Reopens).then(|| route.clone());
-                replica.downstream = Some(route);
-            }
-            replicas.insert(*id, Arc::new(replica));
-        }
-        let mut first = State {
-            map: self.map(),
-            replicas,
-            off: BTreeSet::new(),
-            suspected: BTreeSet::new(),
-            frozen: None,
-            leader: Arc::new(Coordinator {
-                claims: BTreeMap::new(),
-                me: coordinator::FIRST_COORDINATOR,
-                progress: Progress::new(reign),
-            }),
-            zombie: None,
-            network: BTreeMap::new(),
-            words: BTreeSet::new(),
-            spent: Spent::default(),
-            acknowledged: BTreeMap::new(),
-            reigns: [(reign, FIRST)].into(),
-            broken: None,
-        };
-        for standby in others {
-            agent::ship(&mut first, FIRST, standby);
-        }
-        first
+        Writes { bounds, decisions, heal_one_in: 0, healed: Arc::default(), prologue: Vec::new() }
     }
 
     fn may_tell(&self, state: &State, id: ReplicaId) -> bool {
@@ -324,7 +127,7 @@ impl Writes {
         }
         if self.bounds.leases {
             actions.extend(lease::askable(state).into_iter().map(Action::Ask));
-            actions.extend(state.words.iter().map(|word| Action::Hear(*word)));
+            actions.extend(state.words.iter().map(|grant| Action::Hear(*grant)));
         }
         let letters = state.network.keys().filter(|l| agent::is_deliverable(state, l));
         actions.extend(letters.map(|letter| Action::Deliver(*letter)));
@@ -421,8 +224,8 @@ impl Writes {
                     coordinator::answer(state, letter, outcome);
                 }
             }
-            Action::Ask(word) => lease::ask(state, word),
-            Action::Hear(word) => lease::hear(state, word),
+            Action::Ask(grant) => lease::ask(state, grant),
+            Action::Hear(grant) => lease::hear(state, grant),
             Action::Keep(id) => agent::keep(state, id, self.bounds.rewinds),
             Action::Start(id) => agent::start(state, id),
             Action::Build(id) => agent::build(state, id),
@@ -563,11 +366,11 @@ fn acknowledge(state: &mut State, id: ReplicaId) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let GateReport::Open(reign) = replica.gate else { return };
     let released = replica.instance.released();
-    let told: Vec<u8> = replica.instance.log[..released.min(replica.instance.log.len())]
+    let writes: Vec<u8> = replica.instance.log[..released.min(replica.instance.log.len())]
         .iter()
         .filter_map(|e| if let Entry::Write(number) = e { Some(*number) } else { None })
         .collect();
-    for number in told {
+    for number in writes {
         state.acknowledged.entry(number).or_insert(reign);
     }
 }
@@ -617,26 +420,6 @@ impl Model for Writes {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let all = invariants::properties(self.bounds.leases);
-        if self.only.is_empty() {
-            return all;
-        }
-        all.into_iter().filter(|p| self.only.contains(&p.name)).collect()
-    }
-}
-
-impl Writes {
-    /// Checks I14 if this state is in the sample.
-    pub fn heals(&self, state: &State) -> bool {
-        if self.heal_one_in == 0 {
-            return true;
-        }
-        let mut hasher = DefaultHasher::new();
-        state.hash(&mut hasher);
-        if !hasher.finish().is_multiple_of(self.heal_one_in) {
-            return true;
-        }
-        self.healed.fetch_add(1, Ordering::Relaxed);
-        heal::heals(self, state.clone())
+        invariants::properties(self.bounds.leases)
     }
 }

@@ -1,10 +1,9 @@
 //! The state of the writes model: a cluster with one database.
 
-use super::lease::Word;
 use super::postgres::{Instance, Mode, Names};
 use crate::decisions::Quirk;
+use quorate_clock::BootTime;
 use quorate_model::{Database, Epoch, GateReport, NodeId, OperationId, PartitionMap, Position, ReplicaId};
-use quorate_reconfig_agent::agent::BootTime;
 use quorate_reconfig_agent::agent::fencing::Standing;
 use quorate_reconfig_agent::decide::{Claim, OrderKind, Progress, What};
 use quorate_reconfig_agent::tunnel::Route;
@@ -155,6 +154,13 @@ impl Replica {
     }
 }
 
+/// A voter's grant in flight to the primary of that term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Word {
+    pub epoch: Epoch,
+    pub by: ReplicaId,
+}
+
 /// Identifies an order in flight. A repeated order has the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Letter {
@@ -178,7 +184,6 @@ pub struct Coordinator {
 pub struct Spent {
     pub writes: u8,
     pub faults: u8,
-    pub takeovers: u8,
     pub switchovers: u8,
     pub moves: u8,
     pub words: u8,

@@ -1,8 +1,8 @@
 //! Disk faults: data loss, full disks and write errors.
 
 use super::{Nemesis, Undo, victim};
+use crate::conditions::DiskFault;
 use crate::dice::Dice;
-use crate::scene::DiskFault;
 use crate::trace;
 use crate::world::World;
 use quorate_model::{DatabaseId, NodeId, ReplicaId};

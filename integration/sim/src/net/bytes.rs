@@ -1,7 +1,7 @@
 //! A pipe of bytes: a client's connection, or a session between two nodes.
 
 use super::{Pipe, Waits};
-use crate::pg::wire::Message;
+use crate::net::wire::Message;
 use bytes::Bytes;
 use quorate_proxy::pipe::simulated::MemoryStream;
 use std::io;

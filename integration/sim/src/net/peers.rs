@@ -1,6 +1,6 @@
 //! A node's interface to the network: calls and the ring's datagrams.
 
-use super::{ByteStream, Mailbox, Net, Parcel, Purpose, TWICE_PERMILLE, locked};
+use super::{ByteStream, Mailbox, Net, Parcel, Purpose, TWICE_PERMILLE};
 use bytes::Bytes;
 use quorate_model::NodeId;
 use quorate_proxy::Neighbours;
@@ -25,7 +25,7 @@ impl SimPeers {
 
     /// The node's socket for datagrams.
     pub fn datagrams(&self) -> Option<SimDatagrams> {
-        let mailbox = locked(&self.net.0).hosts.get(&self.node)?.mailbox.clone();
+        let mailbox = self.net.0.lock().hosts.get(&self.node)?.mailbox.clone();
         Some(SimDatagrams { node: self.node, net: self.net.clone(), mailbox })
     }
 }
@@ -37,7 +37,7 @@ impl PeerNetwork for SimPeers {
     }
 
     fn nodes(&self) -> Vec<NodeId> {
-        locked(&self.net.0).members.clone()
+        self.net.0.lock().members.clone()
     }
 
     async fn call(
@@ -48,7 +48,7 @@ impl PeerNetwork for SimPeers {
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         let answer = {
-            let mut inner = locked(&self.net.0);
+            let mut inner = self.net.0.lock();
             inner.serial += 1;
             inner.traffic.calls += 1;
             let call = inner.serial;
@@ -77,13 +77,13 @@ impl PeerNetwork for SimPeers {
     }
 
     fn register(&self, service: Service, handler: Arc<dyn Handler>) {
-        if let Some(host) = locked(&self.net.0).hosts.get_mut(&self.node) {
+        if let Some(host) = self.net.0.lock().hosts.get_mut(&self.node) {
             host.handlers.insert(service, handler);
         }
     }
 
     fn on_lost(&self) -> broadcast::Receiver<NodeId> {
-        let inner = locked(&self.net.0);
+        let inner = self.net.0.lock();
         match inner.hosts.get(&self.node) {
             Some(host) => host.lost.subscribe(),
             // The node is dying.
@@ -118,13 +118,13 @@ pub struct SimDatagrams {
 
 impl Datagrams for SimDatagrams {
     async fn readable(&self) {
-        if locked(&self.mailbox.waiting).is_empty() {
+        if self.mailbox.waiting.lock().is_empty() {
             self.mailbox.arrived.notified().await;
         }
     }
 
     fn receive<'a>(&self, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
-        let bytes = locked(&self.mailbox.waiting).pop_front()?;
+        let bytes = self.mailbox.waiting.lock().pop_front()?;
         let length = bytes.len().min(buffer.len());
         buffer[..length].copy_from_slice(&bytes[..length]);
         Some(&buffer[..length])
@@ -134,7 +134,7 @@ impl Datagrams for SimDatagrams {
         let SocketAddr::V4(to) = to else { return };
         let to = NodeId(u64::from(to.ip().octets()[3]));
         let link = (self.node, to);
-        let mut inner = locked(&self.net.0);
+        let mut inner = self.net.0.lock();
         let loss = inner.weather.loss.get(&link).copied().unwrap_or(0);
         if inner.weather.cut.contains(&link) || inner.dice.chance(loss) {
             inner.traffic.lost += 1;
@@ -149,6 +149,6 @@ impl Datagrams for SimDatagrams {
     }
 
     fn drain(&self) {
-        locked(&self.mailbox.waiting).clear();
+        self.mailbox.waiting.lock().clear();
     }
 }

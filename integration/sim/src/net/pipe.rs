@@ -1,12 +1,12 @@
 //! Pipes: ordered connections that stall while their link is cut, and break if the cut lasts.
 
-use super::{Inner, Net, Parcel, STALL_LIMIT_MS, locked};
-use crate::pg::wire::Message;
+use super::{Inner, Net, Parcel, STALL_LIMIT_MS};
+use crate::net::wire::Message;
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 use quorate_model::NodeId;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Context;
 use tokio::sync::Notify;
@@ -144,11 +144,11 @@ impl Inner {
     }
 
     /// Handles the crash of one end's node.
-    pub(super) fn break_pipe(&mut self, id: u64, gone: NodeId, heard: bool) {
+    pub(super) fn break_pipe(&mut self, id: u64, gone: NodeId, resets: bool) {
         let Some(state) = self.pipes.get_mut(&id) else { return };
         let to_opener = state.opener != gone;
         state.ways[usize::from(to_opener)].on_the_way.clear();
-        if heard {
+        if resets {
             self.push_item(id, to_opener, Item::Broken);
             if let Some(state) = self.pipes.get_mut(&id) {
                 state.dead = Some(gone);
@@ -169,7 +169,7 @@ impl Inner {
 impl End {
     pub(super) fn take(&self, item: Item) {
         match item {
-            Item::Message(message) => locked(&self.arrived).push_back(message),
+            Item::Message(message) => self.arrived.lock().push_back(message),
             Item::Closed => self.closed.store(true, Ordering::SeqCst),
             Item::Broken => {
                 // After a clean shutdown no data is lost, so the reader sees no error.
@@ -197,13 +197,13 @@ impl Pipe {
     }
 
     pub fn send(&self, message: Message) {
-        locked(&self.net.0).push_item(self.id, !self.is_opener, Item::Message(message));
+        self.net.0.lock().push_item(self.id, !self.is_opener, Item::Message(message));
     }
 
     /// The next message, or `None` at the end of the stream.
     pub async fn receive(&self) -> Option<Message> {
         loop {
-            if let Some(message) = locked(&self.end.arrived).pop_front() {
+            if let Some(message) = self.end.arrived.lock().pop_front() {
                 return Some(message);
             }
             if self.end.closed.load(Ordering::SeqCst) {
@@ -216,7 +216,7 @@ impl Pipe {
     /// The polling form of [`Pipe::receive`].
     pub fn poll_receive(&self, cx: &Context<'_>) -> Waits {
         self.end.waker.register(cx.waker());
-        if let Some(message) = locked(&self.end.arrived).pop_front() {
+        if let Some(message) = self.end.arrived.lock().pop_front() {
             return Waits::For(message);
         }
         match (self.end.closed.load(Ordering::SeqCst), self.end.broken.load(Ordering::SeqCst)) {
@@ -228,11 +228,11 @@ impl Pipe {
 
     /// Shuts down the sending side.
     pub fn end(&self) {
-        locked(&self.net.0).push_item(self.id, !self.is_opener, Item::Closed);
+        self.net.0.lock().push_item(self.id, !self.is_opener, Item::Closed);
     }
 
     pub fn is_silent(&self) -> bool {
-        locked(&self.end.arrived).is_empty() && !self.end.closed.load(Ordering::SeqCst)
+        self.end.arrived.lock().is_empty() && !self.end.closed.load(Ordering::SeqCst)
     }
 
     /// Whether the peer is known to be gone.
@@ -243,7 +243,7 @@ impl Pipe {
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        let mut inner = locked(&self.net.0);
+        let mut inner = self.net.0.lock();
         inner.push_item(self.id, !self.is_opener, Item::Broken);
         if let Some(state) = inner.pipes.get_mut(&self.id) {
             state.left += 1;

@@ -1,30 +1,30 @@
 //! Observes the simulation and reports violations.
 //!
-//! Each externally visible invariant of docs/internals/safety.md has a file. The model checker covers I3, the
-//! tests of operations cover I13, and the heal phase covers I14.
+//! Each externally visible invariant of docs/internals/safety.md has a file. The model checker covers
+//! safety:quorum-intersection, the tests of operations cover safety:steps-once, and the heal phase covers
+//! safety:eventual-recovery.
 //!
 //! A WAL position is *pinned* once its commit's acknowledgement or its value has left a gate. Every later
 //! primary must have the same record there.
 
-mod i01_durable;
-mod i02_fenced;
-mod i04_log_matching;
-mod i05_one_primary;
-mod i06_row_on_quorum;
-mod i07_fresh_reads;
-mod i08_stable_values;
-mod i09_configurations;
-mod i10_no_loss;
-mod i11_voters_only;
-mod i12_emptied;
+mod durable_commits;
+mod fenced_acks;
+mod fresh_reads;
+mod log_matching;
+mod loss_by_order_only;
+mod one_primary;
+mod only_voters_count;
+mod open_after_barrier;
 mod payments;
+mod rewound_past_floor;
+mod stable_reads;
+mod valid_configuration;
 
-use crate::pg::server::Placed;
-use crate::pg::wal::{KEYS, PaymentId, Record};
 use crate::trace;
+use crate::wal::{KEYS, PaymentId, Placed, Record};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{Database, DatabaseId, Epoch, PartitionMap, Reads, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use payments::Fate;
 use payments::Payments;
@@ -61,7 +61,7 @@ pub(crate) struct Book {
     /// For each key, the latest acknowledged commit and the latest returned value.
     acknowledged: [Option<Placed>; KEYS],
     returned: [Option<Placed>; KEYS],
-    /// The replica whose gate opened in each reign.
+    /// The replica whose gate opened in each term.
     opened: BTreeMap<Epoch, ReplicaId>,
     /// Writes that were reported as not executed.
     refused: BTreeSet<u64>,
@@ -88,7 +88,7 @@ pub struct Floor {
     returned: Option<Placed>,
     /// The data-loss epoch in which the bound applies.
     data_loss: u64,
-    /// The newest reign in which a gate had opened.
+    /// The newest term in which a gate had opened.
     pub newest: Epoch,
 }
 
@@ -101,7 +101,7 @@ pub struct Egress {
     pub key: usize,
     /// Whether a lease or a confirmation released it.
     pub by: Reads,
-    /// The newest reign in which a gate had opened when the statement began.
+    /// The newest term in which a gate had opened when the statement began.
     pub began_in: Epoch,
 }
 
@@ -139,7 +139,7 @@ impl Book {
     fn pin(&mut self, placed: Placed) -> Result<(), String> {
         match self.pinned.insert(placed.index, placed.serial) {
             Some(other) if other != placed.serial => Err(format!(
-                "I1: clients were told of two records at position {}: {other} and {}",
+                "durable-commits: clients saw two records at position {}: {other} and {}",
                 placed.index, placed.serial
             )),
             _ => Ok(()),
@@ -165,7 +165,7 @@ impl Book {
 
 impl Oracle {
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn violations(&self) -> Vec<String> {
@@ -198,9 +198,9 @@ impl Oracle {
                 continue;
             }
             let verdicts = [
-                i09_configurations::record(record),
-                i10_no_loss::record(record, book.words),
-                i05_one_primary::epoch(book.newest.as_ref(), record),
+                valid_configuration::record(record),
+                loss_by_order_only::record(record, book.words),
+                one_primary::epoch(book.newest.as_ref(), record),
             ];
             book.newest = Some(record.clone());
             for verdict in verdicts {
@@ -213,7 +213,7 @@ impl Oracle {
     pub fn promised(&self, replica: ReplicaId, epoch: Epoch) {
         let mut inner = self.inner();
         let former = inner.promises.insert(replica, epoch);
-        let verdict = i05_one_primary::promise(replica, former, epoch);
+        let verdict = one_primary::promise(replica, former, epoch);
         inner.judge(verdict);
     }
 
@@ -221,7 +221,7 @@ impl Oracle {
     pub fn remembered(&self, replica: ReplicaId, epoch: Epoch) {
         let mut inner = self.inner();
         let former = inner.promises.get(&replica).copied();
-        let verdict = i05_one_primary::promise(replica, former, epoch);
+        let verdict = one_primary::promise(replica, former, epoch);
         inner.judge(verdict);
     }
 
@@ -242,7 +242,7 @@ impl Oracle {
         self.inner().emptied.remove(&replica);
     }
 
-    /// The last reign in which this replica's gate was open.
+    /// The last term in which this replica's gate was open.
     pub fn opened_by(&self, replica: ReplicaId) -> Epoch {
         let inner = self.inner();
         let of = |book: &Book| book.opened.iter().rfind(|(_, by)| **by == replica).map(|(epoch, _)| *epoch);
@@ -258,7 +258,7 @@ impl Oracle {
     /// Sync names were set on a primary.
     pub fn named(&self, database: DatabaseId, replica: ReplicaId, names: &BTreeSet<ReplicaId>) {
         let mut inner = self.inner();
-        let verdict = i09_configurations::names(inner.book(database).newest.as_ref(), replica, names);
+        let verdict = valid_configuration::names(inner.book(database).newest.as_ref(), replica, names);
         inner.judge(verdict);
     }
 
@@ -266,13 +266,13 @@ impl Oracle {
     pub fn counted(&self, database: DatabaseId, primary: ReplicaId, reign: Epoch, standby: ReplicaId) {
         let mut inner = self.inner();
         let newest = inner.book(database).newest.as_ref();
-        let verdict = i11_voters_only::check(newest, primary, reign, standby);
+        let verdict = only_voters_count::check(newest, primary, reign, standby);
         inner.judge(verdict);
     }
 
     /// A standby appended WAL after a record that differs from its primary's.
     pub fn garbage(&self, database: DatabaseId, replica: ReplicaId, at: usize, own: u64, other: u64) {
-        self.inner().judge(i04_log_matching::check(database, replica, at, own, other));
+        self.inner().judge(log_matching::check(database, replica, at, own, other));
     }
 
     /// A gate opened for a primary with this WAL.
@@ -282,10 +282,10 @@ impl Oracle {
         let book = inner.book(database);
         let given_up = book.give_up(reign, log);
         let verdicts = [
-            i01_durable::check(database, &book.pinned, &book.opened, (replica, reign), log),
-            i05_one_primary::opened(&mut book.opened, database, replica, reign),
-            i06_row_on_quorum::check(book.newest.as_ref(), &book.rows, replica, reign),
-            i12_emptied::check(database, replica, was_emptied),
+            durable_commits::check(database, &book.pinned, &book.opened, (replica, reign), log),
+            one_primary::opened(&mut book.opened, database, replica, reign),
+            open_after_barrier::check(book.newest.as_ref(), &book.rows, replica, reign),
+            rewound_past_floor::check(database, replica, was_emptied),
         ];
         inner.accepted += given_up;
         for verdict in verdicts {
@@ -310,11 +310,11 @@ impl Oracle {
         let book = inner.book(egress.database);
         if egress.reign.data_loss < book.data_loss {
             // A forced recovery happened while the acknowledgement was delayed.
-            let verdict = i02_fenced::check(&book.opened, egress);
+            let verdict = fenced_acks::check(&book.opened, egress);
             inner.accepted += 1;
             return inner.judge(verdict);
         }
-        let verdicts = [i02_fenced::check(&book.opened, egress), book.pin(placed)];
+        let verdicts = [fenced_acks::check(&book.opened, egress), book.pin(placed)];
         let known = &mut book.acknowledged[egress.key];
         if known.is_none_or(|k| k.index < placed.index) {
             *known = Some(placed);
@@ -335,9 +335,9 @@ impl Oracle {
         let same = floor.data_loss == egress.reign.data_loss;
         let floor = if same { floor } else { Floor::default() };
         let mut verdicts = vec![
-            i02_fenced::check(&book.opened, egress),
-            i07_fresh_reads::check(egress, floor.acknowledged, value),
-            i08_stable_values::check(egress, floor.returned, value),
+            fenced_acks::check(&book.opened, egress),
+            fresh_reads::check(egress, floor.acknowledged, value),
+            stable_reads::check(egress, floor.returned, value),
         ];
         if let Some(placed) = value.filter(|_| egress.reign.data_loss >= book.data_loss) {
             verdicts.push(book.pin(placed));
@@ -410,7 +410,7 @@ impl Oracle {
         let there = log.iter().map(|record| record.serial).find(|serial| book.refused.contains(serial));
         inner.judge(there.map_or(Ok(()), |serial| {
             Err(format!(
-                "OUTCOME: {database}: a client was told that {serial} was not carried out; it is there"
+                "OUTCOME: {database}: write {serial} was reported as not executed, but is in the WAL"
             ))
         }));
     }

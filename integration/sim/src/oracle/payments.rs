@@ -1,7 +1,7 @@
 //! Reported outcomes are true: a committed payment exists, a refused one does not, and retries never
 //! duplicate one.
 
-use crate::pg::wal::{PaymentId, Record, What};
+use crate::wal::{PaymentId, Record, What};
 use std::collections::BTreeMap;
 
 /// The last outcome reported to the application.
@@ -46,7 +46,7 @@ impl Payments {
         if count > 0 && self.fate(payment) == Fate::Unknown {
             self.0.insert(payment, Fate::Seen);
         }
-        verdict(payment, before, count, " for whoever looks")
+        verdict(payment, before, count, " in a lookup")
     }
 
     fn counts(log: &[Record]) -> BTreeMap<PaymentId, u64> {

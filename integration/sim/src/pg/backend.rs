@@ -7,9 +7,9 @@ use super::instance::SimInstance;
 use super::server::{NoResult, Server};
 use super::socket::{Socket, pair};
 use super::sql::{Sql, Value, oid};
-use super::transactions::{Fate, TransactionId};
-use super::wal::PaymentId;
-use crate::scene::Plant;
+use super::transactions::Fate;
+use crate::conditions::Plant;
+use crate::wal::{PaymentId, TransactionId};
 use quorate_model::Epoch;
 use quorate_proxy::codec::header::{HEADER_BYTES, c_string, peek};
 use quorate_proxy::codec::reply::message;
@@ -368,7 +368,7 @@ impl Backend {
         };
         let since = Epoch::new(number(0), number(1), 0);
         let (fate, promoted) = self.server.fate(since, TransactionId(number(2)));
-        let told = match fate {
+        let status = match fate {
             Some(Fate::Committed) => Value::Text("committed"),
             Some(Fate::Aborted) => Value::Text("aborted"),
             Some(Fate::InProgress) => Value::Text("in progress"),
@@ -377,7 +377,7 @@ impl Backend {
             }
             None => Value::Null,
         };
-        Ok((vec![vec![told, Value::Truth(promoted)]], "SELECT 1"))
+        Ok((vec![vec![status, Value::Truth(promoted)]], "SELECT 1"))
     }
 
     /// Commits an implicit transaction at the end of a request.

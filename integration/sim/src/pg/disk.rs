@@ -1,11 +1,12 @@
 //! A replica's durable state: the flushed WAL and the promise.
 
-use super::wal::{self, Record};
+use crate::conditions::Plant;
 use crate::dice::Dice;
-use crate::scene::Plant;
+use crate::wal::{self, Record};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{Epoch, Lsn, NodeId, ReplicaId, Timeline};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// A replica's directory. Clones share its content.
 #[derive(Clone, Default)]
@@ -35,7 +36,7 @@ pub struct Content {
 
 impl Disk {
     pub fn content(&self) -> MutexGuard<'_, Content> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -75,7 +76,7 @@ pub struct Disks(Mutex<BTreeMap<(NodeId, ReplicaId), Disk>>);
 
 impl Disks {
     fn all(&self) -> MutexGuard<'_, BTreeMap<(NodeId, ReplicaId), Disk>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The replica's directory on that node, created if missing.

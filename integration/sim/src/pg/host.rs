@@ -2,42 +2,26 @@
 
 use super::backend;
 use super::disk::Disk;
+use super::downstream::SimDownstream;
 use super::instance::{Around, SimInstance};
-use super::server::Server;
-use super::tunnel::{Door, SimDownstream, SimUpstreams};
+use super::registry::Registry;
+use super::upstream::{Door, SimUpstreams};
+use crate::conditions::DiskFault;
 use crate::net::{Net, Port};
-use crate::scene::DiskFault;
 use crate::trace;
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, DiskReport, DiskState, Epoch, Kept, NodeId, ReplicaId};
 use quorate_proxy::pipe::simulated::{Lives, MemoryInstances, MemoryStream};
 use quorate_reconfig_agent::agent::Host;
-use quorate_reconfig_agent::agent::host::{Failed, Parts, PrimaryTunnels, PromiseStore, ReplicaInstance};
+use quorate_reconfig_agent::agent::host::{Failed, Parts, PrimaryTunnels, PromiseStore};
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::path::Path;
+use std::sync::Arc;
 
 const DISK_BYTES: u64 = 1 << 30;
 /// A full disk is reported after this time.
 const FULL_AFTER_MS: u64 = 3_000;
-
-/// The instances of a node, by their sockets.
-#[derive(Default)]
-pub struct Registry(Mutex<BTreeMap<PathBuf, Arc<SimInstance>>>);
-
-impl Registry {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<SimInstance>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn server(&self, sockets: &Path) -> Option<Arc<Server>> {
-        self.all().get(sockets)?.server()
-    }
-
-    pub fn instances(&self) -> Vec<Arc<SimInstance>> {
-        self.all().values().cloned().collect()
-    }
-}
 
 /// The instances of all nodes, as their gates reach them.
 #[derive(Clone, Default)]
@@ -47,8 +31,8 @@ impl MemoryInstances for Sockets {
     fn connect(&self, socket: &Path) -> io::Result<(Box<dyn MemoryStream>, Lives)> {
         let gone = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let directory = socket.parent().ok_or_else(gone)?;
-        let registries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let instance = registries.values().find_map(|r| r.all().get(directory).cloned()).ok_or_else(gone)?;
+        let registries = self.0.lock();
+        let instance = registries.values().find_map(|r| r.instance(directory)).ok_or_else(gone)?;
         let server = instance.any_server().ok_or_else(gone)?;
         let stream = backend::connect(instance, server.clone());
         Ok((Box::new(stream), Arc::new(move || !server.is_over())))
@@ -64,10 +48,9 @@ pub struct SimHost {
 
 impl SimHost {
     /// Listens on the node's tunnel port. No stream is admitted yet.
-    pub fn new(around: Around, net: Arc<Net>) -> Arc<SimHost> {
+    pub fn new(around: Around, sockets: &Sockets, net: Arc<Net>) -> Arc<SimHost> {
         let registry = Arc::new(Registry::default());
-        let all = &around.sockets.0;
-        all.lock().unwrap_or_else(PoisonError::into_inner).insert(around.node, registry.clone());
+        sockets.0.lock().insert(around.node, registry.clone());
         let upstreams = SimUpstreams::new(registry.clone());
         net.set_acceptor(around.node, Port::Tunnels, Arc::new(Door(upstreams.clone())));
         Arc::new(SimHost { around, net, registry, upstreams })
@@ -86,7 +69,7 @@ impl Host for SimHost {
         self.around.oracle.remembered(id, promised);
         let downstream = SimDownstream::new(node, database, id, self.net.clone());
         let instance = SimInstance::new(self.around.clone(), database, id, disk.clone(), downstream.clone());
-        self.registry.all().insert(instance.sockets().to_owned(), instance.clone());
+        self.registry.insert(instance.clone());
         let promise = SimPromise { replica: id, disk, around: self.around.clone() };
         Ok(Parts { instance, downstream, promise: Box::new(promise), promised })
     }

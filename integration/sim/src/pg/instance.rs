@@ -2,21 +2,21 @@
 //! guarantees.
 
 use super::disk::{Content, Disk, Disks};
-use super::host::Sockets;
+use super::downstream::SimDownstream;
 use super::server::{Role, Server, SyncNames};
-use super::tunnel::SimDownstream;
-use super::wal::{self, What};
-use super::wire::Message;
+use crate::conditions::{Conditions, DiskFault};
 use crate::dice::Dice;
+use crate::net::wire::Message;
 use crate::oracle::Oracle;
-use crate::scene::{Conditions, DiskFault};
 use crate::trace;
+use crate::wal::{self, What};
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, Position, ReplicaId, Timeline};
 use quorate_reconfig_agent::agent::host::ReplicaInstance;
 use quorate_reconfig_agent::instance::{Bootstrap, InstanceError, Process, Progress, Promoted, StopMode};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -29,15 +29,10 @@ const LONGEST_FAREWELL_MS: u64 = 20;
 /// The duration of an immediate shutdown.
 const QUIT: Duration = Duration::from_millis(5);
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// State shared by the instances of a node.
 #[derive(Clone)]
 pub struct Around {
     pub node: NodeId,
-    pub sockets: Sockets,
     pub disks: Arc<Disks>,
     pub conditions: Arc<Conditions>,
     pub oracle: Arc<Oracle>,
@@ -104,11 +99,11 @@ impl SimInstance {
 
     /// The server, which may be starting or hung.
     pub fn any_server(&self) -> Option<Arc<Server>> {
-        locked(&self.run).as_ref().map(|run| run.server.clone()).filter(|server| !server.is_over())
+        self.run.lock().as_ref().map(|run| run.server.clone()).filter(|server| !server.is_over())
     }
 
     fn run(&self) -> Result<Run, InstanceError> {
-        let run = locked(&self.run).clone().filter(|run| !run.server.is_over());
+        let run = self.run.lock().clone().filter(|run| !run.server.is_over());
         let answers = matches!(*self.process.borrow(), Process::Running { .. });
         run.filter(|_| answers).ok_or(InstanceError::NotRunning)
     }
@@ -127,7 +122,7 @@ impl SimInstance {
 
     /// `kill -9` of the postmaster. False when none runs.
     pub fn kill(&self, dice: &mut Dice, forgets: bool) -> bool {
-        let Some(run) = locked(&self.run).take().filter(|run| !run.server.is_over()) else { return false };
+        let Some(run) = self.run.lock().take().filter(|run| !run.server.is_over()) else { return false };
         run.server.ended.cancel();
         self.disk.content().crash(dice, forgets);
         self.process
@@ -147,7 +142,7 @@ impl SimInstance {
 
     /// SIGCONT. Returns whether the instance was still hung.
     pub fn go_on(&self) -> bool {
-        let Some(run) = locked(&self.run).clone() else { return false };
+        let Some(run) = self.run.lock().clone() else { return false };
         run.server.frozen.send_replace(false);
         self.process.send_if_modified(|process| {
             let is_hung = *process == Process::Hung { pid: run.pid };
@@ -165,7 +160,7 @@ impl SimInstance {
             let mut dice = self.around.conditions.dice();
             self.disk.content().crash(&mut dice, false);
         }
-        locked(&self.run).take();
+        self.run.lock().take();
         self.process.send_replace(Process::Down);
     }
 
@@ -190,7 +185,7 @@ impl SimInstance {
         if role == Role::Standby {
             tokio::spawn(self.downstream.clone().receive(server, run.stop_receiving.clone()));
         }
-        *locked(&self.run) = Some(run.clone());
+        *self.run.lock() = Some(run.clone());
         run
     }
 
@@ -377,7 +372,7 @@ impl ReplicaInstance for SimInstance {
     }
 
     async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError> {
-        let Some(run) = locked(&self.run).clone() else {
+        let Some(run) = self.run.lock().clone() else {
             self.process.send_if_modified(|state| {
                 let ended = matches!(state, Process::Exited { .. });
                 if ended {

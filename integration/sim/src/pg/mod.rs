@@ -10,12 +10,12 @@
 
 pub mod backend;
 pub mod disk;
+pub mod downstream;
 pub mod host;
 pub mod instance;
+pub mod registry;
 pub mod server;
 pub mod socket;
 pub mod sql;
 pub mod transactions;
-pub mod tunnel;
-pub mod wal;
-pub mod wire;
+pub mod upstream;

@@ -1,14 +1,15 @@
 //! The volatile state of one run of a postmaster.
 
 use super::disk::Disk;
-use super::transactions::{Fate, TransactionId, Transactions};
-use super::wal::{self, KEYS, PaymentId, Record, What};
+use super::transactions::{Fate, Transactions};
+use crate::conditions::{Conditions, Plant};
 use crate::oracle::Oracle;
-use crate::scene::{Conditions, Plant};
 use crate::trace;
+use crate::wal::{self, KEYS, PaymentId, Placed, Record, TransactionId, What};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -49,13 +50,6 @@ pub enum NoResult {
     Lost,
     /// A shutdown cancelled the wait for the quorum. The commit is visible locally.
     Stopped,
-}
-
-/// A commit's position in the WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed {
-    pub index: usize,
-    pub serial: u64,
 }
 
 pub struct Server {
@@ -131,7 +125,7 @@ impl Server {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn role(&self) -> Role {
@@ -158,7 +152,7 @@ impl Server {
     }
 
     pub fn transactions(&self) -> MutexGuard<'_, Transactions> {
-        self.transactions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.transactions.lock()
     }
 
     pub fn is_over(&self) -> bool {

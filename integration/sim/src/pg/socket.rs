@@ -1,10 +1,11 @@
 //! An in-memory Unix socket. Written bytes are readable at once, even after the writer is dropped.
 
+use parking_lot::Mutex;
 use quorate_proxy::pipe::simulated::MemoryStream;
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -22,17 +23,13 @@ pub struct Socket {
     to: Arc<Mutex<Way>>,
 }
 
-fn locked(way: &Mutex<Way>) -> MutexGuard<'_, Way> {
-    way.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub fn pair() -> (Socket, Socket) {
     let (one, other) = <(Arc<Mutex<Way>>, Arc<Mutex<Way>>)>::default();
     (Socket { from: one.clone(), to: other.clone() }, Socket { from: other, to: one })
 }
 
 fn end(way: &Mutex<Way>) {
-    let mut way = locked(way);
+    let mut way = way.lock();
     way.ended = true;
     if let Some(reader) = way.reader.take() {
         reader.wake();
@@ -45,7 +42,7 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut way = locked(&self.from);
+        let mut way = self.from.lock();
         if way.bytes.is_empty() && !way.ended {
             way.reader = Some(cx.waker().clone());
             return Poll::Pending;
@@ -59,7 +56,7 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, _cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let mut way = locked(&self.to);
+        let mut way = self.to.lock();
         if way.left || way.ended {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
@@ -82,14 +79,14 @@ impl AsyncWrite for Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        locked(&self.from).left = true;
+        self.from.lock().left = true;
         end(&self.to);
     }
 }
 
 impl MemoryStream for Socket {
     fn is_silent(&self) -> bool {
-        let way = locked(&self.from);
+        let way = self.from.lock();
         way.bytes.is_empty() && !way.ended
     }
 

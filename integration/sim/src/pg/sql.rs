@@ -1,7 +1,7 @@
 //! The statements that a simulated backend understands: the applications' and the daemon's. Any other
 //! statement returns no rows.
 
-use super::wal::PaymentId;
+use crate::wal::PaymentId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sql {

@@ -1,13 +1,10 @@
 //! Transaction ids and their status. A promoted server reuses ids that are not in its WAL.
 
-use super::wal::{Record, What};
+use crate::wal::{Record, TransactionId, What};
 use quorate_model::{Epoch, Timeline};
 use std::collections::BTreeSet;
 
 const FIRST: TransactionId = TransactionId(700);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TransactionId(pub u64);
 
 /// The result of `pg_xact_status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +33,7 @@ fn horizon(records: &[Record]) -> TransactionId {
     known.max().unwrap_or(FIRST).max(FIRST)
 }
 
-/// `quorate.reigns`: each reign, and the horizon of its promotion if it began with one.
+/// `quorate.reigns`: each term, and the horizon of its promotion if it began with one.
 fn reigns(records: &[Record]) -> Vec<(Epoch, Option<TransactionId>)> {
     let mut reigns: Vec<(Epoch, Option<TransactionId>)> = Vec::new();
     let mut timelines = BTreeSet::from([Timeline(1)]);

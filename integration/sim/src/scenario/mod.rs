@@ -5,8 +5,9 @@
 
 mod stage;
 
-use crate::scene::DiskFault;
-use crate::world::{Shape, World};
+use crate::conditions::DiskFault;
+use crate::node::Shape;
+use crate::world::World;
 use quorate_model::Phase;
 use quorate_transport::Service;
 use stage::{Interrupted, Stage};

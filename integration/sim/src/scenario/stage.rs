@@ -1,9 +1,9 @@
 //! The steps that scenarios are written in.
 
 use super::Played;
-use crate::scene::DiskFault;
+use crate::conditions::DiskFault;
 use crate::world::World;
-use crate::{faults, run, trace};
+use crate::{faults, trace};
 use quorate_model::{Database, DatabaseId, Epoch, NodeId, Phase};
 use quorate_transport::Service;
 
@@ -55,7 +55,7 @@ impl Stage<'_> {
         let limit = self.world.now_ms + STEP_LIMIT_MS;
         // The condition costs more than a step.
         while !(self.world.now_ms.is_multiple_of(10) && done(self)) {
-            if self.world.now_ms >= limit || !run::healthy_so_far(self.world) {
+            if self.world.now_ms >= limit || !self.world.has_no_failure() {
                 return Err(Interrupted::Missed);
             }
             self.world.step().map_err(Interrupted::Io)?;
@@ -122,7 +122,7 @@ impl Stage<'_> {
     }
 
     pub fn stop_in_order(&mut self, node: NodeId) {
-        trace::note(&format!("FAULT {node} is stopped in order"));
+        trace::note(&format!("FAULT {node} is stopped gracefully"));
         self.world.nodes[index(node)].stop_in_order(STEP_LIMIT_MS);
         trace::running(NodeId(0));
     }

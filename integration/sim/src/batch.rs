@@ -69,8 +69,8 @@ impl Sum {
             *self.values.entry(key.to_owned()).or_default() += number;
         }
         if !output.status.success() {
-            let told = text.lines().rfind(|l| l.starts_with("seed ")).unwrap_or("seed ?: no reason told");
-            self.fail(seed, told.to_owned(), options);
+            let reason = text.lines().rfind(|l| l.starts_with("seed ")).unwrap_or("seed ?: no reason given");
+            self.fail(seed, reason.to_owned(), options);
         }
     }
 
@@ -117,25 +117,24 @@ pub fn run(options: &Options) -> ExitCode {
         None => seed < first + options.seeds,
     };
     println!("seeds from {first}, {jobs} at a time");
-    let (next, sum) = (std::sync::atomic::AtomicU64::new(first), std::sync::Mutex::new(Sum::default()));
-    let locked = || sum.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let (next, sum) = (std::sync::atomic::AtomicU64::new(first), parking_lot::Mutex::new(Sum::default()));
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
-                while locked().failed.len() < ENOUGH_FAILURES {
+                while sum.lock().failed.len() < ENOUGH_FAILURES {
                     let seed = next.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
                     if !more(seed) {
                         return;
                     }
                     match play(seed, options) {
-                        Ok(output) => locked().take(seed, &output, options),
-                        Err(error) => locked().fail(seed, error.to_string(), options),
+                        Ok(output) => sum.lock().take(seed, &output, options),
+                        Err(error) => sum.lock().fail(seed, error.to_string(), options),
                     }
                 }
             });
         }
     });
-    let sum = sum.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let sum = sum.into_inner();
     report(&sum, first, began.elapsed());
     if sum.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -1,15 +1,19 @@
-//! I9: k >= 1, at least two copies, one change in flight, and sync names within previous and current.
+//! k >= 1, at least two copies, one change in flight, and sync names within previous and current
+//! (safety:valid-configuration).
 
 use quorate_model::{Database, Phase, ReplicaId};
 use std::collections::BTreeSet;
 
 pub fn record(record: &Database) -> Result<(), String> {
     if let Some(bad) = record.configurations().find(|c| !c.is_valid()) {
-        return Err(format!("I9: {}: configuration {bad:?} in version {}", record.id, record.version));
+        return Err(format!(
+            "valid-configuration: {}: configuration {bad:?} in version {}",
+            record.id, record.version
+        ));
     }
     if record.phase == Phase::Stable && !record.previous.is_empty() {
         return Err(format!(
-            "I9: {}: stable with former configurations in version {}",
+            "valid-configuration: {}: stable with former configurations in version {}",
             record.id, record.version
         ));
     }
@@ -26,7 +30,7 @@ pub fn names(
     let members = record.members();
     match names.iter().find(|name| !members.contains(name)) {
         Some(stranger) => Err(format!(
-            "I9: {}: {stranger} may acknowledge to {primary} but is in no configuration of version {}",
+            "valid-configuration: {}: {stranger} may acknowledge to {primary} but is in no configuration of version {}",
             record.id, record.version
         )),
         None => Ok(()),

@@ -180,7 +180,7 @@ impl Nemesis {
         let links: Vec<Link> = others.flat_map(|other| [(alone, other), (other, alone)]).collect();
         let (before, lasts) = (dice.between(10, 250), dice.between(1_000, 4_000));
         trace::note(&format!(
-            "FAULT {alone} isolated for {lasts} ms, and stopped in order after {before} ms"
+            "FAULT {alone} isolated for {lasts} ms, and stopped gracefully after {before} ms"
         ));
         let now = world.now_ms;
         self.cut(world, links, now + lasts);
@@ -301,22 +301,22 @@ fn victim(world: &World, dice: &mut Dice) -> Option<usize> {
     dice.pick(&up).copied()
 }
 
-/// With `heard`, the process exits and its connections are reset. Otherwise the machine loses power.
-fn crash(world: &mut World, dice: &mut Dice, heard: bool) -> Option<&'static str> {
+/// With `resets`, the process exits and its connections are reset. Otherwise the machine loses power.
+fn crash(world: &mut World, dice: &mut Dice, resets: bool) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let lasts = if dice.chance(800) { dice.between(100, 3_000) } else { dice.between(3_000, 12_000) };
     let id = world.nodes[at].id;
-    trace::note(&format!("FAULT {id} {} for {lasts} ms", if heard { "crashes" } else { "loses power" }));
-    world.crash(at, heard);
+    trace::note(&format!("FAULT {id} {} for {lasts} ms", if resets { "crashes" } else { "loses power" }));
+    world.crash(at, resets);
     world.nodes[at].restart_at = Some(world.now_ms + lasts);
-    Some(if heard { "node crash" } else { "power loss" })
+    Some(if resets { "node crash" } else { "power loss" })
 }
 
 /// SIGTERM, and a later restart.
 fn stop_in_order(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let rests_for = if dice.chance(800) { dice.between(50, 3_000) } else { dice.between(3_000, 12_000) };
-    trace::note(&format!("FAULT {} is stopped in order, for {rests_for} ms", world.nodes[at].id));
+    trace::note(&format!("FAULT {} is stopped gracefully, for {rests_for} ms", world.nodes[at].id));
     world.nodes[at].stop_in_order(rests_for);
     trace::running(NodeId(0));
     Some("orderly stop")
@@ -340,7 +340,7 @@ fn instance(world: &World, dice: &mut Dice) -> Option<(usize, Arc<SimInstance>)>
 
 fn kill_postmaster(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     let (at, victim) = instance(world, dice)?;
-    let forgets = world.conditions.plant == Some(crate::scene::Plant::ForgottenFlush);
+    let forgets = world.conditions.plant == Some(crate::conditions::Plant::ForgottenFlush);
     let killed = world.nodes[at].as_kernel(|| victim.kill(dice, forgets));
     trace::running(NodeId(0));
     trace::note(&format!(

@@ -3,8 +3,8 @@
 //! When such a database reports a lost quorum, the operator orders `FORCE RECOVER DATABASE … ACCEPT DATA
 //! LOSS`, and later drops the quarantined replicas. A temporary loss of quorum gets no order.
 
+use super::World;
 use crate::trace;
-use crate::world::World;
 use quorate_model::{Change, Command, Database, DatabaseId, OperationKind, Phase};
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ pub fn step(world: &mut World) {
 
 fn drop_aside(world: &mut World, record: &Database) {
     let Some(replica) = record.replicas.keys().copied().find(|r| record.is_quarantined(*r)) else { return };
-    trace::note(&format!("ORDER drop {replica}, which was put aside"));
+    trace::note(&format!("ORDER drop {replica}, which is quarantined"));
     let (database, version) = (record.id, record.version);
     world.propose(Command::Reconfigure { database, version, change: Change::DropReplica { replica } });
 }

@@ -1,4 +1,4 @@
-//! I6: a gate is open only when the epoch row is on a write quorum.
+//! A gate is open only when the epoch row is on a write quorum (safety:open-after-barrier).
 
 use quorate_model::{Database, Epoch, ReplicaId};
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ pub fn check(
     primary: ReplicaId,
     reign: Epoch,
 ) -> Result<(), String> {
-    // A newer reign may have been recorded meanwhile; its fence closes this gate.
+    // A newer term may have been recorded meanwhile; its fence closes this gate.
     let Some(record) = newest.filter(|r| r.epoch.same_reign(reign) && r.current.primary == primary) else {
         return Ok(());
     };
@@ -22,7 +22,7 @@ pub fn check(
         return Ok(());
     }
     Err(format!(
-        "I6: {}: the gate of {primary} opened in reign {reign} while {voters} voters had its epoch row and {needed} are needed",
+        "open-after-barrier: {}: the gate of {primary} opened in reign {reign} while {voters} voters had its epoch row and {needed} are needed",
         record.id
     ))
 }

@@ -1,14 +1,15 @@
-//! I7: a read returns what was acknowledged before it began, or something newer.
+//! A value that was returned once never vanishes, whether its commit was acknowledged or not
+//! (safety:stable-reads).
 
 use super::Egress;
-use crate::pg::server::Placed;
+use crate::wal::Placed;
 
 pub fn check(egress: Egress, floor: Option<Placed>, value: Option<Placed>) -> Result<(), String> {
     let Some(floor) = floor.filter(|floor| value.is_none_or(|v| v.index < floor.index)) else {
         return Ok(());
     };
     Err(format!(
-        "I7: {}: {} returned {value:?} for key {} although {floor:?} had been acknowledged before",
+        "stable-reads: {}: {} returned {value:?} for key {} although {floor:?} had been returned before",
         egress.database, egress.replica, egress.key
     ))
 }

@@ -2,10 +2,10 @@
 
 use crate::dice::Dice;
 use crate::trace;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::NodeId;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A deliberate bug, which shows that the oracle detects it.
@@ -23,6 +23,7 @@ pub enum Plant {
     MistakenRefusal,
     /// A gate does not report the term in which it admits a remote session, so the entry node assumes the
     /// term in its own map.
+    #[value(name = "unknown-reign")]
     UnknownReign,
     /// Reads bypass the gate while an instance shuts down.
     OpenWhileStopping,
@@ -78,7 +79,7 @@ impl Conditions {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     pub fn slow_disk(&self, node: NodeId, up_to_ms: Option<u64>) {

@@ -1,4 +1,4 @@
-//! I11: learners, incomplete and dropped replicas never count toward a commit.
+//! Learners, incomplete and dropped replicas never count toward a commit (safety:only-voters-count).
 
 use quorate_model::{Database, Epoch, ReplicaId};
 
@@ -16,7 +16,7 @@ pub fn check(
         return Ok(());
     }
     Err(format!(
-        "I11: {}: {primary} counted {standby}, which is in no configuration of version {}",
+        "only-voters-count: {}: {primary} counted {standby}, which is in no configuration of version {}",
         record.id, record.version
     ))
 }

@@ -1,7 +1,8 @@
-//! I2: no result of an old term reaches a client after a newer term has opened.
+//! No result of an old term reaches a client after a newer term has opened (safety:fenced-acks).
 //!
 //! A confirmation uses no clock and may be delayed. It proves only that the statement began before a newer
-//! term opened. For leases and confirmations alike, I7 and I8 check that the result is fresh.
+//! term opened. For leases and confirmations alike, safety:fresh-reads and safety:stable-reads check that the
+//! result is fresh.
 
 use super::Egress;
 use quorate_model::{Epoch, Reads, ReplicaId};
@@ -12,14 +13,14 @@ pub fn check(opened: &BTreeMap<Epoch, ReplicaId>, egress: Egress) -> Result<(), 
         return match egress.began_in > egress.reign {
             false => Ok(()),
             true => Err(format!(
-                "I2: {}: a statement that began in reign {} was confirmed by {} in reign {}",
+                "fenced-acks: {}: a statement that began in reign {} was confirmed by {} in reign {}",
                 egress.database, egress.began_in, egress.replica, egress.reign
             )),
         };
     }
     match opened.last_key_value() {
         Some((newest, by)) if *newest > egress.reign => Err(format!(
-            "I2: {}: a result left {} in reign {} after {by} opened in reign {newest}",
+            "fenced-acks: {}: a result left {} in reign {} after {by} opened in reign {newest}",
             egress.database, egress.replica, egress.reign
         )),
         _ => Ok(()),

@@ -8,17 +8,19 @@
 mod bytes;
 mod peers;
 mod pipe;
+pub mod wire;
 
 use crate::dice::Dice;
-use crate::pg::wire::Hello;
 use crate::trace;
 use ::bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_model::NodeId;
 use quorate_transport::{CallError, Fault, Handler, Service};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, broadcast, oneshot};
+use wire::Hello;
 
 pub use self::bytes::ByteStream;
 pub use peers::{SimPeers, address};
@@ -149,10 +151,6 @@ enum Parcel {
     },
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Net {
     pub fn new(dice: Dice, members: Vec<NodeId>) -> Arc<Net> {
         Arc::new(Net(Mutex::new(Inner {
@@ -171,11 +169,11 @@ impl Net {
     }
 
     pub fn weather<T>(&self, change: impl FnOnce(&mut Weather) -> T) -> T {
-        change(&mut locked(&self.0).weather)
+        change(&mut self.0.lock().weather)
     }
 
     pub fn traffic(&self) -> Traffic {
-        locked(&self.0).traffic
+        self.0.lock().traffic
     }
 
     /// Connects a started node to the network.
@@ -183,19 +181,19 @@ impl Net {
         let (lost, _) = broadcast::channel(256);
         let mailbox = Arc::new(Mailbox::default());
         let host = Host { runtime, handlers: BTreeMap::new(), acceptors: BTreeMap::new(), lost, mailbox };
-        locked(&self.0).hosts.insert(node, host);
+        self.0.lock().hosts.insert(node, host);
         Arc::new(SimPeers { node, net: self.clone() })
     }
 
-    /// Disconnects a crashed node. With `heard`, peers see their connections reset, as when a process exits.
+    /// Disconnects a crashed node. With `resets`, peers see their connections reset, as when a process exits.
     /// Otherwise they see nothing, as after a power loss.
-    pub fn detach(&self, node: NodeId, heard: bool) {
-        let mut inner = locked(&self.0);
+    pub fn detach(&self, node: NodeId, resets: bool) {
+        let mut inner = self.0.lock();
         let host = inner.hosts.remove(&node);
         let now = inner.now_ms;
         let members = inner.members.clone();
         for other in members.into_iter().filter(|other| *other != node) {
-            if heard && !inner.weather.cut.contains(&(node, other)) {
+            if resets && !inner.weather.cut.contains(&(node, other)) {
                 let due = now + 1 + inner.dice.below(4);
                 inner.post(due, Parcel::Lost { at: other, about: node });
             }
@@ -207,7 +205,7 @@ impl Net {
             .map(|(id, _)| *id)
             .collect();
         for id in concerned {
-            inner.break_pipe(id, node, heard);
+            inner.break_pipe(id, node, resets);
         }
         drop(inner);
         // Dropped outside the lock, because its handlers' destructors may take it.
@@ -215,14 +213,14 @@ impl Net {
     }
 
     pub fn set_acceptor(&self, node: NodeId, port: Port, acceptor: Arc<dyn Acceptor>) {
-        if let Some(host) = locked(&self.0).hosts.get_mut(&node) {
+        if let Some(host) = self.0.lock().hosts.get_mut(&node) {
             host.acceptors.insert(port, acceptor);
         }
     }
 
     /// Opens a pipe. It breaks later if nothing accepts it.
     pub fn open(self: &Arc<Self>, opener: NodeId, taker: NodeId, purpose: Purpose) -> Pipe {
-        let mut inner = locked(&self.0);
+        let mut inner = self.0.lock();
         inner.serial += 1;
         let id = inner.serial;
         let state = PipeState {
@@ -241,11 +239,11 @@ impl Net {
 
     /// Delivers what is due.
     pub fn deliver(self: &Arc<Self>, now_ms: u64) {
-        locked(&self.0).now_ms = now_ms;
+        self.0.lock().now_ms = now_ms;
         self.retry_stalled();
         loop {
             let parcel = {
-                let mut inner = locked(&self.0);
+                let mut inner = self.0.lock();
                 match inner.queue.first_key_value() {
                     Some(((due, _), _)) if *due <= now_ms => {
                         inner.queue.pop_first().map(|(_, parcel)| parcel)
@@ -259,7 +257,7 @@ impl Net {
     }
 
     fn retry_stalled(&self) {
-        let mut inner = locked(&self.0);
+        let mut inner = self.0.lock();
         let now = inner.now_ms;
         for (since, parcel) in std::mem::take(&mut inner.stalled) {
             let (from, to) = parcel.link(&inner.pipes);
@@ -279,7 +277,7 @@ impl Net {
     }
 
     fn hand_over(self: &Arc<Self>, parcel: Parcel) {
-        let mut inner = locked(&self.0);
+        let mut inner = self.0.lock();
         match parcel {
             Parcel::Request { to, service, .. } if inner.weather.blocked.contains(&(to, service)) => {
                 inner.traffic.lost += 1;
@@ -301,7 +299,7 @@ impl Net {
                         None => Err(Fault::new("this node does not offer that service (yet)")),
                     };
                     let result = result.map_err(CallError::Refused);
-                    locked(&net.0).send(to, from, Parcel::Response { from: to, to: from, call, result });
+                    net.0.lock().send(to, from, Parcel::Response { from: to, to: from, call, result });
                 });
             }
             Parcel::Response { call, result, .. } => {
@@ -318,7 +316,7 @@ impl Net {
                 let Some(host) = inner.hosts.get(&to) else { return };
                 let mailbox = host.mailbox.clone();
                 drop(inner);
-                let mut waiting = locked(&mailbox.waiting);
+                let mut waiting = mailbox.waiting.lock();
                 if waiting.len() < MAILBOX_LIMIT {
                     waiting.push_back(bytes);
                 }

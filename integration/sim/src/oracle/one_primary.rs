@@ -1,4 +1,4 @@
-//! I5: epochs and promises never decrease, and an epoch has at most one primary.
+//! Epochs and promises never decrease, and an epoch has at most one primary (safety:one-primary).
 
 use quorate_model::{Database, DatabaseId, Epoch, ReplicaId};
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 pub fn epoch(known: Option<&Database>, record: &Database) -> Result<(), String> {
     match known {
         Some(known) if known.epoch > record.epoch => Err(format!(
-            "I5: {}: the record of version {} is of epoch {}, that of version {} of {}",
+            "one-primary: {}: the record of version {} is of epoch {}, that of version {} of {}",
             record.id, known.version, known.epoch, record.version, record.epoch
         )),
         _ => Ok(()),
@@ -17,14 +17,14 @@ pub fn epoch(known: Option<&Database>, record: &Database) -> Result<(), String> 
 pub fn promise(replica: ReplicaId, former: Option<Epoch>, epoch: Epoch) -> Result<(), String> {
     match former {
         Some(former) if former > epoch => {
-            Err(format!("I5: {replica} had promised {former} and now promises {epoch}"))
+            Err(format!("one-primary: {replica} had promised {former} and now promises {epoch}"))
         }
         _ => Ok(()),
     }
 }
 
 /// Records that a gate opened. Opening late for a past term is harmless: without a lease no result leaves
-/// (I2), and without voters nothing is acknowledged. A gate's own terms must not decrease.
+/// (safety:fenced-acks), and without voters nothing is acknowledged. A gate's own terms must not decrease.
 pub fn opened(
     opened: &mut BTreeMap<Epoch, ReplicaId>,
     database: DatabaseId,
@@ -34,11 +34,11 @@ pub fn opened(
     let own = opened.iter().rfind(|(_, by)| **by == replica).map(|(epoch, _)| *epoch);
     let first = *opened.entry(reign).or_insert(replica);
     if first != replica {
-        return Err(format!("I5: {database}: both {first} and {replica} opened in reign {reign}"));
+        return Err(format!("one-primary: {database}: both {first} and {replica} opened in reign {reign}"));
     }
     match own {
         Some(own) if own > reign => Err(format!(
-            "I5: {database}: {replica} opened in reign {reign} after it had opened in reign {own}"
+            "one-primary: {database}: {replica} opened in reign {reign} after it had opened in reign {own}"
         )),
         _ => Ok(()),
     }

@@ -1,7 +1,6 @@
 //! The simulated WAL. Records have equal size and globally unique serials, so comparing serials compares
 //! content.
 
-use super::transactions::TransactionId;
 use quorate_model::{Epoch, Lsn, Timeline};
 use std::collections::BTreeMap;
 
@@ -10,6 +9,16 @@ const ORIGIN: u64 = 0x1000;
 const RECORD_BYTES: u64 = 16;
 /// Keys that clients write to, in each database.
 pub const KEYS: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TransactionId(pub u64);
+
+/// A commit's position in the WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Placed {
+    pub index: usize,
+    pub serial: u64,
+}
 
 /// Identifies a payment across retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

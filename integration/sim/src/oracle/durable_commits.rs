@@ -1,6 +1,7 @@
-//! I1: an acknowledged commit is in the log of every later activated primary of the same data-loss epoch.
+//! An acknowledged commit is in the log of every later activated primary of the same data-loss epoch
+//! (safety:durable-commits).
 
-use crate::pg::wal::Record;
+use crate::wal::Record;
 use quorate_model::{DatabaseId, Epoch, ReplicaId};
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ pub fn check(
     log: &[Record],
 ) -> Result<(), String> {
     // "Later" means a newer term. A paused node may resume and open for a past term. That is harmless: it
-    // gets no acknowledgements, and no result leaves without a lease (I2, I7).
+    // gets no acknowledgements, and no result leaves without a lease (safety:fenced-acks,
+    // safety:fresh-reads).
     if opened.keys().next_back().is_some_and(|newest| *newest > reign) {
         return Ok(());
     }
@@ -21,7 +23,7 @@ pub fn check(
         Some((at, serial)) => {
             let found = log.get(*at).map(|r| r.serial);
             Err(format!(
-                "I1: {database}: a client was told of record {serial} at position {at}; the new primary {primary} has {found:?} there"
+                "durable-commits: {database}: a client saw record {serial} at position {at}; the new primary {primary} has {found:?} there"
             ))
         }
         None => Ok(()),

@@ -1,21 +1,23 @@
 //! A cluster, its network, its clients and its time: everything that one seed decides.
 
+mod operator;
+
 use crate::application::Application;
 use crate::client::Client;
 use crate::clock;
+use crate::conditions::{Conditions, Plant};
 use crate::dice::Dice;
 use crate::net::Net;
-use crate::node::{Live, SimNode};
-use crate::operator::{self, Operator};
+use crate::node::{Live, Shape, SimNode};
 use crate::oracle::Oracle;
 use crate::pg::disk::Disks;
 use crate::pg::host::Sockets;
 use crate::pg::instance::{Around, SimInstance};
 use crate::pg::server::Role;
-use crate::pg::wal::Record;
 use crate::runtime::NodeRuntime;
-use crate::scene::{Conditions, Plant};
 use crate::trace;
+use crate::wal::Record;
+use operator::Operator;
 use quorate_model::{
     Command, Database, DatabaseId, Epoch, GateReport, NodeId, PartitionMap, Phase, ReplicaId,
 };
@@ -34,16 +36,6 @@ const APPLICATIONS_A_DATABASE: u64 = 1;
 /// stays below the time limits of operations (15 minutes and more), which use the coordinator's wall clock.
 const CLOCKS_APART: u64 = 600_000_000_000;
 
-/// The size of a cluster.
-#[derive(Clone, Copy)]
-pub struct Shape {
-    pub nodes: u64,
-    /// The number of initial voters of the map, counted from the first node.
-    pub map_voters: usize,
-    /// A silent voter of the map is replaced within seconds, instead of after the default of five minutes.
-    pub replaces_map_voters: bool,
-}
-
 pub struct World {
     pub now_ms: u64,
     pub net: Arc<Net>,
@@ -61,7 +53,7 @@ pub struct World {
     clients: NodeRuntime,
     clients_clock: u64,
     working: watch::Sender<bool>,
-    /// The reign in which a gate was last seen open.
+    /// The term in which a gate was last seen open.
     open: BTreeMap<(NodeId, DatabaseId), Epoch>,
 }
 
@@ -85,13 +77,12 @@ impl World {
         for &id in &ids {
             let around = Around {
                 node: id,
-                sockets: sockets.clone(),
                 disks: disks.clone(),
                 conditions: conditions.clone(),
                 oracle: oracle.clone(),
             };
             // Machines boot at different times.
-            nodes.push(SimNode::new(id, around, dice.below(CLOCKS_APART)));
+            nodes.push(SimNode::new(id, around, sockets.clone(), dice.below(CLOCKS_APART)));
         }
         let mut world = World {
             now_ms: 0,
@@ -126,10 +117,10 @@ impl World {
         self.nodes[at].start(&net, &ids, self.shape)
     }
 
-    pub fn crash(&mut self, at: usize, heard: bool) {
+    pub fn crash(&mut self, at: usize, resets: bool) {
         let net = self.net.clone();
         let id = self.nodes[at].id;
-        self.nodes[at].crash(&net, heard);
+        self.nodes[at].crash(&net, resets);
         trace::running(NodeId(0));
         self.open.retain(|(node, _), _| *node != id);
     }
@@ -178,7 +169,9 @@ impl World {
                 continue;
             }
             let Some(primary) = self.primary_on(at, database) else {
-                self.oracle.fail(format!("I6: {database}: a gate opened on {node} in front of no primary"));
+                self.oracle.fail(format!(
+                    "open-after-barrier: {database}: a gate opened on {node} in front of no primary"
+                ));
                 continue;
             };
             let log = self.log(at, &primary);
@@ -225,11 +218,11 @@ impl World {
         let Some(&at) = self.dice.pick(&up) else { return };
         let Some(live) = self.nodes[at].live() else { return };
         self.nodes[at].spawn(async move {
-            let told = match live.map.propose(command).await {
+            let outcome = match live.map.propose(command).await {
                 Ok(_) => "done".to_owned(),
                 Err(error) => error.to_string(),
             };
-            trace::note(&format!("proposed: {told}"));
+            trace::note(&format!("proposed: {outcome}"));
         });
         trace::running(NodeId(0));
     }
@@ -293,9 +286,7 @@ impl World {
         let full = record.current.voters.len() + 1 == record.copies as usize;
         let no_more = record.replicas.len() == record.copies as usize;
         let there = record.replicas.iter().all(|(id, r)| self.disks.open(r.node, *id).content().complete);
-        let open = record.node_of(record.current.primary).is_some_and(|node| {
-            self.open.get(&(node, database)).is_some_and(|reign| reign.same_reign(record.epoch))
-        });
+        let open = self.is_open(record);
         record.phase == Phase::Stable && full && no_more && there && open && record.operation.is_none()
     }
 
@@ -306,9 +297,7 @@ impl World {
         let is_there = |id: &ReplicaId| {
             record.node_of(*id).is_some_and(|node| self.disks.open(node, *id).content().complete)
         };
-        let open = record.node_of(record.current.primary).is_some_and(|node| {
-            self.open.get(&(node, database)).is_some_and(|reign| reign.same_reign(record.epoch))
-        });
+        let open = self.is_open(record);
         let knows = |live: Live| {
             live.view.borrow().databases.get(&database).is_some_and(|known| known.version == record.version)
         };
@@ -317,6 +306,17 @@ impl World {
             && record.members().iter().all(is_there)
             && open
             && self.nodes.iter().filter_map(|node| node.live()).all(knows)
+    }
+
+    fn is_open(&self, record: &Database) -> bool {
+        record.node_of(record.current.primary).is_some_and(|node| {
+            self.open.get(&(node, record.id)).is_some_and(|reign| reign.same_reign(record.epoch))
+        })
+    }
+
+    /// Whether the run has had neither a violation nor a panic.
+    pub fn has_no_failure(&self) -> bool {
+        self.oracle.violations().is_empty() && trace::panics().is_empty()
     }
 
     pub fn are_whole(&self) -> bool {

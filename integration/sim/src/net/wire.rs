@@ -1,6 +1,6 @@
 //! The messages that pipes carry.
 
-use super::wal::Record;
+use crate::wal::Record;
 use quorate_model::{DatabaseId, Epoch, Lsn, ReplicaId, Timeline};
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ pub struct Hello {
     pub database: DatabaseId,
     pub replica: ReplicaId,
     pub primary: ReplicaId,
-    /// The reign.
+    /// The term.
     pub epoch: Epoch,
     pub purpose: Purpose,
 }

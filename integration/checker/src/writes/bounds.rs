@@ -1,0 +1,85 @@
+//! The limits that keep the state space finite.
+
+use quorate_model::ReplicaId;
+use std::collections::BTreeSet;
+
+/// The kinds of fault. Each occurrence counts against [`Bounds::faults`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    /// A postmaster exits.
+    Crash,
+    /// A primary's daemon stops gracefully and restarts.
+    End,
+    /// A node loses power. It may return.
+    PowerOff,
+    /// The leader suspects a node, possibly wrongly.
+    Suspect,
+    /// A node's copy of the map stops updating for a while.
+    Freeze,
+    /// An order times out at its sender, and may still arrive.
+    GiveUp,
+    /// Another node becomes leader; the former stops.
+    Depose,
+    /// Another node becomes leader; the former continues with its stale map.
+    Split,
+    /// A flush fails: the replica is never used again.
+    Lose,
+}
+
+/// Faults that destroy no replica.
+pub const PASSING_FAULTS: [Fault; 8] = [
+    Fault::Crash,
+    Fault::End,
+    Fault::PowerOff,
+    Fault::Suspect,
+    Fault::Freeze,
+    Fault::GiveUp,
+    Fault::Depose,
+    Fault::Split,
+];
+
+#[derive(Clone, Debug)]
+pub struct Bounds {
+    /// Voters and learners at the beginning, besides the primary.
+    pub voters: u8,
+    pub learners: u8,
+    /// The target number of replicas.
+    pub copies: u32,
+    pub writes: u8,
+    pub elections: u8,
+    /// Changes of voters under one primary.
+    pub joins: u8,
+    /// Replicas built in place of others.
+    pub built: u8,
+    /// Switchovers that an operator begins.
+    pub switchovers: u8,
+    /// Moves of a replica to the spare node.
+    pub moves: u8,
+    /// Forced recoveries that an operator orders.
+    pub words: u8,
+    /// Operations that an operator cancels.
+    pub cancels: u8,
+    pub faults: u8,
+    pub kinds: BTreeSet<Fault>,
+    /// Whether divergent replicas are rewound. Rebuilding them instead saves states.
+    pub rewinds: bool,
+    /// Whether a lost quorum is recorded as such: no decision depends on it, and it doubles the states.
+    pub quorum_lost: bool,
+    /// Replicas whose nodes receive no orders or map updates. They still reach each other.
+    pub cut_off: BTreeSet<ReplicaId>,
+    /// Whether results need a lease, and safety:fresh-reads is checked. Otherwise an open gate releases all
+    /// results, which saves states: the invariants of writes do not depend on leases.
+    pub leases: bool,
+}
+
+impl Bounds {
+    pub(super) fn replicas(&self) -> u64 {
+        1 + u64::from(self.voters) + u64::from(self.learners)
+    }
+
+    /// The highest id. Each replica and operation takes one; a move takes another for its new replica.
+    pub fn last_id(&self) -> u64 {
+        let operations = u64::from(self.switchovers) + u64::from(self.words) + 2 * u64::from(self.moves);
+        self.replicas() + u64::from(self.built) + operations
+    }
+}

@@ -1,0 +1,248 @@
+//! The standby's end of the simulated tunnel, and its walreceiver.
+//!
+//! As in the real tunnel, nothing passes before a route is attached or after it is cut.
+
+use super::server::Server;
+use crate::net::wire::{Hello, Message, Purpose};
+use crate::net::{self, Net, Pipe};
+use crate::wal;
+use parking_lot::Mutex;
+use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
+use quorate_reconfig_agent::agent::host::StandbyTunnel;
+use quorate_reconfig_agent::tunnel::{DownstreamStatus, Route};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// `wal_retrieve_retry_interval`.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// A standby's end.
+pub struct SimDownstream {
+    pub node: NodeId,
+    pub database: DatabaseId,
+    pub replica: ReplicaId,
+    net: Arc<Net>,
+    route: watch::Sender<Option<Lane>>,
+    /// Cancelled when the route changes.
+    cut: Mutex<CancellationToken>,
+    streaming: watch::Sender<Option<Epoch>>,
+    heard: Mutex<Heard>,
+    /// A walreceiver is connected or has unflushed WAL.
+    receiving: AtomicBool,
+    stopped: CancellationToken,
+}
+
+/// A route, and whether it is reserved for a rewind.
+#[derive(Clone, PartialEq, Eq)]
+struct Lane {
+    route: Route,
+    rewind: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Heard {
+    acknowledged: Lsn,
+    upstream_end: Lsn,
+}
+
+impl SimDownstream {
+    pub fn new(node: NodeId, database: DatabaseId, replica: ReplicaId, net: Arc<Net>) -> Arc<SimDownstream> {
+        Arc::new(SimDownstream {
+            node,
+            database,
+            replica,
+            net,
+            route: watch::Sender::new(None),
+            cut: Mutex::default(),
+            streaming: watch::Sender::new(None),
+            heard: Mutex::default(),
+            receiving: AtomicBool::new(false),
+            stopped: CancellationToken::new(),
+        })
+    }
+
+    pub fn is_receiving(&self) -> bool {
+        self.receiving.load(Ordering::SeqCst)
+    }
+
+    fn change(&self, route: Option<Lane>) {
+        let mut cut = self.cut.lock();
+        if *self.route.borrow() == route {
+            return;
+        }
+        std::mem::take(&mut *cut).cancel();
+        self.heard.lock().upstream_end = Lsn(0);
+        self.route.send_replace(route);
+    }
+
+    /// Waits for a route of this kind. The token is cancelled when the route is cut.
+    async fn routed(&self, rewind: bool) -> (Route, CancellationToken) {
+        let mut routes = self.route.subscribe();
+        loop {
+            {
+                let cut = self.cut.lock();
+                let lane = routes.borrow_and_update().clone();
+                if let Some(lane) = lane.filter(|lane| lane.rewind == rewind) {
+                    return (lane.route, cut.clone());
+                }
+            }
+            if routes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    fn open(&self, route: &Route, purpose: Purpose) -> Pipe {
+        let hello = Hello {
+            database: self.database,
+            replica: self.replica,
+            primary: route.primary,
+            epoch: route.epoch,
+            purpose,
+        };
+        self.net.open(self.node, route.node, net::Purpose::Tunnel(hello))
+    }
+
+    /// Requests a base backup.
+    pub async fn backup(&self) -> Option<Message> {
+        let (route, cut) = self.routed(false).await;
+        let pipe = self.open(&route, Purpose::Backup);
+        cut.run_until_cancelled(pipe.receive()).await.flatten()
+    }
+
+    /// Requests the primary's WAL for a rewind.
+    pub async fn source(&self) -> Option<Message> {
+        let (route, cut) = self.routed(true).await;
+        let pipe = self.open(&route, Purpose::Rewind);
+        cut.run_until_cancelled(pipe.receive()).await.flatten()
+    }
+
+    /// Runs a standby's walreceiver until the server exits or `stop` is cancelled. After `stop`, all received
+    /// WAL is durable.
+    pub async fn receive(self: Arc<Self>, server: Arc<Server>, stop: CancellationToken) {
+        loop {
+            let (route, cut) = tokio::select! {
+                biased;
+                () = server.ended.cancelled() => return,
+                () = stop.cancelled() => return,
+                routed = self.routed(false) => routed,
+            };
+            self.receiving.store(true, Ordering::SeqCst);
+            let lost = self.stream(&server, &route, &cut, &stop).await;
+            self.streaming.send_replace(None);
+            let received = server.disk.content().records.len();
+            // The flush fails only if the server has exited.
+            let _ = server.flush(received).await;
+            self.receiving.store(false, Ordering::SeqCst);
+            if lost {
+                tokio::select! {
+                    biased;
+                    () = server.ended.cancelled() => return,
+                    () = stop.cancelled() => return,
+                    () = cut.cancelled() => {}
+                    () = tokio::time::sleep(RETRY) => {}
+                }
+            }
+        }
+    }
+
+    /// Returns true if the primary closed the stream.
+    async fn stream(
+        &self,
+        server: &Arc<Server>,
+        route: &Route,
+        cut: &CancellationToken,
+        stop: &CancellationToken,
+    ) -> bool {
+        let (from, timeline) = {
+            let content = server.disk.content();
+            (content.records.len(), content.timeline())
+        };
+        let pipe = self.open(route, Purpose::Stream { from, timeline });
+        loop {
+            let message = tokio::select! {
+                biased;
+                () = server.ended.cancelled() => return false,
+                () = cut.cancelled() => return false,
+                () = stop.cancelled() => return false,
+                message = pipe.receive() => message,
+            };
+            let Some(Message::Wal { from, before, records, history, end }) = message else { return true };
+            let thawed = tokio::select! {
+                biased;
+                thawed = server.thawed() => thawed.is_ok(),
+                () = cut.cancelled() => false,
+                () = stop.cancelled() => false,
+            };
+            if !thawed {
+                return false;
+            }
+            if !server.receive(from, before, &records, &history) {
+                return true;
+            }
+            self.heard.lock().upstream_end = end;
+            if *self.streaming.borrow() != Some(route.epoch) {
+                self.streaming.send_replace(Some(route.epoch));
+            }
+            let received = server.disk.content().records.len();
+            if server.flush(received).await.is_err() || cut.is_cancelled() || stop.is_cancelled() {
+                return false;
+            }
+            let flushed = wal::end_of(received);
+            self.heard.lock().acknowledged = flushed;
+            pipe.send(Message::Flushed(flushed));
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl StandbyTunnel for SimDownstream {
+    fn attach(&self, route: Route) {
+        if !self.stopped.is_cancelled() {
+            let route = Route { epoch: route.epoch.reign(), ..route };
+            self.change(Some(Lane { route, rewind: false }));
+        }
+    }
+
+    fn attach_rewind(&self, route: Route) {
+        if !self.stopped.is_cancelled() {
+            let route = Route { epoch: route.epoch.reign(), ..route };
+            self.change(Some(Lane { route, rewind: true }));
+        }
+    }
+
+    async fn cut(&self) {
+        self.change(None);
+    }
+
+    async fn cut_older(&self, epoch: Epoch) {
+        let is_older = self.route.borrow().as_ref().is_some_and(|lane| lane.route.epoch < epoch.reign());
+        if is_older {
+            self.change(None);
+        }
+    }
+
+    fn status(&self) -> DownstreamStatus {
+        let heard = *self.heard.lock();
+        DownstreamStatus {
+            route: self.route.borrow().as_ref().map(|lane| lane.route.clone()),
+            streaming: *self.streaming.borrow(),
+            acknowledged: heard.acknowledged,
+            upstream_end: heard.upstream_end,
+            last_heard: None,
+            held: 0,
+        }
+    }
+
+    fn watch(&self) -> watch::Receiver<Option<Epoch>> {
+        self.streaming.subscribe()
+    }
+
+    async fn stop(&self) {
+        self.stopped.cancel();
+        self.change(None);
+    }
+}
