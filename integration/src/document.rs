@@ -1,4 +1,4 @@
-//! Tables in a document, between two marks: what stands around them is written by people.
+//! Records benchmark results. `cargo xtask docs` copies those in `integration/benchmarks` into `docs/benchmarks.md`.
 
 use crate::binaries;
 use anyhow::Context;
@@ -6,31 +6,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-const END: &str = "<!-- end of figures -->";
-
-fn begin(command: &str) -> String {
-    format!("<!-- figures: written by make {command} -->")
+/// Overwrites `path` with `tables`, below a line with the date, the hardware and the versions.
+pub fn write(path: &Path, tables: &str, other_versions: &str, took: Duration) -> anyhow::Result<()> {
+    let text = format!("{}\n\n{}\n", machine(other_versions, took), tables.trim());
+    std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 
-/// Puts `figures` in place of those that `make command` wrote before, under a line that says on what they were had.
-/// `beside`: what else was measured, with its version.
-pub fn write(path: &Path, command: &str, figures: &str, beside: &str, took: Duration) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-    let figures = format!("{}\n\n{figures}", machine(beside, took));
-    let text =
-        between_marks(&text, command, &figures).with_context(|| format!("no marks in {}", path.display()))?;
-    Ok(std::fs::write(path, text)?)
-}
-
-fn between_marks(text: &str, command: &str, figures: &str) -> Option<String> {
-    let begin = begin(command);
-    let (before, rest) = text.split_once(&begin)?;
-    let (_, after) = rest.split_once(END)?;
-    Some(format!("{before}{begin}\n\n{}\n\n{END}{after}", figures.trim()))
-}
-
-/// On what, and when.
-fn machine(beside: &str, took: Duration) -> String {
+fn machine(other_versions: &str, took: Duration) -> String {
     let cpus = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpus.lines().find_map(|l| l.strip_prefix("model name")?.split_once(':').map(|m| m.1.trim()));
     let cores = cpus.lines().filter(|l| l.starts_with("processor")).count();
@@ -41,7 +23,7 @@ fn machine(beside: &str, took: Duration) -> String {
         .unwrap_or(0);
     let version = binaries::postgres("postgres").map(|p| said(Command::new(p).arg("--version")));
     format!(
-        "{}; {cores} cores ({}), {} GiB; Linux {}; {}; {beside}. The run took {} minutes.",
+        "{}; {cores} cores ({}), {} GiB; Linux {}; {}; {other_versions}. The run took {} minutes.",
         said(Command::new("date").arg("+%Y-%m-%d")),
         model.unwrap_or("unknown"),
         kib >> 20,
@@ -51,7 +33,7 @@ fn machine(beside: &str, took: Duration) -> String {
     )
 }
 
-/// What a program prints, without the space around it.
+/// Returns a program's trimmed output, or the error that kept it from starting.
 pub fn said(command: &mut Command) -> String {
     let output = command.output();
     output.map_or_else(|e| e.to_string(), |o| String::from_utf8_lossy(&o.stdout).trim().to_owned())
@@ -61,12 +43,35 @@ pub fn said(command: &mut Command) -> String {
 mod tests {
     use super::*;
 
+    fn with_section(page: &str, name: &str, content: &str) -> Option<String> {
+        let (begin, end) = (format!("<!-- generated: {name} -->"), format!("<!-- end: {name} -->"));
+        let (before, rest) = page.split_once(&begin)?;
+        let (_, after) = rest.split_once(&end)?;
+        Some(format!("{before}{begin}\n\n{}\n\n{end}{after}", content.trim()))
+    }
+
     #[test]
-    fn only_what_stands_between_the_marks_changes() {
-        let text = format!("above\n{}\nold\n{END}\nbelow\n", begin("x"));
-        let new = between_marks(&text, "x", "new").unwrap();
-        assert_eq!(new, format!("above\n{}\n\nnew\n\n{END}\nbelow\n", begin("x")));
-        assert_eq!(between_marks(&new, "x", "new").unwrap(), new);
-        assert!(between_marks(&text, "y", "new").is_none());
+    fn only_the_named_section_changes() {
+        let page = |content| format!("above\n<!-- generated: x -->\n\n{content}\n\n<!-- end: x -->\nbelow\n");
+        assert_eq!(with_section(&page("old"), "x", "new\n"), Some(page("new")));
+        assert_eq!(with_section(&page("old"), "y", "new"), None);
+    }
+
+    #[test]
+    fn generated_docs_benchmarks() -> anyhow::Result<()> {
+        let path = binaries::sources().join("../docs/benchmarks.md");
+        let current = std::fs::read_to_string(&path).context("reading docs/benchmarks.md")?;
+        let mut expected = current.clone();
+        for name in ["failover", "proxy"] {
+            let file = format!("benchmarks/{name}.md");
+            let results = std::fs::read_to_string(binaries::sources().join(&file)).context(file)?;
+            expected = with_section(&expected, name, &results)
+                .with_context(|| format!("docs/benchmarks.md has no markers for the section {name}"))?;
+        }
+        if std::env::var_os("QUORATE_WRITE_DOCS").is_some_and(|value| value == "1") {
+            return Ok(std::fs::write(&path, expected)?);
+        }
+        anyhow::ensure!(current == expected, "docs/benchmarks.md is stale; hint: run `cargo xtask docs`");
+        Ok(())
     }
 }

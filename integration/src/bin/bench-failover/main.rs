@@ -48,7 +48,7 @@ pub struct Args {
     /// Writes everything measured to this file as well.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Puts the tables between the marks in this file.
+    /// Overwrites this file with the tables, the date and the hardware.
     #[arg(long)]
     document: Option<PathBuf>,
 }
@@ -86,7 +86,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         let patroni = binaries::patroni();
         let patroni = patroni.map(|p| document::said(Command::new(p.join("patroni")).arg("--version")));
         let beside = patroni.unwrap_or_else(|_| "without Patroni".to_owned());
-        document::write(path, "bench-failover", &report.to_string(), &beside, began.elapsed())?;
+        document::write(path, &report.to_string(), &beside, began.elapsed())?;
         println!("written to {}", path.display());
     }
     report.nothing_lost()?;

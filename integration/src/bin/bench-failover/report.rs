@@ -59,16 +59,16 @@ impl Report {
     fn gaps(&self) -> Table {
         let mut table = table(&[
             "longest gap between acknowledged commits",
-            "side",
+            "system",
             "rounds",
             "p50",
             "p99",
             "max",
-            "errors a round",
+            "errors per round",
             "acknowledged",
             "unknown",
             "lost",
-            "reach",
+            "target",
         ]);
         for kind in Kind::ALL {
             for series in self.series.iter().filter(|s| s.kind == kind) {
@@ -94,7 +94,7 @@ impl Report {
     }
 
     fn split(&self) -> Table {
-        let mut table = table(&["of which, for Quorate", "step", "rounds", "p50", "p99", "max"]);
+        let mut table = table(&["steps in Quorate", "step", "rounds", "p50", "p99", "max"]);
         for series in self.series.iter().filter(|s| s.side == QUORATE) {
             let named: BTreeSet<&str> =
                 series.rounds.iter().flat_map(|r| r.steps.keys().map(String::as_str)).collect();
@@ -113,7 +113,7 @@ impl Report {
     }
 
     fn throughput(&self) -> Table {
-        let mut table = table(&["pgbench -N", "clients", "tps (median)", "of plain", "p50", "p99", "reach"]);
+        let mut table = table(&["pgbench -N", "clients", "tps (median)", "of plain", "p50", "p99", "target"]);
         for commits in &self.commits {
             let plain = self.commits.iter().find(|c| c.side == PLAIN && c.clients == commits.clients);
             let tps = Commits::median(&commits.tps);

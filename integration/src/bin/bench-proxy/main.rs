@@ -36,7 +36,7 @@ struct Args {
     /// pgbench's scale.
     #[arg(long, default_value_t = 5)]
     scale: u32,
-    /// Puts the tables between the marks in this file.
+    /// Overwrites this file with the tables, the date and the hardware.
     #[arg(long)]
     document: Option<PathBuf>,
 }
@@ -179,7 +179,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     ensure!(!report.is_empty(), "nothing was measured");
     println!("{report}");
     if let Some(path) = &args.document {
-        document::write(path, "bench-proxy", &report.to_string(), &proxies.versions(), began.elapsed())?;
+        document::write(path, &report.to_string(), &proxies.versions(), began.elapsed())?;
         println!("written to {}", path.display());
     }
     drop(proxies);

@@ -49,7 +49,7 @@ impl Report {
 
     fn queries(&self) -> Table {
         let header =
-            ["pgbench -S", "clients", "by", "tps", "of PgBouncer", "p50", "p99", "proxy CPU a transaction"];
+            ["pgbench -S", "clients", "through", "tps", "of PgBouncer", "p50", "p99", "proxy CPU per transaction"];
         let mut table = table(&header, 3);
         for (sample, runs) in &self.runs {
             let of = |value: fn(&Run) -> f64| median(runs.iter().map(value));
@@ -69,7 +69,7 @@ impl Report {
     }
 
     fn copies(&self) -> Table {
-        let mut table = table(&["COPY TO STDOUT, 300 MB", "MB a second"], 1);
+        let mut table = table(&["COPY TO STDOUT, 300 MB", "MB/s"], 1);
         for (side, rates) in &self.copies {
             table.add_row([(*side).to_owned(), format!("{:.0}", median(rates.iter().copied()))]);
         }
@@ -77,7 +77,7 @@ impl Report {
     }
 
     fn logins(&self) -> Table {
-        let mut table = table(&["SCRAM logins", "a second", "proxy CPU a login"], 1);
+        let mut table = table(&["SCRAM logins", "per second", "proxy CPU per login"], 1);
         for (side, runs) in &self.logins {
             let of = |value: fn(&Logins) -> f64| median(runs.iter().map(value));
             table.add_row([
@@ -90,7 +90,7 @@ impl Report {
     }
 
     fn idle_clients(&self) -> Table {
-        let mut table = table(&["idle clients", "how many", "memory of the proxy for each"], 1);
+        let mut table = table(&["idle clients", "count", "proxy memory per client"], 1);
         for (side, count, bytes) in &self.idle_clients {
             table.add_row([(*side).to_owned(), count.to_string(), format!("{bytes:.0} bytes")]);
         }
@@ -98,7 +98,7 @@ impl Report {
     }
 
     fn idle(&self) -> Table {
-        let mut table = table(&["with no client", "CPU a second"], 1);
+        let mut table = table(&["without clients", "CPU per second"], 1);
         for (side, us) in &self.idle_us_per_second {
             table.add_row([(*side).to_owned(), format!("{:.1} ms", us / 1000.0)]);
         }
