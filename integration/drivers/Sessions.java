@@ -12,7 +12,7 @@ import java.util.Map;
 import java.util.TreeMap;
 
 /**
- * Sessions by JDBC, as those of sessions.py: java -cp postgresql.jar Sessions.java URL FILE
+ * The workload of sessions.py for JDBC: java -cp postgresql.jar Sessions.java URL FILE
  *
  * <p>Statements that are used five times get a name at the server, as is the driver's default.
  */
@@ -26,7 +26,7 @@ public class Sessions {
 
     static synchronized void failed(Map<String, Integer> where, SQLException error) {
         String code = error.getSQLState() == null ? error.toString() : error.getSQLState();
-        // The driver's own word for a connection that ended; by itself it says little.
+        // The driver generates these codes for a lost connection, so add its message.
         where.merge(code.startsWith("08") && !code.equals("08007") ? code + ": " + error.getMessage() : code, 1, Integer::sum);
     }
 

@@ -1,4 +1,4 @@
-// Sessions by Go's pq, as those of sessions.py: sessions URL FILE
+// The workload of sessions.py for Go's pq: sessions URL FILE
 //
 // A statement with parameters is parsed, and bound when the server has answered, as is the driver's default.
 package main
@@ -54,7 +54,7 @@ func failed(where map[string]int, err error) {
 	}
 }
 
-// Of what a statement answers, when it is not as it should be; that is no error of the driver's.
+// A wrong result, as opposed to an error from the driver.
 type surprise struct{ error }
 
 func expect(expected, found interface{}) error {
@@ -136,7 +136,7 @@ func session(db *sql.DB, stop string, number int) error {
 		}
 		if err != nil {
 			failed(where, err)
-			// Nothing else says that it has ended.
+			// Only this reveals a closed connection.
 			if conn.PingContext(ctx) != nil {
 				return nil
 			}

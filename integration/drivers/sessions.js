@@ -1,4 +1,4 @@
-// Sessions by node-pg, as those of sessions.py: node sessions.js URL FILE
+// The workload of sessions.py for node-pg: node sessions.js URL FILE
 //
 // A statement with a name is prepared once; others are parsed at each use, as is the driver's default.
 "use strict";
@@ -17,7 +17,7 @@ async function session(number) {
   const who = `node${number}`;
   const client = new Client({ connectionString: url });
   let ended = false;
-  // Told a second time, by the query that waits.
+  // The pending query reports the same error.
   client.on("error", () => {});
   client.on("end", () => { ended = true; });
   await client.connect();

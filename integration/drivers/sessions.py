@@ -1,10 +1,9 @@
 """Holds sessions of Python's drivers and uses them until a file appears: sessions.py URL FILE
 
-Programs of other languages beside this one do the same with theirs. Each session has a setting, one of the application's
-own, prepared statements, and (psycopg) a LISTEN. Each of its turns looks whether all of it is still there, writes a row by a
-statement of its own, and writes another one in a transaction block. Prints one line of JSON: for every driver, how many
-sessions began, how many still live, how many turns went well, how many rows were written as far as it was told, and the
-errors by SQLSTATE (or in words, where there is none), those within transaction blocks apart.
+The programs for other languages run the same workload. Each session has a built-in and a custom setting, prepared
+statements and (psycopg) a LISTEN. Each turn checks that state, writes one row in autocommit and one in a transaction.
+Prints one line of JSON with, per driver: sessions started and alive, successful turns, acknowledged rows, and errors
+by SQLSTATE (or text), outside and inside transactions.
 """
 
 import asyncio
@@ -25,7 +24,7 @@ except ImportError:
 
 URL, STOP = sys.argv[1], sys.argv[2]
 SESSIONS = 4
-# Longer than a session is watched before its server is asked what it holds, shorter than a failover.
+# Long enough for the proxy to read an idle session's state, shorter than a failover.
 PAUSE = 0.08
 STATE = "SELECT current_setting('work_mem') || ' ' || current_setting('app.who')"
 
@@ -47,7 +46,7 @@ class Report:
                 setattr(self, name, getattr(self, name) + change)
 
     def failed(self, errors, error):
-        # asyncpg wraps the server's last words into an error of its own.
+        # asyncpg wraps the server's final error in its own.
         code = getattr(error.__cause__, "sqlstate", None) or getattr(error, "sqlstate", None)
         with self.lock:
             errors[code or f"{type(error).__name__}: {error}"] += 1
@@ -62,7 +61,7 @@ def expect(expected, found):
 
 
 def with_psycopg(report, number, driver="psycopg", together=lambda connection: contextlib.nullcontext()):
-    """`together`: in what statements are sent that do not wait for each other."""
+    """`together` is the context manager that pipelines statements."""
     who = f"{driver}{number}"
     write = "INSERT INTO turns VALUES (%s, %s, %s, %s)"
     connection = psycopg.connect(URL, autocommit=True, prepare_threshold=0)
@@ -80,8 +79,8 @@ def with_psycopg(report, number, driver="psycopg", together=lambda connection: c
                 held = connection.execute(STATE)
                 answer = connection.execute("SELECT %s::int + 1", (number,))
                 channels = connection.execute("SELECT pg_listening_channels()")
-            # Behind the others, it would be committed by the Sync. An error in answer to that, as of a deferred constraint,
-            # leaves psycopg's pipelines out of step, with PostgreSQL alone too.
+            # In the pipeline, the Sync would commit it. An error in reply to a Sync, as from a deferred constraint,
+            # desynchronises psycopg, also on plain PostgreSQL.
             connection.execute(write, (driver, number, turn, "alone"))
             report.add(written=1)
             expect((f"7MB {who}", number + 1, who), tuple(c.fetchone()[0] for c in (held, answer, channels)))
@@ -148,7 +147,7 @@ def main():
     def guarded(work, *arguments):
         try:
             work(*arguments)
-        except Exception as error:  # told below: an exception in a thread ends only the thread
+        except Exception as error:  # reported below: an exception in a thread ends only the thread
             failures.append(repr(error))
 
     threads = [

@@ -1,4 +1,4 @@
-//! The admin port's reports as typed rows, read by column name as the scripts of operators read them.
+//! Typed access to the admin port. Columns are read by name, as operators' scripts read them.
 
 use crate::cluster::Node;
 use crate::sql::{Endpoint, Session, tell};
@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio_postgres::SimpleQueryMessage;
 
-/// How long one report may take.
 const REPORT_LIMIT: Duration = Duration::from_secs(10);
 
 /// One row, each value as text under its column's name.
@@ -90,7 +89,7 @@ impl ReplicaRow {
         self.role == "primary"
     }
 
-    /// How far its log is flushed, as it last said; zero before it did.
+    /// The last reported flush position; zero before the first report.
     pub fn flushed(&self) -> anyhow::Result<Lsn> {
         if self.flush_lsn.is_empty() {
             return Ok(Lsn(0));
@@ -98,7 +97,7 @@ impl ReplicaRow {
         Ok(self.flush_lsn.parse()?)
     }
 
-    /// A copy that counts toward commits and runs.
+    /// Whether the replica runs and counts toward commits.
     pub fn is_healthy(&self) -> bool {
         matches!(self.role.as_str(), "primary" | "secondary") && self.state == "running" && self.pid.is_some()
     }
@@ -123,7 +122,8 @@ impl DatabaseView {
         self.replicas.iter().filter(|r| r.role == "secondary")
     }
 
-    /// Stable, open, and `copies` healthy copies on as many nodes, with nothing left over.
+    /// Whether the database is stable and open, with exactly `copies` replicas, all healthy and on different
+    /// nodes.
     pub fn is_whole(&self, copies: usize) -> bool {
         let nodes: std::collections::BTreeSet<&str> = self.replicas.iter().map(|r| r.node.as_str()).collect();
         self.row.phase == "stable"
@@ -145,7 +145,7 @@ impl Admin {
         Endpoint::new(port, "admin", "admin", "quorate")
     }
 
-    /// On the first of these nodes that answers.
+    /// Connects to the first of these nodes that answers.
     pub async fn open<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> anyhow::Result<Admin> {
         let mut last = anyhow::anyhow!("no node was given");
         for node in nodes {
@@ -158,7 +158,7 @@ impl Admin {
         Err(last.context("no admin port answers"))
     }
 
-    /// The rows that an order answers with.
+    /// Runs a statement and returns its rows.
     pub async fn rows(&self, order: &str) -> anyhow::Result<Vec<Row>> {
         let answer = tokio::time::timeout(REPORT_LIMIT, self.session.client.simple_query(order))
             .await
@@ -240,7 +240,7 @@ impl Admin {
         Ok(DatabaseView { row, replicas })
     }
 
-    /// What the map says, without what moves by itself: for "changes nothing".
+    /// The map without the columns that change by themselves, to check that a statement changed nothing.
     pub async fn map(&self) -> anyhow::Result<Vec<Row>> {
         const MOVING: [&str; 8] =
             ["sessions", "size_bytes", "flush_lsn", "lag_bytes", "state", "open", "pid", "last_heartbeat_ms"];
@@ -254,7 +254,7 @@ impl Admin {
         Ok(map)
     }
 
-    /// Gives an order that begins an operation, and waits for its end.
+    /// Starts an operation and waits for it to succeed.
     pub async fn carry_out(&self, order: &str, limit: Duration) -> anyhow::Result<()> {
         let rows = self.rows(order).await?;
         let operation = match rows.first() {
@@ -271,20 +271,20 @@ impl Admin {
         waited.map_err(|error| anyhow::anyhow!("operation {operation}: {}", tell(&error)))
     }
 
-    /// The last `opN` that a notice spoke of.
+    /// The last `opN` mentioned in a notice.
     fn named_in_notices(&self) -> Option<String> {
         let notices = self.session.take_notices();
         notices.iter().rev().find_map(|n| operation_in(n.message()))
     }
 
-    /// Columns of an order's answer in the extended protocol, without running it.
+    /// Returns a statement's columns from the extended protocol, without running it.
     pub async fn columns(&self, order: &str) -> anyhow::Result<Vec<String>> {
         let statement =
             self.session.client.prepare(order).await.map_err(|e| anyhow::anyhow!("{order}: {}", tell(&e)))?;
         Ok(statement.columns().iter().map(|c| c.name().to_owned()).collect())
     }
 
-    /// Refused with an SQLSTATE and a reason; gives both.
+    /// Expects the statement to fail, and returns the SQLSTATE and the error text.
     pub async fn refused(&self, order: &str) -> anyhow::Result<(String, String)> {
         match self.session.client.simple_query(order).await {
             Ok(_) => bail!("{order}: was not refused"),

@@ -1,9 +1,9 @@
-//! Where the programs are that a test runs.
+//! Locates the programs that tests run.
 
 use anyhow::{Context, bail};
 use std::path::{Path, PathBuf};
 
-/// The daemon under test: `QUORATE_BIN`, or `quorate` in the directory of Cargo's output this test lies in.
+/// The daemon under test: `QUORATE_BIN`, or `quorate` in this test's Cargo output directory.
 pub fn quorate() -> anyhow::Result<PathBuf> {
     if let Some(given) = std::env::var_os("QUORATE_BIN") {
         let given = PathBuf::from(given);
@@ -21,8 +21,7 @@ pub fn quorate() -> anyhow::Result<PathBuf> {
     bail!("no `quorate` beside {}: run `make build`, or set QUORATE_BIN", me.display())
 }
 
-/// The daemon of the release before, built by `scripts/previous-release`; none where the clone has no history to build it
-/// from.
+/// The previous release's daemon, built by `scripts/previous-release`. None if the clone lacks the history.
 pub fn previous_release() -> anyhow::Result<Option<PathBuf>> {
     let script = sources().join("../scripts/previous-release");
     let said =
@@ -98,8 +97,8 @@ pub fn python() -> anyhow::Result<PathBuf> {
         .context("no Python with psycopg: run scripts/setup, or set QUORATE_PYTHON")
 }
 
-/// Patroni's directory of programs: `QUORATE_PATRONI_BIN`, or the venv that `scripts/setup --bench` makes. Run as root,
-/// that one lies where the instances' user can read it.
+/// Patroni's bin directory: `QUORATE_PATRONI_BIN`, or the venv of `scripts/setup --bench`. For root, that
+/// venv is in /var/cache so that `postgres` can read it.
 pub fn patroni() -> anyhow::Result<PathBuf> {
     let mut candidates: Vec<PathBuf> = Vec::new();
     candidates.extend(std::env::var_os("QUORATE_PATRONI_BIN").map(PathBuf::from));
@@ -110,7 +109,7 @@ pub fn patroni() -> anyhow::Result<PathBuf> {
     found.context("no Patroni: run scripts/setup --bench, or set QUORATE_PATRONI_BIN")
 }
 
-/// A program on PATH, or in one of the directories of the system that an ordinary PATH leaves out.
+/// A program on PATH, in /usr/bin or in /usr/sbin.
 pub fn system(program: &str) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut directories: Vec<PathBuf> = std::env::split_paths(&path).collect();
@@ -119,7 +118,7 @@ pub fn system(program: &str) -> anyhow::Result<PathBuf> {
     found.with_context(|| format!("no {program} found: run scripts/setup --bench"))
 }
 
-/// Where scripts/setup keeps what it makes.
+/// The cache directory of scripts/setup.
 pub fn cache() -> Option<PathBuf> {
     let cache = std::env::var_os("XDG_CACHE_HOME")
         .map(PathBuf::from)
@@ -127,13 +126,13 @@ pub fn cache() -> Option<PathBuf> {
     cache.map(|c| c.join("quorate"))
 }
 
-/// Whether this runs as root: instances then run as `postgres`, and so does what a test starts itself.
+/// Under root, instances and other servers run as `postgres`.
 pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// This package's directory. Clones share what is compiled, so it is asked for when a test runs: the clone that compiled
-/// it may be gone.
+/// This package's directory. It is read at run time, because clones may share a target directory and the one
+/// that compiled the test may be gone.
 pub fn sources() -> PathBuf {
     let given = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     given.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")))

@@ -1,5 +1,5 @@
-//! A cluster of its own for a test: `quorate demo` in a fresh directory on free ports, ended with proof that it
-//! left no process behind.
+//! A test cluster: `quorate demo` in a fresh directory on free ports. Stopping it verifies that no process
+//! remains.
 
 use crate::admin::{Admin, DatabaseView};
 use crate::disks::Disks;
@@ -20,25 +20,25 @@ use std::time::{Duration, Instant};
 
 /// Four nodes, initdb, two base backups, on two slow cores.
 pub const START_LIMIT: Duration = Duration::from_secs(120);
-/// For a stop that was asked for politely.
+/// Limit for a graceful stop.
 pub const STOP_LIMIT: Duration = Duration::from_secs(40);
-/// For a database to be whole again by itself: `replace_after` (15 s in the demo), a copy, and slack.
+/// Limit for a database to heal: `replace_after` (15 s in the demo), a base backup, and a margin.
 pub const HEAL_LIMIT: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: u16,
-    /// Whether nodes reach each other by ways that can be cut. Takes a second start.
+    /// Connects the nodes through links that can be cut. Costs one restart.
     pub links: bool,
-    /// Whether its daemons may be told to die at a step: see [`crate::failpoints`].
+    /// Enables [`crate::failpoints`].
     pub failpoints: bool,
-    /// Whether the daemons run as an ordinary user when the tests run as root; otherwise they run as whoever tests.
+    /// Runs the daemons as an ordinary user even if the tests run as root.
     pub ordinary: bool,
-    /// The daemon to begin with, where that is not the one under test: see [`Cluster::upgrade`].
+    /// Another daemon binary to start with; see [`Cluster::upgrade`].
     pub first: Option<PathBuf>,
-    /// Whether each node's data lies on a disk of its own, which can be filled: where this may be mounted.
+    /// Gives each node its own file system, if mounting is allowed.
     pub disks: bool,
-    /// The nodes' PostgreSQL, where it is not the one that they find.
+    /// Overrides the directory of PostgreSQL's programs.
     pub pg_bin: Option<PathBuf>,
 }
 
@@ -56,7 +56,7 @@ impl Default for Options {
     }
 }
 
-/// `nobody`, by number everywhere.
+/// The uid and gid of `nobody`.
 const ORDINARY: u32 = 65534;
 
 /// A node as `demo.json` names it.
@@ -74,13 +74,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// The database `app` by this node's client port.
+    /// The database `app` through this node's client port.
     pub fn app(&self) -> Endpoint {
         Endpoint::new(self.client, "demo", "demo", "app")
     }
 }
 
-/// Gives the directory to the ordinary user, with the daemon in it: the build may be where only root can go.
+/// Hands the directory to the ordinary user and copies the daemon into it, as only root may reach the
+/// original.
 fn lend(directory: &Path, binary: &Path) -> anyhow::Result<PathBuf> {
     let copy = directory.join("quorate");
     std::fs::copy(binary, &copy).with_context(|| format!("copying {}", binary.display()))?;
@@ -89,10 +90,10 @@ fn lend(directory: &Path, binary: &Path) -> anyhow::Result<PathBuf> {
 }
 
 pub struct Cluster {
-    /// What a test may look at; `demo` in it is the demo's own directory.
+    /// The test's directory. The demo uses its subdirectory `demo`.
     directory: PathBuf,
     binary: PathBuf,
-    /// The user of the daemons, where it is another.
+    /// The daemons' uid, if it differs from the test's.
     user: Option<u32>,
     base_port: u16,
     options: Options,
@@ -110,7 +111,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(options: Options) -> anyhow::Result<Cluster> {
-        // Short, for the sake of Unix sockets' names; open to traversal, for instances that run as `postgres`.
+        // Unix socket paths must be short, and instances that run as `postgres` must be able to enter.
         let directory =
             tempfile::Builder::new().prefix("q-").tempdir_in("/tmp").context("a directory in /tmp")?.keep();
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
@@ -148,7 +149,7 @@ impl Cluster {
         if !self.options.links {
             return Ok(());
         }
-        // Only a demo that has run once has configurations to change.
+        // The configuration files exist only after the first start.
         self.stop_demo().await?;
         let peers: Vec<(String, u16)> = self.nodes.iter().map(|n| (n.name.clone(), n.peer)).collect();
         let links = Links::start(&peers).await?;
@@ -159,30 +160,28 @@ impl Cluster {
         self.start_demo().await
     }
 
-    /// The places that the demo gives to its nodes' data, before it looks for them.
+    /// Mounts a file system at each data directory that the demo will use.
     fn mount_disks(&self) -> anyhow::Result<Option<Disks>> {
         let demo = self.demo_dir();
         let places: Vec<PathBuf> =
             (1..=self.options.nodes).map(|n| demo.join(format!("n{n}/data"))).collect();
         let disks = Disks::mount(&self.directory, &places)?;
-        // It takes no directory that is not its own.
+        // The demo refuses a non-empty directory without this marker.
         std::fs::write(demo.join("quorate-demo"), "")
             .or_else(|e| if disks.is_some() { Err(e) } else { Ok(()) })?;
         Ok(disks)
     }
 
-    /// Whether nodes have disks of their own.
     pub fn has_disks(&self) -> bool {
         self.disks.is_some()
     }
 
-    /// Whatever is started from now on is the daemon under test.
+    /// Makes later starts use the daemon under test.
     pub fn upgrade(&mut self) -> anyhow::Result<()> {
         self.binary = binaries::quorate()?;
         Ok(())
     }
 
-    /// The ways between the nodes, if the cluster was started with them.
     pub fn links(&self) -> Option<&Links> {
         self.links.as_ref()
     }
@@ -192,7 +191,7 @@ impl Cluster {
         self.start_demo_with(&[]).await
     }
 
-    /// As [`Cluster::start_demo`], with more words on its command line.
+    /// Like [`Cluster::start_demo`], with extra arguments.
     pub async fn start_demo_with(&mut self, words: &[&str]) -> anyhow::Result<()> {
         ensure!(self.demo.is_none(), "the demo runs already");
         self.starts += 1;
@@ -228,7 +227,7 @@ impl Cluster {
         Ok(command)
     }
 
-    /// What a demo in this directory says before it gives up, which it must within `limit`.
+    /// Expects a demo in this directory to fail within `limit`, and returns its stderr.
     pub async fn refused_demo(&self, directory: &Path, limit: Duration) -> anyhow::Result<String> {
         let command = self.demo_command(directory)?;
         let said = crate::driver::run(command.into(), "", limit).await?;
@@ -287,7 +286,7 @@ impl Cluster {
         self.nodes.iter().filter(|n| n.name != name).cloned().collect()
     }
 
-    /// The daemon's process and its instances', as they are now.
+    /// The current processes of a node's daemon and instances.
     pub fn processes_of(&self, name: &str) -> anyhow::Result<Vec<Process>> {
         let node = self.node(name)?;
         let mut all: Vec<Process> = Process::of(node.pid).filter(Process::is_alive).into_iter().collect();
@@ -304,7 +303,7 @@ impl Cluster {
         Admin::open(&self.nodes).await
     }
 
-    /// Waits until the database is stable and open with `copies` healthy copies and nothing left over.
+    /// Waits until the database is stable and open with exactly `copies` replicas, all healthy.
     pub async fn whole(
         &self,
         database: &str,
@@ -315,8 +314,8 @@ impl Cluster {
         Cluster::whole_by(&nodes, database, copies, limit).await
     }
 
-    /// The same, and every secondary has what the primary had when this was asked: one that runs may still turn out
-    /// to have a history of its own. Somebody has to write meanwhile.
+    /// Waits until the database is healthy and every replica has passed the primary's current position,
+    /// because a running standby may still have diverged. Needs concurrent writes.
     pub async fn following(
         &self,
         database: &str,
@@ -336,7 +335,7 @@ impl Cluster {
         .await
     }
 
-    /// The same as seen by some of the nodes.
+    /// Waits until the database is healthy as seen through these nodes.
     pub async fn whole_by(
         nodes: &[&Node],
         database: &str,
@@ -368,7 +367,7 @@ impl Cluster {
         .await
     }
 
-    /// SIGTERM to a node, and back when it and its instances have ended.
+    /// Sends SIGTERM to a node and waits until its daemon and instances have exited.
     pub async fn end_node(&mut self, name: &str) -> anyhow::Result<()> {
         let pid = self.node(name)?.pid;
         ensure!(Process::of(pid).is_some_and(|p| p.is_alive()), "{name} does not run as {pid}");
@@ -380,7 +379,7 @@ impl Cluster {
         .await
     }
 
-    /// Starts a node again whose process is gone.
+    /// Starts a stopped node and waits until it is alive.
     pub async fn start_node(&mut self, name: &str) -> anyhow::Result<()> {
         self.launch_node(name)?;
         self.until_alive(name).await
@@ -424,12 +423,12 @@ impl Cluster {
         .await
     }
 
-    /// Asks the demo to end and checks that nothing of it lives on.
+    /// Stops the demo and checks that no process remains.
     pub async fn stop_demo(&mut self) -> anyhow::Result<()> {
         self.end_demo_by(Signal::TERM).await
     }
 
-    /// As [`Cluster::stop_demo`], by another signal: Ctrl-C is SIGINT, and of SIGKILL the demo itself hears nothing.
+    /// Like [`Cluster::stop_demo`], with another signal.
     pub async fn end_demo_by(&mut self, signal: Signal) -> anyhow::Result<()> {
         let left = self.end(signal).await?;
         ensure!(left.is_empty(), "left behind after the stop: {left:#?}");
@@ -438,7 +437,7 @@ impl Cluster {
 
     /// `kill -9` of the demo, every node and every instance at once, as a machine would lose power.
     pub fn kill_everything(&mut self) -> anyhow::Result<()> {
-        // A supervisor may start something between the look and the signal: until a look finds nothing.
+        // A supervisor may start a process between the scan and the signal, so repeat until none is found.
         for _ in 0..10 {
             let all = process::under(&self.directory);
             if all.is_empty() {
@@ -459,7 +458,7 @@ impl Cluster {
         }
     }
 
-    /// Ends everything; what did not end by itself is returned, and killed.
+    /// Stops everything. Kills and returns the processes that did not exit.
     async fn end(&mut self, by: Signal) -> anyhow::Result<Vec<Process>> {
         let all = process::under(&self.directory);
         process::resume(&all)?;
@@ -470,7 +469,7 @@ impl Cluster {
             let _ = process::signal(child.id(), Signal::TERM);
         }
         let ended = wait::until_true("the cluster ended", STOP_LIMIT, || {
-            // As a shell would that started them: nobody else waits for these nodes.
+            // These are children of the test, which has to reap them.
             for child in self.demo.iter_mut().chain(self.restarted.values_mut()) {
                 let _ = child.try_wait();
             }
@@ -482,7 +481,7 @@ impl Cluster {
         Ok(left)
     }
 
-    /// Ends the cluster. The directory goes, unless it is to be kept.
+    /// Stops the cluster. Its directory is removed unless a test failed or `QUORATE_TEST_KEEP` is set.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         let stopped = self.stop_demo().await;
         if stopped.is_err() {
@@ -492,7 +491,7 @@ impl Cluster {
         stopped
     }
 
-    /// Shows the logs and keeps the directory: something failed.
+    /// Prints the logs after a failure, and keeps the directory.
     pub fn show_logs(&mut self) {
         self.keep = true;
         logs::show(&self.directory);
@@ -500,7 +499,7 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// No process outlives a test, whatever became of it.
+    /// No process may outlive a test.
     fn drop(&mut self) {
         if std::thread::panicking() && !self.keep {
             self.show_logs();
@@ -517,7 +516,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Starts a program with its words in a file, bound to this process: it must not outlive a test that was killed.
+/// Starts a program with its output in `log`. It gets SIGTERM if the test is killed.
 fn spawn(mut command: Command, log: &Path) -> anyhow::Result<Child> {
     let out = File::create(log).with_context(|| format!("creating {}", log.display()))?;
     let err = out.try_clone()?;
@@ -531,7 +530,7 @@ fn spawn(mut command: Command, log: &Path) -> anyhow::Result<Child> {
     command.spawn().with_context(|| format!("starting {command:?}"))
 }
 
-/// `demo.json`, whose form is an interface.
+/// `demo.json`, a public interface.
 #[derive(Debug, Deserialize)]
 struct DemoFile {
     url: String,

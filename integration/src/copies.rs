@@ -1,4 +1,4 @@
-//! Whether every copy of a database holds the same: asked of the instances themselves, past every proxy.
+//! Queries and compares replicas directly, bypassing the proxy.
 
 use crate::admin::{DatabaseView, ReplicaRow};
 use crate::cluster::{Cluster, HEAL_LIMIT};
@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, Config, Error, NoTls};
 
-/// For secondaries to replay what the primary has, once nobody writes.
+/// Limit for secondaries to finish replay after writes have stopped.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 
-/// Waits until all copies answer `sql` with the same text. Nobody may write meanwhile.
+/// Waits until all replicas return the same text for `sql`. Writes must have stopped.
 pub async fn agree(view: &DatabaseView, sql: &str) -> anyhow::Result<String> {
     wait::until("all copies hold the same", CATCH_UP_LIMIT, async || {
         let mut answers = Vec::new();
@@ -28,13 +28,13 @@ pub async fn agree(view: &DatabaseView, sql: &str) -> anyhow::Result<String> {
     .await
 }
 
-/// The ledger's rows, as a count and a sum that no two different ledgers are likely to share.
+/// Compares the ledger table across replicas by row count and checksum.
 pub async fn ledgers_agree(view: &DatabaseView) -> anyhow::Result<String> {
     agree(view, "SELECT count(*) || ' rows, hash ' || coalesce(sum(hashint8(client * 1000000000::bigint + seq)), 0) FROM ledger")
         .await
 }
 
-/// Ends a ledger: the database is whole, what clients were told is kept, and every copy holds the same.
+/// Waits for a healthy database, ends the ledger, verifies it and compares the replicas.
 pub async fn close(cluster: &Cluster, ledger: Ledger) -> anyhow::Result<Verdict> {
     let whole = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let verdict = ledger.end(&cluster.nodes()[0].app()).await?;
@@ -44,7 +44,7 @@ pub async fn close(cluster: &Cluster, ledger: Ledger) -> anyhow::Result<Verdict>
     Ok(verdict)
 }
 
-/// One value of one copy.
+/// Returns one text value from one replica.
 pub async fn ask(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Result<String> {
     let (client, driver) = superuser(replica, database).await?;
     let row = client.query_one(sql, &[]).await.with_context(|| replica.replica.clone())?;
@@ -54,12 +54,12 @@ pub async fn ask(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Res
     Ok(answer)
 }
 
-/// Whether [`ask`] failed because the instance accepts no connections yet.
+/// Whether a query failed because the instance accepts no connections yet.
 pub fn refuses_sql(error: &anyhow::Error) -> bool {
     error.downcast_ref().and_then(crate::sql::sqlstate) == Some("57P03")
 }
 
-/// Has a primary carry out what its tenant may not.
+/// Runs statements on a replica as the superuser.
 pub async fn order(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Result<()> {
     let (client, driver) = superuser(replica, database).await?;
     client.batch_execute(sql).await.with_context(|| replica.replica.clone())?;

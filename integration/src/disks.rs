@@ -1,5 +1,5 @@
-//! A file system of its own for each node's data, so that one can be full while the others are not. They lie in files,
-//! mounted by a loop device: a flush there is one of the disk below.
+//! A file system for each node, so that one can be filled alone. They are loop-mounted images, and flushes
+//! reach the underlying disk.
 
 use anyhow::{Context, bail, ensure};
 use std::fs::{File, OpenOptions};
@@ -7,9 +7,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Room for three copies of a small database, and for the log of a busy one.
+/// Enough for three replicas of a small database and the WAL of a busy one.
 const SIZE: u64 = 1 << 30;
-/// What is left of a disk that counts as full.
+/// A disk with fewer free bytes counts as full.
 const FULL: u64 = 256 << 10;
 const FILLER: &str = "filler";
 const ATTEMPTS: usize = 20;
@@ -18,7 +18,7 @@ const ATTEMPTS: usize = 20;
 pub struct Disks(Vec<PathBuf>);
 
 impl Disks {
-    /// At each of `places`, which are made. None where this may not mount anything.
+    /// Creates and mounts each of `places`. Returns None if mounting is not allowed.
     pub fn mount(images: &Path, places: &[PathBuf]) -> anyhow::Result<Option<Disks>> {
         if !crate::binaries::is_root() {
             return Ok(None);
@@ -28,7 +28,7 @@ impl Disks {
             std::fs::create_dir_all(place)?;
             let image = images.join(format!("disk-{i}"));
             File::create(&image)?.set_len(SIZE)?;
-            // Nothing is kept for root, as on most disks that are made for data.
+            // No blocks are reserved for root, as on most data disks.
             run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
             if let Err(error) = run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(place)) {
                 eprintln!("nothing can be mounted here: {error:#}");
@@ -43,7 +43,7 @@ impl Disks {
 impl Drop for Disks {
     fn drop(&mut self) {
         for place in &self.0 {
-            // Also where a process still works there: it is about to end.
+            // Lazy, because an exiting process may still use it.
             let _ = Command::new("umount").arg("--lazy").arg(place).status();
         }
     }
@@ -60,7 +60,7 @@ fn free(place: &Path) -> anyhow::Result<u64> {
     Ok(told.f_bavail * told.f_frsize)
 }
 
-/// A disk that is full until this is dropped, or freed.
+/// Keeps a disk full until dropped.
 #[derive(Debug)]
 pub struct Full(PathBuf);
 
@@ -69,14 +69,14 @@ impl Full {
         let full = Full(place.join(FILLER));
         let mut file = OpenOptions::new().create(true).append(true).open(&full.0)?;
         let (mut size, mut left) = (0, 0);
-        // Whoever works there removes files, too.
+        // The node may delete files meanwhile.
         for _ in 0..ATTEMPTS {
             for step in [64 << 20, 1 << 20, 64 << 10] {
                 while rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), size, step).is_ok() {
                     size += step;
                 }
             }
-            // What is left in single blocks.
+            // Use up the remaining single blocks.
             while file.write_all(&[0; 4096]).is_ok() {}
             size = file.metadata()?.len();
             left = free(place)?;

@@ -1,4 +1,4 @@
-//! Programs that come to a port as users do: psql, pgbench, a Python script.
+//! Runs client programs: psql, pgbench, Python scripts.
 
 use crate::binaries;
 use anyhow::{Context, ensure};
@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// What a program said and how it ended.
 #[derive(Clone, Debug)]
 pub struct Said {
     pub success: bool,
@@ -23,7 +22,7 @@ pub async fn psql(url: &str, input: &str, limit: Duration) -> anyhow::Result<Sai
     run(command, input, limit).await
 }
 
-/// A service file or a PGPASSWORD of whoever runs the tests must not decide how they end.
+/// Removes the `PG*` variables, so that the developer's environment cannot affect a test.
 pub fn without_defaults(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PG") {
@@ -47,7 +46,7 @@ pub async fn run(mut command: Command, input: &str, limit: Duration) -> anyhow::
     let shown = format!("{:?}", command.as_std());
     let mut child = command.spawn().with_context(|| format!("starting {shown}"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // It may end without reading.
+        // The program may exit without reading.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
     let output = tokio::time::timeout(limit, child.wait_with_output()).await;

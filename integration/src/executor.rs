@@ -1,4 +1,4 @@
-//! Losing whoever carries out an operation, and seeing the operation through all the same.
+//! Kills the coordinator of an operation and checks that the operation still succeeds.
 
 use crate::admin::{Admin, Row};
 use crate::cluster::{Cluster, Node};
@@ -6,21 +6,23 @@ use crate::{failpoints, leftovers};
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
 
-/// For an operation to end, its executor's loss included.
+/// Limit for an operation, including the loss of its coordinator.
 pub const OPERATION_LIMIT: Duration = Duration::from_secs(90);
 
-/// Gives the order, has the leader die at `point` of it, starts that node again as soon as another leads, and waits until
-/// the operation has succeeded. The nodes in `lost` do not run; with some of them lost the others may have no majority,
-/// and the dead one is started at once. Gives the operation as it ended.
+/// Starts an operation, kills the leader at failpoint `point`, and returns the operation's row once it has
+/// succeeded.
+///
+/// The leader restarts after another is elected. If the nodes in `lost` are down too, the rest may lack a
+/// majority, so it restarts at once.
 pub async fn lose(cluster: &mut Cluster, lost: &[String], order: &str, point: &str) -> anyhow::Result<Row> {
     let began = Instant::now();
     let alive: Vec<Node> = cluster.nodes().iter().filter(|n| !lost.contains(&n.name)).cloned().collect();
     let leader = failpoints::leader_of(&alive).await?;
     let others: Vec<Node> = alive.into_iter().filter(|n| n.name != leader.name).collect();
     failpoints::arm(&leader, point).await?;
-    // The same order may be given for another point, or by another test of this one.
+    // The same statement may be used with other failpoints, so the key must be unique.
     let key = format!("{order} {point} {}", leader.pid);
-    // At the same time: without the leader there may be nobody who can say that the order was taken.
+    // Concurrently, because the statement may get no reply until the leader is back.
     let (operation, died) = tokio::try_join!(leftovers::begin(&others, order, &key), async {
         failpoints::died(cluster, &leader, point).await.with_context(|| order.to_owned())?;
         let died = Instant::now();

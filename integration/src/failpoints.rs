@@ -1,8 +1,6 @@
-//! Killing the coordinator at a chosen step, with proof that it died there. The cluster has to be started with
-//! [`crate::Options::failpoints`].
+//! Kills the coordinator at a chosen step and verifies its death. The cluster needs the option `failpoints`.
 //!
-//! A point is named without its first word: `electing::after_fence` is `coordinator::electing::after_fence`; with `*2`
-//! behind, the daemon dies when it comes there for the second time.
+//! Names omit the prefix `coordinator::`. With the suffix `*2`, the daemon dies on its second visit.
 
 use crate::admin::Admin;
 use crate::cluster::{Cluster, Node};
@@ -12,19 +10,18 @@ use anyhow::{Context, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// For the map's nodes to agree on a leader.
 const LEADER_LIMIT: Duration = Duration::from_secs(20);
-/// For a daemon to reach the step it is to die at.
+/// Limit for a daemon to reach its failpoint.
 const DEATH_LIMIT: Duration = Duration::from_secs(30);
-/// For the kernel to end the instances of a dead daemon.
+/// Limit for the instances of a dead daemon to exit.
 const INSTANCES_LIMIT: Duration = Duration::from_secs(10);
 
-/// The node that leads the map, and so coordinates, by its own word.
+/// The node that reports itself as the map's leader, and therefore coordinates.
 pub async fn leader(cluster: &Cluster) -> anyhow::Result<Node> {
     leader_of(cluster.nodes()).await
 }
 
-/// The same, where only these nodes live.
+/// Like [`leader`], asking only these nodes.
 pub async fn leader_of(nodes: &[Node]) -> anyhow::Result<Node> {
     wait::until("one node leads", LEADER_LIMIT, async || {
         let mut leaders = Vec::new();
@@ -67,12 +64,13 @@ pub async fn died(cluster: &Cluster, node: &Node, point: &str) -> anyhow::Result
     .await
 }
 
-/// The steps that coordinators passed. A daemon that dies takes with it what it knows, so it is looked for after each round.
+/// The steps that coordinators have passed. A daemon's list dies with it, so tests collect it after each
+/// round.
 #[derive(Debug, Default)]
 pub struct Passed(BTreeSet<String>);
 
 impl Passed {
-    /// Takes note of what the daemons that live now have passed.
+    /// Adds the steps that these daemons have passed.
     pub async fn look(&mut self, nodes: &[Node]) -> anyhow::Result<()> {
         for node in nodes {
             for row in Admin::open([node]).await?.rows("SHOW FAILPOINTS").await? {
@@ -82,8 +80,7 @@ impl Passed {
         Ok(())
     }
 
-    /// Checks that every one within `scopes` is one that a coordinator was made to die at: a step that is new in the
-    /// code is missing in `tried` until somebody names it there.
+    /// Checks that `tried` covers every passed step within `scopes`, so that a new step cannot go untested.
     pub fn none_forgotten(&self, scopes: &[&str], tried: &[&[&str]]) -> anyhow::Result<()> {
         let tried: BTreeSet<String> = tried.iter().copied().flatten().map(|point| step_of(point)).collect();
         let within = |step: &&String| step.split("::").next().is_some_and(|scope| scopes.contains(&scope));
@@ -94,7 +91,7 @@ impl Passed {
     }
 }
 
-/// A point without its side: before a step and after the one that precedes it, the map holds the same.
+/// Strips `before_` and `after_`: the map is the same before a step and after the preceding one.
 fn step_of(point: &str) -> String {
     let name = point.split('*').next().unwrap_or(point);
     let (scope, step) = name.rsplit_once("::").unwrap_or(("", name));

@@ -1,4 +1,4 @@
-//! Gaps between acknowledged commits: how long the application, taken as a whole, got nothing committed.
+//! Gaps between the acknowledged commits of all clients together.
 
 use hdrhistogram::Histogram;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub struct Distribution {
     histogram: Histogram<u64>,
 }
 
-/// Longest that is told apart from longer ones.
+/// Longer durations are recorded as this.
 const HIGHEST: Duration = Duration::from_secs(600);
 
 impl Distribution {

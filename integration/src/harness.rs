@@ -1,4 +1,4 @@
-//! What every test of a promise does around its own steps.
+//! Setup and teardown of a cluster test.
 
 use crate::cluster::{Cluster, Options};
 use anyhow::Context;
@@ -6,11 +6,10 @@ use futures::FutureExt;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::{Duration, Instant};
 
-/// For one test's own steps, the start and the stop of its cluster not counted.
+/// Limit for a test's body, excluding the start and stop of its cluster.
 pub const BODY_LIMIT: Duration = Duration::from_secs(240);
 
-/// Runs `body` against a cluster of its own. On failure prints why, where the logs are and how they end; in any
-/// case nothing of the cluster lives on.
+/// Runs `body` against a new cluster and then stops it. On failure, prints the cause and the end of each log.
 ///
 /// # Panics
 /// When the body fails, takes longer than [`BODY_LIMIT`], or the cluster leaves a process behind.

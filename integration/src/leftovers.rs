@@ -1,4 +1,4 @@
-//! What an operation must not leave behind: directories, slots and copies that the map does not know.
+//! Checks that no directory or replication slot exists that the map does not know.
 
 use crate::admin::{Admin, ReplicaRow};
 use crate::cluster::{Cluster, Node};
@@ -8,13 +8,13 @@ use anyhow::Context;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// For nodes to delete what the map dropped.
+/// Limit for nodes to delete dropped replicas.
 const SWEEP_LIMIT: Duration = Duration::from_secs(30);
-/// For the map to take an order while its leader is lost.
+/// Limit for starting an operation, including an election of the map's leader.
 const BEGIN_LIMIT: Duration = Duration::from_secs(40);
 
-/// Waits until every node holds exactly the copies that the map places there, and every primary has a slot for each
-/// of its other copies and for nothing else.
+/// Waits until every node holds exactly the replicas that the map assigns to it, and every primary has
+/// exactly one slot per standby.
 pub async fn none(cluster: &Cluster) -> anyhow::Result<()> {
     wait::until("nothing is left behind", SWEEP_LIMIT, async || {
         let admin = cluster.admin().await?;
@@ -35,7 +35,7 @@ fn directories(cluster: &Cluster, replicas: &[ReplicaRow]) -> anyhow::Result<Vec
             replicas.iter().filter(|r| r.node == node.name).map(|r| r.replica.clone()).collect();
         let mut found = BTreeSet::new();
         for entry in std::fs::read_dir(node.data_dir.join("replicas"))? {
-            // Beside the copies lies only the id of their cluster.
+            // The only other entry is the file with the cluster's id.
             found.insert(entry?.file_name().to_string_lossy().into_owned());
             found.remove("cluster");
         }
@@ -57,15 +57,14 @@ async fn slots(primary: &ReplicaRow, replicas: &[ReplicaRow]) -> anyhow::Result<
     Ok((found != expected).then(|| format!("{} has slots {found:?}, not {expected:?}", primary.replica)))
 }
 
-/// The operations of a database as SHOW OPERATIONS tells them, newest last.
+/// Returns an operation's row of SHOW OPERATIONS.
 pub async fn operation(admin: &Admin, id: &str) -> anyhow::Result<crate::admin::Row> {
     let rows = admin.rows("SHOW OPERATIONS").await?;
     let row = rows.into_iter().find(|r| r.text("operation").is_ok_and(|o| o == id));
     row.ok_or_else(|| anyhow::anyhow!("{id} is not in SHOW OPERATIONS"))
 }
 
-/// Gives an order that begins an operation, by whichever of these nodes answers, again and again until one does: its
-/// key makes sure that it begins one operation only. Names the operation.
+/// Starts an operation through any of these nodes and returns its id. `key` makes the retries idempotent.
 pub async fn begin(nodes: &[Node], order: &str, key: &str) -> anyhow::Result<String> {
     let order = format!("{order} KEY '{key}'");
     wait::until(&order, BEGIN_LIMIT, async || {
@@ -75,7 +74,7 @@ pub async fn begin(nodes: &[Node], order: &str, key: &str) -> anyhow::Result<Str
     .await
 }
 
-/// Takes an operation back, and waits until it has ended so.
+/// Cancels an operation and waits for its rollback.
 pub async fn take_back(admin: &Admin, operation: &str, limit: Duration) -> anyhow::Result<()> {
     admin.rows(&format!("CANCEL OPERATION {operation}")).await?;
     ended_cancelled(admin, operation, limit).await

@@ -1,8 +1,8 @@
-//! What the tests of promises are made of: a real cluster on this machine, a nemesis that does harm and verifies
-//! that it did, and a ledger that compares what clients were told with what is there.
+//! The harness of the cluster tests: a real local [`cluster`], verified fault injection ([`nemesis`]), and a
+//! workload that checks itself ([`ledger`]).
 //!
-//! Nothing here links the daemon. A test sees what a user sees: ports, processes, files and the admin port's
-//! columns. So a test that passes says something about the binary, not about a build of its parts.
+//! This crate does not link the daemon. Tests see the binary as a user does: through ports, processes and
+//! files.
 
 pub mod admin;
 pub mod binaries;

@@ -1,11 +1,10 @@
-//! Every way between two nodes, with a switch in it.
+//! Network partitions between the nodes of a test.
 //!
-//! The nodes of a test share one machine and one address, so there is no cable to pull, and rules of a packet filter
-//! would need root and could not tell whose packets they are. Instead each node reaches every other by a relay of its
-//! own, TCP and UDP on one port that nobody else uses. A way that is cut loses datagrams and holds bytes back, in its
-//! one direction, as a network does that drops packets: connections neither move nor end until it heals.
+//! The nodes share one address, so a packet filter could not tell them apart, and it would need root.
+//! Instead, each node reaches each other node through its own TCP and UDP relay. A cut affects one direction:
+//! datagrams are dropped, and connections stall without closing until it heals.
 //!
-//! Clients are not relayed: they reach a node that is cut off, which is what makes a cut worth testing.
+//! Clients are not relayed, so they still reach an isolated node.
 
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
@@ -31,27 +30,27 @@ pub type Way = (String, String);
 #[derive(Debug)]
 struct Switch {
     is_cut: watch::Sender<bool>,
-    /// Datagrams that arrived, and those that were lost to a cut.
+    /// Datagrams forwarded and dropped.
     passed: AtomicU64,
     lost: AtomicU64,
 }
 
 impl Switch {
-    /// Returns when the way is whole.
+    /// Waits until the link is not cut.
     async fn whole(&self) {
         // The sender lives in `self`, so the wait cannot fail.
         let _ = self.is_cut.subscribe().wait_for(|cut| !cut).await;
     }
 }
 
-/// What a way has carried so far.
+/// The datagrams of one link so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Count {
     pub passed: u64,
     pub lost: u64,
 }
 
-/// All ways of a cluster. They end when this is dropped.
+/// All links of a cluster. Dropping this stops the relays.
 pub struct Links {
     switches: BTreeMap<Way, Arc<Switch>>,
     ports: BTreeMap<Way, u16>,
@@ -141,7 +140,7 @@ async fn bind() -> anyhow::Result<(TcpListener, UdpSocket)> {
 async fn datagrams(socket: UdpSocket, target: SocketAddrV4, switch: Arc<Switch>) {
     let mut buffer = [0; DATAGRAM_BYTES];
     loop {
-        // An error is the refusal of an earlier datagram: its target is not there now.
+        // An error reports that an earlier datagram was refused.
         let Ok((length, _)) = socket.recv_from(&mut buffer).await else { continue };
         if *switch.is_cut.borrow() {
             switch.lost.fetch_add(1, Ordering::SeqCst);
@@ -164,7 +163,7 @@ async fn streams(listener: TcpListener, target: SocketAddrV4, there: Arc<Switch>
     }
 }
 
-/// Relays one connection until either side ends in error, or both have said all.
+/// Relays one connection until an error, or until both sides have closed.
 async fn stream_between(near: TcpStream, target: SocketAddrV4, there: Arc<Switch>, back: Arc<Switch>) {
     there.whole().await;
     let Ok(far) = TcpStream::connect(target).await else { return };
@@ -179,7 +178,7 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, switch: &Switch) 
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let length = from.read(&mut buffer).await?;
-        // The end of a stream is a packet too.
+        // A cut delays the FIN too.
         switch.whole().await;
         if length == 0 {
             return to.shutdown().await;
@@ -188,7 +187,7 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, switch: &Switch) 
     }
 }
 
-/// Ways that are cut, with what they had carried by then.
+/// Links that are cut, with their counters at the start.
 pub struct Cut {
     before: Vec<(Way, Count)>,
 }
@@ -200,7 +199,7 @@ impl Cut {
         Ok(Cut { before: before.collect::<anyhow::Result<_>>()? })
     }
 
-    /// Heals, and tells whether the cut was one: nothing passed, and something wanted to.
+    /// Heals the links. Fails if a datagram passed or none was dropped.
     pub fn end(self, links: &Links) -> anyhow::Result<()> {
         let after: Vec<Count> =
             self.before.iter().map(|(way, _)| links.count(way)).collect::<anyhow::Result<_>>()?;

@@ -1,4 +1,4 @@
-//! What a failed test shows: where the logs are, and how they end.
+//! Finds and prints the logs of a failed test.
 
 use std::path::{Path, PathBuf};
 
@@ -32,7 +32,7 @@ fn collect(directory: &Path, depth: usize, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// A node's is called just `log`.
+/// A daemon's log is named `log`.
 fn is_log(name: &str) -> bool {
     name == "log" || [".log", ".out", ".err"].iter().any(|ending| name.ends_with(ending))
 }

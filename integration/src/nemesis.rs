@@ -1,4 +1,4 @@
-//! Doing harm, and verifying in /proc that it was done. A test of survival that did not kill anything passes too.
+//! Injects process faults and verifies them in /proc, because a test whose fault missed would pass too.
 
 use crate::admin::ReplicaRow;
 use crate::cluster::Cluster;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// Rounds of looking for processes that appeared while others were being signalled.
 const ROUNDS: usize = 20;
 
-/// What was done to whom, and when.
+/// The time of a fault and the processes that it hit.
 #[derive(Debug)]
 pub struct Harm {
     pub at: Instant,
@@ -26,16 +26,16 @@ pub fn kill_postmaster(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     Ok(Harm { at, victims })
 }
 
-/// The loss of a replica's disk: everything that was kept of it, its promise too, is gone, and its postmaster ended.
+/// Simulates a lost disk: removes all files of a replica, including its promise, and kills its instance.
 pub fn lose_disk(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     let directory = Path::new(&replica.data_directory).parent().context("a replica's directory")?;
     let aside = directory.with_extension("lost");
     let mut victims = vec![postmaster(replica).context(FaultMissed)?];
     let at = Instant::now();
-    // At once for whoever looks by its name; the files go afterwards.
+    // The rename makes all files disappear at once.
     std::fs::rename(directory, &aside).with_context(|| directory.display().to_string())?;
     process::kill(&victims)?;
-    // Its children notice by themselves, but write until then.
+    // The postmaster's children keep writing until they notice its death.
     let children = process::of_instance(&std::fs::canonicalize(aside.join("data"))?);
     process::kill(&children)?;
     victims.extend(children);
@@ -43,7 +43,7 @@ pub fn lose_disk(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     Ok(Harm { at, victims })
 }
 
-/// Takes everything out of a directory, which may be a disk's: it stays itself.
+/// Empties a directory without removing it, as it may be a mount point.
 pub fn empty(directory: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
@@ -54,7 +54,7 @@ pub fn empty(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The process that SHOW REPLICAS gives the pid of, once it is proven to be that replica's postmaster.
+/// Returns the process that SHOW REPLICAS names, after verifying that it is the replica's postmaster.
 fn postmaster(replica: &ReplicaRow) -> anyhow::Result<Process> {
     let pid = replica.pid.with_context(|| format!("SHOW REPLICAS gives no pid for {}", replica.replica))?;
     let found = Process::of(pid).filter(Process::is_alive);
@@ -94,7 +94,7 @@ pub fn kill_node(cluster: &Cluster, name: &str) -> anyhow::Result<Harm> {
     anyhow::bail!("processes of {name} keep appearing: {:?}", cluster.processes_of(name)?)
 }
 
-/// What of a node a pause stops.
+/// The processes that a pause stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
     /// The daemon; its instances run on.
@@ -130,13 +130,13 @@ pub fn stop_instances<'a>(replicas: impl IntoIterator<Item = &'a ReplicaRow>) ->
     Ok(Harm { at, victims })
 }
 
-/// SIGSTOP to a postmaster alone: its sessions go on, and nobody gets a new one.
+/// SIGSTOP to the postmaster only: sessions continue, new connections hang.
 pub fn stop_postmaster(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     let victim = postmaster(replica).context(FaultMissed)?;
     stop_one(victim)
 }
 
-/// SIGSTOP to what receives a secondary's log.
+/// SIGSTOP to a secondary's WAL receiver.
 pub fn stop_walreceiver(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     let directory = std::fs::canonicalize(&replica.data_directory)?;
     let receiver = process::of_instance(&directory).into_iter().find(|p| p.command.contains("walreceiver"));
@@ -145,7 +145,7 @@ pub fn stop_walreceiver(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     )
 }
 
-/// SIGKILL to the first process of this program that names `directory`, as soon as it is there, within `limit`. Blocks.
+/// Blocks until `program` runs with `directory` in its arguments, and kills it.
 pub fn kill_as_it_starts(program: &str, directory: &Path, limit: Duration) -> anyhow::Result<Harm> {
     let (directory, began) = (directory.to_string_lossy(), Instant::now());
     loop {
@@ -162,7 +162,7 @@ pub fn kill_as_it_starts(program: &str, directory: &Path, limit: Duration) -> an
     }
 }
 
-/// SIGSTOP to what writes a replica's checkpoints.
+/// SIGSTOP to a replica's checkpointer.
 pub fn stop_checkpointer(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     let directory = std::fs::canonicalize(&replica.data_directory)?;
     let found = process::of_instance(&directory).into_iter().find(|p| p.command.contains("checkpointer"));
@@ -177,7 +177,7 @@ fn stop_one(victim: Process) -> anyhow::Result<Harm> {
     Ok(Harm { at, victims })
 }
 
-/// Stops what `look` finds, until a look finds nothing that runs.
+/// Stops the processes that `look` finds, until none of them runs.
 fn stop_all(
     victims: &mut Vec<Process>,
     look: impl Fn() -> anyhow::Result<Vec<Process>>,
@@ -194,16 +194,16 @@ fn stop_all(
 }
 
 impl Harm {
-    /// SIGCONT to whoever was stopped and still lives.
+    /// Resumes the stopped processes.
     pub fn undo(&self) -> anyhow::Result<()> {
         process::resume(&self.victims)
     }
 
-    /// Says which of those stopped run or are gone: empty while the pause holds.
+    /// Describes the processes that run again or are gone. Empty while the pause holds.
     pub fn broken(&self) -> Vec<String> {
         let running = process::not_stopped(&self.victims);
         let living = process::living(&self.victims);
-        // One without a command line had ended already when it was found: nobody had collected it yet.
+        // A process without a command line was already exiting when it was found.
         let gone = self.victims.iter().filter(|v| {
             !v.command.is_empty() && !living.contains(v) && !living.iter().any(|l| l.pid == v.pid)
         });

@@ -1,5 +1,5 @@
-//! What a failover of Quorate is measured against: three nodes of Patroni on this machine, each with its PostgreSQL
-//! and its member of etcd, quorum commit, and the same settings of PostgreSQL as far as they decide speed.
+//! The baseline for failovers: three local Patroni nodes, each with PostgreSQL and an etcd member. They use
+//! quorum commit and Quorate's performance settings.
 //!
 //! Its clients know all three hosts and connect to the one that takes writes, as Patroni's documentation advises.
 
@@ -14,14 +14,14 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
-/// For three nodes to come up, and for a cluster to be whole again after a fault with Patroni's default times.
+/// Limit for starting, and for healing with Patroni's default timers.
 const WHOLE_LIMIT: Duration = Duration::from_secs(180);
 const ORDER_LIMIT: Duration = Duration::from_secs(60);
 /// Who its instances belong to when this runs as root, which PostgreSQL refuses to.
 const ACCOUNT: &str = "postgres";
 const SCOPE: &str = "bench";
 
-/// Patroni's times, seconds.
+/// Patroni's timers, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Times {
     pub ttl: u32,
@@ -31,7 +31,7 @@ pub struct Times {
 
 impl Times {
     pub const DEFAULT: Times = Times { ttl: 30, loop_wait: 10, retry_timeout: 10 };
-    /// The least that it takes.
+    /// The lowest values that Patroni accepts.
     pub const MINIMUM: Times = Times { ttl: 20, loop_wait: 1, retry_timeout: 3 };
 }
 
@@ -65,11 +65,11 @@ struct ClusterView {
 }
 
 impl Patroni {
-    /// `settings`: of PostgreSQL, taken over into every instance, so that both sides have the same.
+    /// Every instance gets the PostgreSQL `settings`.
     pub async fn start(times: Times, settings: &[(String, String)]) -> anyhow::Result<Patroni> {
         let directory = tempfile::Builder::new().prefix("qpa-").tempdir_in("/tmp")?.keep();
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
-        // Five kinds of port from one base, as far apart as the cluster's own are.
+        // Ports are laid out as in the demo.
         let base = ports::free_base(u16::try_from(NODES)?)?;
         let nodes = (0..NODES).map(|i| {
             let i = u16::try_from(i)?;
@@ -111,7 +111,7 @@ impl Patroni {
         Endpoint { others: all.collect(), ..Endpoint::new(first, "demo", "demo", "app") }
     }
 
-    /// Clients, each of which begins with another host.
+    /// Endpoints that each try a different host first.
     pub fn clients(&self) -> Vec<Endpoint> {
         let ports: Vec<u16> = self.nodes.iter().map(|n| n.postgres).collect();
         (0..ports.len())
@@ -213,7 +213,7 @@ impl Patroni {
     }
 
     fn config(&self, node: &Node, times: Times) -> anyhow::Result<serde_json::Value> {
-        // A directory of links holds some of its programs; Patroni needs the one that holds them all.
+        // Patroni needs the real bin directory; a directory of symlinks may be incomplete.
         let bin = std::fs::canonicalize(binaries::postgres("postgres")?)?;
         let bin = bin.parent().context("postgres lies in a directory")?;
         let etcd: Vec<String> = self.nodes.iter().map(|n| format!("127.0.0.1:{}", n.etcd_client)).collect();
@@ -284,7 +284,6 @@ impl Patroni {
         self.spawn(i, &binaries::patroni()?.join("patroni"), &[config])
     }
 
-    /// Starts a program as who it must be run as, with its words in a file, bound to this process.
     fn spawn(&mut self, i: usize, program: &Path, words: &[String]) -> anyhow::Result<()> {
         self.starts += 1;
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -303,14 +302,13 @@ impl Patroni {
         Ok(())
     }
 
-    /// The directory with its logs stays.
     pub fn show_logs(&self) {
         crate::logs::show(&self.directory);
     }
 }
 
 impl Drop for Patroni {
-    /// No process outlives a benchmark, whatever became of it.
+    /// No process may outlive a benchmark.
     fn drop(&mut self) {
         for _ in 0..10 {
             let all = process::under(&self.directory);

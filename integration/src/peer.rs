@@ -1,5 +1,4 @@
-//! What Quorate is measured against: a plain PostgreSQL primary with two plain streaming standbys and the same
-//! `ANY 1`, on this machine, with the same settings as far as they decide the speed of a commit.
+//! Plain PostgreSQL as a baseline: a local primary, optionally with two streaming standbys and `ANY 1`.
 
 use crate::{Endpoint, binaries, ports, process, wait};
 use anyhow::{Context, ensure};
@@ -13,7 +12,7 @@ const STANDBYS: [&str; 2] = ["s1", "s2"];
 /// Who its instances belong to when this runs as root, which PostgreSQL refuses to.
 const ACCOUNT: &str = "postgres";
 
-/// What these settings are at a port, for the peer to take over.
+/// Reads settings from a server, to copy them to a baseline.
 pub async fn settings_of(port: &Endpoint, names: &[&str]) -> anyhow::Result<Vec<(String, String)>> {
     let names: Vec<String> = names.iter().map(|name| format!("'{name}'")).collect();
     let sql = format!("SELECT name, setting FROM pg_settings WHERE name IN ({})", names.join(", "));
@@ -27,7 +26,7 @@ pub struct PlainCluster {
 }
 
 impl PlainCluster {
-    /// `settings`: taken over into every instance, so that both sides have the same.
+    /// Every instance gets the PostgreSQL `settings`.
     pub async fn start(settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
         let cluster = PlainCluster::alone(settings)?;
         for standby in STANDBYS {
@@ -44,7 +43,7 @@ impl PlainCluster {
         Ok(cluster)
     }
 
-    /// The primary without standbys: for what a statement answers, not for how long it takes.
+    /// Starts only the primary, to compare results rather than speed.
     pub fn alone(settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
         let directory = tempfile::Builder::new().prefix("qp-").tempdir_in("/tmp")?.keep();
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
@@ -65,7 +64,7 @@ impl PlainCluster {
         Endpoint::new(self.port, "demo", "demo", "app")
     }
 
-    /// Where its Unix socket is.
+    /// The directory of the Unix socket.
     pub fn sockets(&self) -> &Path {
         &self.directory
     }
@@ -94,7 +93,7 @@ impl PlainCluster {
             "host app demo 127.0.0.1/32 scram-sha-256\nlocal app demo scram-sha-256\nlocal all quorate trust\nlocal replication quorate trust\n\
              host replication quorate 127.0.0.1/32 scram-sha-256\n",
         )?;
-        // The lines that initdb wrote come first and would trust everybody over TCP.
+        // initdb's lines come first and would trust every TCP client.
         let hba = data.join("pg_hba.conf");
         let lines = std::fs::read_to_string(&hba)?;
         let kept: Vec<&str> =
@@ -125,7 +124,7 @@ impl PlainCluster {
             name,
         ]);
         run(backup.arg("-h").arg(&self.directory).arg("-D").arg(&data))?;
-        // By TCP, as between two machines.
+        // Replication uses TCP, as between machines.
         let config = format!(
             "listen_addresses = ''\nport = {}\nprimary_slot_name = '{name}'\nprimary_conninfo = 'host=127.0.0.1 port={} user=quorate password=quorate sslmode=disable application_name={name}'\n",
             self.port
@@ -180,7 +179,7 @@ impl PlainCluster {
         Ok(())
     }
 
-    /// A server program, run as who it must be run as.
+    /// A command that runs as `postgres` if the test runs as root.
     fn as_account(&self, program: &str) -> anyhow::Result<Command> {
         let path = server_program(program)?;
         if !binaries::is_root() {
@@ -210,9 +209,9 @@ impl Drop for PlainCluster {
 }
 
 fn run(command: &mut Command) -> anyhow::Result<String> {
-    // A directory that the account may not enter would only bring warnings.
+    // The programs warn about a working directory that they cannot enter.
     command.current_dir("/").stdin(Stdio::null());
-    // pg_ctl's server would hold a pipe open: what it says goes to files.
+    // Output goes to files, because the server that pg_ctl starts would keep a pipe open.
     let out = tempfile::tempfile()?;
     let err = tempfile::tempfile()?;
     command.stdout(out.try_clone()?).stderr(err.try_clone()?);

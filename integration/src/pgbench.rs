@@ -1,4 +1,4 @@
-//! pgbench, and what it measured.
+//! Runs pgbench and parses its results.
 
 use crate::{binaries, driver};
 use anyhow::{Context, ensure};
@@ -17,7 +17,7 @@ pub struct Run {
     pub p99_us: f64,
 }
 
-/// Makes its tables.
+/// Creates pgbench's tables.
 pub async fn fill(url: &str, scale: u32) -> anyhow::Result<()> {
     let mut command = command()?;
     command.args(["-i", "-q", "-s", &scale.to_string(), url]);
@@ -26,7 +26,7 @@ pub async fn fill(url: &str, scale: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Without TLS: Quorate offers it and its peers do not, and what is compared is the path of a statement.
+/// TLS is off, because the baselines do not offer it.
 fn command() -> anyhow::Result<Command> {
     let mut command = Command::new(binaries::postgres("pgbench")?);
     command.env("PGSSLMODE", "disable");
@@ -42,7 +42,7 @@ pub async fn once(url: &str, words: &[&str], clients: usize) -> anyhow::Result<(
     Ok(())
 }
 
-/// `words`: what is run, `-S` and the like.
+/// `words` are the workload's arguments, such as `-S`.
 pub async fn run(url: &str, words: &[&str], clients: usize, seconds: u64) -> anyhow::Result<Run> {
     let logs = tempfile::tempdir()?;
     let mut command = command()?;
@@ -54,7 +54,7 @@ pub async fn run(url: &str, words: &[&str], clients: usize, seconds: u64) -> any
     let number = |name: &str| {
         let found =
             said.out.lines().find_map(|line| line.strip_prefix(name)?.trim().split(' ').next()?.parse().ok());
-        // It has nothing to say of a run in which no transaction ended (`printResults` in pgbench.c).
+        // pgbench prints no figures if no transaction finished (`printResults` in pgbench.c).
         found.with_context(|| {
             format!("pgbench says no \"{name}\" of its {seconds} s: {}{}", said.out, said.err)
         })

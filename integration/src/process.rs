@@ -1,4 +1,4 @@
-//! Processes as the kernel shows them in /proc: the only witness that a signal did what it was sent for.
+//! Finds and signals processes, and verifies the effect in /proc.
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal};
@@ -14,7 +14,7 @@ pub struct Process {
     pub parent: u32,
     /// R, S, D, T, Z, …
     pub state: char,
-    /// Ticks since boot: with the pid it names one process for ever.
+    /// Start time in ticks since boot. It distinguishes processes with a reused pid.
     pub started: u64,
     pub command: String,
     pub directory: Option<PathBuf>,
@@ -30,7 +30,7 @@ impl Process {
         Some(Process { pid, parent, state, started, command, directory })
     }
 
-    /// Whether it still runs code or could: a zombie cannot.
+    /// False for a zombie.
     pub fn is_alive(&self) -> bool {
         !matches!(self.state, 'Z' | 'X')
     }
@@ -49,7 +49,7 @@ fn parse_stat(stat: &str) -> Option<(u32, char, u64)> {
     Some((parent, state, started))
 }
 
-/// Living processes that belong to something under `directory`: they work there or name it in their command.
+/// Live processes whose working directory or arguments lie under `directory`.
 pub fn under(directory: &Path) -> Vec<Process> {
     let me = std::process::id();
     let name = directory.to_string_lossy().into_owned();
@@ -84,18 +84,18 @@ pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
     rustix::process::kill_process(target, signal).with_context(|| format!("{signal:?} to {pid}"))
 }
 
-/// SIGKILL to all, and back only when none of them lives.
+/// Sends SIGKILL and waits until all are dead.
 pub fn kill(victims: &[Process]) -> anyhow::Result<()> {
     for victim in victims {
         if victim.now().is_some() {
-            // It may end between the look and the signal.
+            // The process may exit before the signal.
             let _ = signal(victim.pid, Signal::KILL);
         }
     }
     wait_all(victims, "killed", |now| now.is_none())
 }
 
-/// SIGSTOP to all, and back only when /proc shows each of them stopped.
+/// Sends SIGSTOP and waits until all are stopped.
 pub fn stop(victims: &[Process]) -> anyhow::Result<()> {
     for victim in victims {
         let _ = signal(victim.pid, Signal::STOP);
@@ -103,7 +103,7 @@ pub fn stop(victims: &[Process]) -> anyhow::Result<()> {
     wait_all(victims, "stopped", |now| now.is_none_or(|p| matches!(p.state, 'T' | 't')))
 }
 
-/// SIGCONT to all, and back only when none of them is stopped.
+/// Sends SIGCONT and waits until none is stopped.
 pub fn resume(victims: &[Process]) -> anyhow::Result<()> {
     for victim in victims {
         let _ = signal(victim.pid, Signal::CONT);
@@ -169,7 +169,7 @@ mod tests {
         let mut child = Command::new("sleep").arg("60").current_dir(directory.path()).spawn().unwrap();
         let found = under(directory.path());
         assert_eq!(found.len(), 1);
-        // Whether it runs or sleeps may differ between two looks.
+        // The state may differ between two scans.
         let pids = |found: &[Process]| found.iter().map(|p| p.pid).collect::<Vec<_>>();
         assert_eq!(pids(&found), pids(&of_instance(&std::fs::canonicalize(directory.path()).unwrap())));
         stop(&found).unwrap();

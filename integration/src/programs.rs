@@ -1,4 +1,4 @@
-//! The programs in `integration/drivers` that hold sessions, each by drivers of its language: found, and built.
+//! Finds and builds the driver test programs in `integration/drivers`.
 
 use crate::{binaries, driver};
 use anyhow::{Context, ensure};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The first time, what a program is built of is compiled too.
+/// The first build also compiles dependencies.
 const BUILD_LIMIT: Duration = Duration::from_secs(600);
 
 /// Where distributions put JDBC's driver.
@@ -19,7 +19,7 @@ const JARS: [&str; 3] = [
 const NODE_PACKAGES: &str = "/usr/share/nodejs";
 const GO_PACKAGES: &str = "/usr/share/gocode";
 
-/// A program, to be started with the URL and the file that ends it.
+/// A driver test program. It takes a URL and the path of a file whose creation stops it.
 pub struct Program {
     pub drivers: &'static [&'static str],
     path: PathBuf,
@@ -27,7 +27,7 @@ pub struct Program {
     variables: Vec<(&'static str, PathBuf)>,
 }
 
-/// All programs that can be run here, and what of them is built.
+/// The programs that can run on this machine.
 pub struct Programs {
     pub all: Vec<Program>,
     _built: tempfile::TempDir,
@@ -43,7 +43,7 @@ impl Program {
         self
     }
 
-    /// Runs it to its end and gives what it printed.
+    /// Runs the program and returns its output.
     pub async fn run(&self, url: &str, stop: &Path, limit: Duration) -> anyhow::Result<String> {
         let mut command = Command::new(&self.path);
         command.args(&self.words).arg(url).arg(stop).envs(self.variables.clone());
@@ -55,7 +55,7 @@ impl Program {
 }
 
 impl Programs {
-    /// Where the package manager is known to have them all, all of them; elsewhere a driver may be missing, and is named.
+    /// A missing driver is an error where apt could install it. Elsewhere it is reported and skipped.
     pub async fn prepare() -> anyhow::Result<Programs> {
         let built = tempfile::tempdir()?;
         let sources = binaries::sources().join("drivers");
@@ -86,7 +86,7 @@ impl Programs {
     }
 }
 
-/// With asyncpg where Python has it: of some systems' packages it has not.
+/// asyncpg is optional, because some systems do not package it.
 fn python(sources: &Path) -> anyhow::Result<Program> {
     let python = binaries::python()?;
     let asked = std::process::Command::new(&python).args(["-c", "import asyncpg"]).output()?;
@@ -96,7 +96,7 @@ fn python(sources: &Path) -> anyhow::Result<Program> {
 }
 
 fn java(sources: &Path) -> Option<Program> {
-    // The compiler comes with it, or sources cannot be run.
+    // Running a source file needs the JDK.
     binaries::system("javac").ok()?;
     let java = binaries::system("java").ok()?;
     let jar = JARS.map(PathBuf::from).into_iter().find(|jar| jar.is_file())?;
@@ -120,14 +120,14 @@ async fn go(sources: &Path, built: &Path) -> anyhow::Result<Option<Program>> {
     }
     let program = built.join("sessions-go");
     let mut command = Command::new(go);
-    // As the distribution packages it: sources in a path, no modules.
+    // Distributions package Go sources for GOPATH, not as modules.
     command.env("GO111MODULE", "off").env("GOPATH", GO_PACKAGES);
     command.args(["build", "-o"]).arg(&program).arg(sources.join("sessions.go"));
     build(command).await?;
     Ok(Some(Program::new(&["pq"], program)))
 }
 
-/// Beside what Cargo made of the workspace, so that it is compiled once for all clones.
+/// Builds within the workspace's target directory, which clones may share.
 async fn rust(sources: &Path) -> anyhow::Result<Program> {
     let me = std::env::current_exe().context("where is this program?")?;
     // target/debug/deps/promises-…

@@ -1,4 +1,4 @@
-//! A client's session with a port: what it was told, in order, and how it ended.
+//! A client session that records its notices and why it ended.
 
 use anyhow::Context;
 use futures::future::poll_fn;
@@ -14,12 +14,12 @@ const MAX_NOTICES: usize = 1_000;
 /// Longer than a client is held by default (30 s), so that "held" and "hung" can be told apart.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(45);
 
-/// A port and who comes to it.
+/// Connection parameters.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     pub host: String,
     pub port: u16,
-    /// Tried in turn with `port` until one takes writes: how clients follow a primary that nobody hides from them.
+    /// Further ports, tried until one accepts writes. Used for Patroni, which has no proxy.
     pub others: Vec<u16>,
     pub user: String,
     pub password: String,
@@ -94,7 +94,7 @@ impl Endpoint {
         Ok(Session { client, notices, ended })
     }
 
-    /// The same for a caller who has no use for the SQLSTATE.
+    /// Connects with a time limit and a readable error.
     pub async fn session(&self) -> anyhow::Result<Session> {
         let limit = CONNECT_LIMIT + Duration::from_secs(5);
         let connected = tokio::time::timeout(limit, self.connect()).await;
@@ -107,7 +107,7 @@ impl Endpoint {
 /// How a session ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct End {
-    /// The SQLSTATE of the last word, when there was one.
+    /// The SQLSTATE of the final error, if any.
     pub code: Option<String>,
     pub text: String,
 }
@@ -144,7 +144,7 @@ impl Session {
         Ok(self.rows(sql).await?.into_iter().next().and_then(|row| row.into_iter().next()).flatten())
     }
 
-    /// Runs what answers with no rows that matter.
+    /// Runs statements and discards their rows.
     pub async fn run(&self, sql: &str) -> anyhow::Result<()> {
         self.client.batch_execute(sql).await.map_err(|error| anyhow::anyhow!("{sql}: {}", tell(&error)))
     }
@@ -179,7 +179,7 @@ pub fn sqlstate(error: &Error) -> Option<&str> {
     error.code().map(tokio_postgres::error::SqlState::code)
 }
 
-/// The error as a person would want it: severity, SQLSTATE, message, detail, hint.
+/// Formats an error with severity, SQLSTATE, message, detail and hint.
 pub fn tell(error: &Error) -> String {
     let Some(db) = error.as_db_error() else {
         let mut text = error.to_string();
@@ -199,7 +199,7 @@ pub fn tell(error: &Error) -> String {
     text
 }
 
-/// Asserts that `result` failed with this SQLSTATE, and gives its text for a look at the message.
+/// Checks that `result` failed with this SQLSTATE, and returns the error text.
 pub fn expect_sqlstate<T>(result: Result<T, Error>, expected: &str, doing: &str) -> anyhow::Result<String> {
     match result {
         Ok(_) => anyhow::bail!("{doing}: succeeded, expected {expected}"),

@@ -1,13 +1,12 @@
-//! Waiting for a state to be reached: always with a limit, always saying what was last seen when it was not.
+//! Polls for a condition. A timeout reports the last state seen.
 
 use anyhow::bail;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-/// How long between two looks.
 pub const POLL: Duration = Duration::from_millis(25);
 
-/// Looks until `probe` gives `Ok(Ok(value))`. `Ok(Err(seen))` and `Err(error)` mean not yet.
+/// Polls until `probe` returns `Ok(Ok(value))`. `Ok(Err(seen))` and `Err(error)` mean not yet.
 pub async fn until<T, S: Debug>(
     what: &str,
     limit: Duration,
@@ -29,7 +28,7 @@ pub async fn until<T, S: Debug>(
     bail!("{what}: not within {limit:?}; last seen: {seen}")
 }
 
-/// The same for something that can be looked at without waiting.
+/// Like [`until`], for a synchronous condition.
 pub async fn until_true(what: &str, limit: Duration, mut probe: impl FnMut() -> bool) -> anyhow::Result<()> {
     until(what, limit, async || Ok(if probe() { Ok(()) } else { Err(()) })).await
 }

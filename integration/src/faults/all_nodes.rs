@@ -1,4 +1,4 @@
-//! Faults that involve every node. Each returns what it did, in words.
+//! Faults that involve every node. Each returns a description.
 
 use super::{FaultMissed, PATIENCE};
 use crate::admin::DatabaseView;

@@ -1,4 +1,4 @@
-//! Compares `SHOW REPLICAS` with what the instances say themselves.
+//! Compares `SHOW REPLICAS` with the state of the instances.
 //!
 //! The report is sampled and the cluster keeps moving, so a difference is an error only if it lasts.
 
@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use quorate_model::Lsn;
 use std::time::{Duration, Instant};
 
-/// How long a database may be shown as whole, in one epoch, while its instances disagree.
+/// How long a database may be shown as healthy, in one epoch, while its instances disagree.
 const DIFFERENCE_LIMIT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -18,7 +18,7 @@ const STATE: &str = "SELECT CASE WHEN pg_is_in_recovery() \
         (SELECT to_hex(received_tli) FROM pg_stat_wal_receiver WHERE status = 'streaming')) \
     ELSE concat_ws(' ', 'primary', pg_current_wal_flush_lsn(), left(pg_walfile_name(pg_current_wal_flush_lsn()), 8)) END";
 
-/// What an instance says of itself.
+/// State read directly from an instance.
 #[derive(Clone, Debug)]
 pub struct InstanceAccount {
     pub pid: u32,
@@ -29,7 +29,7 @@ pub struct InstanceAccount {
     pub flushed: Lsn,
 }
 
-/// A report of a whole database between two accounts of its instances, in the order of its rows.
+/// A report of a healthy database, with its instances' states before and after, in row order.
 #[derive(Clone, Debug)]
 pub struct ReplicaAudit {
     pub before: Vec<InstanceAccount>,
@@ -60,7 +60,7 @@ impl ReplicaAudit {
     }
 }
 
-/// Waits until the database is whole and its instances confirm the report.
+/// Waits until the database is healthy and its instances confirm the report.
 pub async fn confirmed(cluster: &Cluster) -> anyhow::Result<ReplicaAudit> {
     let identity = |view: &DatabaseView| {
         (view.row.epoch.clone(), view.replicas.iter().map(|r| r.pid).collect::<Vec<_>>())
@@ -120,7 +120,7 @@ async fn account(replica: &ReplicaRow, primary: &ReplicaRow) -> anyhow::Result<I
                 flushed,
             })
         }
-        // Its process titles, and what it has acknowledged to the primary, speak for it.
+        // Fall back on its process titles and its acknowledgements to the primary.
         Err(error) if copies::refuses_sql(&error) => {
             let processes = process::of_instance(&directory);
             let runs = |title: &str| processes.iter().any(|p| p.parent == pid && p.command.contains(title));

@@ -1,4 +1,4 @@
-//! How each kind of fault is done, verified and undone.
+//! Injects, verifies and undoes each kind of fault.
 
 use super::{Fault, FaultMissed, Kind, PATIENCE, all_nodes};
 use crate::admin::{DatabaseView, ReplicaRow};
@@ -11,10 +11,9 @@ use anyhow::{Context, anyhow, ensure};
 use std::fmt;
 use std::time::Duration;
 
-/// What was done, in words.
 pub struct Done {
     what: String,
-    /// Whether the primary's reign cannot have gone on.
+    /// Whether the fault must have ended the primary's term.
     pub ends_reign: bool,
 }
 
@@ -32,7 +31,7 @@ fn ended(what: String) -> Done {
     Done { what, ends_reign: true }
 }
 
-/// Does it, holds it, undoes it. An error means that the fault was not what it should have been.
+/// Injects, holds and undoes a fault. Fails if the fault did not have its intended effect.
 pub async fn inflict(cluster: &mut Cluster, fault: &Fault, view: &DatabaseView) -> anyhow::Result<Done> {
     let primary = view.primary()?.clone();
     let secondaries: Vec<ReplicaRow> = view.secondaries().cloned().collect();
@@ -110,8 +109,8 @@ pub async fn inflict(cluster: &mut Cluster, fault: &Fault, view: &DatabaseView) 
     }
 }
 
-/// Two that strike at different places and together leave what a quorum needs: processes may be hit on several
-/// nodes, but no more than one node, and no two copies for good.
+/// Two simultaneous faults that leave a quorum. They may hit processes on several nodes, but at most one
+/// whole node, and never destroy two replicas.
 async fn two_at_once(
     cluster: &mut Cluster,
     fault: &Fault,
@@ -154,7 +153,7 @@ fn name(replica: &ReplicaRow) -> String {
     format!("{} ({}) on {}", replica.replica, replica.role, replica.node)
 }
 
-/// The node that leads the partition map, whose coordinator carries everything out.
+/// The map's leader, which runs the coordinator.
 async fn leader(cluster: &Cluster) -> anyhow::Result<String> {
     wait::until("a leader of the map", PATIENCE, async || {
         let nodes = cluster.admin().await?.nodes().await?;
@@ -164,7 +163,7 @@ async fn leader(cluster: &Cluster) -> anyhow::Result<String> {
     .await
 }
 
-/// A node without a copy of the database.
+/// A node without a replica of the database.
 fn spare(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<String> {
     let free = cluster.nodes().iter().find(|n| view.replicas.iter().all(|r| r.node != n.name));
     Ok(free.context("every node has a copy")?.name.clone())
@@ -179,7 +178,7 @@ async fn lose(cluster: &mut Cluster, node: &str, hold: Duration) -> anyhow::Resu
     Ok(done(format!("killed {node} ({} processes) for {hold:?}", harm.victims.len())))
 }
 
-/// What people do with a broken disk: an empty one in its place, and the same configuration.
+/// Replaces a disk as an operator would: an empty one, with the same configuration.
 async fn lose_voter_disk(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result<Done> {
     let nodes = voters(cluster).await?;
     let node = nodes[fault.pick % nodes.len()].clone();
@@ -191,7 +190,7 @@ async fn lose_voter_disk(cluster: &mut Cluster, fault: &Fault) -> anyhow::Result
     Ok(done(format!("killed {node} ({} processes) and emptied its disk", harm.victims.len())))
 }
 
-/// The nodes that vote about the map, once there are three.
+/// Waits for three voters of the map and returns them.
 async fn voters(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     wait::until("three voters of the map", PATIENCE, async || {
         let rows = cluster.admin().await?.nodes().await?;
@@ -223,7 +222,7 @@ async fn pause(cluster: &Cluster, node: &str, fault: &Fault) -> anyhow::Result<D
     Ok(done(format!("paused {node} ({pause:?}) for {:?}", fault.hold)))
 }
 
-/// Keeps stopped what was stopped. The cluster may have killed it meanwhile, but it must not run.
+/// Holds a pause and then ends it. The cluster may kill a stopped process meanwhile, but it must not run.
 async fn freeze(harm: nemesis::Harm, hold: Duration) -> anyhow::Result<()> {
     tokio::time::sleep(hold).await;
     let running = crate::process::not_stopped(&harm.victims);
@@ -250,14 +249,14 @@ async fn cut(cluster: &Cluster, ways: &[Way], hold: Duration) -> anyhow::Result<
     Ok(done(format!("cut {} for {hold:?}", names.join(", "))))
 }
 
-/// The second number of an epoch: one more with each primary.
+/// The second number of an epoch, which grows with each election.
 fn reign(epoch: &str) -> anyhow::Result<u64> {
     Ok(epoch.split('.').nth(1).context("an epoch of three numbers")?.parse()?)
 }
 
 async fn switch(cluster: &Cluster, before: &DatabaseView) -> anyhow::Result<Done> {
     let primary = before.primary()?;
-    // A secondary that came back a moment ago is no target yet, and the order says so.
+    // A secondary that has just returned is refused as a target.
     wait::until("a switchover", PATIENCE, async || {
         let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
         let told = cluster.admin().await?.carry_out(&order, PATIENCE).await;
@@ -268,7 +267,7 @@ async fn switch(cluster: &Cluster, before: &DatabaseView) -> anyhow::Result<Done
     })
     .await?
     .context(FaultMissed)?;
-    // On a busy machine the next failover may have begun already, and end where this began.
+    // On a busy machine a further failover may already be moving the primary back.
     let view = wait::until("a primary", PATIENCE, async || {
         let view = cluster.admin().await?.database(DEMO_DATABASE).await?;
         Ok(if view.primary().is_ok() { Ok(view) } else { Err(view) })

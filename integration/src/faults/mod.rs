@@ -1,9 +1,8 @@
-//! Faults one after another against a real cluster under load, with the ledger watching.
+//! Injects a sequence of faults into a real cluster under the ledger's load.
 //!
-//! Each is done to a database that is whole, verified to have happened, undone, and followed by a wait until the
-//! database is whole again by itself: three copies, stable, open. A run fails when a promise is broken (a row that
-//! was acknowledged is gone, a read is stale), when a fault did not happen, when the cluster does not heal, or when
-//! the instances contradict `SHOW REPLICAS`.
+//! Each fault hits a healthy database, is verified and undone. The database must then heal by itself: three
+//! replicas, stable, open. A run fails on a lost commit, a stale read, a fault without effect, a cluster that
+//! does not heal, or instances that contradict `SHOW REPLICAS`.
 
 mod all_nodes;
 pub mod audit;
@@ -24,21 +23,21 @@ use std::time::{Duration, Instant};
 const WRITERS: usize = 8;
 /// Commits that must pass before a fault, and after it.
 const COMMITS: u64 = 40;
-/// For whatever the cluster has to do by itself, also on an overloaded machine.
+/// Limit for any recovery, generous enough for an overloaded machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// How often a soak attempts one fault.
 const SOAK_ATTEMPTS: usize = 4;
 /// A transaction with savepoints stays open over this many further faults, unless one of them ends it.
 const SAVEPOINT_FAULTS: usize = 3;
-/// Faults with one ledger; then its table begins anew, so that copies stay quick to make.
+/// Faults per ledger. Recreating its table keeps base backups quick.
 const CHAPTER_FAULTS: usize = 20;
 
-/// The kinds that can be done to this cluster.
+/// The kinds that this cluster supports.
 pub fn possible(cluster: &Cluster) -> Vec<Kind> {
     Kind::ALL.into_iter().filter(|kind| *kind != Kind::FillDisk || cluster.has_disks()).collect()
 }
 
-/// Marks an error after which nothing is left to undo: the victim was gone, or an order was not carried out. On an
+/// Marks an error that leaves nothing to undo: the target was gone, or a statement was refused. On an
 /// overloaded machine an unplanned failover causes that.
 #[derive(Debug)]
 pub(crate) struct FaultMissed;
@@ -49,7 +48,7 @@ impl std::fmt::Display for FaultMissed {
     }
 }
 
-/// Inflicts all of them, or in a soak as many as begin within its time. The cluster must have been started with links.
+/// Injects all faults, or in a soak as many as start within its time. The cluster needs the option `links`.
 pub async fn run(cluster: &mut Cluster, faults: &[Fault], soak: Option<Duration>) -> anyhow::Result<Report> {
     let deadline = soak.map(|time| Instant::now() + time);
     let mut run = Run { cluster, deadline, number: 0, savepoints: None, report: Report::default() };
@@ -70,7 +69,7 @@ struct Run<'a> {
     cluster: &'a mut Cluster,
     /// The end of a soak.
     deadline: Option<Instant>,
-    /// Of the present fault, from 1.
+    /// The number of the current fault, from 1.
     number: usize,
     /// The open transaction, and the number of the fault that began it.
     savepoints: Option<(Session, usize)>,

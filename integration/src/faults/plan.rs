@@ -1,4 +1,4 @@
-//! Which faults, in which order, for how long: all of it from one seed, so that a run can be had again.
+//! Derives the kinds, order and durations of faults from a seed, so that a run can be repeated.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// What is done. Only a power cut takes more than a minority of the nodes; none takes most of the copies for good.
+/// Only a power cut hits a majority of the nodes. No kind destroys a majority of the replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     KillPrimaryPostmaster,
@@ -29,7 +29,7 @@ pub enum Kind {
     FailoverWithoutCoordinator,
     SwitchoverWithoutCoordinator,
     TwoAtOnce,
-    /// The disk of a node that votes about the partition map is replaced by an empty one.
+    /// The disk of a voter of the map is replaced by an empty one.
     LoseVoterDisk,
     FillDisk,
     /// A secondary restarts during a transaction with a thousand savepoints, which stays open over the next faults.
@@ -124,9 +124,9 @@ impl FromStr for Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub kind: Kind,
-    /// How long what was stopped, killed or cut stays so.
+    /// How long the fault lasts.
     pub hold: Duration,
-    /// From the first to the second, where there are two.
+    /// The time between the parts of a double fault.
     pub delay: Duration,
     /// Which of several possible victims, taken modulo their number.
     pub pick: usize,
@@ -141,9 +141,9 @@ impl Fault {
 
 const SHORTEST_HOLD: f64 = 0.2;
 const LONGEST_HOLD: f64 = 10.0;
-/// In a single pass, which is part of every test run.
+/// For the single pass in the test suite.
 const LONGEST_BRIEF_HOLD: f64 = 1.5;
-/// Some nodes stay away, and some disks full, for longer than the demo's `replace_after`: their copies are built anew.
+/// Longer than the demo's `replace_after`, so that replicas are rebuilt.
 const REPLACED_HOLD: Duration = Duration::from_secs(18);
 const REPLACED_SHARE: f64 = 0.2;
 const LONGEST_DELAY_MS: u64 = 300;
@@ -167,7 +167,7 @@ pub fn random(seed: u64, count: usize, kinds: &[Kind]) -> Vec<Fault> {
     faults
 }
 
-/// Each of these kinds once, in an order of its own, held briefly.
+/// One brief fault of each kind, in random order.
 pub fn each_once(seed: u64, kinds: &[Kind]) -> Vec<Fault> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut kinds = kinds.to_vec();
@@ -176,7 +176,7 @@ pub fn each_once(seed: u64, kinds: &[Kind]) -> Vec<Fault> {
 }
 
 fn fault(random: &mut StdRng, kind: Kind, longest: f64) -> Fault {
-    // As many below a second as above it: most of what can go wrong is over within one.
+    // Log-uniform, because most races are over within a second.
     let hold = SHORTEST_HOLD * (longest / SHORTEST_HOLD).powf(random.random_range(0.0..1.0));
     Fault {
         kind,

@@ -1,4 +1,4 @@
-//! What a run of faults comes to.
+//! The summary of a fault run.
 
 use super::Kind;
 use crate::gaps::Distribution;
@@ -11,9 +11,9 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub kind: Kind,
-    /// The longest time in which no client at all was told of a commit.
+    /// The longest time without an acknowledged commit.
     pub gap: Duration,
-    /// From the end of the fault until three copies were there, stable and open.
+    /// From the end of the fault until the database was healthy.
     pub healed_after: Duration,
 }
 

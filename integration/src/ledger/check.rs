@@ -1,4 +1,4 @@
-//! Compares what clients were told with what is there. Pure: rows and records in, verdict out.
+//! Compares the replies that clients received with the final table.
 
 use super::record::{ClientRecord, Outcome, ReaderRecord};
 use crate::gaps::{Acknowledged, Distribution, Gap, Micros};
@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-/// A row: which client, which seq.
+/// A row as (client, seq).
 pub type Entry = (u32, u64);
 
-/// How many of a kind of violation are named.
+/// Examples printed for each kind of violation.
 const NAMED: usize = 10;
 
 #[derive(Clone, Debug, Default)]
@@ -19,15 +19,15 @@ pub struct Verdict {
     pub acknowledged: usize,
     pub failed: BTreeMap<String, usize>,
     pub unknown: BTreeMap<String, usize>,
-    /// Of the unknown, those that are there.
+    /// Rows with an unknown outcome that are present.
     pub unknown_present: usize,
-    /// Acknowledged and not there.
+    /// Acknowledged, but absent.
     pub lost: Vec<Entry>,
-    /// Told to have failed, and there.
+    /// Reported as failed, but present.
     pub undead: Vec<(Entry, String)>,
-    /// There, and never attempted.
+    /// Present, but never attempted.
     pub invented: Vec<Entry>,
-    /// Shown to a reader, and not there in the end.
+    /// Returned to a reader, but absent at the end.
     pub vanished: Vec<Entry>,
     pub stale: Vec<String>,
     pub reads: u64,
@@ -40,7 +40,7 @@ pub struct Verdict {
     pub ended: Micros,
 }
 
-/// `present`: every row that is there now. A row listed twice counts as invented.
+/// `present` lists the table's rows. A duplicate counts as invented.
 pub fn check(
     clients: &[ClientRecord],
     readers: &[ReaderRecord],
@@ -116,7 +116,7 @@ impl Verdict {
         self.failed.values().sum()
     }
 
-    /// The promises that hold whatever happens to nodes.
+    /// Checks the guarantees that must hold under any fault.
     pub fn kept(&self) -> anyhow::Result<()> {
         let mut broken = Vec::new();
         let mut note = |what: &str, count: usize, some: String| {

@@ -1,9 +1,8 @@
-//! The ledger: writers that insert unique rows and write down what they are told, readers that check what they are
-//! shown, and at the end a comparison of both with what is there.
+//! The ledger, a self-checking workload. Writers insert unique rows and record the replies, readers check
+//! each result, and both are finally compared with the table.
 //!
-//! What it promises to catch, and is itself tested to catch: an acknowledged row that is gone, a row said to have
-//! failed that is there, a row that is there twice or that nobody wrote, a read that misses what was acknowledged
-//! before it was sent, and a row that was read and then vanished.
+//! It detects lost commits, failed commits that took effect, duplicate or unexplained rows, stale reads, and
+//! rows that vanish after being read.
 
 pub mod check;
 mod reader;
@@ -40,7 +39,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// `count` writers over these ports in turn, in all styles, and a reader a port.
+    /// Spreads `count` writers over these ports and all styles, with one reader per port.
     pub fn over(ports: &[Endpoint], count: usize) -> Plan {
         Plan {
             writers: ports.iter().cycle().take(count).cloned().collect(),
@@ -70,7 +69,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Makes the table and starts everybody; back when commits pass.
+    /// Creates the table, starts the clients and waits for the first commits.
     pub async fn begin(plan: Plan) -> anyhow::Result<Ledger> {
         let first = plan.writers.first().context("a ledger needs a writer")?;
         let create = "DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (client int, seq bigint, PRIMARY KEY (client, seq))";
@@ -116,7 +115,7 @@ impl Ledger {
         self.shared.at(instant)
     }
 
-    /// Stops everybody, reads what is there by `port`, and compares.
+    /// Stops the clients and compares their records with the table, read through `port`.
     pub async fn end(self, port: &Endpoint) -> anyhow::Result<Verdict> {
         let ended = self.shared.now();
         self.shared.finish();
@@ -133,7 +132,7 @@ impl Ledger {
     }
 }
 
-/// Every row of the ledger, by this port.
+/// Reads every row of the ledger.
 pub async fn present(port: &Endpoint) -> anyhow::Result<Vec<Entry>> {
     let session = port.session().await?;
     let rows = session.client.query_typed("SELECT client, seq FROM ledger", &[]).await;

@@ -1,5 +1,5 @@
-//! A client that reads and checks each answer: it shows every row acknowledged before the question was sent (reads
-//! are linearizable, I7), and never less than an earlier answer showed (a value once returned never vanishes, I8).
+//! A client that checks its reads. Each must show every row acknowledged before it was sent (I7), and no less
+//! than an earlier read (I8).
 
 use super::record::ReaderRecord;
 use super::shared::Shared;
@@ -45,7 +45,7 @@ impl Reader {
         record
     }
 
-    /// Whether the session can be used on.
+    /// Returns whether the session is still usable.
     async fn read(&self, session: &Session, client: u32, record: &mut ReaderRecord) -> bool {
         let expected = self.shared.acknowledged(client);
         let seen = record.seen.get(&client).copied().unwrap_or(0);

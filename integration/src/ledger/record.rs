@@ -1,10 +1,10 @@
-//! What one client was told about one row it tried to write.
+//! The records that the ledger's clients keep.
 
 use crate::gaps::Micros;
 use std::collections::BTreeMap;
 use tokio_postgres::Error;
 
-/// One attempt to commit the row (client, seq). A seq is tried once and never again, so that each row has one fate.
+/// One attempt to commit the row (client, seq). A seq is never retried, so each row has one outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
     pub seq: u64,
@@ -15,16 +15,14 @@ pub struct Attempt {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Told that it is committed.
     Acknowledged,
-    /// Told that it is not, with an SQLSTATE that leaves no doubt.
+    /// The SQLSTATE rules out a commit.
     Failed(String),
-    /// Not told, or told that it is not known.
+    /// No reply, or an error that leaves the outcome open.
     Unknown(String),
 }
 
 impl Outcome {
-    /// What an error says about the row that was being committed.
     pub fn of(error: &Error) -> Outcome {
         match crate::sql::sqlstate(error) {
             Some(code) if leaves_doubt(code) => Outcome::Unknown(code.to_owned()),
@@ -35,8 +33,8 @@ impl Outcome {
     }
 }
 
-/// SQLSTATEs after which the transaction may be committed all the same: PostgreSQL itself says 57P01 to a session
-/// that waits for a standby after its commit record is written.
+/// Whether a transaction may have committed despite this SQLSTATE. For example, PostgreSQL sends 57P01 to a
+/// session that waits for a standby after writing its commit record.
 pub fn leaves_doubt(code: &str) -> bool {
     matches!(code, "40003" | "57P01" | "57P02" | "57P05")
         || ["08", "58", "XX", "F0"].iter().any(|class| code.starts_with(class))
@@ -51,11 +49,9 @@ pub struct ClientRecord {
     pub dropped: BTreeMap<String, u64>,
     /// How often it could not get a session, by reason.
     pub refused: BTreeMap<String, u64>,
-    /// The longest that one request for a session took.
     pub longest_connect: Micros,
 }
 
-/// What one reader saw that it should not have, and how much it looked at.
 #[derive(Clone, Debug, Default)]
 pub struct ReaderRecord {
     pub reads: u64,

@@ -1,4 +1,4 @@
-//! What writers and readers of one ledger share: its clock, its end, and what has been acknowledged so far.
+//! State shared by the ledger's clients: the clock, the stop flag and the acknowledgements.
 
 use crate::gaps::Micros;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -51,7 +51,7 @@ impl Shared {
         u32::try_from(self.acknowledged.len()).unwrap_or(u32::MAX)
     }
 
-    /// Acknowledged by all clients together: moves while commits pass. Exact only where no attempt fails.
+    /// Grows with each commit. Equals the number of commits only if no attempt failed.
     pub fn progress(&self) -> u64 {
         self.acknowledged.iter().map(|highest| highest.load(Ordering::SeqCst)).sum()
     }

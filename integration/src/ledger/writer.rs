@@ -1,4 +1,4 @@
-//! A client that inserts unique rows for as long as it is let, and writes down what it is told.
+//! A client that inserts unique rows and records each outcome.
 
 use super::record::{Attempt, ClientRecord, Outcome};
 use super::shared::Shared;
@@ -9,10 +9,10 @@ use tokio::time::timeout;
 use tokio_postgres::Error;
 use tokio_postgres::types::Type;
 
-/// After this long without a word an attempt counts as unknown and the session is given up: twice what a client is
-/// held by default, and longer than the longest pause in the tests.
+/// Without a reply for this long, the outcome is unknown and the session is abandoned. Twice the default hold
+/// time, and longer than any pause in the tests.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(60);
-/// Between two requests for a session that are refused.
+/// Pause after a refused connection.
 const RETRY: Duration = Duration::from_millis(20);
 
 /// How a client commits a row.
@@ -32,9 +32,9 @@ pub enum Style {
 
 impl Style {
     pub const ALL: [Style; 4] = [Style::Simple, Style::Unnamed, Style::Prepared, Style::Transaction];
-    /// Those whose sessions hold nothing between rows and are never between BEGIN and COMMIT.
+    /// Styles without session state or transaction blocks.
     pub const STATELESS: [Style; 2] = [Style::Simple, Style::Unnamed];
-    /// Those that a switchover waits for: every one, with transactions that take less than 100 ms.
+    /// Styles whose transactions take under 100 ms, so that a switchover waits for them.
     pub const BRIEF: [Style; 5] =
         [Style::Simple, Style::Unnamed, Style::Prepared, Style::Transaction, Style::Working];
 
@@ -43,14 +43,14 @@ impl Style {
     }
 }
 
-/// What the application does between its INSERT and its COMMIT.
+/// Simulated application work between INSERT and COMMIT.
 const WORK: Duration = Duration::from_millis(30);
 
 pub(super) struct Writer {
     pub client: u32,
     pub endpoint: Endpoint,
     pub style: Style,
-    /// Rests this long after each answer, so that a test measures the cluster and not the two cores.
+    /// Pause after each reply, so that writers do not saturate the CPUs.
     pub pace: Duration,
     pub shared: Arc<Shared>,
 }
@@ -129,7 +129,7 @@ impl Writer {
         Ok(Ready { session, insert })
     }
 
-    /// Commits one row. An error says whether COMMIT could have been carried out already.
+    /// Commits one row. An error includes whether the commit had been sent.
     async fn commit(&self, ready: &Ready, seq: u64) -> Result<(), (Stage, Error)> {
         let client = &ready.session.client;
         let (id, number) = (self.client.cast_signed(), seq.cast_signed());
@@ -154,7 +154,7 @@ impl Writer {
         inserted.map_err(|e| (Stage::Commit, e))
     }
 
-    /// The session after an error: itself where it lives, rolled back; None where it has ended.
+    /// Rolls back after an error. Returns None if the session has ended.
     async fn after(&self, ready: Ready, error: &Error, record: &mut ClientRecord) -> Option<Ready> {
         if self.style.opens_block() && !ready.session.client.is_closed() {
             let rolled_back = timeout(ANSWER_LIMIT, ready.session.client.batch_execute("ROLLBACK")).await;
@@ -172,7 +172,7 @@ impl Writer {
         None
     }
 
-    /// An error may have been the session's last word. The empty query asks.
+    /// Sends an empty query, because an error may have been fatal.
     async fn is_alive(&self, ready: &Ready) -> bool {
         matches!(timeout(ANSWER_LIMIT, ready.session.client.batch_execute("")).await, Ok(Ok(())))
     }

@@ -1,13 +1,13 @@
-//! What a client was told, without what two servers may say differently: process ids, OIDs of tables, notices.
+//! Server replies, without the parts that differ between servers: process ids, table OIDs, notices.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Settings that a server reports and whose values decide what its client reads.
+/// Reported settings that affect how a client reads values.
 const REPORTED: [&str; 5] =
     ["client_encoding", "DateStyle", "IntervalStyle", "TimeZone", "standard_conforming_strings"];
 
-/// An error as far as it is compared.
+/// The compared fields of an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Problem {
     pub severity: String,
@@ -18,7 +18,7 @@ pub struct Problem {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// A message that is no error, in words.
+    /// Any other message, as text.
     Said(String),
     Failed(Problem),
     /// ReadyForQuery: `I`, `T` or `E`.
@@ -31,7 +31,7 @@ pub enum Word {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
     pub words: Vec<Word>,
-    /// What the client knows of its settings afterwards.
+    /// The latest ParameterStatus values.
     pub reported: BTreeMap<String, String>,
 }
 
@@ -51,7 +51,7 @@ impl Answer {
         }
     }
 
-    /// Remembers a setting's value if it is one that is compared.
+    /// Whether this reported setting is compared.
     pub fn is_compared(name: &str) -> bool {
         REPORTED.contains(&name)
     }

@@ -1,4 +1,4 @@
-//! Where programs are played: a cluster, plain PostgreSQL beside it, and the same tables in both.
+//! The two systems under comparison: a cluster and plain PostgreSQL, with the same tables.
 
 use super::program::{Fault, Mode, Program};
 use super::schema;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const FAILOVER_LIMIT: Duration = Duration::from_secs(45);
 const ORDER_LIMIT: Duration = Duration::from_secs(30);
-/// Settings that decide how values are written, and that the two may have been started with differently.
+/// Settings that affect results and whose defaults may differ between the two.
 const SETTINGS: [&str; 7] = [
     "DateStyle",
     "TimeZone",
@@ -24,15 +24,14 @@ const SETTINGS: [&str; 7] = [
 ];
 
 pub struct Arena<'a> {
-    /// None where another plain PostgreSQL is tested: nothing strikes there.
+    /// None in a control run, which has no faults.
     cluster: Option<&'a Cluster>,
-    /// Where clients may enter what is tested.
+    /// The client ports of the system under test.
     ports: Vec<Endpoint>,
     plain: PlainCluster,
-    /// How clients get their servers now.
+    /// The current pool mode and size.
     served: Option<(Mode, usize)>,
-    /// Counts plays. Servers are shared only by clients with the same startup packet, and it tells the play: what one play
-    /// left at a server is not found by the next.
+    /// Counts runs. The number goes into the startup packet, so that runs never share a pooled backend.
     plays: usize,
 }
 
@@ -44,7 +43,7 @@ impl<'a> Arena<'a> {
         Arena::beside(Some(cluster), ports).await
     }
 
-    /// A test of the test: every answer has to be right.
+    /// Compares two plain instances, to check the test itself.
     pub async fn control(tested: &PlainCluster) -> anyhow::Result<Arena<'static>> {
         tested.sql("app", schema::ROLE)?;
         Arena::beside(None, vec![tested.endpoint()]).await
@@ -60,7 +59,7 @@ impl<'a> Arena<'a> {
         Ok(Arena { cluster, ports, plain, served: None, plays: 0 })
     }
 
-    /// Gets both sides ready for a play.
+    /// Sets the pool mode and empties the tables.
     pub async fn prepare(&mut self, program: &Program) -> anyhow::Result<()> {
         self.plays += 1;
         let wanted = (program.mode, program.pool_size);
@@ -74,7 +73,7 @@ impl<'a> Arena<'a> {
         Ok(())
     }
 
-    /// Where a client enters. Those who are to share servers enter at one node.
+    /// A client's endpoint. With transaction pooling all use one node, so that they share backends.
     fn quorate(&self, program: &Program, client: usize) -> anyhow::Result<Endpoint> {
         let from = usize::try_from(program.seed % self.ports.len() as u64)?;
         let offset = if program.mode == Mode::Session { client } else { 0 };
@@ -112,13 +111,13 @@ impl<'a> Arena<'a> {
         self.cluster.context("only a cluster can be struck")
     }
 
-    /// What a fault will strike, once it can.
+    /// Waits for a healthy database and returns its primary.
     pub async fn target(&self) -> anyhow::Result<ReplicaRow> {
         let view = self.cluster()?.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         Ok(view.primary()?.clone())
     }
 
-    /// Strikes, and waits until the database is open at another node.
+    /// Injects the fault and waits until the database is open on another node.
     pub async fn strike(&self, fault: Fault, target: &ReplicaRow) -> anyhow::Result<()> {
         match fault {
             Fault::Kill => drop(nemesis::kill_postmaster(target)?),
@@ -129,7 +128,7 @@ impl<'a> Arena<'a> {
     }
 }
 
-/// As soon as nothing else is being done with the database.
+/// Retries a switchover until it is accepted, and waits for its end.
 pub async fn switch_over(cluster: &Cluster) -> anyhow::Result<()> {
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
     let key = format!("sessions {}", rand::random::<u64>());
@@ -137,7 +136,7 @@ pub async fn switch_over(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.admin().await?.wait_operation(&operation, ORDER_LIMIT).await
 }
 
-/// Has clients served that way, as every node knows once this returns.
+/// Sets the pool mode and size, and waits until every node has them.
 pub async fn serve(cluster: &Cluster, mode: Mode, pool_size: usize) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
     for option in [format!("pool_size = {pool_size}"), format!("pool_mode = '{}'", mode.name())] {

@@ -1,4 +1,4 @@
-//! Makes a program from a seed: who says what, in which order, and when the primary is struck.
+//! Generates a program from a seed: the clients' requests, their order, and the faults.
 
 use super::phrases::{self, Hand, Maker, Phrase};
 use super::program::{Ask, Fault, Mode, Program, Segment, Step, When};
@@ -7,13 +7,13 @@ use rand::{Rng, SeedableRng};
 
 /// Faults take seconds, so programs with them are shorter.
 const STEPS: [(Mode, usize); 2] = [(Mode::Session, 60), (Mode::Transaction, 120)];
-/// For a client to go on with what it began.
+/// Probability that the same client takes the next step.
 const STAYS: f64 = 0.3;
-/// For a transaction to be looked after with the next step.
+/// Probability of a transaction control statement within a block.
 const ENDS: f64 = 0.2;
 const PAUSES: f64 = 0.1;
 
-/// How often, and what.
+/// Request generators and their weights.
 const PHRASES: [(u32, Maker); 12] = [
     (14, phrases::setting),
     (20, phrases::bound),
@@ -29,37 +29,37 @@ const PHRASES: [(u32, Maker); 12] = [
     (1, phrases::refused),
 ];
 const PROBES: u32 = 25;
-/// Those that may keep a server.
+/// Requests that may pin a backend.
 const HOLDING: [(u32, Maker); 3] = [(5, phrases::listen), (8, phrases::prepare), (12, phrases::hold)];
 const BLOCK: u32 = 8;
 
 struct Author {
     random: StdRng,
     hands: Vec<Hand>,
-    /// Servers for all clients together, less one for those who hold none.
+    /// How many clients may pin a backend; one backend remains for the others.
     holders: usize,
-    /// How often each phrase is said in this program.
+    /// The generators of this program and their weights.
     phrases: Vec<(u32, Maker)>,
 }
 
-/// How many of the programs in which servers are shared are struck: a fault takes as long as all else.
+/// The share of transaction-mode programs with faults, which double a program's run time.
 const STRUCK: f64 = 0.2;
 
 pub fn program(seed: u64, mode: Mode) -> Program {
     let mut random = StdRng::seed_from_u64(seed ^ (mode as u64) << 63);
     let clients = random.random_range(3..=6);
-    // With two servers only one client may keep one, or nobody would serve the others. In every other program each may.
+    // With two backends only one client may pin one, or the others would starve.
     let tight = mode == Mode::Transaction && random.random_bool(0.6);
     let pool_size = if tight { 2 } else { clients + 1 };
     let statements = phrases::statements(&mut random);
     let hand =
         Hand { tight, shares: mode == Mode::Transaction, statements, asks_last: !tight, ..Hand::default() };
     let mut hands: Vec<_> = (0..clients).map(|client| Hand { client, ..hand.clone() }).collect();
-    // The only one who may keep a server.
+    // The only client that may pin a backend.
     if tight && random.random_bool(0.5) {
         (hands[0].asks_last, hands[0].pinned) = (true, true);
     }
-    // Half of the kinds each: what is frequent in one program does not hide in all of them what is rare.
+    // Each program uses about half of the generators, so that frequent requests do not always mask rare ones.
     let mut all: Vec<(u32, Maker)> = PHRASES.to_vec();
     if !tight {
         all.extend(HOLDING);
@@ -86,7 +86,7 @@ pub fn program(seed: u64, mode: Mode) -> Program {
 
 impl Author {
     fn phrase(&mut self, client: usize, mark: usize) -> Phrase {
-        // One that has failed says nothing more until it ends.
+        // A failed block returns only errors, so blocks should end soon.
         if self.hands[client].block && self.random.random_bool(ENDS) {
             return self.block(client, mark);
         }
@@ -101,7 +101,7 @@ impl Author {
         self.block(client, mark)
     }
 
-    /// Opens a transaction, goes on in one, or ends it.
+    /// Opens, continues or ends a transaction.
     fn block(&mut self, client: usize, mark: usize) -> Phrase {
         let holding = self.hands.iter().filter(|hand| hand.block || hand.pinned).count();
         let hand = &mut self.hands[client];
@@ -130,12 +130,12 @@ impl Author {
         Segment::query(text).into()
     }
 
-    /// Two faults, each before a step or while a statement is at work.
+    /// Adds two faults, each before or during a step.
     fn strike(&mut self, steps: &mut [Step]) {
         for part in 0..2 {
             let half = steps.len() / 2;
             let at = part * half + self.random.random_range(half / 3..half);
-            // What is said within the fault takes a step's place: one that ends a transaction would leave it open.
+            // A fault may replace its step's request, so skip steps that end a transaction.
             let at = (at..steps.len()).find(|at| !ends_block(&steps[*at])).unwrap_or(at);
             let fault = if self.random.random_bool(0.5) { Fault::Switchover } else { Fault::Kill };
             let when = if self.random.random_bool(0.5) { When::Before } else { When::Within };
@@ -186,7 +186,7 @@ mod tests {
         assert!(steps().flat_map(|step| &step.segments).all(ends));
     }
 
-    /// A client without a server would wait for one for ever.
+    /// Otherwise a client would wait for a backend forever.
     #[test]
     fn a_server_is_left_for_those_who_hold_none() {
         for seed in 0..200 {

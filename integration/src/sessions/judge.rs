@@ -1,25 +1,26 @@
-//! Which answers of Quorate are right: those of plain PostgreSQL, and errors that honestly say what was lost.
+//! Decides whether a reply of Quorate is correct: equal to plain PostgreSQL's, or a permitted error that
+//! names a loss.
 //!
-//! An honest error is judged before plain PostgreSQL is asked, because it decides what has to be done there: a
-//! transaction that was lost is rolled back, a session that was lost is begun anew.
+//! Errors are classified before the request goes to plain PostgreSQL, because the loss must be mirrored
+//! there: a lost transaction is rolled back, a lost session reconnects.
 
 use super::answer::{Answer, Problem, Word};
 use super::program::{Ask, Fault, Mode, Segment};
 
-/// What a session may have held that no other server can be given, in words that an error can name it by.
+/// Words by which an error names session state that cannot move to another backend.
 const UNMOVABLE: [&str; 6] = ["temporary", "cursor", "lock", "load", "random", "names are not known"];
-/// What can be made at another server, unless its own is lost before it was asked.
+/// State that can be restored, unless the backend died before the proxy read it.
 const MOVABLE: [&str; 4] = ["listen", "prepare", "statement", "setting"];
 
-/// What is known of a client before a segment is sent.
+/// A client's exposure to faults before a segment is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     pub shares: bool,
-    /// The worst fault that struck since it connected.
+    /// The worst fault since the client connected.
     pub struck: Option<Fault>,
-    /// A fault struck in the transaction that it has open, and it has not been told.
+    /// A fault hit the open transaction, and the client has no error yet.
     pub transaction_struck: bool,
-    /// What strikes while this segment is at work.
+    /// The fault during this segment.
     pub meanwhile: Option<Fault>,
     /// The manual says that the segment is refused.
     pub refusable: bool,
@@ -30,24 +31,23 @@ impl Standing {
         Standing { shares: mode == Mode::Transaction, ..Standing::default() }
     }
 
-    /// The worst fault that may have cost it something.
     fn worst(self) -> Option<Fault> {
         self.struck.max(self.meanwhile)
     }
 }
 
-/// What an honest error says was lost.
+/// The loss that a permitted error reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
     /// 40001.
     Transaction,
-    /// 08007: nobody knows whether the statement was carried out.
+    /// 08007: the statement's outcome is unknown.
     Certainty,
     /// 57P01 that names what the session held, or 08007 where a statement was in flight too.
     Session,
-    /// 55000: what `lastval` and `currval` know.
+    /// 55000: the state of `lastval` and `currval`.
     LastValue,
-    /// 0A000, 42501: nothing was; the statement is refused.
+    /// 0A000, 42501: no loss; the statement is refused.
     Refused,
 }
 
@@ -63,14 +63,14 @@ impl Loss {
     }
 }
 
-/// What the answer says was lost, if it honestly may say so. Everything else has to be what plain PostgreSQL says.
+/// Returns the loss if the reply is a permitted error. Any other reply must equal plain PostgreSQL's.
 pub fn honest(standing: Standing, answer: &Answer) -> Option<Loss> {
     let problem = answer.problem()?;
     let loss = match problem.code.as_str() {
         "40001" if standing.transaction_struck || standing.meanwhile == Some(Fault::Kill) => {
             Loss::Transaction
         }
-        // With what the session held, its end may be told by the same error.
+        // The same error may also report the end of the session.
         "08007" if standing.meanwhile == Some(Fault::Kill) => {
             if answer.status().is_none() && names_state(problem, Fault::Kill) {
                 Loss::Session
@@ -86,7 +86,7 @@ pub fn honest(standing: Standing, answer: &Answer) -> Option<Loss> {
             Loss::LastValue
         }
         "0A000" if standing.refusable => Loss::Refused,
-        // Everybody may write to it in a PostgreSQL of their own.
+        // Plain PostgreSQL lets any user update it.
         "42501" if problem.message.ends_with("pg_settings") => Loss::Refused,
         _ => return None,
     };
@@ -94,7 +94,7 @@ pub fn honest(standing: Standing, answer: &Answer) -> Option<Loss> {
     ((loss == Loss::Session) == answer.status().is_none()).then_some(loss)
 }
 
-/// What a segment that failed has prepared all the same: no error takes a statement back that the server has answered.
+/// The Parse messages that completed in a failed segment. A later error does not undo them.
 pub fn prepared(segment: &Segment, answer: &Answer) -> Option<Segment> {
     let count =
         answer.words.iter().filter(|word| matches!(word, Word::Said(text) if text == "parsed")).count();
@@ -104,9 +104,9 @@ pub fn prepared(segment: &Segment, answer: &Answer) -> Option<Segment> {
 
 fn names_state(problem: &Problem, fault: Fault) -> bool {
     let told = format!("{} {}", problem.message, problem.detail).to_lowercase();
-    // Who is cut from its server in a transaction may have changed something just before that.
+    // A client that is cut off within a transaction may have just changed its state.
     let asked_too_late = fault == Fault::Kill || told.contains("took too long to wait for");
-    // What the proxy itself made twice is no state of the session.
+    // "already exists" means that the proxy restored something twice, which is a bug.
     !problem.detail.is_empty()
         && !told.contains("already exists")
         && (UNMOVABLE.iter().any(|word| told.contains(word))
@@ -118,7 +118,7 @@ fn is_of_last_value(problem: &Problem) -> bool {
         && problem.message.contains("is not yet defined in this session")
 }
 
-/// What is different, in words.
+/// Describes the first difference.
 pub fn difference(quorate: &Answer, plain: &Answer) -> Option<String> {
     let pairs = quorate.words.iter().zip(&plain.words);
     if let Some((one, other)) = pairs.clone().find(|(one, other)| one != other) {
@@ -132,11 +132,11 @@ pub fn difference(quorate: &Answer, plain: &Answer) -> Option<String> {
     Some(format!("the client knows {name} as {:?}, not {value:?}", quorate.reported.get(name)))
 }
 
-/// A notification that is heard on one side only. `excused`: those that a fault may have taken.
+/// Describes a notification that only one side received. `excused` accepts those that a fault may have lost.
 pub fn misheard(quorate: &[String], plain: &[String], excused: impl Fn(&str) -> bool) -> Option<String> {
     let mut left = plain.iter();
     for heard in quorate {
-        // Those that were passed over have to be excused.
+        // Skipped notifications must be excused.
         loop {
             match left.next() {
                 Some(next) if next == heard => break,
@@ -149,8 +149,8 @@ pub fn misheard(quorate: &[String], plain: &[String], excused: impl Fn(&str) -> 
     left.find(|next| !excused(next)).map(|next| format!("not notified of {next:?}"))
 }
 
-/// Whether a notification may have been lost: sent at step `mark`, with a fault between it and the nearest step of its listener.
-/// What is sent while a session has no server is nowhere kept.
+/// Whether the notification of step `mark` may be lost, because a fault lies between it and the listener's
+/// nearest step. Notifications are not queued for a session without a backend.
 pub fn may_miss(mark: usize, steps: &[usize], faults: &[usize]) -> bool {
     faults.iter().any(|fault| {
         let (from, to) = if mark <= *fault { (mark + 1, *fault) } else { (*fault, mark) };
@@ -158,7 +158,7 @@ pub fn may_miss(mark: usize, steps: &[usize], faults: &[usize]) -> bool {
     })
 }
 
-/// Whether an answer tells of a result or an error at all: a test that compared only acknowledgements compared nothing.
+/// Whether a reply has rows or an error. Bare acknowledgements do not count as compared.
 pub fn tells(answer: &Answer) -> bool {
     answer.words.iter().any(|word| match word {
         Word::Said(text) => text.starts_with("row ") || text.starts_with("copied "),

@@ -1,9 +1,8 @@
-//! The differential test of sessions: random programs of several clients are played through Quorate and on plain PostgreSQL,
-//! and every answer has to be the same, or an honest error that says what was lost.
+//! The differential test of sessions. Random multi-client programs run through Quorate and on plain
+//! PostgreSQL. Every reply must be the same, or a permitted error that names what was lost.
 //!
-//! A program is made from a seed ([`generate`]) and played one step at a time ([`play`]), so that both sides are asked in the
-//! same order. What is right is decided by [`judge`], which knows nothing of networks; a failure is told with the shortest
-//! program that was found for it ([`shrink`]).
+//! [`generate`] makes a program from a seed. [`play`] runs it step by step, so both sides see the same order.
+//! [`compare`] checks the replies, and [`shrink`] minimises a failing program.
 
 pub mod answer;
 pub mod arena;

@@ -1,5 +1,5 @@
-//! What clients say in the programs: each phrase is one write of one client. Wrong ones are welcome, plain PostgreSQL says
-//! what becomes of them.
+//! Request generators. Each request is one write by one client. Invalid requests are useful too, as plain
+//! PostgreSQL defines the expected error.
 
 use super::program::{Ask, Segment};
 use rand::Rng;
@@ -7,21 +7,21 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::collections::BTreeSet;
 
-/// What the author of a program knows of a client.
+/// The generator's model of a client.
 #[derive(Clone, Debug, Default)]
 pub struct Hand {
     pub client: usize,
-    /// There are too few servers for clients that might keep theirs.
+    /// The pool is too small for every client to pin a backend.
     pub tight: bool,
-    /// Its servers are those of others, too.
+    /// The client uses transaction pooling.
     pub shares: bool,
     /// It may have a transaction open.
     pub block: bool,
-    /// It may hold what keeps its server with it.
+    /// It may have state that pins its backend.
     pub pinned: bool,
-    /// It may ask for last values of sequences: with the next insert it keeps its server.
+    /// It may call `lastval` or `currval`; its next insert then pins its backend.
     pub asks_last: bool,
-    /// The few statements that clients of this program prepare by the protocol, so that each is bound often.
+    /// The few protocol-level statements of this program, so that each is bound often.
     pub statements: Vec<usize>,
     /// Those that it has prepared.
     pub prepared: BTreeSet<&'static str>,
@@ -39,15 +39,15 @@ impl From<Segment> for Phrase {
     }
 }
 
-/// Which statements a program has.
+/// Picks a program's statements.
 pub fn statements(random: &mut StdRng) -> Vec<usize> {
     rand::seq::index::sample(random, STATEMENTS.len(), 4).into_vec()
 }
 
-/// Makes a phrase of a client; `mark` is the step's number.
+/// Generates a request. The last argument is the step's number.
 pub type Maker = fn(&mut StdRng, &mut Hand, usize) -> Phrase;
 
-/// Names, and how their values are written behind SET; `{c}` is the client.
+/// Names and values for SET; `{c}` is the client.
 const SETTINGS: [(&str, &[&str]); 10] = [
     ("app.tenant", &["'c{c}'", "'d{c}'"]),
     ("DateStyle", &["'ISO, DMY'", "'ISO, MDY'", "'SQL, DMY'", "'German'"]),
@@ -78,7 +78,7 @@ const STATEMENTS: [(&str, &str, &[&str]); 13] = [
     ("shelf", "SELECT name FROM shelf", &[]),
 ];
 
-/// What is true of a session, asked in every way that another's state would show in.
+/// Queries that would reveal state leaked from another session.
 const PROBES: [&str; 11] = [
     "SELECT string_agg(tenant, ',' ORDER BY tenant) FROM invoice",
     "SELECT current_setting('app.tenant', true), current_setting('app.reader', true)",
@@ -138,7 +138,7 @@ pub fn probe(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     if simple { Segment::query(text).into() } else { once(text, Vec::new()).into() }
 }
 
-/// A statement of the protocol: prepared once, and bound again and again.
+/// A protocol-level statement that is prepared once and bound repeatedly.
 pub fn bound(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     batch_of(random, hand, mark).into()
 }
@@ -146,7 +146,7 @@ pub fn bound(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
 fn batch_of(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Segment {
     let (mut name, mut text, mut values) = STATEMENTS[pick(random, &hand.statements)];
     if hand.tight && name == "set" || !hand.asks_last && name == "last" {
-        // Which setting it makes is not known from its text, or it asks for a last value: its client may keep its server.
+        // These statements could pin the backend.
         (name, text, values) = STATEMENTS[0];
     }
     let mut asks = Vec::new();
@@ -166,7 +166,8 @@ fn batch_of(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Segment {
 pub fn pipeline(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     let statements = hand.statements.clone();
     if hand.shares {
-        // Behind a change that is not answered, a server may read what it is given anew in the new style (docs/PROXY.md).
+        // After a pipelined change of DateStyle, a backend may re-parse a statement in the new style
+        // (docs/connect.md).
         hand.statements.retain(|statement| STATEMENTS[*statement].0 != "style");
     }
     let mut segments: Vec<Segment> =
@@ -189,7 +190,7 @@ pub fn deallocate(random: &mut StdRng, hand: &mut Hand, _: usize) -> Phrase {
         return Segment::query(pick(random, &["DEALLOCATE ALL", "/* x */ DEALLOCATE ALL; SELECT 1"])).into();
     }
     hand.prepared.remove(name);
-    // A word that names nothing without its quotes.
+    // A reserved word needs quotes.
     let quoted = if name == "order" { "\"order\"" } else { name };
     match random.random_range(0..4) {
         0 => Segment::query(format!("DEALLOCATE {quoted}")),
@@ -200,7 +201,7 @@ pub fn deallocate(random: &mut StdRng, hand: &mut Hand, _: usize) -> Phrase {
     .into()
 }
 
-/// EXECUTE of a statement of the protocol, which has the same name there.
+/// SQL EXECUTE of a protocol-level statement.
 pub fn execute_bound(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     said(random, hand, mark, &["EXECUTE day", "EXECUTE become('c{c}')", "EXECUTE read", "EXECUTE write({m})"])
 }
@@ -220,7 +221,7 @@ pub fn write(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     )
 }
 
-/// Settings that are made where no text of a client says so, or beside other commands.
+/// Setting changes that are invisible in the query text or mixed with other commands.
 pub fn hidden(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     said(
         random,
@@ -253,7 +254,7 @@ pub fn sequence(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
         "SELECT (SELECT step FROM orders WHERE id = currval('orders_id_seq'))",
         "SELECT (SELECT step FROM bill WHERE id = currval(pg_get_serial_sequence('bill', 'id')))",
     ];
-    // What asks for a last value stands behind what moves one.
+    // The first four only advance a sequence.
     let asked = if hand.asks_last { texts.len() } else { 4 };
     said(random, hand, mark, &texts[..asked])
 }
@@ -273,7 +274,7 @@ pub fn notify(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     said(random, hand, mark, &["NOTIFY jobs, '{m}'", "SELECT pg_notify('jobs', '{m}')", "NOTIFY news, '{m}'"])
 }
 
-/// What reads like an order and is none.
+/// Texts that only look like state changes.
 pub fn alike(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     said(
         random,
@@ -299,7 +300,7 @@ pub fn refused(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     Phrase { refusable: true, ..phrase }
 }
 
-/// Notifications that are waited for. They keep a shared server with their client, as what follows here does.
+/// LISTEN pins a pooled backend, as do the next two generators.
 pub fn listen(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     hand.pinned = true;
     said(
@@ -334,10 +335,10 @@ pub fn prepare(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     )
 }
 
-/// The key of the one lock that all clients ask for.
+/// The lock for which all clients compete.
 pub const SHARED_LOCK: &str = "advisory_lock(7)";
 
-/// What no other server can be given.
+/// State that cannot move to another backend.
 pub fn hold(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     hand.pinned = true;
     said(
@@ -360,7 +361,7 @@ pub fn hold(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     )
 }
 
-/// Texts that are at work for a while, so that something can happen meanwhile.
+/// Statements slow enough for a fault to hit them.
 pub fn slow(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     said(
         random,

@@ -1,5 +1,5 @@
-//! Plays a program on both sides, one step at a time: Quorate answers first, and what an honest error says was lost is
-//! taken from plain PostgreSQL too.
+//! Runs a program on both sides, step by step. Quorate replies first, and any loss that it reports is
+//! mirrored on plain PostgreSQL.
 
 use super::answer::Answer;
 use super::arena::Arena;
@@ -13,26 +13,25 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-/// For a statement to be at work before something strikes.
+/// Time for a statement to start before the fault.
 const AT_WORK: Duration = Duration::from_millis(150);
-/// For a notification on its way.
+/// Time for a notification to arrive.
 const QUIET: Duration = Duration::from_millis(50);
-/// The proxy asks what has changed once a session has been quiet for 20 ms.
+/// The proxy reads a session's state once it has been idle for 20 ms.
 const PAUSE: Duration = Duration::from_millis(80);
 
-/// What was compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Score {
-    /// Answers with rows or errors in them that were the same.
+    /// Equal replies that had rows or errors.
     pub same: usize,
     pub losses: BTreeMap<Loss, usize>,
     pub faults: usize,
 }
 
-/// An answer that is wrong.
+/// A wrong reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wrong {
-    /// Steps behind this one have nothing to do with it.
+    /// Later steps are irrelevant to the failure.
     pub mark: usize,
     pub step: String,
     pub difference: String,
@@ -52,13 +51,13 @@ struct Pair {
     quorate: Client,
     plain: Client,
     standing: Standing,
-    /// What plain PostgreSQL last said of its transaction.
+    /// The transaction status on plain PostgreSQL.
     status: char,
     /// The marks of its steps.
     steps: Vec<usize>,
-    /// Since when it is in a transaction, in which it hears of nothing.
+    /// The step that opened its transaction, during which no notification is delivered.
     deaf_since: Option<usize>,
-    /// What it would have heard behind transactions that were lost.
+    /// Steps whose notifications were pending when a transaction was lost.
     unheard: Vec<Range<usize>>,
 }
 
@@ -67,11 +66,11 @@ pub struct Play<'a, 'b> {
     program: &'a Program,
     pairs: Vec<Pair>,
     score: Score,
-    /// The marks of the first steps behind each fault.
+    /// The first step after each fault.
     faults: Vec<usize>,
 }
 
-/// The errors are those of the test itself: of a cluster that does not heal, or a server that does not answer.
+/// The outer error is a failure to run: a cluster that does not heal, or a server that does not reply.
 pub async fn play(arena: &mut Arena<'_>, program: &Program) -> anyhow::Result<Result<Score, Box<Wrong>>> {
     arena.prepare(program).await?;
     let mut pairs = Vec::new();
@@ -128,8 +127,8 @@ impl Play<'_, '_> {
         Ok(None)
     }
 
-    /// The lock that all clients ask for is free again where its holder was lost, as that one hears with its next request: it
-    /// is asked first, or plain PostgreSQL would still have its session.
+    /// A fault releases the shared lock, but its holder learns so only with its next request. Probing the
+    /// other clients first ends the holder's session on plain PostgreSQL too.
     async fn settle_lock(&mut self, step: &Step) -> anyhow::Result<Option<Wrong>> {
         let asks = step.segments.iter().flat_map(|segment| &segment.asks);
         if !asks.into_iter().any(|ask| matches!(ask, Ask::Query(text) if text.contains(phrases::SHARED_LOCK)))
@@ -162,12 +161,12 @@ impl Play<'_, '_> {
         };
         let (answers, struck) = tokio::join!(asked, struck);
         struck?;
-        // The client of this step has its next server with its next one.
+        // This client gets a new backend only with its next step.
         self.struck(fault, step.mark + 1);
         answers
     }
 
-    /// The primary of every client is gone, for those who ask at step `mark` or later.
+    /// Records a fault that affects every client from step `mark` on.
     fn struck(&mut self, fault: Fault, mark: usize) {
         self.score.faults += 1;
         self.faults.push(mark);
@@ -201,7 +200,7 @@ impl Play<'_, '_> {
         Ok(None)
     }
 
-    /// Takes from plain PostgreSQL what was lost.
+    /// Mirrors a loss on plain PostgreSQL.
     async fn lose(
         &mut self,
         step: &Step,
@@ -209,7 +208,7 @@ impl Play<'_, '_> {
         answer: &Answer,
         loss: Loss,
     ) -> anyhow::Result<Option<Wrong>> {
-        // Whoever is not told what became of a statement looks whether it is there.
+        // Resolve an unknown outcome by looking for the statement's rows.
         let unknown = matches!(loss, Loss::Certainty | Loss::Session)
             && self.pairs[step.client].standing.meanwhile.is_some();
         if unknown && self.arena.wrote(self.program, step.mark).await? {

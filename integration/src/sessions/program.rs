@@ -1,13 +1,13 @@
-//! What a program of the test is: steps of several clients in one order, each with what is sent in one write.
+//! A test program: the ordered steps of several clients.
 
 use std::fmt;
 
-/// How clients get their servers.
+/// The pool mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum Mode {
-    /// A server for each client, with faults between and within statements.
+    /// One backend per client.
     Session,
-    /// Clients share servers.
+    /// Clients share backends.
     Transaction,
 }
 
@@ -28,7 +28,7 @@ pub enum Ask {
         name: String,
         text: String,
     },
-    /// Of the unnamed portal, with parameters and results as text.
+    /// Binds the unnamed portal, with parameters and results as text.
     Bind {
         name: String,
         values: Vec<String>,
@@ -45,7 +45,7 @@ pub enum Ask {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     pub asks: Vec<Ask>,
-    /// What is sent when the server asks for rows to copy.
+    /// Data for COPY FROM STDIN.
     pub copy: String,
 }
 
@@ -72,19 +72,19 @@ pub enum Fault {
 pub enum When {
     /// The database is open again when the step begins.
     Before,
-    /// The step's statement is at work.
+    /// While the step's statement runs.
     Within,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub client: usize,
-    /// The step's number in the program as it was made. The rows that it writes have it.
+    /// The step's number before shrinking. Rows that the step writes carry it.
     pub mark: usize,
     /// Sent in one write.
     pub segments: Vec<Segment>,
     pub fault: Option<(Fault, When)>,
-    /// Everybody is quiet before it, for as long as it takes the proxy to ask what has changed.
+    /// All clients idle first, long enough for the proxy to read their state.
     pub pause: bool,
     /// The manual says that it is refused.
     pub refusable: bool,
@@ -95,13 +95,13 @@ pub struct Program {
     pub seed: u64,
     pub mode: Mode,
     pub clients: usize,
-    /// Servers that the clients of a node may have in transaction mode.
+    /// Backends per node in transaction mode.
     pub pool_size: usize,
     pub steps: Vec<Step>,
 }
 
 impl Program {
-    /// For where nothing can be struck.
+    /// Removes the faults.
     pub fn undisturbed(mut self) -> Program {
         self.steps.iter_mut().for_each(|step| step.fault = None);
         self

@@ -1,4 +1,4 @@
-//! Plays seed after seed, and tells of each that fails.
+//! Runs a range of seeds and reports the failures.
 
 use super::arena::Arena;
 use super::generate;
@@ -11,19 +11,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// How much is played, and how long a failure may be looked into.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seeds: std::ops::Range<u64>,
-    /// No program is begun after that.
+    /// No program starts after this time.
     pub limit: Duration,
     pub modes: Vec<Mode>,
     pub shrink_limit: Duration,
-    /// With so many failures nothing more is learnt.
+    /// The run stops after this many failures.
     pub failures: usize,
 }
 
-/// What was played, and what was wrong.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     pub programs: BTreeMap<&'static str, usize>,
@@ -43,7 +41,7 @@ impl Report {
         }
     }
 
-    /// Nothing was wrong, and enough was compared for that to mean something.
+    /// Checks that no program failed and that enough replies were compared.
     pub fn passed(&self, modes: &[Mode]) -> anyhow::Result<()> {
         let count = self.failures.len();
         ensure!(self.failures.is_empty(), "{count} programs failed, as told above");
@@ -107,7 +105,7 @@ async fn explained(
     program.steps.retain(|step| step.mark <= first.mark);
     let shortest = shrink(&program, limit, async |shorter| {
         let Err(wrong) = play(arena, shorter).await? else { return Ok(false) };
-        // Plain PostgreSQL too has to say the same: else what fails is something that the step needs.
+        // Plain PostgreSQL's reply must be unchanged, or a prerequisite of the step was removed.
         let same = wrong.step == first.step && wrong.plain == first.plain;
         if same {
             last = *wrong;

@@ -1,10 +1,10 @@
-//! What is in the database that programs are played on: rows that only their owner may see, and functions, triggers, views
-//! and policies that change settings in a way that no client's text shows.
+//! The test schema: row-level security, and functions, triggers, views and policies that change settings
+//! invisibly.
 
-/// By a superuser: on PostgreSQL 15 tenants cannot make roles.
+/// Run by a superuser: on PostgreSQL 15 tenants cannot create roles.
 pub const ROLE: &str = "CREATE ROLE clerk; GRANT clerk TO demo; GRANT TEMPORARY ON DATABASE app TO clerk";
 
-/// By the tenant.
+/// Run by the tenant.
 pub const TABLES: &str = "
     CREATE TABLE entry (step int, what text);
     -- What `lastval` says of a row is another number on each side, so they are asked for the row's step.
@@ -46,10 +46,10 @@ pub const TABLES: &str = "
     -- Else the text that opens a block and writes leaves it open, and keeps a server.
     GRANT INSERT ON entry, late TO clerk";
 
-/// Between programs.
+/// Run between programs.
 pub const EMPTY: &str = "TRUNCATE entry, orders, bill, visit, late";
 
-/// What programs have written, without what may differ.
+/// The written rows, without generated ids.
 pub const WRITTEN: &str = "
     SELECT kind, step, what, count(*) FROM (
         SELECT 'entry' AS kind, step, what FROM entry UNION ALL SELECT 'orders', step, NULL FROM orders

@@ -1,19 +1,18 @@
-//! Programs that are written down instead of made up: for faults that are known.
+//! Hand-written programs for regression tests.
 
 use super::program::{Ask, Fault, Mode, Program, Segment, Step, When};
 
-/// What a client does, or what is done to all of them.
 #[derive(Clone, Copy, Debug)]
 pub enum Act {
-    /// By the simple protocol.
+    /// A simple query.
     Say(&'static str),
-    /// A name, and the text that the protocol prepares under it.
+    /// Parse, with name and text.
     Prepare(&'static str, &'static str),
     /// A prepared statement, and what is bound to it.
     Run(&'static str, &'static [&'static str]),
-    /// The next act begins when everybody has been quiet for a while.
+    /// All clients idle before the next action.
     Pause,
-    /// Before the next act.
+    /// A fault before the next action.
     Strike(Fault),
 }
 

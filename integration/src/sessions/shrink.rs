@@ -3,8 +3,8 @@
 use super::program::Program;
 use std::time::{Duration, Instant};
 
-/// Takes parts of the steps away, from halves to single ones, as long as `fails` says that what is left still does. Gives up
-/// after `limit`, with the shortest that was found.
+/// Removes runs of steps, from halves down to single steps, while the program still fails. Returns the
+/// shortest program found within `limit`.
 pub async fn shrink(
     program: &Program,
     limit: Duration,

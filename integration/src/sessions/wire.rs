@@ -1,4 +1,4 @@
-//! A client that speaks the protocol itself, so that every message of an answer is seen, and in its order.
+//! A raw protocol client, which exposes every message of a reply in order.
 
 use super::answer::{Answer, Problem, Word};
 use super::program::{Ask, Segment};
@@ -25,7 +25,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// `parameters`: of the startup packet, beside the user and the database.
+    /// `parameters` are added to the startup packet.
     pub async fn connect(at: &Endpoint, parameters: &[(&str, &str)]) -> anyhow::Result<Client> {
         let stream = TcpStream::connect((at.host.as_str(), at.port)).await?;
         stream.set_nodelay(true)?;
@@ -77,9 +77,9 @@ impl Client {
         }
     }
 
-    /// Sends all of it in one write and gives the answer to each segment, up to the end of the connection.
+    /// Sends the segments in one write and returns a reply for each, until the connection ends.
     pub async fn ask(&mut self, segments: &[Segment]) -> anyhow::Result<Vec<Answer>> {
-        // What a server said before it left is lost to whoever writes to it first.
+        // Writing to a closed socket causes a reset, which discards the server's last messages.
         self.take_arrived()?;
         if !self.closed {
             let bytes: Vec<u8> =
@@ -100,7 +100,7 @@ impl Client {
         Ok(answers)
     }
 
-    /// Waits for a notification, or until nothing has come for that long.
+    /// Collects notifications until the connection has been idle for `quiet`.
     pub async fn listen(&mut self, quiet: Duration) -> anyhow::Result<()> {
         while let Ok(message) = timeout(quiet, self.message()).await {
             match message? {
@@ -111,7 +111,7 @@ impl Client {
         Ok(())
     }
 
-    /// Ends the session as a client should, and waits until the server has let go of it.
+    /// Sends Terminate and waits for the server to close.
     pub async fn end(mut self) -> anyhow::Result<()> {
         if self.write(&framed(Some(b'X'), &[])).await.is_ok() {
             while self.message().await.is_ok_and(|message| message.is_some()) {}
@@ -135,7 +135,7 @@ impl Client {
         Ok(Answer { words, reported: self.reported.clone() })
     }
 
-    /// None for what is not compared, or not a part of the answer.
+    /// Returns None for messages that are not compared as part of the reply.
     fn word(&mut self, tag: u8, body: &[u8]) -> Option<Word> {
         let said = |what: &str| Some(Word::Said(what.to_owned()));
         match tag {
@@ -194,7 +194,7 @@ impl Client {
         }
     }
 
-    /// None at the end of the connection. May be given up and asked again.
+    /// Returns None at the end of the connection. Cancel safe.
     async fn message(&mut self) -> anyhow::Result<Option<(u8, Vec<u8>)>> {
         loop {
             if let Some(length) = self.received.get(1..5).and_then(|part| part.try_into().ok()) {
@@ -284,7 +284,7 @@ fn problem(body: &[u8]) -> Problem {
     problem
 }
 
-/// Values as their bytes, so that another encoding is another answer.
+/// Formats raw bytes, so that a wrong encoding shows as a difference.
 fn row(body: &[u8]) -> String {
     let mut rest = body.get(2..).unwrap_or_default();
     let mut values = Vec::new();

@@ -1,4 +1,5 @@
-//! Promise: the admin port shows and steers; its columns are an interface; what it refuses changes nothing.
+//! Promise: the admin port reports and controls the cluster, its columns are stable, and a refused statement
+//! changes nothing.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 const OPERATION_LIMIT: Duration = Duration::from_secs(60);
 
-/// The issue's columns, by name and in order.
+/// Scripts rely on these names and their order.
 const COLUMNS: &[(&str, &str)] = &[
     (
         "SHOW NODES",
@@ -96,13 +97,12 @@ async fn contents(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(replica.flush_lsn.contains('/'), "no position: {replica:?}");
         ensure!(replica.data_directory.join("PG_VERSION").is_file(), "no data directory: {replica:?}");
     }
-    // A node the demo names is a node of the ring, and each is watched by its neighbours.
+    // Every node is in the ring and has neighbours.
     let ring = admin.rows("SHOW RING").await?;
     ensure!(ring.len() == nodes.len());
     for row in &ring {
         ensure!(row.text("state")? == "alive" && row.text("successor")? != row.text("node")?, "{row:?}");
     }
-    // As the issue writes it: psql, with the password in the environment of whoever runs it.
     let url = format!("postgresql://admin:admin@127.0.0.1:{}/quorate", cluster.nodes()[0].admin);
     let said = driver::psql(&url, "SHOW NODES;\n\\x\nSHOW DATABASES;\n", Duration::from_secs(20)).await?;
     ensure!(said.success && said.out.contains("phase|stable"), "{said:?}");
@@ -144,13 +144,13 @@ async fn refusals(cluster: &Cluster) -> anyhow::Result<()> {
         (format!("MOVE REPLICA demo.app FROM n99 TO {spare}"), "42704"),
         (format!("MOVE REPLICA demo.app FROM {primary} TO n99"), "42704"),
         ("WAIT OPERATION op999999".to_owned(), "42704"),
-        // names taken, and names that cannot be
+        // duplicate and reserved names
         ("CREATE SERVER demo ADMIN x PASSWORD 'y'".to_owned(), "42710"),
         ("CREATE DATABASE demo.app".to_owned(), "42P04"),
         ("CREATE DATABASE demo.postgres".to_owned(), "42602"),
         ("CREATE SERVER other ADMIN quorate PASSWORD 'y'".to_owned(), "42602"),
         ("DROP SERVER demo".to_owned(), "2BP01"),
-        // orders that would break the quorum, or its spread
+        // statements that would break the quorum or the placement
         (format!("SWITCHOVER DATABASE demo.app TO {spare}"), "55000"),
         (format!("SWITCHOVER DATABASE demo.app TO {primary}"), "55000"),
         (format!("MOVE REPLICA demo.app FROM {primary} TO {spare}"), "55000"),
@@ -191,7 +191,7 @@ async fn tenant(cluster: &Cluster) -> anyhow::Result<()> {
         let shop = Endpoint::new(node.client, "boss", "it's secret", "shop");
         let session = shop.session().await?;
         session.run("CREATE TABLE IF NOT EXISTS goods (id int); INSERT INTO goods VALUES (1)").await?;
-        // One tenant's login is nobody at another's.
+        // A login is not valid for another tenant's database.
         let elsewhere = Endpoint::new(node.client, "boss", "it's secret", "app");
         expect_sqlstate(elsewhere.connect().await, "28P01", "another tenant's login")?;
     }

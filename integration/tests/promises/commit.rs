@@ -7,7 +7,7 @@ use quorate_integration::ledger::Plan;
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, nemesis, with_cluster};
 use std::time::Duration;
 
-/// How long commits are watched not to pass. Shorter than the demo's `replace_after`.
+/// How long commits must stay blocked. Shorter than the demo's `replace_after`.
 const WATCH: Duration = Duration::from_secs(4);
 const READ_LIMIT: Duration = Duration::from_secs(3);
 
@@ -30,7 +30,7 @@ async fn one_stopped(cluster: &Cluster, ledger: &Ledger) -> anyhow::Result<()> {
     let stopped = nemesis::stop_instances(view.secondaries().take(1))?;
     ledger.progress(200, Duration::from_secs(20)).await?;
     read_everywhere(cluster).await?;
-    // Long enough for the agent to take it out of the configuration: nothing may stop then either.
+    // Long enough for the secondary's removal from the configuration, which must not stall commits either.
     tokio::time::sleep(WATCH).await;
     ledger.progress(200, Duration::from_secs(20)).await?;
     read_everywhere(cluster).await?;
@@ -46,7 +46,7 @@ async fn both_stopped(cluster: &Cluster, ledger: &Ledger, ports: &[Endpoint]) ->
         writers.push(port.session().await?);
     }
     let stopped = nemesis::stop_instances(view.secondaries())?;
-    // What was on its way when the last of them stopped.
+    // Let acknowledgements in flight arrive.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let before = ledger.acknowledged();
 
@@ -83,7 +83,7 @@ async fn both_stopped(cluster: &Cluster, ledger: &Ledger, ports: &[Endpoint]) ->
     ledger.progress(100, Duration::from_secs(20)).await
 }
 
-/// By every node, on a session that is new.
+/// Reads through every node, on new sessions.
 async fn read_everywhere(cluster: &Cluster) -> anyhow::Result<()> {
     for node in cluster.nodes() {
         let read = async {

@@ -1,5 +1,6 @@
-//! Promise: with `reads = 'confirm'` a result leaves the primary only after a voter's word that nobody else is primary,
-//! whatever a clock says: without a voter's daemon no result comes, and none that is stale from a node that was paused.
+//! Promise: with `reads = 'confirm'`, a result leaves only after a voter has confirmed the primary,
+//! regardless of clocks. Results wait while the voters' daemons are paused, and a paused primary returns
+//! nothing stale.
 
 use crate::pause_node::pause;
 use anyhow::{Context, ensure};
@@ -9,7 +10,7 @@ use quorate_integration::nemesis::Pause;
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, nemesis, with_cluster};
 use std::time::Duration;
 
-/// How long a result is watched not to come: longer than any lease, shorter than the demo's `replace_after`.
+/// How long a result must stay blocked: longer than any lease, shorter than the demo's `replace_after`.
 const WATCH: Duration = Duration::from_secs(3);
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(8);
@@ -34,7 +35,7 @@ fn a_result_waits_for_the_word_of_a_voter() {
     });
 }
 
-/// The voters' daemons give the word, not their instances.
+/// Confirmations come from the voters' daemons, not from their instances.
 async fn voters_say(cluster: &Cluster) -> anyhow::Result<()> {
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let session = cluster.node(&view.primary()?.node)?.app().session().await?;

@@ -1,5 +1,5 @@
-//! Promise: the coordinator may be lost at any step of a failover, whether it is on the primary's node or not: another
-//! goes on, no acknowledged commit is lost, and the database becomes whole.
+//! Promise: the coordinator may die at any step of a failover, on the primary's node or another. Its
+//! successor finishes, no acknowledged commit is lost, and the database heals.
 
 use anyhow::{Context, ensure};
 use quorate_integration::admin::DatabaseView;
@@ -57,7 +57,8 @@ pub async fn end(cluster: &Cluster, ledger: Ledger) -> anyhow::Result<()> {
     leftovers::none(cluster).await
 }
 
-/// Has the primary on the leader's node, or away from it. Gives the leader and the whole database.
+/// Moves the primary onto the leader's node if `beside`, else off it. Returns the leader and the healthy
+/// database.
 pub async fn arrange(cluster: &Cluster, beside: bool) -> anyhow::Result<(Node, DatabaseView)> {
     let leader = failpoints::leader(cluster).await?;
     let view = cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
@@ -80,7 +81,7 @@ pub async fn arrange(cluster: &Cluster, beside: bool) -> anyhow::Result<(Node, D
     Ok((leader, view))
 }
 
-/// SHOW EVENTS has the change that began this reign, once, whoever was lost meanwhile.
+/// Checks that SHOW EVENTS has exactly one event for the start of this term.
 pub async fn is_told(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<()> {
     let (reign, _) = view.row.epoch.rsplit_once('.').context("an epoch without parts")?;
     let mut told = Vec::new();
@@ -103,7 +104,7 @@ async fn failover(cluster: &mut Cluster, ledger: &Ledger, point: &str, beside: b
     failpoints::died(cluster, &leader, point).await?;
     let died = Instant::now();
     failpoints::leader_of(&cluster.others(&leader.name)).await?;
-    // The dead node may hold a second of the three copies, the new primary's: then only its return helps.
+    // The dead node may hold the new primary, a second of three replicas. Then commits need its return.
     cluster.start_node(&leader.name).await?;
     ledger.progress(20, GAP_LIMIT).await.context("no commits after the coordinator's loss")?;
     let commits = died.elapsed();

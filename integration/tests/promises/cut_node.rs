@@ -1,7 +1,7 @@
-//! Promise: a primary whose node is cut off from the others answers nothing that is stale. Its results stop by themselves
-//! when its lease ends, before another primary opens; when the way heals, its clients go on.
+//! Promise: an isolated primary returns nothing stale. Its results stop when its lease expires, before
+//! another primary opens. Its clients continue once the network heals.
 //!
-//! Cut are all ways, or only those that lead away from it: then it hears everybody, and nobody hears it.
+//! The test cuts both directions, and then only the node's outgoing links.
 
 use crate::pause_node::counter;
 use anyhow::{Context, ensure};
@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
-/// A node that is cut off, or is not any more, knows it by then.
+/// Limit for /healthz to reflect a cut or its end.
 const KNOWS: Duration = Duration::from_secs(15);
-/// Clients at the node that is cut off, each of which asks one thing after the other.
+/// Clients that query the isolated node in a loop.
 const READERS: usize = 4;
 /// Longer than a client is held.
 const ANSWER_LIMIT: Duration = Duration::from_secs(45);
@@ -67,7 +67,7 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
     ledger.progress(100, GAP_LIMIT).await?;
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after the cut")?;
     says_that_it_serves(cluster, &node, true).await?;
-    // Each has asked once more by then, of a node that is well again.
+    // Give each reader time for a query after the node has recovered.
     tokio::time::sleep(Duration::from_secs(1)).await;
     stop.store(true, Ordering::SeqCst);
     let (mut in_time, mut stale, mut fresh, mut failed) = (0, 0, 0, 0);
@@ -98,7 +98,7 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
     Ok(())
 }
 
-/// Waits until a node's health says so; the others serve all the time.
+/// Waits until the node's /healthz matches `serves`. The other nodes must stay healthy.
 async fn says_that_it_serves(cluster: &Cluster, name: &str, serves: bool) -> anyhow::Result<()> {
     let began = Instant::now();
     let expected = if serves { 200 } else { 503 };
@@ -118,7 +118,7 @@ async fn says_that_it_serves(cluster: &Cluster, name: &str, serves: bool) -> any
     }
 }
 
-/// What one client was told, and when; none: an error. It comes again after one.
+/// Returns the time and value of each read, None for an error. Reconnects after errors.
 async fn read(port: Endpoint, stop: Arc<AtomicBool>) -> anyhow::Result<Vec<(Instant, Option<i64>)>> {
     let mut told = Vec::new();
     let mut session = None;

@@ -1,7 +1,7 @@
-//! Promise: sessions of ordinary clients, which prepare statements and make settings by themselves, go on over a
-//! switchover without an error, and over a lost postmaster unless something of theirs was in flight.
+//! Promise: sessions of common drivers, with their prepared statements and settings, survive a switchover
+//! without an error, and a killed postmaster unless a request was in flight.
 //!
-//! Every client has its sessions at the same time, by a node that is not the primary's.
+//! All drivers run at once, through a node other than the primary's.
 
 mod dump;
 mod pgbench;
@@ -17,21 +17,20 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const DRIVER_LIMIT: Duration = Duration::from_secs(120);
-/// For every session to have written, runtimes that compile first included.
+/// Limit for every session's first write, including compilation at startup.
 const BEGIN_LIMIT: Duration = Duration::from_secs(60);
 const SWITCH_LIMIT: Duration = Duration::from_secs(30);
-/// For drivers to take turns after an event.
+/// How long drivers keep running after an event.
 const TURNS: Duration = Duration::from_secs(2);
-/// Of every driver.
+/// Sessions per driver.
 const SESSIONS: u32 = 4;
 
-/// What was seen of one driver.
 #[derive(Clone, Debug, Default, Deserialize)]
 struct Seen {
     begun: u32,
     alive: u32,
     turns: u32,
-    /// Rows that were written, as far as it was told.
+    /// Acknowledged rows.
     written: u32,
     /// By SQLSTATE, outside of transaction blocks and within.
     errors: BTreeMap<String, u32>,
@@ -69,11 +68,11 @@ fn judge(event: Event, driver: &str, seen: &Seen, rows: u32) -> anyhow::Result<(
     if event == Event::Switchovers {
         ensure!(errors.next().is_none(), "a switchover is no error");
     }
-    // What was in flight outside of blocks either had no effect for certain, or nobody can know.
+    // A statement in flight outside a block either failed for certain or has an unknown outcome.
     ensure!(seen.errors.keys().all(|code| code == "08007" || code == "40001"), "outside of blocks");
-    // A block is lost with its server, and what became of a COMMIT is found out. Two may be told that it is unknown
-    // (docs/PROXY.md): a COMMIT in flight together with other requests, and JDBC's batch of BEGIN and a first statement,
-    // which is taken for one outside of a block.
+    // A block is lost with its backend, and a COMMIT's outcome is resolved. Two cases may stay unknown
+    // (docs/connect.md): a pipelined COMMIT, and JDBC's batch of BEGIN and a first statement, which counts as
+    // outside a block.
     let may_be_unknown = matches!(driver, "pipelines" | "JDBC");
     let expected = |code: &str| code == "40001" || may_be_unknown && code == "08007";
     ensure!(seen.in_blocks.keys().all(|code| expected(code)), "in blocks");
@@ -84,7 +83,7 @@ fn judge(event: Event, driver: &str, seen: &Seen, rows: u32) -> anyhow::Result<(
     Ok(())
 }
 
-/// What every driver saw while `event` happened, and how many rows it has.
+/// Runs the drivers during `event`. Returns their reports and their row counts.
 async fn clients_during(
     cluster: &Cluster,
     programs: &Programs,
@@ -146,7 +145,7 @@ async fn begun(looker: &Session, drivers: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// When it began.
+/// Causes the event and returns its start time.
 async fn happen(cluster: &Cluster, event: Event) -> anyhow::Result<Instant> {
     match event {
         Event::Switchovers => switch_twice(cluster).await,

@@ -9,7 +9,7 @@ use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, cop
 use std::time::Duration;
 
 const SUSPICIONS: usize = 100;
-/// For one to be over: elected, open, recorded.
+/// Limit for one re-election.
 const OVER_LIMIT: Duration = Duration::from_secs(10);
 
 #[test]

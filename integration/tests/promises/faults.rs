@@ -1,6 +1,5 @@
-//! Promise: whatever single fault strikes, and pairs of them that leave a quorum, no acknowledged commit is lost, no
-//! read is stale, and the database is whole again by itself. One pass over every quick kind of fault; `make faults`
-//! goes on at random, with the slow ones too.
+//! Promise: after any single fault, or a pair that leaves a quorum, no acknowledged commit is lost, no read
+//! is stale, and the database heals. This runs each quick kind once; `make faults` runs all kinds at random.
 
 use quorate_integration::faults::audit::{self, ReplicaAudit};
 use quorate_integration::{Options, faults, with_cluster};

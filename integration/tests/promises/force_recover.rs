@@ -1,6 +1,6 @@
-//! Promise: data is given up only by an operator's word, and then once: two of three copies lost for good, `FORCE
-//! RECOVER` goes on with the third, read-only until a second copy exists; what was lost is kept aside and never counts
-//! again, and `EXPLAIN FAILOVER` says at each point why nobody takes over.
+//! Promise: only an operator can give up data. With two of three replicas lost, `EXPLAIN FAILOVER` shows why
+//! none can take over. `FORCE RECOVER` continues with the third, read-only until a second exists. The lost
+//! replicas are quarantined and never count again.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
@@ -58,7 +58,7 @@ fn what_is_lost_is_given_up_only_by_an_operators_word() {
         ensure!(aside == lost.iter().map(String::as_str).collect(), "{view:?}");
         read_only_or_open(&alive).await?;
 
-        // A second copy, and commits.
+        // Commits resume with a second replica.
         let port = alive[0].app();
         wait::until("commits are acknowledged again", HEAL_LIMIT, async || {
             let session = port.session().await?;
@@ -66,7 +66,7 @@ fn what_is_lost_is_given_up_only_by_an_operators_word() {
         })
         .await?;
 
-        // They come back: kept, not started, not counted, until an order drops them.
+        // Returning replicas are kept, but neither started nor counted, until they are dropped.
         for node in &lost {
             cluster.start_node(node).await?;
         }
@@ -95,7 +95,7 @@ fn what_is_lost_is_given_up_only_by_an_operators_word() {
     });
 }
 
-/// A word that is taken back while it is still being asked who answers gives up nothing.
+/// A recovery that is cancelled while it still polls the replicas gives up nothing.
 async fn taken_back(alive: &[Node], force: &str) -> anyhow::Result<()> {
     let electing = wait::until("an election", LOST_LIMIT, async || {
         let row = Admin::open(alive).await?.database(DEMO_DATABASE).await?.row;
@@ -110,7 +110,7 @@ async fn taken_back(alive: &[Node], force: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// While nobody follows the survivor it reads, and says no to writes; that ends as soon as somebody does.
+/// The survivor serves reads and refuses writes until it has a secondary.
 async fn read_only_or_open(alive: &[Node]) -> anyhow::Result<()> {
     let session = alive[0].app().session().await?;
     let rows = session.value("SELECT count(*) FROM ledger").await?;

@@ -1,5 +1,5 @@
-//! Promise: connections to surviving nodes are not dropped when they are outside a transaction, and what they hold on the
-//! server is made anew as far as it can be; others get 40001 or 57P01 with a reason.
+//! Promise: idle sessions on surviving nodes outlive a failover, and their state is restored where possible.
+//! Other sessions get 40001 or 57P01 with a reason.
 
 use anyhow::{Context, bail, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
@@ -17,8 +17,7 @@ fn sessions_without_state_outlive_a_postmaster_and_a_node() {
 
         let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let parties = Party::at_each(cluster.nodes()).await?;
-        // Idle at the loss means idle until the backend has ended; what is asked while it dies is in flight, and
-        // `lose_postmaster` asks without a pause.
+        // The sessions stay idle until the failover is over. `lose_postmaster` covers requests in flight.
         let lost = view.primary()?.node.clone();
         nemesis::kill_postmaster(view.primary()?)?;
         cluster.failed_over(DEMO_DATABASE, &lost, ANSWER_LIMIT).await?;
@@ -41,7 +40,7 @@ fn sessions_without_state_outlive_a_postmaster_and_a_node() {
     });
 }
 
-/// Sessions at one node, each with something else to lose.
+/// Sessions on one node, each with different state.
 struct Party {
     node: String,
     simple: Session,
@@ -83,7 +82,7 @@ impl Party {
             .run("PREPARE mine AS SELECT current_setting('work_mem') || current_setting('app.who')")
             .await?;
         party.prepared.run("SET work_mem = '7MB'; SET app.who = 'me'").await?;
-        // It is known of to the node once the node has asked the server for it.
+        // The proxy can restore state only after it has read it from the backend.
         let pid = party.prepared.value("SELECT pg_backend_pid()").await?.context("a pid")?;
         let asked = format!(
             "SELECT count(*) FROM pg_stat_activity WHERE pid = {pid} AND query LIKE '%what this session holds%'"
@@ -126,7 +125,7 @@ impl Party {
     }
 }
 
-/// The session is told one of `expected` with a reason: at its next question, or as its last word.
+/// Expects one of these SQLSTATEs with a reason, for the next query or as the session's final error.
 async fn told(node: &str, what: &str, session: &Session, expected: &[&str]) -> anyhow::Result<()> {
     let answer = tokio::time::timeout(ANSWER_LIMIT, session.value("SELECT 3")).await;
     let answer: Result<_, Error> = answer.with_context(|| format!("{node}, {what}: no answer"))?;

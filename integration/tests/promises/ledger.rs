@@ -1,5 +1,4 @@
-//! The ledger is worth what it catches. Against plain PostgreSQL: an honest run passes; one row taken away behind
-//! the clients' backs, or one invented, does not.
+//! Tests the ledger itself on plain PostgreSQL: a clean run passes, and a deleted or added row is detected.
 
 use anyhow::ensure;
 use quorate_integration::ledger::Plan;
@@ -31,7 +30,7 @@ async fn a_planted_loss_is_caught_and_an_honest_run_passes() -> anyhow::Result<(
     let robbed = run(&plain, "DELETE FROM ledger WHERE client = 1 AND seq = 7").await?;
     ensure!(robbed.lost == [(1, 7)] && robbed.kept().is_err(), "{robbed}");
 
-    // All that a client had so far: readers that look at the maximum see it go back.
+    // Deleting all rows of a client also lowers the maximum that readers see.
     let robbed = run(&plain, "DELETE FROM ledger WHERE client = 2").await?;
     ensure!(robbed.lost.len() > 5 && robbed.kept().is_err(), "{robbed}");
 
@@ -47,8 +46,8 @@ async fn a_session_cut_in_the_middle_is_counted_and_replaced() -> anyhow::Result
     let verdict = run(&plain, cut).await?;
     eprintln!("{verdict}");
     verdict.kept()?;
-    // A client that writes to a backend which has just ended is reset before it reads the farewell: then it saw its
-    // connection closed. Either way each of the four sessions counts.
+    // A client that writes to a terminated backend may get a reset before it reads 57P01. Either way its
+    // session counts as dropped.
     ensure!(verdict.dropped.contains_key("57P01"), "{verdict}");
     ensure!(verdict.dropped.values().sum::<u64>() >= 4, "{verdict}");
     Ok(())

@@ -1,5 +1,5 @@
-//! Promise: a secondary whose disk is lost never answers for what it once held. It is taken out, and a copy under another
-//! id takes its place; the coordinator may be lost at any step of this upkeep.
+//! Promise: a secondary that lost its disk never counts again. A replica with a new id replaces it, even if
+//! the coordinator dies at any step.
 
 use crate::coordinator_loss::{GAP_LIMIT, arrange, begin, end};
 use crate::switchover_loss;
@@ -9,7 +9,7 @@ use quorate_integration::failpoints::Passed;
 use quorate_integration::{Cluster, DEMO_DATABASE, Ledger, Options, failpoints, nemesis, with_cluster};
 use std::time::Instant;
 
-/// Each step: the lost one is taken out, a learner is made in its place, which becomes a secondary.
+/// The steps: remove the lost replica, create a learner, make it a secondary.
 const UPKEEP: &[&str] = &[
     "stable::after_record_mark",
     "stable::before_record_join",
@@ -23,7 +23,7 @@ const UPKEEP: &[&str] = &[
     "joint::after_record_stabilize*2",
 ];
 
-/// Where the coordinator's node was the primary's, that comes back and is rewound: no step of this upkeep (see `rewind`).
+/// A primary that died with the coordinator is rewound, which `rewind` tests.
 const RETURN: &[&str] = &["stable::prepare_source"];
 
 #[test]
@@ -37,7 +37,7 @@ fn a_lost_disk_is_made_up_for_whoever_is_lost_meanwhile() {
                 .with_context(|| format!("lost at {point}, on the primary's node: {}", round % 2 == 1))?;
             passed.look(cluster.nodes()).await?;
         }
-        // Where the primary was brought for a round, the steps of a switchover were passed too.
+        // Placing the primary for a round also passes the steps of a switchover.
         passed.none_forgotten(&["stable", "joint"], &[UPKEEP, switchover_loss::BEFORE, RETURN])?;
         end(cluster, ledger).await
     });

@@ -1,5 +1,5 @@
-//! Promise: `kill -9` of the primary's whole node, its instances with it, loses no acknowledged commit; after
-//! `replace_after` a third copy exists on another node; a node that comes back gives its replicas back or drops them.
+//! Promise: `kill -9` of the primary's daemon and instances loses no acknowledged commit. After
+//! `replace_after`, another node gets a third replica. A returning node's replicas rejoin or are dropped.
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -66,7 +66,7 @@ fn a_lost_primary_node_is_replaced_and_may_come_back() {
     });
 }
 
-/// A secondary's node that is back before `replace_after` brings its copy back: cheaper than a new one.
+/// A secondary that returns before `replace_after` rejoins without a rebuild.
 async fn short_absence(cluster: &mut Cluster) -> anyhow::Result<()> {
     let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let away = before.secondaries().next().map(|r| (r.node.clone(), r.replica.clone()));

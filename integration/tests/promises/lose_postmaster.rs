@@ -9,9 +9,9 @@ use quorate_integration::{
 };
 use std::time::Duration;
 
-/// In one test, so that a second loss meets what the first left behind: another primary, a rejoined replica.
+/// Later rounds start from the result of earlier ones: another primary, a rejoined replica.
 const ROUNDS: usize = 3;
-/// The default for which a client is held: writing must go on well before.
+/// Writes must resume well within the default hold time.
 const GAP_LIMIT: Duration = Duration::from_secs(15);
 
 #[test]

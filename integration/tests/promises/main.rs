@@ -1,7 +1,7 @@
-//! What Quorate promises, a module a promise, each against clusters of its own.
+//! Cluster tests, one module per promise. Each test starts its own cluster.
 //!
-//! One binary, because each would link the whole harness again; one test after another (`--test-threads=1`), because
-//! two clusters at once would make every deadline a matter of luck. `make test-integration TEST=lose_node` runs one.
+//! They form one binary to save link time, and run one at a time because concurrent clusters would miss their
+//! deadlines.
 
 #![allow(clippy::unwrap_used)]
 
@@ -41,7 +41,7 @@ mod switchover_loss;
 mod torn_log;
 mod upgrade;
 
-/// A file that nobody declares would be a promise that nobody tests.
+/// An undeclared file would silently go untested.
 #[test]
 fn every_file_here_is_a_module() {
     let here = quorate_integration::binaries::sources().join("tests/promises");

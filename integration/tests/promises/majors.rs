@@ -99,7 +99,7 @@ async fn rebuild_after_lost_slot(cluster: &mut Cluster) -> anyhow::Result<()> {
         run("SELECT pg_switch_wal(); INSERT INTO filler VALUES (1)").await?;
     }
     run("CHECKPOINT").await?;
-    // Nobody streams from this slot: only a new one can be ahead.
+    // No standby advances this slot, so a later position means that it was recreated.
     let renewed = format!("{slot} AND wal_status <> 'lost' AND restart_lsn > '{left_at}'");
     wait::until("the lost slot is recreated", HEAL_LIMIT, async || {
         let count = copies::ask(primary, "postgres", &renewed).await?;
@@ -112,7 +112,7 @@ async fn rebuild_after_lost_slot(cluster: &mut Cluster) -> anyhow::Result<()> {
     replaced(cluster, away).await.map(drop)
 }
 
-/// Waits until the database is whole without this copy. Returns the copies that were seen on its node meanwhile.
+/// Waits until the database is healthy without this replica. Returns the replicas seen on its node meanwhile.
 async fn replaced(cluster: &Cluster, old: &ReplicaRow) -> anyhow::Result<BTreeSet<String>> {
     let admin = cluster.admin().await?;
     let mut seen = BTreeSet::new();
@@ -166,7 +166,7 @@ fn a_newer_major_beside_changes_nothing_for_old_or_new_copies() {
 
 #[test]
 fn a_copy_whose_major_is_missing_says_so_and_returns_with_it() {
-    // One that the daemon does not find by itself.
+    // A major that the daemon does not find by itself.
     let major = if Path::new("/usr/lib/postgresql/16").exists() { 17 } else { 16 };
     with_cluster(three_nodes_on(major), async |cluster| {
         let copy = a_secondary(cluster).await?;

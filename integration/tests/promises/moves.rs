@@ -1,5 +1,5 @@
-//! Promise: an operation survives the loss of whoever carries it out, after every step: another resumes it, it ends,
-//! takes effect once, and leaves nothing behind. Here: copies are moved. What is cancelled leaves nothing behind either.
+//! Promise: MOVE REPLICA survives the death of its coordinator at any step, takes effect once and leaves
+//! nothing behind. Neither does a cancelled operation.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -20,7 +20,7 @@ const MOVE: &[&str] = &[
     "move::after_end",
 ];
 
-/// The way back of a move and of a create.
+/// The rollback steps of a move and a create.
 const BACK: &[&str] = &["move::after_taking_back", "create::after_deleting"];
 
 #[test]
@@ -57,7 +57,7 @@ fn moving_and_cancelling_survive_their_executor() {
     });
 }
 
-/// The executor's death must not be the primary's as well: the copy to be moved could become the primary.
+/// The primary must not die with the coordinator, or the replica to be moved could be promoted.
 async fn part_primary_and_leader(cluster: &Cluster) -> anyhow::Result<()> {
     let leader = failpoints::leader(cluster).await?;
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
@@ -77,7 +77,7 @@ async fn a_move(cluster: &Cluster) -> anyhow::Result<(String, String)> {
     Ok((from, to.name.clone()))
 }
 
-/// Gives the order and cancels it. Where a point is named, its executor dies there on the way back.
+/// Starts and cancels an operation. With `point`, the coordinator dies there during the rollback.
 async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> anyhow::Result<()> {
     let what = format!("{order}, cancelled, and its executor lost at {point:?}");
     let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;

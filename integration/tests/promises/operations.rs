@@ -1,5 +1,5 @@
-//! Promise: an operation survives the loss of whoever carries it out, after every step: another resumes it, it ends,
-//! takes effect once, and leaves nothing behind. Here: databases are created and dropped.
+//! Promise: CREATE and DROP DATABASE survive the death of their coordinator at any step, take effect once and
+//! leave nothing behind.
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;

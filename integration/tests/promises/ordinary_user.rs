@@ -1,4 +1,4 @@
-//! Promise: a cluster needs no root. Run as an ordinary user, its instances run as that user, and it survives the same.
+//! Promise: a cluster runs and fails over without root. Instances run as the daemon's user.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -36,14 +36,14 @@ fn a_cluster_needs_no_root() {
     });
 }
 
-/// Who runs the daemons and every process of their instances.
+/// The uids of all daemon and instance processes.
 fn users(cluster: &Cluster) -> anyhow::Result<std::collections::BTreeSet<u32>> {
     let mut users = std::collections::BTreeSet::new();
     for node in cluster.nodes() {
         let processes: Vec<Process> = cluster.processes_of(&node.name)?;
         ensure!(processes.iter().any(|p| p.pid == node.pid), "{} does not run", node.name);
         for process in processes {
-            // One that has ended since is nobody's.
+            // The process may have exited.
             if let Ok(metadata) = std::fs::metadata(format!("/proc/{}", process.pid)) {
                 users.insert(metadata.uid());
             }

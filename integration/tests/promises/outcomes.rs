@@ -1,5 +1,5 @@
-//! Promise: what became of a COMMIT whose answer was lost with its primary is found out and told, by every way in which it
-//! can be: explicit transactions, and statements of the extended protocol.
+//! Promise: when the reply to a commit is lost with the primary, the client still gets the outcome, for
+//! explicit transactions and for extended-protocol statements.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -26,7 +26,7 @@ fn a_commit_in_flight_is_told_how_it_ended() {
         ensure!(count("committed") + count("aborted") > 0, "no commit was in flight: {found:?}");
         ensure!(verdict.dropped.is_empty(), "sessions go on: {:?}", verdict.dropped);
 
-        // As an operator may choose.
+        // Tracking can be turned off.
         let admin = cluster.admin().await?;
         admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET outcomes = 'untracked'")).await?;
         let verdict = lose_postmasters(cluster, 1).await?;
@@ -56,7 +56,7 @@ async fn lose_postmasters(cluster: &Cluster, rounds: usize) -> anyhow::Result<Ve
     ledger.end(&ports[0]).await
 }
 
-/// Commits whose answers were lost, by what was found out, at all nodes.
+/// Counts lost replies by outcome, over all nodes.
 async fn outcomes(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, u64>> {
     let mut all = BTreeMap::new();
     for node in cluster.nodes() {

@@ -1,9 +1,9 @@
 //! Promise: SIGSTOP of the primary's node for 30 s and then SIGCONT loses no acknowledged commit, and no result from
 //! the old primary leaves after the new one opened.
 //!
-//! Four kinds of client are tied to the paused node itself. Each asked, or asks, the old primary something whose
-//! honest answer changed while it was stopped: a query in flight, a query sent into the pause, a session in a
-//! transaction, an idle session. After SIGCONT each may get an error, or the new value; never the old one.
+//! Four clients use the paused node: with a query in flight, with a query sent during the pause, in a
+//! transaction, and idle. The value that they read changes during the pause. After SIGCONT each may get an
+//! error or the new value, never the old one.
 
 use anyhow::{Context, bail, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -16,10 +16,9 @@ use quorate_integration::{
 use std::time::{Duration, Instant};
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
-/// For an answer after SIGCONT: longer than a client is held.
+/// Longer than a client is held.
 const ANSWER_LIMIT: Duration = Duration::from_secs(45);
-/// How much of a query in flight is still to come when the pause begins. The daemon must not have its result yet;
-/// its backend, if it runs on, has it long before SIGCONT.
+/// Seconds that the query in flight sleeps. It must finish after the pause begins, and long before SIGCONT.
 const IN_FLIGHT: &str = "2";
 
 #[test]
@@ -32,11 +31,11 @@ fn nothing_stale_leaves_a_node_that_was_paused() {
             .run("CREATE TABLE counter (value int); INSERT INTO counter VALUES (0)")
             .await?;
         let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
-        // The daemon alone: Postgres goes on working and its answers pile up in front of the gate.
+        // PostgreSQL keeps running, and its replies queue up at the gate.
         pause(cluster, &ledger, Pause::Daemon, Duration::from_secs(30))
             .await
             .context("the daemon paused for 30 s")?;
-        // All of it: Postgres itself goes on after SIGCONT as if nothing had happened.
+        // PostgreSQL resumes after SIGCONT, unaware of the failover.
         pause(cluster, &ledger, Pause::Whole, Duration::from_secs(10))
             .await
             .context("the whole node paused for 10 s")?;
@@ -67,11 +66,11 @@ pub async fn pause(
     let asking = tied.session().await?;
     let sql = format!("SELECT value FROM counter, pg_sleep({IN_FLIGHT})");
     let in_flight = tokio::spawn(async move { asking.value(&sql).await });
-    // On its way to Postgres; its result is far away.
+    // Let the query reach PostgreSQL.
     tokio::time::sleep(Duration::from_millis(500)).await;
 
     let harm = nemesis::pause_node(cluster, &paused, kind)?;
-    // Sent into the pause: it lies in the kernel's buffer until SIGCONT.
+    // This query waits in the socket buffer until SIGCONT.
     let sent_late = tokio::spawn(async move { counter(&late).await });
     let after = cluster.failed_over(DEMO_DATABASE, &paused, GAP_LIMIT).await?;
     eprintln!("{paused} paused ({kind:?}); open on {} after {:?}", after.primary()?.node, harm.at.elapsed());
@@ -85,7 +84,7 @@ pub async fn pause(
 
     harm.undo()?;
     let continued = Instant::now();
-    // At once, while the node has not looked around yet, and again until it has.
+    // Query at once, before the node learns of the failover.
     let (idle_told, open_told) = tokio::join!(ask(&idle), ask(&open));
     judge("an idle session", idle_told?, old, new)?;
     judge("a session in a transaction", open_told?, old, new)?;
@@ -119,7 +118,7 @@ pub async fn counter(session: &Session) -> anyhow::Result<i64> {
     value.and_then(|v| v.parse().ok()).context("no counter")
 }
 
-/// A value, or what was said instead of one. No answer at all is a failure of the test.
+/// Returns the value or the error text. A missing reply fails the test.
 async fn ask(session: &Session) -> anyhow::Result<Result<i64, String>> {
     let told = tokio::time::timeout(ANSWER_LIMIT, counter(session)).await;
     Ok(told.with_context(|| format!("no answer within {ANSWER_LIMIT:?}"))?.map_err(|e| format!("{e:#}")))

@@ -52,7 +52,7 @@ async fn simple(port: &Endpoint) -> anyhow::Result<()> {
     expect_sqlstate(session.value("SELECT 1").await, "25P02", "after an error in a transaction")?;
     session.run("ROLLBACK").await?;
     ensure!(session.value("SELECT 1").await?.as_deref() == Some("1"));
-    // Who am I: the tenant's login, never a superuser.
+    // The session has the tenant's role, never a superuser.
     let who =
         session.rows("SELECT current_user, rolsuper FROM pg_roles WHERE rolname = current_user").await?;
     ensure!(who == [[Some("demo".to_owned()), Some("f".to_owned())].to_vec()], "{who:?}");
@@ -146,7 +146,7 @@ async fn cancel(port: &Endpoint) -> anyhow::Result<()> {
     sent.map_err(|e| anyhow::anyhow!("sending the cancel: {}", tell(&e)))?;
     expect_sqlstate(answer, "57014", "a cancelled query")?;
     ensure!(began.elapsed() < Duration::from_secs(10), "the cancel took {:?}", began.elapsed());
-    // A cancel of nothing does nothing.
+    // Cancelling an idle session has no effect.
     token.cancel_query(NoTls).await?;
     tokio::time::sleep(Duration::from_millis(100)).await;
     ensure!(session.value("SELECT 7").await?.as_deref() == Some("7"), "the session did not survive");
@@ -161,13 +161,13 @@ async fn refusals(port: &Endpoint) -> anyhow::Result<()> {
     ensure!(told.contains("password authentication failed"), "{told}");
     let stranger = Endpoint { user: "stranger".to_owned(), ..port.clone() };
     expect_sqlstate(stranger.connect().await, "28P01", "an unknown user")?;
-    // Nobody reaches the daemon's own database or role.
+    // The daemon's database and role are not accessible.
     let error =
         port.with_database("postgres").connect().await.err().context("the database postgres was entered")?;
     ensure!(sqlstate(&error).is_some(), "{}", tell(&error));
     let superuser = Endpoint { user: "quorate".to_owned(), password: String::new(), ..port.clone() };
     ensure!(superuser.connect().await.is_err(), "the superuser was let in");
-    // A commit cannot be made cheaper than the promise.
+    // Clients cannot weaken commits.
     let session = port.session().await?;
     expect_sqlstate(session.value("SET synchronous_commit = off").await, "0A000", "SET synchronous_commit")?;
     ensure!(session.value("SELECT 8").await?.as_deref() == Some("8"), "the session did not survive");

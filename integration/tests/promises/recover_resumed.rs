@@ -1,5 +1,5 @@
-//! Promise: a forced recovery survives the loss of whoever carries it out, after every step: another resumes it, it
-//! ends, and the loss is recorded once. Several databases lose their quorum together, one for each step.
+//! Promise: FORCE RECOVER survives the death of its coordinator at any step, and the loss is recorded once.
+//! One database per step loses its quorum, all at the same time.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
@@ -82,8 +82,8 @@ fn points() -> Vec<&'static str> {
     RECOVER.iter().map(|(_, point)| *point).collect()
 }
 
-/// Moves secondaries until the database has a copy on each of these nodes, and its primary on the first of them where it
-/// would survive: a primary that lives covers every fence set.
+/// Puts a replica on each of these nodes and the primary on one of them. A surviving primary would cover
+/// every fence set.
 async fn put_on(admin: &Admin, name: &str, nodes: &[String]) -> anyhow::Result<()> {
     for node in nodes {
         let view = admin.database(name).await?;

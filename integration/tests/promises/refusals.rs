@@ -51,7 +51,7 @@ async fn full_node(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Its primary is killed and no secondary answers: nobody can be elected and open.
+/// With the primary killed and both secondaries stopped, no election can succeed.
 async fn stopped_database(cluster: &Cluster) -> anyhow::Result<()> {
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let node = cluster.nodes().last().context("a node")?;

@@ -1,13 +1,13 @@
-//! Promise: what an earlier release has stored opens whole: the map, every copy, every option and row.
+//! Promise: data stored by an earlier release opens intact: the map, replicas, options and rows.
 
 use anyhow::ensure;
 use quorate_integration::{binaries, driver};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Four nodes with nine instances are started, looked at and ended, for each version of the format.
+/// Each format version starts, checks and stops four nodes with nine instances.
 const LIMIT: Duration = Duration::from_secs(300);
-/// The archives hold instances of this one, and a PostgreSQL opens no other major's.
+/// The archives hold data of this major, which no other can open.
 const MADE_BY: &str = "(PostgreSQL) 15.";
 
 #[tokio::test]

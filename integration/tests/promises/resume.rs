@@ -21,7 +21,7 @@ fn the_demo_resumes_with_its_data() {
 
         let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
         ledger.progress(200, BEGIN_LIMIT).await?;
-        // Under load: stopping is not only for idle clusters. Nothing may be left.
+        // Stop under load.
         cluster.stop_demo().await.context("SIGTERM")?;
         cluster.start_demo().await.context("starting again after SIGTERM")?;
         settled(cluster, ledger, &ports[0]).await.context("after SIGTERM")?;
@@ -36,7 +36,7 @@ fn the_demo_resumes_with_its_data() {
     });
 }
 
-/// There is one demo in a directory; it resumes with whatever an operator made of it, and `--fresh` forgets it all.
+/// A directory admits one demo. It resumes with the operator's changes, and `--fresh` discards them.
 #[test]
 fn the_demo_is_alone_and_goes_on_with_what_was_made_of_it() {
     with_cluster(Options::default(), async |cluster| {
@@ -45,7 +45,7 @@ fn the_demo_is_alone_and_goes_on_with_what_was_made_of_it() {
         let said = cluster.refused_demo(&cluster.demo_dir(), BEGIN_LIMIT).await?;
         ensure!(said.contains("runs here already") && said.contains("hint: "), "{said}");
         ensure!(json.exists(), "a refused demo took the first one's file");
-        // Where root alone may go, the user that PostgreSQL runs as cannot follow; anybody else is that user.
+        // Only under root does PostgreSQL run as another user, who cannot enter this directory.
         if rustix::process::geteuid().is_root() {
             let closed = tempfile::tempdir()?;
             std::fs::set_permissions(closed.path(), Permissions::from_mode(0o700))?;
@@ -54,7 +54,7 @@ fn the_demo_is_alone_and_goes_on_with_what_was_made_of_it() {
             ensure!(!closed.path().join("demo").exists(), "a refused demo made its directory");
         }
 
-        // The database that the demo greets with is gone, and another server has one of its name.
+        // Drop the demo's database, and give another server one of the same name.
         let admin = cluster.admin().await?;
         admin.rows("CREATE SERVER acme ADMIN acme PASSWORD 'acme'").await?;
         admin.carry_out("CREATE DATABASE acme.app", OPERATION_LIMIT).await?;
@@ -70,12 +70,12 @@ fn the_demo_is_alone_and_goes_on_with_what_was_made_of_it() {
         cluster.whole("acme.app", 3, HEAL_LIMIT).await?;
         acme(cluster).session().await?.run("SELECT 1 / (n - 41) FROM kept").await?;
 
-        // Nor does it matter whether the demo's own login is admitted.
+        // The demo also starts when its own login is not allowed.
         cluster.admin().await?.rows("ALTER SERVER demo SET allow = '192.0.2.1'").await?;
         cluster.stop_demo().await?;
         cluster.start_demo().await.context("starting again without being admitted")?;
 
-        // Nobody tells the nodes: they notice.
+        // The nodes must notice the demo's death by themselves.
         cluster.end_demo_by(Signal::KILL).await.context("kill -9 of the demo alone")?;
         cluster.start_demo_with(&["--fresh"]).await.context("--fresh")?;
         let databases = cluster.admin().await?.rows("SHOW DATABASES").await?;
@@ -84,7 +84,7 @@ fn the_demo_is_alone_and_goes_on_with_what_was_made_of_it() {
     });
 }
 
-/// Three copies, commits pass again, and the ledger is as its clients were told.
+/// Waits for three replicas and new commits, then verifies the ledger.
 async fn settled(cluster: &Cluster, ledger: Ledger, port: &Endpoint) -> anyhow::Result<()> {
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ledger.progress(100, BEGIN_LIMIT).await?;

@@ -1,5 +1,5 @@
-//! Promise: a former primary whose log went on beyond the history comes back as the same replica, rewound, without
-//! what nobody was told of; and one whose rewind does not end is not trusted, but flattened and built anew.
+//! Promise: a former primary whose WAL diverged is rewound and rejoins under the same id, without its
+//! unacknowledged writes. If the rewind is interrupted, the replica is dropped and rebuilt.
 
 use anyhow::{Context, ensure};
 use quorate_integration::admin::{DatabaseView, ReplicaRow};
@@ -8,7 +8,7 @@ use quorate_integration::{Cluster, DEMO_DATABASE, Options, copies, leftovers, ne
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// More log than the sockets between the nodes hold: the rest is on the primary's disk alone.
+/// More WAL than the socket buffers hold, so that the rest exists only on the primary.
 const TAIL: &str = "INSERT INTO tail SELECT n, repeat('x', 500) FROM generate_series(1, 60000) n";
 const TAIL_BYTES: u64 = 24 << 20;
 
@@ -35,7 +35,7 @@ fn a_former_primary_is_rewound_and_votes_again() {
     });
 }
 
-/// One whose rewind is interrupted is trusted no more: it is flattened, and a copy built under another id.
+/// A replica whose rewind is interrupted is replaced by one with a new id.
 async fn flattened(cluster: &Cluster) -> anyhow::Result<()> {
     let primary = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.clone();
     let target = PathBuf::from(&primary.data_directory);
@@ -58,7 +58,7 @@ async fn flattened(cluster: &Cluster) -> anyhow::Result<()> {
     leftovers::none(cluster).await
 }
 
-/// The primary goes on alone for a while and is then lost, with log that nobody else has. Gives what it was.
+/// Kills the primary while it has WAL that no standby has, and returns it.
 async fn lose_with_a_tail(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
     let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let former = before.primary()?.clone();
@@ -88,7 +88,7 @@ async fn agree(view: &DatabaseView, expected: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How far the replica's log is flushed, bytes.
+/// The replica's flush position, in bytes.
 async fn written(cluster: &Cluster, replica: &str) -> anyhow::Result<u64> {
     let rows = cluster.admin().await?.replicas().await?;
     let row = rows.into_iter().find(|r| r.replica == replica).context("the replica is not shown")?;

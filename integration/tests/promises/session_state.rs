@@ -1,5 +1,5 @@
-//! Promise: a session is a session of PostgreSQL, whatever becomes of its server and whoever shares it. Each answer is that of
-//! plain PostgreSQL, or an error that says what was lost; nobody meets what another client has left.
+//! Promise: a session behaves as on plain PostgreSQL, despite failovers and pooling. Each reply is the same
+//! or an error that names the loss, and no client sees another's state.
 
 use anyhow::{Context, bail, ensure};
 use quorate_integration::ledger::{Plan as Writers, Style};
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_postgres::{Config, NoTls};
 
-/// Fresh seeds, in each mode.
+/// Time spent on random seeds in each mode.
 const FRESH_LIMIT: Duration = Duration::from_secs(45);
 const SHRINK_LIMIT: Duration = Duration::from_secs(5);
 const SWITCHOVERS: usize = 15;
@@ -29,10 +29,10 @@ const DAY: Act = Prepare("day", "SELECT '03/04/2024'::date");
 const WHO: Act = Say("SELECT current_setting('app.tenant', true)");
 const FIVE: Act = Prepare("five", "SELECT 5");
 
-/// Clients, and what they do in turns.
+/// Actions with the numbers of their clients.
 type Acts = &'static [(usize, Act)];
 
-/// What is promised, and a program that plain PostgreSQL answers as the promise says.
+/// Regression programs, each with the behaviour that it checks.
 const KNOWN: [(&str, Mode, Acts); 13] = [
     (
         "rows are those of the tenant that a prepared statement named",
@@ -211,7 +211,7 @@ fn sessions_answer_as_those_of_plain_postgresql() {
     });
 }
 
-/// The test is worth what it catches, and what it lets pass.
+/// Checks the differential test itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Result<()> {
     let tested = PlainCluster::alone(&[])?;
@@ -280,7 +280,7 @@ fn many_switchovers_fail_no_statement() {
     });
 }
 
-/// By the servers that they meet: with two for all, nobody needs a third.
+/// Clients that differ only in `application_name` share a pool of two backends.
 async fn names_share(cluster: &Cluster) -> anyhow::Result<()> {
     serve(cluster, Mode::Transaction, 2).await?;
     let port = cluster.nodes()[0].client;
@@ -318,7 +318,7 @@ async fn given(cluster: &Cluster) -> anyhow::Result<()> {
         [("ROLE demo", "statement_timeout", "7s"), ("DATABASE app", "lock_timeout", "8s")]
     {
         port.session().await?.run(&format!("ALTER {whom} SET {name} = '{value}'")).await?;
-        // For a node to hear of it.
+        // Give the node time to notice the change.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let after = port.session().await?;
         seen.push((value, after.value(&format!("SHOW {name}")).await?));

@@ -1,5 +1,5 @@
-//! Promise: no commit is acknowledged that is not on the quorum, whatever a function makes of `synchronous_commit`, with
-//! `commits = 'strict'` and without. At the instance itself one is: that is shown too.
+//! Promise: a commit is acknowledged only once a quorum has it, even if a function turns `synchronous_commit`
+//! off, with or without `commits = 'strict'`.
 
 use anyhow::{Context, ensure};
 use quorate_integration::admin::DatabaseView;
@@ -7,12 +7,12 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::{Cluster, DEMO_DATABASE, Options, Session, copies, nemesis, with_cluster};
 use std::time::Duration;
 
-/// How long commits are watched not to pass. Shorter than the demo's `replace_after`.
+/// How long commits must stay blocked. Shorter than the demo's `replace_after`.
 const WATCH: Duration = Duration::from_secs(4);
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 const GAP_LIMIT: Duration = Duration::from_secs(20);
 
-/// Ends the wait for the quorum by a name that is put together only when it runs.
+/// Builds the setting's name at run time, so that the proxy cannot see it.
 const WEAK: &str = "CREATE FUNCTION weak() RETURNS void LANGUAGE plpgsql AS \
     $$ BEGIN PERFORM set_config('synchronous' || '_commit', 'off', false); END $$";
 
@@ -48,7 +48,7 @@ async fn set(cluster: &Cluster, commits: &str) -> anyhow::Result<()> {
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
 }
 
-/// A session by each node that has called the function: its commits wait for nobody.
+/// One session per node, with `synchronous_commit` off.
 async fn weakened(cluster: &Cluster) -> anyhow::Result<Vec<Session>> {
     let mut sessions = Vec::new();
     for node in cluster.nodes() {
@@ -61,7 +61,7 @@ async fn weakened(cluster: &Cluster) -> anyhow::Result<Vec<Session>> {
     Ok(sessions)
 }
 
-/// What is held elsewhere is held by Quorate: PostgreSQL itself does not wait.
+/// The control case: without the proxy, PostgreSQL does not wait.
 async fn acknowledged_by_the_instance(view: &DatabaseView) -> anyhow::Result<()> {
     let stopped = nemesis::stop_instances(view.secondaries())?;
     let weakly = "SELECT weak(); INSERT INTO weakly VALUES (0)";

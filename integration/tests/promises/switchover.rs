@@ -1,5 +1,5 @@
-//! Promise: a switchover loses nothing, and drops or fails no client: neither one that is outside a transaction nor one
-//! whose transaction is brief, whatever way it writes and wherever it has entered.
+//! Promise: a switchover loses nothing and causes no error for clients that are idle or in short
+//! transactions, with any protocol and through any node.
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -10,14 +10,14 @@ use quorate_integration::{
 use std::time::{Duration, Instant};
 
 const SWITCH_LIMIT: Duration = Duration::from_secs(30);
-/// With each way of having servers.
+/// Switchovers per pool mode.
 const ROUNDS: usize = 6;
 
 #[test]
 fn clients_do_not_notice_a_switchover() {
     with_cluster(Options::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-        // Every style by every node: their numbers have no common factor.
+        // The counts are coprime, so every style runs through every node.
         let plan = || Plan::over(&ports, ports.len() * Style::BRIEF.len()).styled(&Style::BRIEF);
         for mode in ["session", "transaction"] {
             let share = format!("ALTER DATABASE {DEMO_DATABASE} SET pool_mode = '{mode}'");
@@ -48,7 +48,7 @@ fn clients_do_not_notice_a_switchover() {
     });
 }
 
-/// Until the sessions are frozen it can be taken back, and then nothing has happened.
+/// A switchover can be cancelled without effect until it pauses sessions.
 async fn taken_back(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<()> {
     let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let ledger = Ledger::begin(Plan::over(ports, 4).styled(&Style::STATELESS)).await?;

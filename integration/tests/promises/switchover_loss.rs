@@ -1,5 +1,5 @@
-//! Promise: the coordinator may be lost at any step of a switchover, whether it is on the primary's node or not: another
-//! goes on, the primary comes to where it was wished, no acknowledged commit is lost.
+//! Promise: the coordinator may die at any step of a switchover, on the primary's node or another. Its
+//! successor moves the primary to the requested node, and no acknowledged commit is lost.
 
 use crate::coordinator_loss::{FAILOVER, GAP_LIMIT, arrange, begin, end, is_told};
 use anyhow::{Context, ensure};
@@ -8,7 +8,7 @@ use quorate_integration::executor;
 use quorate_integration::failpoints::Passed;
 use quorate_integration::{Cluster, DEMO_DATABASE, Ledger, Options, with_cluster};
 
-/// Each step of a switchover before it elects, and after: between them are those of a failover.
+/// The steps before the election. Those of a failover follow.
 pub const BEFORE: &[&str] = &[
     "switchover::before_claim",
     "switchover::after_claim",
@@ -24,7 +24,7 @@ fn the_loss_of_the_coordinator_in_a_switchover_loses_nothing() {
     with_cluster(Options { failpoints: true, ..Options::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
         let mut passed = Passed::default();
-        // What records the election is the switch itself.
+        // The switching step records the election itself.
         let elects = FAILOVER.iter().filter(|point| **point != "electing::before_record_elect");
         for point in BEFORE.iter().chain(elects).chain(AFTER) {
             for beside in [false, true] {
@@ -42,7 +42,7 @@ fn the_loss_of_the_coordinator_in_a_switchover_loses_nothing() {
 
 async fn switchover(cluster: &mut Cluster, ledger: &Ledger, point: &str, beside: bool) -> anyhow::Result<()> {
     let (leader, before) = arrange(cluster, beside).await?;
-    // A secondary whose node lives through it, so that nothing but the coordinator's loss is in the way.
+    // The target must survive, so that the coordinator's death is the only fault.
     let target = before.secondaries().find(|r| r.node != leader.name).context("a target")?.node.clone();
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {target}");
     executor::lose(cluster, &[], &order, point).await?;

@@ -1,5 +1,5 @@
-//! Promise: nodes of the release before and of this one form one cluster, so that a cluster is brought up node by node,
-//! under load, without losing an acknowledged commit.
+//! Promise: the previous release and this one form one cluster, so a rolling upgrade under load loses no
+//! acknowledged commit.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -32,7 +32,7 @@ fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
             cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.with_context(|| format!("after {name}"))?;
             ledger.progress(100, GAP_LIMIT).await?;
             if done == 1 {
-                // Half and half: orders, elections and copies go from one release to the other.
+                // With half of the nodes upgraded, statements, elections and replication cross releases.
                 let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
                 cluster.admin().await?.carry_out(&order, executor::OPERATION_LIMIT).await?;
                 ensure!(versions(cluster).await?.len() == 2, "two releases run");

@@ -40,7 +40,7 @@ pub async fn session(report: Arc<Report>, url: Arc<str>, stop: Arc<Path>, number
     Ok(())
 }
 
-/// Notes the error, and looks whether the connection is still one: nothing else says.
+/// Records the error and pings, the only way to learn whether the connection survived.
 async fn goes_on(connection: &mut PgConnection, report: &Report, step: Step, error: Error) -> bool {
     let code = error.as_database_error().and_then(|told| told.code());
     report.failed(step, code.as_deref(), &error);

@@ -1,4 +1,4 @@
-//! Sessions by tokio-postgres and sqlx, as those of sessions.py: sessions URL FILE
+//! The workload of sessions.py for tokio-postgres and sqlx: sessions URL FILE
 
 mod by_sqlx;
 mod by_tokio_postgres;

@@ -1,4 +1,4 @@
-//! What the sessions of a driver saw.
+//! The results of one driver's sessions.
 
 use anyhow::ensure;
 use serde::Serialize;
@@ -19,7 +19,6 @@ pub struct Seen {
 #[serde(transparent)]
 pub struct Report(Mutex<Seen>);
 
-/// Where in its turn a session is.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Step {
     Alone,
@@ -31,14 +30,14 @@ impl Report {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The first half of a turn has gone well: what the session holds, and its answer, are its own.
+    /// Checks the session's state and result after the autocommit half of a turn.
     pub fn alone(&self, who: &str, number: i32, (held, answer): (String, i32)) -> anyhow::Result<()> {
         ensure!(held == format!("7MB {who}") && answer == number + 1, "{who} holds {held}, {answer}");
         self.seen().written += 1;
         Ok(())
     }
 
-    /// The second half has, and finds so many rows of the turn.
+    /// Checks the row count after the transaction of a turn.
     pub fn in_block(&self, who: &str, rows: i64) -> anyhow::Result<()> {
         ensure!(rows == 2, "{who} finds {rows} rows");
         let mut seen = self.seen();
@@ -47,7 +46,7 @@ impl Report {
         Ok(())
     }
 
-    /// `code`: its SQLSTATE, if the server told one.
+    /// `code` is the SQLSTATE, if the server sent one.
     pub fn failed(&self, step: Step, code: Option<&str>, error: &dyn std::error::Error) {
         let mut seen = self.seen();
         let errors = if step == Step::Alone { &mut seen.errors } else { &mut seen.in_blocks };

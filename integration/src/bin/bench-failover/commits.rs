@@ -1,5 +1,5 @@
-//! `pgbench -N` against plain PostgreSQL with two plain standbys and the same `ANY 1`, and against Quorate by the
-//! primary's node and by another: interleaved, so that whatever else the machine does falls on all alike.
+//! Compares `pgbench -N` on plain PostgreSQL (two standbys, `ANY 1`) with Quorate, through the primary's node
+//! and through another. Runs are interleaved, so background load affects all alike.
 
 use anyhow::Context;
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -8,10 +8,9 @@ use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, pgbench};
 use serde::Serialize;
 
 const CLIENTS: [usize; 2] = [1, 16];
-/// Runs before the first that counts, seconds.
 const WARM_SECONDS: u64 = 2;
 
-/// Settings that decide the speed of a commit: the peer gets Quorate's.
+/// Settings that affect commit speed. They are copied from Quorate to the other systems.
 const SETTINGS: &[&str] = &[
     "shared_buffers",
     "wal_buffers",

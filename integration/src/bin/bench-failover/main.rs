@@ -1,6 +1,6 @@
-//! `bench-failover`: how long nobody can commit when the primary's postmaster is killed, its node is lost, or the
-//! primary is moved on purpose, beside Patroni in the same run; and what a commit costs beside plain PostgreSQL. A
-//! report, not a test: it ends with 0 whatever it measures, unless Quorate lost an acknowledged commit.
+//! `bench-failover` measures how long commits stall in failovers and switchovers, compared with Patroni, and
+//! the cost of a commit, compared with plain PostgreSQL. Slow results do not fail the run; a commit lost by
+//! Quorate does.
 
 mod commits;
 mod report;
@@ -24,16 +24,16 @@ pub struct Args {
     /// Rounds of each kind; 0 leaves Quorate out.
     #[arg(long, env = "N", default_value_t = 100)]
     rounds: u32,
-    /// Rounds of each kind for Patroni, with its default times and again with its shortest; 0 leaves it out.
+    /// Rounds of each kind for Patroni, with default and with minimum timers; 0 skips it.
     #[arg(long, env = "PATRONI_N", default_value_t = 0)]
     patroni_rounds: u32,
-    /// Switchovers under writers of every kind, half of them while clients share servers; 0 leaves them out.
+    /// Switchovers under writers of every style, half of them with transaction pooling; 0 skips them.
     #[arg(long, env = "SWITCHOVERS", default_value_t = 0)]
     switchovers: usize,
     /// Writing clients.
     #[arg(long, default_value_t = 8)]
     clients: usize,
-    /// How long a client rests after each answer, milliseconds.
+    /// Pause of a client after each reply, in milliseconds.
     #[arg(long, default_value_t = 1)]
     pace: u64,
     /// Seconds of one pgbench run; 0 leaves pgbench out.
@@ -71,7 +71,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let (mut report, settings) = measured?;
     // Stopped first: the two sides must not share the machine.
     cluster.stop().await?;
-    // What was measured before is shown, whatever becomes of the other side.
+    // Quorate's results are printed even if the Patroni run fails.
     let mut beside = Ok(());
     if args.patroni_rounds > 0 {
         beside = measure_patroni(&settings, &args).await.map(|series| report.series.extend(series));
@@ -97,7 +97,7 @@ fn load(args: &Args) -> Load {
     Load { clients: args.clients, styles: &Style::STATELESS, pace: Duration::from_millis(args.pace) }
 }
 
-/// The figures, and PostgreSQL's settings, which the other side gets too.
+/// Returns the results, and the PostgreSQL settings to give to Patroni.
 async fn measure(cluster: &mut Cluster, args: &Args) -> anyhow::Result<(Report, Vec<(String, String)>)> {
     let mut report = Report::default();
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
@@ -123,13 +123,13 @@ async fn measure(cluster: &mut Cluster, args: &Args) -> anyhow::Result<(Report, 
     Ok((report, settings))
 }
 
-/// Of clients that connect from now on.
+/// Affects only clients that connect afterwards.
 async fn set_pool_mode(cluster: &Cluster, mode: &str) -> anyhow::Result<()> {
     let order = format!("ALTER DATABASE {DEMO_DATABASE} SET pool_mode = '{mode}'");
     cluster.admin().await?.rows(&order).await.map(drop)
 }
 
-/// Both at the same time: nearly all of it is waiting for Patroni's clocks, and one after the other would double it.
+/// Both clusters run at once, because they spend nearly all their time waiting for timers.
 async fn measure_patroni(settings: &[(String, String)], args: &Args) -> anyhow::Result<Vec<Series>> {
     let mut usual = Patroni::start(Times::DEFAULT, settings).await.context("starting Patroni")?;
     let mut tuned = Patroni::start(Times::MINIMUM, settings).await.context("starting Patroni, tuned")?;

@@ -1,4 +1,4 @@
-//! The tables, with the reach beside each figure.
+//! Formats the results and their targets as tables.
 
 use super::commits::{Commits, LOCAL, PLAIN};
 use super::rounds::{Kind, Round};

@@ -1,4 +1,4 @@
-//! One fault after another under load, each on a database that is whole again: for Quorate and for Patroni alike.
+//! Benchmark rounds for Quorate and Patroni. Each injects one fault into a healthy database under load.
 
 use anyhow::Context;
 use quorate_integration::admin::DatabaseView;
@@ -11,7 +11,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// For commits to pass again after a fault: longer than this is a failure, not a figure.
+/// A longer outage fails the benchmark.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(120);
 /// Commits before the fault, and after it until the round counts as over.
 const COMMITS: u64 = 300;
@@ -22,20 +22,20 @@ pub enum Kind {
     Postmaster,
     Node,
     Switchover,
-    /// With writers of every kind, each in each way: see [`Load::of_every_kind`].
+    /// A switchover under [`Load::of_every_kind`].
     Busy,
-    /// The same, while they share servers.
+    /// The same with transaction pooling.
     Sharing,
     Suspicion,
 }
 
 impl Kind {
-    /// As the tables have them.
+    /// In table order.
     pub const ALL: [Kind; 6] =
         [Kind::Postmaster, Kind::Node, Kind::Switchover, Kind::Busy, Kind::Sharing, Kind::Suspicion];
     pub const UNDER_SIMPLE_LOAD: [Kind; 4] =
         [Kind::Postmaster, Kind::Node, Kind::Switchover, Kind::Suspicion];
-    /// Patroni has no false alarm to give: its leader's lock runs out or it does not.
+    /// Patroni has no equivalent of a false suspicion: its leader lock either expires or holds.
     pub const OF_PATRONI: [Kind; 3] = [Kind::Postmaster, Kind::Node, Kind::Switchover];
 
     pub fn name(self) -> &'static str {
@@ -57,10 +57,9 @@ pub struct Round {
     pub acknowledged: usize,
     pub unknown: usize,
     pub lost: usize,
-    /// Statements that failed or whose outcome was not told, sessions that were dropped, and requests for one that
-    /// were refused.
+    /// Failed statements, unknown outcomes, dropped sessions and refused connections.
     pub errors: u64,
-    /// As SHOW EVENTS has them, in milliseconds. Quorate's only.
+    /// Step durations from SHOW EVENTS, in milliseconds. Empty for Patroni.
     pub steps: BTreeMap<String, f64>,
 }
 
@@ -70,7 +69,6 @@ impl Round {
         Round { gap_ms, ..Round::default() }
     }
 
-    /// What the clients were told, and what is there.
     fn counts(&mut self, verdict: &Verdict) -> anyhow::Result<()> {
         let sessions: u64 = verdict.dropped.values().chain(verdict.refused.values()).sum();
         self.acknowledged = verdict.acknowledged;
@@ -81,24 +79,23 @@ impl Round {
     }
 }
 
-/// Who writes.
+/// The writers of a round.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     pub clients: usize,
     pub styles: &'static [Style],
-    /// How long each rests after an answer.
+    /// Pause after each reply.
     pub pace: Duration,
 }
 
 impl Load {
-    /// By the simple and the extended protocol, in autocommit and in transactions of less than 100 ms, each by every one of
-    /// so many nodes.
+    /// One writer for each pair of node and style. Transactions take less than 100 ms.
     pub fn of_every_kind(nodes: usize) -> Load {
-        // Nodes and styles are taken in turn: as long as their numbers have no common factor, that is every pair.
+        // Cycling through nodes and styles yields every pair if their counts are coprime.
         Load { clients: nodes * Style::BRIEF.len(), styles: &Style::BRIEF, pace: Duration::from_millis(5) }
     }
 
-    /// Back when commits pass.
+    /// Starts the writers and waits for their first commits.
     async fn begin(self, ports: &[Endpoint]) -> anyhow::Result<Ledger> {
         let plan = Plan::over(ports, self.clients).styled(self.styles).without_readers().paced(self.pace);
         let ledger = Ledger::begin(plan).await?;
@@ -129,10 +126,10 @@ pub async fn quorate(
     Ok(rounds)
 }
 
-/// Switchovers that the same sessions go through: one that has been moved is not as one that never was.
+/// Switchovers per set of sessions. A session that was moved before can behave differently from a new one.
 const MOVES: usize = 10;
 
-/// Switchovers under writers of every kind. Of those that are gone through together the last one has what was counted.
+/// Switchovers under writers of every style. The last round of each set of sessions carries the set's counts.
 pub async fn moves(cluster: &Cluster, kind: Kind, count: usize) -> anyhow::Result<Vec<Round>> {
     let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
     let load = Load::of_every_kind(ports.len());
@@ -198,7 +195,7 @@ async fn switch_over(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<I
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
     let key = format!("moves from {}", view.row.epoch);
     let began = Instant::now();
-    // One node may see that it is whole before another does, which then refuses.
+    // A node that does not see the database as healthy yet refuses the statement, so it is retried.
     let operation = leftovers::begin(cluster.nodes(), &order, &key).await?;
     admin.wait_operation(&operation, SWITCH_LIMIT).await?;
     let now = admin.database(DEMO_DATABASE).await?;
@@ -206,7 +203,7 @@ async fn switch_over(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<I
     Ok(began)
 }
 
-/// Says that the primary's node is silent, and waits until its primary was elected again: itself, not promoted.
+/// Reports a false suspicion and waits until the same primary is re-elected.
 async fn suspect(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<Instant> {
     let admin = cluster.admin().await?;
     let primary = view.primary()?;
@@ -263,7 +260,7 @@ async fn patroni_round(cluster: &mut Patroni, kind: Kind, load: Load) -> anyhow:
     Ok(round)
 }
 
-/// Writes by these ports, does the harm, and goes on until commits pass again.
+/// Injects a fault under load and waits until commits resume.
 async fn under_load(
     ports: &[Endpoint],
     load: Load,
@@ -280,7 +277,7 @@ async fn under_load(
 }
 
 async fn commits_go_on(ledger: &Ledger) -> anyhow::Result<()> {
-    // Those acknowledged before the fault may still be on their way to being counted.
+    // Commits acknowledged before the fault may not be counted yet.
     tokio::time::sleep(Duration::from_millis(50)).await;
     ledger.progress(COMMITS, OUTAGE_LIMIT).await.context("commits did not go on")
 }

@@ -1,4 +1,4 @@
-//! What the clients do: `pgbench -S` in its three modes, and one large COPY.
+//! The workloads: `pgbench -S` in its three modes, and one large COPY.
 
 use super::peers::Side;
 use anyhow::ensure;
@@ -34,14 +34,14 @@ pub struct Run {
     pub tps: f64,
     pub p50_us: f64,
     pub p99_us: f64,
-    /// Of the proxy, a transaction, without the logins.
+    /// Proxy CPU time per transaction, excluding logins.
     pub cpu_us: f64,
 }
 
-/// What it takes until every client has logged in and had one answer.
+/// The cost of logging in every client and running one query each.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
-    /// Of the proxy.
+    /// CPU time of the proxy.
     cpu: Duration,
     time: Duration,
 }
@@ -53,7 +53,7 @@ pub async fn start(side: &Side, mode: Mode, clients: usize) -> anyhow::Result<St
     Ok(Start { cpu: side.cpu()?.saturating_sub(before), time: began.elapsed() })
 }
 
-/// For so many seconds behind `start`.
+/// Runs pgbench for `seconds`, not counting the login cost in `start`.
 pub async fn run(side: &Side, mode: Mode, clients: usize, seconds: u64, start: Start) -> anyhow::Result<Run> {
     side.prepare().await?;
     // pgbench's time begins with the first login.
@@ -70,7 +70,7 @@ pub async fn run(side: &Side, mode: Mode, clients: usize, seconds: u64, start: S
     })
 }
 
-/// MB a second of one COPY TO STDOUT.
+/// Returns the MB/s of one COPY TO STDOUT.
 pub async fn copy_out(side: &Side) -> anyhow::Result<f64> {
     side.prepare().await?;
     let mut command = Command::new(binaries::postgres("psql")?);

@@ -1,5 +1,5 @@
-//! Logins, as fast as they are taken, and clients that do nothing: a client of a few lines, which derives its key from the
-//! password once, because what is measured is the other side.
+//! Measures the login rate and the memory per idle client. The client caches its SCRAM key, so that key
+//! derivation does not dominate the result.
 
 use super::peers::Side;
 use anyhow::{Context, bail, ensure};
@@ -26,7 +26,7 @@ type Keys = Arc<Mutex<HashMap<(String, u32), Key>>>;
 #[derive(Clone, Copy, Debug)]
 pub struct Logins {
     pub a_second: f64,
-    /// Of the proxy, a login.
+    /// Proxy CPU time per login.
     pub cpu_us: f64,
 }
 
@@ -107,7 +107,7 @@ async fn within(what: impl Future<Output = anyhow::Result<TcpStream>>) -> anyhow
     tokio::time::timeout(LIMIT, what).await.context("no answer in time")?
 }
 
-/// Logs in, and leaves, as often as it goes.
+/// Logs in and disconnects as fast as possible.
 pub async fn rate(side: &Side, seconds: u64) -> anyhow::Result<Logins> {
     let keys = Keys::default();
     within(log_in(&side.port, &keys)).await?;
@@ -121,7 +121,7 @@ pub async fn rate(side: &Side, seconds: u64) -> anyhow::Result<Logins> {
             while Instant::now() < until {
                 let mut stream = within(log_in(&port, &keys)).await?;
                 stream.write_all(&message(b'X', b"")).await?;
-                // A proxy that has read it closes; so nothing of this login is left to the next.
+                // Wait for the proxy to close, so that this login does not overlap the next.
                 let _ = stream.read(&mut [0; 1]).await;
                 count += 1;
             }
@@ -139,18 +139,18 @@ pub async fn rate(side: &Side, seconds: u64) -> anyhow::Result<Logins> {
     })
 }
 
-/// Bytes of the proxy's own memory for each of `count` clients that have logged in and do nothing.
+/// Returns the proxy's memory per idle client, in bytes.
 pub async fn idle_bytes(side: &Side, count: usize) -> anyhow::Result<f64> {
     let keys = Keys::default();
     let mut held = Vec::with_capacity(count);
-    // What is made once is not of the clients. The first is one of `count`, which may be all that a tenant is allowed.
+    // The first login excludes one-time allocations. It is part of `count`, which may be the tenant's limit.
     held.push(within(log_in(&side.port, &keys)).await?);
     let before = side.memory()?;
     while held.len() < count {
         let wave = (0..AT_ONCE.min(count - held.len())).map(|_| within(log_in(&side.port, &keys)));
         held.extend(futures::future::try_join_all(wave).await?);
     }
-    // The last of them are still being served.
+    // Let the proxy finish the last logins.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let after = side.memory()?;
     drop(held);

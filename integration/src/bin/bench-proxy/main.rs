@@ -1,5 +1,5 @@
-//! `bench-proxy`: what it costs to come to PostgreSQL through Quorate, beside no proxy, PgBouncer and HAProxy, in one run and
-//! interleaved. A report, not a test.
+//! `bench-proxy` compares Quorate's proxy with a direct connection, PgBouncer and HAProxy, in interleaved
+//! runs.
 
 mod load;
 mod logins;
@@ -27,10 +27,10 @@ struct Args {
     /// Runs of each; their medians are compared.
     #[arg(long, default_value_t = 3)]
     repeats: usize,
-    /// Clients, each number a row.
+    /// Client counts to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 200])]
     clients: Vec<usize>,
-    /// Clients that do nothing, for the memory that each takes.
+    /// Idle clients for the memory measurement.
     #[arg(long, default_value_t = 10_000)]
     idle_clients: usize,
     /// pgbench's scale.
@@ -48,10 +48,10 @@ fn main() -> anyhow::Result<()> {
     runtime.block_on(run(args))
 }
 
-/// How often a failover may move the primary, on a host that does not keep up, until the bench is given up.
+/// Unplanned failovers, as on an overloaded host, after which the benchmark gives up.
 const MAX_MOVES: u32 = 5;
 
-/// Where the primary is to be while it is measured.
+/// Keeps the primary on one node during the measurements.
 struct Watch<'a> {
     cluster: &'a Cluster,
     primary: &'a str,
@@ -59,7 +59,7 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Whether what was measured by this side is not what its name says: the primary was at another node. It is back then.
+    /// Returns true if the primary has moved, which invalidates the last measurement, and moves it back.
     async fn moved(&mut self, side: &Side) -> anyhow::Result<bool> {
         if !side.is_quorate() {
             return Ok(false);
@@ -87,7 +87,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     cluster.stop_demo().await?;
     for node in cluster.nodes() {
         let text = std::fs::read_to_string(&node.config)?;
-        // Logins are to be as fast as they can be, and as many sessions have a place as with plain PostgreSQL.
+        // Lift the login rate limit, and allow as many connections as plain PostgreSQL has.
         let text = set_number(&text, "max_logins_per_second_per_server", 1_000_000)?;
         std::fs::write(&node.config, set_number(&text, "max_connections", peers::MAX_CONNECTIONS)?)?;
     }
@@ -117,7 +117,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         for clients in &args.clients {
             let mut able = Vec::new();
             for side in sides.iter().filter(|side| side.takes(mode)) {
-                // The first time for the caches and the pools.
+                // The first run warms caches and pools.
                 load::start(side, mode, *clients).await.context(side.name)?;
                 able.push((side, load::start(side, mode, *clients).await.context(side.name)?));
             }
@@ -186,7 +186,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     cluster.stop().await
 }
 
-/// What each side's proxy uses when nobody comes, microseconds of CPU a second.
+/// Returns each proxy's CPU use without clients, in microseconds per second.
 async fn idle(sides: &[Side]) -> anyhow::Result<Vec<(&'static str, f64)>> {
     const TIME: Duration = Duration::from_secs(3);
     let before: Vec<Duration> = sides.iter().map(Side::cpu).collect::<anyhow::Result<_>>()?;
@@ -198,7 +198,6 @@ async fn idle(sides: &[Side]) -> anyhow::Result<Vec<(&'static str, f64)>> {
     sides.iter().zip(before).filter(|(side, _)| side.has_proxy()).map(used).collect()
 }
 
-/// For the messages of [`Run`].
 impl std::fmt::Display for Run {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:.0} tps, p50 {:.0} us, proxy {:.1} us of CPU each", self.tps, self.p50_us, self.cpu_us)

@@ -1,4 +1,4 @@
-//! What Quorate is measured against: PgBouncer and HAProxy in front of a plain PostgreSQL, on this machine.
+//! The routes under comparison, including PgBouncer and HAProxy in front of plain PostgreSQL.
 
 use super::load::Mode;
 use anyhow::Context;
@@ -13,26 +13,26 @@ use std::time::Duration;
 const START_LIMIT: Duration = Duration::from_secs(20);
 /// Who proxies belong to when this runs as root, which PgBouncer refuses to.
 const ACCOUNT: &str = "postgres";
-/// `USER_HZ`: what the kernel tells processes, the same on all machines that Quorate runs on.
+/// `USER_HZ`, which is the same on all supported architectures.
 const TICKS_A_SECOND: u64 = 100;
 const PGBOUNCER: &str = "PgBouncer, session";
 const PGBOUNCER_TRANSACTION: &str = "PgBouncer, transaction";
 const HAPROXY: &str = "HAProxy";
-/// Settings that decide the speed of a query: the plain server gets Quorate's.
+/// Settings that affect query speed. They are copied from Quorate to plain PostgreSQL.
 const SETTINGS: [&str; 6] =
     ["shared_buffers", "work_mem", "jit", "autovacuum", "huge_pages", "max_worker_processes"];
 
-/// A way to PostgreSQL.
+/// One route from a client to PostgreSQL.
 pub struct Side {
     pub name: &'static str,
     pub port: Endpoint,
-    /// The processes that are the proxy.
+    /// The proxy's processes.
     pids: Vec<u32>,
-    /// How clients share servers at Quorate, and the admin port by which that is chosen.
+    /// For Quorate: the admin port, and the pool mode to set there.
     pool: Option<(Endpoint, &'static str)>,
 }
 
-/// Of an instance, on all sides: the clients' own, and what idle ones of pools keep meanwhile.
+/// Enough for the clients and for the idle backends that pools keep.
 pub const MAX_CONNECTIONS: u64 = 600;
 
 impl Side {
@@ -40,17 +40,17 @@ impl Side {
         Side { name, port, pids: pids.to_vec(), pool: None }
     }
 
-    /// A node of Quorate. `admin`: of the same node.
+    /// `admin` is the admin port of the same node.
     pub fn quorate(name: &'static str, port: Endpoint, admin: u16, mode: &'static str, pids: &[u32]) -> Side {
         Side { pool: Some((Admin::endpoint(admin), mode)), ..Side::new(name, port, pids) }
     }
 
-    /// Makes it ready to be measured.
+    /// Sets the pool mode.
     pub async fn prepare(&self) -> anyhow::Result<()> {
         let Some((admin, mode)) = &self.pool else { return Ok(()) };
         let admin = admin.session().await?;
         admin.run(&format!("ALTER DATABASE {DEMO_DATABASE} SET pool_mode = '{mode}'")).await?;
-        // This node has it when it has looked at the leader's map.
+        // SHOW makes this node catch up with the leader's map.
         admin.run("SHOW DATABASES").await
     }
 
@@ -63,7 +63,7 @@ impl Side {
             || self.pool.as_ref().is_some_and(|(_, mode)| *mode == "transaction")
     }
 
-    /// Memory of its own (`RssAnon` of proc(5)), bytes.
+    /// The proxy's `RssAnon` (proc(5)), in bytes.
     pub fn memory(&self) -> anyhow::Result<u64> {
         let of = |pid: &u32| {
             let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -74,7 +74,7 @@ impl Side {
         self.pids.iter().map(of).sum()
     }
 
-    /// Of several, one may give back to the system what the other takes, and the sum says nothing of either.
+    /// Memory growth is meaningful for one process only: of two, one may free what the other allocates.
     pub fn is_one_process(&self) -> bool {
         self.pids.len() == 1
     }
@@ -83,7 +83,7 @@ impl Side {
         !self.pids.is_empty()
     }
 
-    /// Prepared statements do not follow a client of PgBouncer's from one server to the next before its version 1.21.
+    /// PgBouncer before 1.21 does not support prepared statements with transaction pooling.
     pub fn takes(&self, mode: Mode) -> bool {
         !(self.name == PGBOUNCER_TRANSACTION && mode == Mode::Prepared)
     }
@@ -106,7 +106,6 @@ fn cpu_of(pid: u32) -> anyhow::Result<Duration> {
 
 pub async fn settings_of(port: &Endpoint) -> anyhow::Result<Vec<(String, String)>> {
     let mut settings = peer::settings_of(port, &SETTINGS).await?;
-    // Of the clients themselves, and of the pools of those who keep their connections.
     settings.push(("max_connections".to_owned(), MAX_CONNECTIONS.to_string()));
     Ok(settings)
 }
@@ -152,7 +151,7 @@ impl Proxies {
         format!("{}; {haproxy}", first("pgbouncer", "--version"))
     }
 
-    /// By the server's Unix socket, as Quorate does.
+    /// PgBouncer connects through the Unix socket, as Quorate does.
     fn pgbouncer(
         &mut self,
         plain: &PlainCluster,
@@ -191,7 +190,6 @@ impl Proxies {
         Ok(())
     }
 
-    /// Bound to this process; its words are in a file.
     fn spawn(&self, program: &str, words: &[String]) -> anyhow::Result<u32> {
         let out = std::fs::File::create(self.directory.join(format!("{program}-{}.log", self.all.len())))?;
         let mut command = Command::new("setpriv");

@@ -1,4 +1,4 @@
-//! The tables.
+//! Formats the results as tables.
 
 use super::load::Run;
 use super::logins::Logins;
@@ -6,7 +6,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What was run how.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     pub mode: &'static str,
@@ -20,16 +20,16 @@ pub struct Report {
     pub runs: Vec<(Sample, Vec<Run>)>,
     pub copies: BTreeMap<&'static str, Vec<f64>>,
     pub logins: BTreeMap<&'static str, Vec<Logins>>,
-    /// Clients, and bytes of each.
+    /// Route, number of clients, bytes per client.
     pub idle_clients: Vec<(&'static str, usize, f64)>,
     pub idle_us_per_second: Vec<(&'static str, f64)>,
 }
 
-/// Whom the others stand beside.
+/// The baseline of relative throughput.
 const PEER: &str = "PgBouncer, session";
 
 impl Report {
-    /// How much of the peer's throughput that was: the median of the runs that were made in turns with it.
+    /// The median ratio to the baseline's throughput, pairing interleaved runs.
     fn beside_peer(&self, sample: &Sample, runs: &[Run]) -> Option<f64> {
         let peer = Sample { side: PEER, ..*sample };
         let (_, peers) = self.runs.iter().find(|(known, _)| *known == peer)?;
@@ -113,7 +113,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Columns from the `numbers`th on are numbers.
+/// Columns from index `numbers` on are right-aligned.
 fn table(header: &[&str], numbers: usize) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::ASCII_MARKDOWN).set_header(header.to_vec());

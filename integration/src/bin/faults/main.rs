@@ -14,19 +14,19 @@ const PLANNED_PER_MINUTE: usize = 600;
 #[derive(Debug, Parser)]
 #[command(about = "Random faults against a real cluster, with a ledger of what clients were told")]
 struct Args {
-    /// How many.
+    /// Number of faults.
     #[arg(long, env = "N", default_value_t = 20)]
     count: usize,
-    /// A soak: faults for this long, instead of a number of them.
+    /// Injects faults for this long (a soak), instead of a fixed number.
     #[arg(long)]
     minutes: Option<u16>,
-    /// Of an earlier run, to have its sequence of faults again.
+    /// The seed of an earlier run, to repeat its faults.
     #[arg(long, env = "SEED")]
     seed: Option<u64>,
     /// Only these kinds; all of them by default.
     #[arg(long = "kind")]
     kinds: Vec<Kind>,
-    /// A client writes records of the log that are nearly as long as a segment, all the while.
+    /// Adds a client that writes WAL records nearly as long as a segment.
     #[arg(long)]
     long_records: bool,
 }

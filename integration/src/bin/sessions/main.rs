@@ -1,5 +1,5 @@
-//! `sessions`: random programs of several clients, through Quorate and on plain PostgreSQL. Ends with 1 when an answer is
-//! neither the same nor an honest error.
+//! `sessions` runs random multi-client programs through Quorate and on plain PostgreSQL. It exits with 1 when
+//! a reply differs and is not a permitted error.
 
 use anyhow::{Context, ensure};
 use clap::Parser;
@@ -11,25 +11,25 @@ use std::time::Duration;
 #[derive(Debug, Parser)]
 #[command(about = "Random sessions through Quorate, compared with plain PostgreSQL")]
 struct Args {
-    /// How many.
+    /// Number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first of them; a random one by default.
+    /// The first seed; random by default.
     #[arg(long)]
     from: Option<u64>,
-    /// No program is begun after so many seconds.
+    /// No program starts after this many seconds.
     #[arg(long, default_value_t = 3600)]
     seconds: u64,
-    /// How clients are served; in each way by default.
+    /// Pool modes; both by default.
     #[arg(long = "mode")]
     modes: Vec<Mode>,
     /// Seconds to look for a shorter program that fails.
     #[arg(long, default_value_t = 60)]
     shrink: u64,
-    /// Ends after so many failures.
+    /// Stops after this many failures.
     #[arg(long, default_value_t = 10)]
     failures: usize,
-    /// Plays on another plain PostgreSQL in place of a cluster, where nothing may fail: a test of the test.
+    /// Checks the test itself by comparing two plain PostgreSQL instances.
     #[arg(long)]
     control: bool,
 }

@@ -1,6 +1,7 @@
-//! A schema is dumped by pg_dump, dropped, and brought back by several jobs of pg_restore, each during an event. A
-//! switchover fails pg_dump only if it is longer than transactions are waited for. pg_restore makes settings and is never
-//! quiet, so its sessions may end with 57P01 (docs/PROXY.md). What fails says why first, and goes well the second time.
+//! Runs pg_dump and a parallel pg_restore, each during a switchover or failover. A switchover fails pg_dump
+//! only if it outlasts the drain. pg_restore changes settings and is never idle, so its sessions may end with
+//! 57P01 (docs/connect.md). A failed program's first error must give the reason, and a second run must
+//! succeed.
 
 use super::{Event, entry, happen};
 use anyhow::ensure;
@@ -15,10 +16,10 @@ use tokio::process::Command;
 const TABLES: usize = 24;
 const ROWS: usize = 4_000;
 const LIMIT: Duration = Duration::from_secs(60);
-/// For a program to begin to copy a table.
+/// Limit for a program to start its first COPY.
 const WORK_LIMIT: Duration = Duration::from_secs(20);
-/// What a client is told of a lost transaction, and of a lost statement or session: there PostgreSQL may have had the first
-/// word, and what was lost stands in the details.
+/// Texts that report a lost transaction, statement or session. If PostgreSQL's own error came first, they are
+/// in its DETAIL.
 const TOLD: [&str; 6] = [
     "the transaction was lost with its server",
     "the session's server is gone",
@@ -59,7 +60,7 @@ fn a_dump_is_restored_over_a_switchover_and_a_postmaster() {
     });
 }
 
-/// Runs a program, and has something happen as soon as it copies a table.
+/// Runs a program and causes the event at its first COPY.
 async fn during<F: Future<Output = anyhow::Result<Said>>>(
     cluster: &Cluster,
     looker: &Session,
@@ -89,7 +90,7 @@ async fn during<F: Future<Output = anyhow::Result<Said>>>(
     Ok(said)
 }
 
-/// The first error with its details: of a COPY the server's words stand there.
+/// The first error with its details, which for a COPY hold the server's message.
 fn first_error(said: &str) -> &str {
     let Some(at) = said.find(" error: ") else { return "" };
     let rest = &said[at + 1..];
@@ -108,7 +109,7 @@ async fn make(looker: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Of all rows, and of the names of all indexes.
+/// Checksums of all rows and index definitions.
 async fn digest(looker: &Session) -> anyhow::Result<Vec<Vec<Option<String>>>> {
     let table =
         |t| format!("SELECT '{t}', count(*), md5(string_agg(r::text, ',' ORDER BY id)) FROM shop.t{t} r");

@@ -10,17 +10,16 @@ use tokio::process::Command;
 const SECONDS: u64 = 12;
 const LIMIT: Duration = Duration::from_secs(SECONDS + 45);
 const CLIENTS: u32 = 2;
-/// Transactions a second: it is one among many here.
+/// Transactions per second; low, because all drivers run at once.
 const RATE: &str = "20";
 const RUNS: [&[&str]; 4] =
     [&["-M", "simple"], &["-M", "extended"], &["-M", "prepared"], &["-M", "simple", "-C"]];
 
-/// Makes its tables.
 pub async fn prepare(entry: &Endpoint) -> anyhow::Result<()> {
     pgbench::fill(&entry.url(), 1).await
 }
 
-/// All of its runs at once, while something happens: each of their transactions is there in the end, and no other.
+/// Runs all modes at once during an event, and checks that exactly the reported transactions committed.
 pub async fn during(
     entry: &Endpoint,
     looker: &Session,
@@ -68,9 +67,10 @@ pub async fn during(
 async fn run(url: &str, words: &[&str]) -> anyhow::Result<String> {
     let mut command = Command::new(binaries::postgres("pgbench")?);
     driver::without_defaults(&mut command);
-    // What is told as 40001 it tries again, as an application would.
+    // Retry 40001, as an application would.
     command.args(["-n", "--max-tries=3", "-T", &SECONDS.to_string(), "-R", RATE]);
-    // A thread each: it waits for a connection with all of its clients, and a transaction of theirs would not be ended.
+    // One thread per client: connecting blocks a thread, and its other clients could not finish their
+    // transactions.
     command.args(["-c", &CLIENTS.to_string(), "-j", &CLIENTS.to_string()]);
     command.args(words).arg(url);
     let said = driver::run(command, "", LIMIT).await?;

@@ -1,4 +1,4 @@
-//! Sessions of psql, which are told statement by statement what to do, as a script is.
+//! psql sessions, fed one statement at a time.
 
 use super::{SESSIONS, Seen};
 use anyhow::{Context, ensure};
@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_millis(80);
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 const OK: &str = "00000";
 
-/// Holds them until the file appears.
+/// Runs the sessions until the file `stop` appears.
 pub async fn sessions(entry: &Endpoint, stop: &Path) -> anyhow::Result<Seen> {
     let sessions = (0..SESSIONS).map(|number| session(entry, stop, number));
     let mut all = Seen::default();
@@ -98,10 +98,10 @@ impl Psql {
         Ok(())
     }
 
-    /// What a statement answers, and its SQLSTATE.
+    /// Returns a statement's output and SQLSTATE.
     async fn ask(&mut self, text: &str) -> anyhow::Result<(String, String)> {
         let mut rows = Vec::new();
-        // It ends by itself when its connection has ended: then it takes nothing, and says nothing.
+        // psql exits when it loses its connection; the read below detects that.
         let _ = self.stdin.write_all(format!("{text}\n\\echo = :SQLSTATE\n").as_bytes()).await;
         loop {
             let line = tokio::time::timeout(ANSWER_LIMIT, self.lines.next_line()).await;
