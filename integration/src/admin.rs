@@ -1,6 +1,6 @@
 //! Typed access to the admin port. Columns are read by name, as operators' scripts read them.
 
-use crate::cluster::Node;
+use crate::node::Node;
 use crate::sql::{Endpoint, Session, tell};
 use anyhow::{Context, bail, ensure};
 use quorate_model::Lsn;

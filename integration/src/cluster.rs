@@ -4,12 +4,12 @@
 use crate::admin::{Admin, DatabaseView};
 use crate::disks::Disks;
 use crate::links::Links;
+use crate::node::DemoJson;
+pub use crate::node::Node;
 use crate::process::{self, Process};
-use crate::sql::Endpoint;
 use crate::{binaries, logs, ports, wait};
 use anyhow::{Context, bail, ensure};
 use rustix::process::Signal;
-use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -58,27 +58,6 @@ impl Default for Options {
 
 /// The uid and gid of `nobody`.
 const ORDINARY: u32 = 65534;
-
-/// A node as `demo.json` names it.
-#[derive(Clone, Debug)]
-pub struct Node {
-    pub name: String,
-    pub client: u16,
-    pub admin: u16,
-    pub http: u16,
-    pub peer: u16,
-    pub pid: u32,
-    pub data_dir: PathBuf,
-    /// As found in the running process's command line.
-    pub config: PathBuf,
-}
-
-impl Node {
-    /// The database `app` through this node's client port.
-    pub fn app(&self) -> Endpoint {
-        Endpoint::new(self.client, "demo", "demo", "app")
-    }
-}
 
 /// Hands the directory to the ordinary user and copies the daemon into it, as only root may reach the
 /// original.
@@ -249,7 +228,7 @@ impl Cluster {
     fn read_demo_file(&mut self) -> anyhow::Result<()> {
         let path = self.demo_dir().join("demo.json");
         let text = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
-        let file: DemoFile = serde_json::from_str(&text).with_context(|| format!("in {}", path.display()))?;
+        let file: DemoJson = serde_json::from_str(&text).with_context(|| format!("in {}", path.display()))?;
         self.nodes = file.nodes.iter().map(|n| n.node(&self.demo_dir())).collect::<anyhow::Result<_>>()?;
         ensure!(
             self.nodes.len() == usize::from(self.options.nodes),
@@ -528,50 +507,6 @@ fn spawn(mut command: Command, log: &Path) -> anyhow::Result<Child> {
         });
     }
     command.spawn().with_context(|| format!("starting {command:?}"))
-}
-
-/// `demo.json`, a public interface.
-#[derive(Debug, Deserialize)]
-struct DemoFile {
-    url: String,
-    admin_url: String,
-    nodes: Vec<DemoNode>,
-}
-
-#[derive(Debug, Deserialize)]
-struct DemoNode {
-    name: String,
-    client: String,
-    admin: String,
-    http: String,
-    peer: String,
-    pid: u32,
-    data_dir: PathBuf,
-}
-
-impl DemoNode {
-    fn node(&self, demo_dir: &Path) -> anyhow::Result<Node> {
-        let process = Process::of(self.pid).filter(Process::is_alive);
-        let process =
-            process.with_context(|| format!("{}: pid {} of demo.json is not alive", self.name, self.pid))?;
-        let named = process.command.split(' ').skip_while(|word| *word != "--config").nth(1);
-        Ok(Node {
-            name: self.name.clone(),
-            client: port(&self.client)?,
-            admin: port(&self.admin)?,
-            http: port(&self.http)?,
-            peer: port(&self.peer)?,
-            pid: self.pid,
-            data_dir: self.data_dir.clone(),
-            config: named.map_or_else(|| demo_dir.join(&self.name).join("node.toml"), PathBuf::from),
-        })
-    }
-}
-
-fn port(address: &str) -> anyhow::Result<u16> {
-    let (host, port) = address.rsplit_once(':').with_context(|| format!("{address:?} is not HOST:PORT"))?;
-    ensure!(host == "127.0.0.1", "{address:?} is not on 127.0.0.1");
-    port.parse().with_context(|| format!("{address:?} has no port number"))
 }
 
 /// Changes one number in a node's configuration.

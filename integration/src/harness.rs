@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 /// Limit for a test's body, excluding the start and stop of its cluster.
 pub const BODY_LIMIT: Duration = Duration::from_secs(240);
 
+/// Runs `work` on the calling thread. Clusters must be started there: their processes die with the starting thread.
+pub fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(work)
+}
+
 /// Runs `body` against a new cluster and then stops it. On failure, prints the cause and the end of each log.
 ///
 /// # Panics
 /// When the body fails, takes longer than [`BODY_LIMIT`], or the cluster leaves a process behind.
 pub fn with_cluster(options: Options, body: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = match runtime {
-        Ok(runtime) => runtime,
-        Err(error) => panic!("no runtime: {error}"),
-    };
-    let outcome = runtime.block_on(async {
+    let outcome = block_on(async {
         let started = Instant::now();
         let mut cluster = Cluster::start(options).await.context("starting the cluster")?;
         eprintln!(

@@ -1,17 +1,13 @@
 //! Checks that no directory or replication slot exists that the map does not know.
 
-use crate::admin::{Admin, ReplicaRow};
-use crate::cluster::{Cluster, Node};
-use crate::sql::expect_sqlstate;
+use crate::admin::ReplicaRow;
+use crate::cluster::Cluster;
 use crate::{copies, wait};
-use anyhow::Context;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Limit for nodes to delete dropped replicas.
 const SWEEP_LIMIT: Duration = Duration::from_secs(30);
-/// Limit for starting an operation, including an election of the map's leader.
-const BEGIN_LIMIT: Duration = Duration::from_secs(40);
 
 /// Waits until every node holds exactly the replicas that the map assigns to it, and every primary has
 /// exactly one slot per standby.
@@ -55,35 +51,4 @@ async fn slots(primary: &ReplicaRow, replicas: &[ReplicaRow]) -> anyhow::Result<
     let expected: BTreeSet<String> =
         others.filter(|r| r.replica != primary.replica).map(|r| r.replica.clone()).collect();
     Ok((found != expected).then(|| format!("{} has slots {found:?}, not {expected:?}", primary.replica)))
-}
-
-/// Returns an operation's row of SHOW OPERATIONS.
-pub async fn operation(admin: &Admin, id: &str) -> anyhow::Result<crate::admin::Row> {
-    let rows = admin.rows("SHOW OPERATIONS").await?;
-    let row = rows.into_iter().find(|r| r.text("operation").is_ok_and(|o| o == id));
-    row.ok_or_else(|| anyhow::anyhow!("{id} is not in SHOW OPERATIONS"))
-}
-
-/// Starts an operation through any of these nodes and returns its id. `key` makes the retries idempotent.
-pub async fn begin(nodes: &[Node], order: &str, key: &str) -> anyhow::Result<String> {
-    let order = format!("{order} KEY '{key}'");
-    wait::until(&order, BEGIN_LIMIT, async || {
-        let begun = Admin::open(nodes).await?.rows(&order).await?;
-        Ok(begun.first().map(|row| row.text("operation")).transpose()?.ok_or("no operation"))
-    })
-    .await
-}
-
-/// Cancels an operation and waits for its rollback.
-pub async fn take_back(admin: &Admin, operation: &str, limit: Duration) -> anyhow::Result<()> {
-    admin.rows(&format!("CANCEL OPERATION {operation}")).await?;
-    ended_cancelled(admin, operation, limit).await
-}
-
-/// Waits for the end of an operation that was cancelled.
-pub async fn ended_cancelled(admin: &Admin, operation: &str, limit: Duration) -> anyhow::Result<()> {
-    let wait = format!("WAIT OPERATION {operation}");
-    let waited = tokio::time::timeout(limit, admin.session.client.simple_query(&wait)).await;
-    let waited = waited.with_context(|| format!("{operation} does not end"))?;
-    expect_sqlstate(waited, "57014", &wait).map(drop)
 }

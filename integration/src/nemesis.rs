@@ -2,7 +2,6 @@
 
 use crate::admin::ReplicaRow;
 use crate::cluster::Cluster;
-use crate::faults::FaultMissed;
 use crate::process::{self, Process};
 use anyhow::{Context, ensure};
 use std::path::Path;
@@ -10,6 +9,17 @@ use std::time::{Duration, Instant};
 
 /// Rounds of looking for processes that appeared while others were being signalled.
 const ROUNDS: usize = 20;
+
+/// Marks an error that leaves nothing to undo: the target was gone, or a statement was refused. On an
+/// overloaded machine an unplanned failover causes that.
+#[derive(Debug)]
+pub(crate) struct FaultMissed;
+
+impl std::fmt::Display for FaultMissed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the fault did not take effect")
+    }
+}
 
 /// The time of a fault and the processes that it hit.
 #[derive(Debug)]

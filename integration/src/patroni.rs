@@ -4,21 +4,20 @@
 //! Its clients know all three hosts and connect to the one that takes writes, as Patroni's documentation advises.
 
 use crate::process::{self, Process};
+use crate::service::{self, ACCOUNT};
 use crate::sql::Endpoint;
 use crate::{binaries, driver, ports, wait};
 use anyhow::{Context, ensure};
 use serde::Deserialize;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
 /// Limit for starting, and for healing with Patroni's default timers.
 const WHOLE_LIMIT: Duration = Duration::from_secs(180);
 const ORDER_LIMIT: Duration = Duration::from_secs(60);
-/// Who its instances belong to when this runs as root, which PostgreSQL refuses to.
-const ACCOUNT: &str = "postgres";
 const SCOPE: &str = "bench";
 
 /// Patroni's timers, in seconds.
@@ -288,18 +287,7 @@ impl Patroni {
         self.starts += 1;
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let log = self.directory.join(format!("{}-{name}-{}.log", self.nodes[i].name, self.starts));
-        let out = std::fs::File::create(log)?;
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]);
-        if binaries::is_root() {
-            command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--init-groups"]);
-        }
-        command.arg(program).args(words).current_dir(&self.nodes[i].directory);
-        command.stdin(Stdio::null()).stderr(out.try_clone()?).stdout(out);
-        let mut child = command.spawn().with_context(|| format!("starting {command:?}"))?;
-        // Reaped when it ends, whoever ends it.
-        std::thread::spawn(move || child.wait());
-        Ok(())
+        service::spawn(program, words, &self.nodes[i].directory, &log).map(drop)
     }
 
     pub fn show_logs(&self) {
@@ -310,15 +298,6 @@ impl Patroni {
 impl Drop for Patroni {
     /// No process may outlive a benchmark.
     fn drop(&mut self) {
-        for _ in 0..10 {
-            let all = process::under(&self.directory);
-            if all.is_empty() {
-                break;
-            }
-            if let Err(error) = process::kill(&all) {
-                eprintln!("{}: {error:#}", self.directory.display());
-            }
-        }
-        let _ = std::fs::remove_dir_all(&self.directory);
+        service::remove(&self.directory);
     }
 }

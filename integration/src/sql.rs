@@ -2,7 +2,8 @@
 
 use anyhow::Context;
 use futures::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_postgres::config::TargetSessionAttrs;
@@ -79,7 +80,7 @@ impl Endpoint {
             let reason = loop {
                 match poll_fn(|cx| connection.poll_message(cx)).await {
                     Some(Ok(AsyncMessage::Notice(notice))) => {
-                        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut told = told.lock();
                         if told.len() < MAX_NOTICES {
                             told.push(notice);
                         }
@@ -150,11 +151,11 @@ impl Session {
     }
 
     pub fn notices(&self) -> Vec<DbError> {
-        self.lock().clone()
+        self.notices.lock().clone()
     }
 
     pub fn take_notices(&self) -> Vec<DbError> {
-        std::mem::take(&mut *self.lock())
+        std::mem::take(&mut *self.notices.lock())
     }
 
     /// Why the session is over, if it is.
@@ -168,10 +169,6 @@ impl Session {
         let end = tokio::time::timeout(limit, ended.wait_for(Option::is_some)).await;
         let end = end.with_context(|| format!("the session did not end within {limit:?}"))?;
         end.ok().and_then(|end| end.clone()).context("the session's task is gone")
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<DbError>> {
-        self.notices.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

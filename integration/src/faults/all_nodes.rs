@@ -1,7 +1,8 @@
 //! Faults that involve every node. Each returns a description.
 
-use super::{FaultMissed, PATIENCE};
+use super::PATIENCE;
 use crate::admin::DatabaseView;
+use crate::nemesis::FaultMissed;
 use crate::{Cluster, DEMO_DATABASE, copies, nemesis, process, wait};
 use anyhow::Context;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Injects, verifies and undoes each kind of fault.
 
-use super::{Fault, FaultMissed, Kind, PATIENCE, all_nodes};
+use super::{Fault, Kind, PATIENCE, all_nodes};
 use crate::admin::{DatabaseView, ReplicaRow};
 use crate::cluster::Cluster;
 use crate::disks::Full;
 use crate::links::{Cut, Links, Way};
-use crate::nemesis::{self, Pause};
+use crate::nemesis::{self, FaultMissed, Pause};
 use crate::{Admin, DEMO_DATABASE, wait};
 use anyhow::{Context, anyhow, ensure};
 use std::fmt;

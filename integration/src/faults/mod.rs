@@ -16,6 +16,7 @@ pub use report::{Outcome, Report};
 
 use crate::cluster::Cluster;
 use crate::ledger::{Plan, Verdict};
+use crate::nemesis::FaultMissed;
 use crate::{DEMO_DATABASE, Endpoint, Ledger, Session, copies, wait};
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
@@ -35,17 +36,6 @@ const CHAPTER_FAULTS: usize = 20;
 /// The kinds that this cluster supports.
 pub fn possible(cluster: &Cluster) -> Vec<Kind> {
     Kind::ALL.into_iter().filter(|kind| *kind != Kind::FillDisk || cluster.has_disks()).collect()
-}
-
-/// Marks an error that leaves nothing to undo: the target was gone, or a statement was refused. On an
-/// overloaded machine an unplanned failover causes that.
-#[derive(Debug)]
-pub(crate) struct FaultMissed;
-
-impl std::fmt::Display for FaultMissed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the fault did not take effect")
-    }
 }
 
 /// Injects all faults, or in a soak as many as start within its time. The cluster needs the option `links`.

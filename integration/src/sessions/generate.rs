@@ -1,7 +1,7 @@
 //! Generates a program from a seed: the clients' requests, their order, and the faults.
 
-use super::phrases::{self, Hand, Maker, Phrase};
 use super::program::{Ask, Fault, Mode, Program, Segment, Step, When};
+use super::requests::{self, Hand, Maker, Phrase};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -15,22 +15,22 @@ const PAUSES: f64 = 0.1;
 
 /// Request generators and their weights.
 const PHRASES: [(u32, Maker); 12] = [
-    (14, phrases::setting),
-    (20, phrases::bound),
-    (5, phrases::pipeline),
-    (3, phrases::deallocate),
-    (3, phrases::execute_bound),
-    (7, phrases::write),
-    (9, phrases::hidden),
-    (10, phrases::sequence),
-    (3, phrases::copy),
-    (2, phrases::notify),
-    (2, phrases::alike),
-    (1, phrases::refused),
+    (14, requests::setting),
+    (20, requests::bound),
+    (5, requests::pipeline),
+    (3, requests::deallocate),
+    (3, requests::execute_bound),
+    (7, requests::write),
+    (9, requests::hidden),
+    (10, requests::sequence),
+    (3, requests::copy),
+    (2, requests::notify),
+    (2, requests::alike),
+    (1, requests::refused),
 ];
 const PROBES: u32 = 25;
 /// Requests that may pin a backend.
-const HOLDING: [(u32, Maker); 3] = [(5, phrases::listen), (8, phrases::prepare), (12, phrases::hold)];
+const HOLDING: [(u32, Maker); 3] = [(5, requests::listen), (8, requests::prepare), (12, requests::hold)];
 const BLOCK: u32 = 8;
 
 struct Author {
@@ -51,7 +51,7 @@ pub fn program(seed: u64, mode: Mode) -> Program {
     // With two backends only one client may pin one, or the others would starve.
     let tight = mode == Mode::Transaction && random.random_bool(0.6);
     let pool_size = if tight { 2 } else { clients + 1 };
-    let statements = phrases::statements(&mut random);
+    let statements = requests::statements(&mut random);
     let hand =
         Hand { tight, shares: mode == Mode::Transaction, statements, asks_last: !tight, ..Hand::default() };
     let mut hands: Vec<_> = (0..clients).map(|client| Hand { client, ..hand.clone() }).collect();
@@ -65,7 +65,7 @@ pub fn program(seed: u64, mode: Mode) -> Program {
         all.extend(HOLDING);
     }
     all.retain(|_| random.random_bool(0.5));
-    all.push((PROBES, phrases::probe));
+    all.push((PROBES, requests::probe));
     let mut author = Author { random, hands, holders: pool_size - 1, phrases: all };
     let length = STEPS.iter().find(|(of, _)| *of == mode).map_or(0, |(_, steps)| *steps);
     let mut steps = Vec::new();
@@ -141,7 +141,7 @@ impl Author {
             let when = if self.random.random_bool(0.5) { When::Before } else { When::Within };
             let step = &mut steps[at];
             if when == When::Within {
-                let phrase = phrases::slow(&mut self.random, &mut self.hands[step.client], step.mark);
+                let phrase = requests::slow(&mut self.random, &mut self.hands[step.client], step.mark);
                 (step.segments, step.refusable) = (phrase.segments, phrase.refusable);
             }
             step.fault = Some((fault, when));

@@ -4,19 +4,19 @@
 //! [`generate`] makes a program from a seed. [`play`] runs it step by step, so both sides see the same order.
 //! [`compare`] checks the replies, and [`shrink`] minimises a failing program.
 
-pub mod answer;
-pub mod arena;
+pub mod compare;
 pub mod generate;
-pub mod judge;
-pub mod phrases;
 pub mod play;
 pub mod program;
+pub mod reply;
+pub mod requests;
 pub mod run;
 pub mod schema;
 pub mod script;
 pub mod shrink;
+pub mod testbed;
 pub mod wire;
 
-pub use arena::Arena;
 pub use program::Mode;
 pub use run::{Plan, Report, run};
+pub use testbed::Arena;

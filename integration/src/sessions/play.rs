@@ -1,11 +1,11 @@
 //! Runs a program on both sides, step by step. Quorate replies first, and any loss that it reports is
 //! mirrored on plain PostgreSQL.
 
-use super::answer::Answer;
-use super::arena::Arena;
-use super::judge::{self, Loss, Standing};
-use super::phrases;
+use super::compare::{self, Loss, Standing};
 use super::program::{Ask, Fault, Program, Segment, Step, When};
+use super::reply::Answer;
+use super::requests;
+use super::testbed::Arena;
 use super::wire::Client;
 use anyhow::Context;
 use std::collections::BTreeMap;
@@ -131,7 +131,9 @@ impl Play<'_, '_> {
     /// other clients first ends the holder's session on plain PostgreSQL too.
     async fn settle_lock(&mut self, step: &Step) -> anyhow::Result<Option<Wrong>> {
         let asks = step.segments.iter().flat_map(|segment| &segment.asks);
-        if !asks.into_iter().any(|ask| matches!(ask, Ask::Query(text) if text.contains(phrases::SHARED_LOCK)))
+        if !asks
+            .into_iter()
+            .any(|ask| matches!(ask, Ask::Query(text) if text.contains(requests::SHARED_LOCK)))
         {
             return Ok(None);
         }
@@ -184,16 +186,16 @@ impl Play<'_, '_> {
         answer: &Answer,
     ) -> anyhow::Result<Option<Wrong>> {
         let pair = &mut self.pairs[step.client];
-        if let Some(loss) = judge::honest(pair.standing, answer) {
+        if let Some(loss) = compare::honest(pair.standing, answer) {
             *self.score.losses.entry(loss).or_default() += 1;
             return self.lose(step, segment, answer, loss).await;
         }
         let plain = pair.plain.ask(std::slice::from_ref(segment)).await?;
         let plain = plain.first().context("an answer of plain PostgreSQL")?;
-        if let Some(difference) = judge::difference(answer, plain) {
+        if let Some(difference) = compare::difference(answer, plain) {
             return Ok(Some(wrong(step, difference, answer, plain)));
         }
-        self.score.same += usize::from(judge::tells(plain));
+        self.score.same += usize::from(compare::tells(plain));
         pair.status = plain.status().context("plain PostgreSQL ended a session")?;
         pair.deaf_since = (pair.status != 'I').then(|| pair.deaf_since.unwrap_or(step.mark));
         pair.standing.transaction_struck &= pair.status != 'I';
@@ -228,7 +230,7 @@ impl Play<'_, '_> {
             return Ok(None);
         }
         let pair = &mut self.pairs[step.client];
-        if let Some(prepared) = judge::prepared(segment, answer) {
+        if let Some(prepared) = compare::prepared(segment, answer) {
             pair.plain.ask(&[prepared]).await?;
         }
         let wanted = answer.status().context("a session that goes on")?;
@@ -238,7 +240,7 @@ impl Play<'_, '_> {
             ('T' | 'E', 'I') => &["ROLLBACK"],
             (now, wanted) if now == wanted && now != 'T' => &[],
             (now, _) => {
-                let plain = Answer { words: vec![super::answer::Word::Ready(now)], ..Answer::default() };
+                let plain = Answer { words: vec![super::reply::Word::Ready(now)], ..Answer::default() };
                 let difference = "an error leaves the transaction in another state".to_owned();
                 return Ok(Some(wrong(step, difference, answer, &plain)));
             }
@@ -268,10 +270,10 @@ impl Play<'_, '_> {
                 let mark = text.rsplit(' ').next().and_then(|mark| mark.parse().ok());
                 mark.is_some_and(|mark| {
                     let unheard = pair.unheard.iter().any(|marks| marks.contains(&mark));
-                    unheard || judge::may_miss(mark, &pair.steps, &self.faults)
+                    unheard || compare::may_miss(mark, &pair.steps, &self.faults)
                 })
             };
-            let told = judge::misheard(&pair.quorate.notified, &pair.plain.notified, excused);
+            let told = compare::misheard(&pair.quorate.notified, &pair.plain.notified, excused);
             if let Some(difference) = told {
                 let [quorate, plain] =
                     [&pair.quorate, &pair.plain].map(|side| format!("{:?}", side.notified));

@@ -1,11 +1,11 @@
 //! Runs a range of seeds and reports the failures.
 
-use super::arena::Arena;
+use super::compare::Loss;
 use super::generate;
-use super::judge::Loss;
 use super::play::{Score, Wrong, play};
 use super::program::{Mode, Program};
 use super::shrink::shrink;
+use super::testbed::Arena;
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 use std::fmt;

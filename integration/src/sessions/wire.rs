@@ -1,7 +1,7 @@
 //! A raw protocol client, which exposes every message of a reply in order.
 
-use super::answer::{Answer, Problem, Word};
 use super::program::{Ask, Segment};
+use super::reply::{Answer, Problem, Word};
 use crate::Endpoint;
 use anyhow::{Context, bail, ensure};
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};

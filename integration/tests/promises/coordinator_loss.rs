@@ -4,9 +4,9 @@
 use anyhow::{Context, ensure};
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
-use quorate_integration::executor::OPERATION_LIMIT;
 use quorate_integration::failpoints::Passed;
 use quorate_integration::ledger::Plan;
+use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::{
     Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, failpoints, leftovers, nemesis, with_cluster,
 };

@@ -9,7 +9,7 @@ mod psql;
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::programs::Programs;
+use quorate_integration::driver_programs::Programs;
 use quorate_integration::sql::{Session, tell};
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Options, nemesis, wait, with_cluster};
 use serde::Deserialize;

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::ledger::Plan;
 use quorate_integration::{
-    Admin, DEMO_DATABASE, Endpoint, Ledger, Options, leftovers, nemesis, wait, with_cluster,
+    Admin, DEMO_DATABASE, Endpoint, Ledger, Options, leftovers, nemesis, operations, wait, with_cluster,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -102,9 +102,9 @@ async fn taken_back(alive: &[Node], force: &str) -> anyhow::Result<()> {
         Ok(if row.phase == "electing" { Ok(row) } else { Err(row) })
     })
     .await?;
-    let operation = leftovers::begin(alive, force, "to be taken back").await?;
+    let operation = operations::begin(alive, force, "to be taken back").await?;
     let admin = Admin::open(alive).await?;
-    leftovers::take_back(&admin, &operation, LOST_LIMIT).await?;
+    operations::take_back(&admin, &operation, LOST_LIMIT).await?;
     let row = admin.database(DEMO_DATABASE).await?.row;
     ensure!(row.epoch == electing.epoch && row.phase != "stable", "something was given up: {row:?}");
     Ok(())

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use quorate_integration::ledger::Plan;
-use quorate_integration::peer::PlainCluster;
+use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::{Endpoint, Ledger};
 use std::time::Duration;
 

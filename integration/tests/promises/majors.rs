@@ -5,7 +5,7 @@ use crate::coordinator_loss::{GAP_LIMIT, begin, end};
 use anyhow::{Context, ensure};
 use quorate_integration::admin::ReplicaRow;
 use quorate_integration::cluster::{HEAL_LIMIT, set_number};
-use quorate_integration::executor::OPERATION_LIMIT;
+use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::{Cluster, DEMO_DATABASE, Options, binaries, copies, nemesis, wait, with_cluster};
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::executor::{self, OPERATION_LIMIT};
 use quorate_integration::failpoints::Passed;
+use quorate_integration::operations::{self, OPERATION_LIMIT};
 use quorate_integration::{Admin, Cluster, DEMO_DATABASE, Options, failpoints, leftovers, with_cluster};
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ fn moving_and_cancelling_survive_their_executor() {
             let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let (from, to) = a_move(cluster).await?;
             let order = format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}");
-            executor::lose(cluster, &[], &order, point).await?;
+            operations::lose(cluster, &[], &order, point).await?;
             let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let nodes: BTreeSet<&str> = after.replicas.iter().map(|r| r.node.as_str()).collect();
             ensure!(nodes.contains(to.as_str()) && !nodes.contains(from.as_str()), "{point}: {nodes:?}");
@@ -86,7 +86,7 @@ async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> a
     if let Some(point) = point {
         failpoints::arm(&leader, point).await?;
     }
-    let operation = leftovers::begin(&others, order, &what).await?;
+    let operation = operations::begin(&others, order, &what).await?;
     let admin = Admin::open(&others).await?;
     admin.rows(&format!("CANCEL OPERATION {operation}")).await?;
     if let Some(point) = point {
@@ -94,7 +94,7 @@ async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> a
         cluster.start_node(&leader.name).await?;
     }
     let admin = Admin::open(&others).await?;
-    leftovers::ended_cancelled(&admin, &operation, OPERATION_LIMIT).await.with_context(|| what.clone())?;
+    operations::ended_cancelled(&admin, &operation, OPERATION_LIMIT).await.with_context(|| what.clone())?;
     let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     leftovers::none(cluster).await.with_context(|| what.clone())?;
     let ids = |v: &quorate_integration::admin::DatabaseView| -> BTreeSet<String> {

@@ -3,8 +3,8 @@
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::executor::{self, OPERATION_LIMIT};
 use quorate_integration::failpoints::Passed;
+use quorate_integration::operations::{self, OPERATION_LIMIT};
 use quorate_integration::{DEMO_DATABASE, Options, leftovers, with_cluster};
 
 const CREATE: &[&str] = &[
@@ -36,13 +36,13 @@ fn creating_and_dropping_survive_their_executor() {
         let mut passed = Passed::default();
         for (i, create) in CREATE.iter().enumerate() {
             let name = format!("demo.made{i}");
-            executor::lose(cluster, &[], &format!("CREATE DATABASE {name}"), create).await?;
+            operations::lose(cluster, &[], &format!("CREATE DATABASE {name}"), create).await?;
             let made = cluster.whole(&name, 3, HEAL_LIMIT).await?;
             ensure!(made.row.phase == "stable", "{made:?}");
             let order = format!("DROP DATABASE {name}");
             match DROP.get(i) {
                 Some(drop) => {
-                    executor::lose(cluster, &[], &order, drop).await?;
+                    operations::lose(cluster, &[], &order, drop).await?;
                 }
                 None => cluster.admin().await?.carry_out(&order, OPERATION_LIMIT).await?,
             }

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
-use quorate_integration::executor::{self, OPERATION_LIMIT};
 use quorate_integration::failpoints::Passed;
+use quorate_integration::operations::{self, OPERATION_LIMIT};
 use quorate_integration::{Admin, Cluster, Options, leftovers, nemesis, wait, with_cluster};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +49,7 @@ fn a_forced_recovery_survives_its_executor() {
         let mut passed = Passed::default();
         for (name, point) in RECOVER {
             let order = format!("FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS");
-            executor::lose(cluster, &lost, &order, point).await?;
+            operations::lose(cluster, &lost, &order, point).await?;
             let view = Admin::open(&alive(cluster)).await?.database(name).await?;
             ensure!(view.row.epoch.starts_with("1."), "{view:?}");
             let aside: BTreeSet<&str> =

@@ -3,8 +3,8 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::executor::OPERATION_LIMIT;
 use quorate_integration::ledger::Plan;
+use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, with_cluster};
 use rustix::process::Signal;
 use std::fs::Permissions;

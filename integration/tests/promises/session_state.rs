@@ -3,14 +3,14 @@
 
 use anyhow::{Context, bail, ensure};
 use quorate_integration::ledger::{Plan as Writers, Style};
-use quorate_integration::peer::PlainCluster;
-use quorate_integration::sessions::arena::{serve, switch_over};
+use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sessions::generate::program;
 use quorate_integration::sessions::play::play;
 use quorate_integration::sessions::program::Fault::Switchover;
 use quorate_integration::sessions::program::Program;
 use quorate_integration::sessions::script::Act::{Pause, Prepare, Run, Say, Strike};
 use quorate_integration::sessions::script::{self, Act};
+use quorate_integration::sessions::testbed::{serve, switch_over};
 use quorate_integration::sessions::{self, Arena, Mode, Plan};
 use quorate_integration::{Cluster, Endpoint, Ledger, Options, with_cluster};
 use std::collections::BTreeSet;

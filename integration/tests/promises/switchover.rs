@@ -5,7 +5,7 @@ use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{Plan, Style};
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, leftovers, nemesis, wait, with_cluster,
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, nemesis, operations, wait, with_cluster,
 };
 use std::time::{Duration, Instant};
 
@@ -54,16 +54,16 @@ async fn taken_back(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<()>
     let ledger = Ledger::begin(Plan::over(ports, 4).styled(&Style::STATELESS)).await?;
     let stopped = nemesis::stop_checkpointer(before.primary()?)?;
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
-    let operation = leftovers::begin(cluster.nodes(), &order, "to be taken back").await?;
+    let operation = operations::begin(cluster.nodes(), &order, "to be taken back").await?;
     let admin = cluster.admin().await?;
     wait::until("it waits for the checkpoint", SWITCH_LIMIT, async || {
-        let row = leftovers::operation(&admin, &operation).await?;
+        let row = operations::row(&admin, &operation).await?;
         Ok(if row.text("step")?.contains("checkpoint") { Ok(()) } else { Err(row) })
     })
     .await?;
     ledger.progress(100, SWITCH_LIMIT).await?;
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
-    leftovers::take_back(&admin, &operation, SWITCH_LIMIT).await?;
+    operations::take_back(&admin, &operation, SWITCH_LIMIT).await?;
     stopped.undo()?;
     ledger.progress(200, SWITCH_LIMIT).await?;
     let verdict = ledger.end(&ports[0]).await?;

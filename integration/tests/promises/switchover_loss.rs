@@ -4,8 +4,8 @@
 use crate::coordinator_loss::{FAILOVER, GAP_LIMIT, arrange, begin, end, is_told};
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::executor;
 use quorate_integration::failpoints::Passed;
+use quorate_integration::operations;
 use quorate_integration::{Cluster, DEMO_DATABASE, Ledger, Options, with_cluster};
 
 /// The steps before the election. Those of a failover follow.
@@ -45,7 +45,7 @@ async fn switchover(cluster: &mut Cluster, ledger: &Ledger, point: &str, beside:
     // The target must survive, so that the coordinator's death is the only fault.
     let target = before.secondaries().find(|r| r.node != leader.name).context("a target")?.node.clone();
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {target}");
-    executor::lose(cluster, &[], &order, point).await?;
+    operations::lose(cluster, &[], &order, point).await?;
     ledger.progress(20, GAP_LIMIT).await.context("no commits after the coordinator's loss")?;
     let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     is_told(cluster, &after).await?;

@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::Plan;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, binaries, cluster_settings, copies, executor, wait,
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, binaries, cluster_settings, copies, operations, wait,
     with_cluster,
 };
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
             if done == 1 {
                 // With half of the nodes upgraded, statements, elections and replication cross releases.
                 let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
-                cluster.admin().await?.carry_out(&order, executor::OPERATION_LIMIT).await?;
+                cluster.admin().await?.carry_out(&order, operations::OPERATION_LIMIT).await?;
                 ensure!(versions(cluster).await?.len() == 2, "two releases run");
                 let (code, _) =
                     cluster.admin().await?.refused("ALTER CLUSTER SET max_connections = 200").await?;

@@ -1,9 +1,9 @@
 //! The results of one driver's sessions.
 
 use anyhow::ensure;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Default, Serialize)]
 pub struct Seen {
@@ -27,7 +27,7 @@ pub enum Step {
 
 impl Report {
     pub fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Checks the session's state and result after the autocommit half of a turn.

@@ -3,7 +3,7 @@
 
 use anyhow::Context;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::peer::{self, PlainCluster};
+use quorate_integration::plain_postgres::{self, PlainCluster};
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, pgbench};
 use serde::Serialize;
 
@@ -119,5 +119,5 @@ pub async fn measure(
 }
 
 pub async fn settings_of(port: &Endpoint) -> anyhow::Result<Vec<(String, String)>> {
-    peer::settings_of(port, SETTINGS).await
+    plain_postgres::settings_of(port, SETTINGS).await
 }

@@ -6,7 +6,7 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::gaps::Micros;
 use quorate_integration::ledger::{Plan, Style, Verdict};
 use quorate_integration::patroni::Patroni;
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, leftovers, nemesis, wait};
+use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, nemesis, operations, wait};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -196,7 +196,7 @@ async fn switch_over(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<I
     let key = format!("moves from {}", view.row.epoch);
     let began = Instant::now();
     // A node that does not see the database as healthy yet refuses the statement, so it is retried.
-    let operation = leftovers::begin(cluster.nodes(), &order, &key).await?;
+    let operation = operations::begin(cluster.nodes(), &order, &key).await?;
     admin.wait_operation(&operation, SWITCH_LIMIT).await?;
     let now = admin.database(DEMO_DATABASE).await?;
     anyhow::ensure!(now.primary()?.replica != view.primary()?.replica, "the primary stayed");

@@ -38,6 +38,12 @@ pub struct Run {
     pub cpu_us: f64,
 }
 
+impl std::fmt::Display for Run {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:.0} tps, p50 {:.0} us, proxy {:.1} us of CPU each", self.tps, self.p50_us, self.cpu_us)
+    }
+}
+
 /// The cost of logging in every client and running one query each.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {

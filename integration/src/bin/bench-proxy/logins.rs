@@ -6,10 +6,11 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac};
+use parking_lot::Mutex;
 use quorate_integration::Endpoint;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -80,12 +81,12 @@ async fn log_in(port: &Endpoint, keys: &Keys) -> anyhow::Result<TcpStream> {
     let field =
         |name: &str| challenge.split(',').find_map(|f| f.strip_prefix(name)).context("a malformed challenge");
     let (salt, iterations) = (field("s=")?.to_owned(), field("i=")?.parse()?);
-    let known = keys.lock().unwrap_or_else(PoisonError::into_inner).get(&(salt.clone(), iterations)).copied();
+    let known = keys.lock().get(&(salt.clone(), iterations)).copied();
     let key = match known {
         Some(key) => key,
         None => {
             let key = salted(&port.password, &salt, iterations)?;
-            keys.lock().unwrap_or_else(PoisonError::into_inner).insert((salt, iterations), key);
+            keys.lock().insert((salt, iterations), key);
             key
         }
     };

@@ -8,11 +8,11 @@ mod report;
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use load::{Mode, Run};
+use load::Mode;
 use peers::{Proxies, Side};
 use quorate_integration::admin::Admin;
 use quorate_integration::cluster::{HEAL_LIMIT, set_number};
-use quorate_integration::peer::PlainCluster;
+use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::{Cluster, DEMO_DATABASE, Options, cluster_settings, document, pgbench};
 use report::{Report, Sample};
 use std::path::PathBuf;
@@ -42,10 +42,7 @@ struct Args {
 }
 
 fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
-    // What it starts dies with the thread that started it: this one.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(run(args))
+    quorate_integration::harness::block_on(run(Args::parse()))
 }
 
 /// Unplanned failovers, as on an overloaded host, after which the benchmark gives up.
@@ -116,7 +113,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     for mode in Mode::ALL {
         for clients in &args.clients {
             let mut able = Vec::new();
-            for side in sides.iter().filter(|side| side.takes(mode)) {
+            for side in sides.iter().filter(|side| mode != Mode::Prepared || side.supports_prepared()) {
                 // The first run warms caches and pools.
                 load::start(side, mode, *clients).await.context(side.name)?;
                 able.push((side, load::start(side, mode, *clients).await.context(side.name)?));
@@ -196,10 +193,4 @@ async fn idle(sides: &[Side]) -> anyhow::Result<Vec<(&'static str, f64)>> {
         Ok((side.name, cpu.as_micros() as f64 / TIME.as_secs_f64()))
     };
     sides.iter().zip(before).filter(|(side, _)| side.has_proxy()).map(used).collect()
-}
-
-impl std::fmt::Display for Run {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:.0} tps, p50 {:.0} us, proxy {:.1} us of CPU each", self.tps, self.p50_us, self.cpu_us)
-    }
 }

@@ -1,18 +1,15 @@
 //! The routes under comparison, including PgBouncer and HAProxy in front of plain PostgreSQL.
 
-use super::load::Mode;
 use anyhow::Context;
 use quorate_integration::admin::Admin;
-use quorate_integration::peer::{self, PlainCluster};
-use quorate_integration::{DEMO_DATABASE, Endpoint, binaries, document, ports, process, wait};
+use quorate_integration::plain_postgres::{self, PlainCluster};
+use quorate_integration::{DEMO_DATABASE, Endpoint, binaries, document, ports, service, wait};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 const START_LIMIT: Duration = Duration::from_secs(20);
-/// Who proxies belong to when this runs as root, which PgBouncer refuses to.
-const ACCOUNT: &str = "postgres";
 /// `USER_HZ`, which is the same on all supported architectures.
 const TICKS_A_SECOND: u64 = 100;
 const PGBOUNCER: &str = "PgBouncer, session";
@@ -84,8 +81,8 @@ impl Side {
     }
 
     /// PgBouncer before 1.21 does not support prepared statements with transaction pooling.
-    pub fn takes(&self, mode: Mode) -> bool {
-        !(self.name == PGBOUNCER_TRANSACTION && mode == Mode::Prepared)
+    pub fn supports_prepared(&self) -> bool {
+        self.name != PGBOUNCER_TRANSACTION
     }
 
     /// CPU time that the proxy has used so far.
@@ -105,7 +102,7 @@ fn cpu_of(pid: u32) -> anyhow::Result<Duration> {
 }
 
 pub async fn settings_of(port: &Endpoint) -> anyhow::Result<Vec<(String, String)>> {
-    let mut settings = peer::settings_of(port, &SETTINGS).await?;
+    let mut settings = plain_postgres::settings_of(port, &SETTINGS).await?;
     settings.push(("max_connections".to_owned(), MAX_CONNECTIONS.to_string()));
     Ok(settings)
 }
@@ -191,27 +188,13 @@ impl Proxies {
     }
 
     fn spawn(&self, program: &str, words: &[String]) -> anyhow::Result<u32> {
-        let out = std::fs::File::create(self.directory.join(format!("{program}-{}.log", self.all.len())))?;
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]);
-        if binaries::is_root() {
-            command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--init-groups"]);
-        }
-        command.arg(binaries::system(program)?).args(words);
-        command.stdin(Stdio::null()).stderr(out.try_clone()?).stdout(out);
-        let mut child = command.spawn().with_context(|| format!("starting {program}"))?;
-        let pid = child.id();
-        std::thread::spawn(move || child.wait());
-        Ok(pid)
+        let log = self.directory.join(format!("{program}-{}.log", self.all.len()));
+        service::spawn(&binaries::system(program)?, words, &self.directory, &log)
     }
 }
 
 impl Drop for Proxies {
     fn drop(&mut self) {
-        let all: Vec<_> = process::under(&self.directory);
-        if let Err(error) = process::kill(&all) {
-            eprintln!("{}: {error:#}", self.directory.display());
-        }
-        let _ = std::fs::remove_dir_all(&self.directory);
+        service::remove(&self.directory);
     }
 }

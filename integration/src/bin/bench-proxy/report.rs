@@ -48,8 +48,16 @@ impl Report {
     }
 
     fn queries(&self) -> Table {
-        let header =
-            ["pgbench -S", "clients", "through", "tps", "of PgBouncer", "p50", "p99", "proxy CPU per transaction"];
+        let header = [
+            "pgbench -S",
+            "clients",
+            "through",
+            "tps",
+            "of PgBouncer",
+            "p50",
+            "p99",
+            "proxy CPU per transaction",
+        ];
         let mut table = table(&header, 3);
         for (sample, runs) in &self.runs {
             let of = |value: fn(&Run) -> f64| median(runs.iter().map(value));

@@ -3,7 +3,7 @@
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use quorate_integration::peer::PlainCluster;
+use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sessions::{self, Arena, Mode, Plan, Report};
 use quorate_integration::{Cluster, Options};
 use std::time::Duration;
@@ -35,10 +35,7 @@ struct Args {
 }
 
 fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
-    // The cluster's processes die with the thread that started them: this one.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(run(args))
+    quorate_integration::harness::block_on(run(Args::parse()))
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {

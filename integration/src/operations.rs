@@ -1,13 +1,47 @@
-//! Kills the coordinator of an operation and checks that the operation still succeeds.
+//! Starts and cancels operations, and runs them through the death of their coordinator.
 
 use crate::admin::{Admin, Row};
 use crate::cluster::{Cluster, Node};
-use crate::{failpoints, leftovers};
+use crate::sql::expect_sqlstate;
+use crate::{failpoints, wait};
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
 
 /// Limit for an operation, including the loss of its coordinator.
 pub const OPERATION_LIMIT: Duration = Duration::from_secs(90);
+/// Limit for starting an operation, including an election of the map's leader.
+const BEGIN_LIMIT: Duration = Duration::from_secs(40);
+
+/// Returns an operation's row of SHOW OPERATIONS.
+pub async fn row(admin: &Admin, id: &str) -> anyhow::Result<Row> {
+    let rows = admin.rows("SHOW OPERATIONS").await?;
+    let row = rows.into_iter().find(|r| r.text("operation").is_ok_and(|o| o == id));
+    row.ok_or_else(|| anyhow::anyhow!("{id} is not in SHOW OPERATIONS"))
+}
+
+/// Starts an operation through any of these nodes and returns its id. `key` makes the retries idempotent.
+pub async fn begin(nodes: &[Node], order: &str, key: &str) -> anyhow::Result<String> {
+    let order = format!("{order} KEY '{key}'");
+    wait::until(&order, BEGIN_LIMIT, async || {
+        let begun = Admin::open(nodes).await?.rows(&order).await?;
+        Ok(begun.first().map(|row| row.text("operation")).transpose()?.ok_or("no operation"))
+    })
+    .await
+}
+
+/// Cancels an operation and waits for its rollback.
+pub async fn take_back(admin: &Admin, operation: &str, limit: Duration) -> anyhow::Result<()> {
+    admin.rows(&format!("CANCEL OPERATION {operation}")).await?;
+    ended_cancelled(admin, operation, limit).await
+}
+
+/// Waits for the end of an operation that was cancelled.
+pub async fn ended_cancelled(admin: &Admin, operation: &str, limit: Duration) -> anyhow::Result<()> {
+    let wait = format!("WAIT OPERATION {operation}");
+    let waited = tokio::time::timeout(limit, admin.session.client.simple_query(&wait)).await;
+    let waited = waited.with_context(|| format!("{operation} does not end"))?;
+    expect_sqlstate(waited, "57014", &wait).map(drop)
+}
 
 /// Starts an operation, kills the leader at failpoint `point`, and returns the operation's row once it has
 /// succeeded.
@@ -23,7 +57,7 @@ pub async fn lose(cluster: &mut Cluster, lost: &[String], order: &str, point: &s
     // The same statement may be used with other failpoints, so the key must be unique.
     let key = format!("{order} {point} {}", leader.pid);
     // Concurrently, because the statement may get no reply until the leader is back.
-    let (operation, died) = tokio::try_join!(leftovers::begin(&others, order, &key), async {
+    let (operation, died) = tokio::try_join!(begin(&others, order, &key), async {
         failpoints::died(cluster, &leader, point).await.with_context(|| order.to_owned())?;
         let died = Instant::now();
         if lost.is_empty() {
@@ -34,7 +68,7 @@ pub async fn lose(cluster: &mut Cluster, lost: &[String], order: &str, point: &s
     })?;
     let admin = Admin::open(&others).await?;
     let ended = admin.wait_operation(&operation, OPERATION_LIMIT).await;
-    let row = leftovers::operation(&admin, &operation).await?;
+    let row = row(&admin, &operation).await?;
     ended.with_context(|| format!("{order}, lost at {point}: {row:?}"))?;
     let attempts = row.number::<u32>("attempt")?.unwrap_or(0);
     eprintln!(

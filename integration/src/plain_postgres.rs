@@ -1,6 +1,7 @@
 //! Plain PostgreSQL as a baseline: a local primary, optionally with two streaming standbys and `ANY 1`.
 
-use crate::{Endpoint, binaries, ports, process, wait};
+use crate::service::{self, ACCOUNT};
+use crate::{Endpoint, binaries, ports, wait};
 use anyhow::{Context, ensure};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,8 +10,6 @@ use std::time::Duration;
 
 const START_LIMIT: Duration = Duration::from_secs(30);
 const STANDBYS: [&str; 2] = ["s1", "s2"];
-/// Who its instances belong to when this runs as root, which PostgreSQL refuses to.
-const ACCOUNT: &str = "postgres";
 
 /// Reads settings from a server, to copy them to a baseline.
 pub async fn settings_of(port: &Endpoint, names: &[&str]) -> anyhow::Result<Vec<(String, String)>> {
@@ -200,11 +199,7 @@ fn server_program(program: &str) -> anyhow::Result<PathBuf> {
 
 impl Drop for PlainCluster {
     fn drop(&mut self) {
-        let all = process::under(&self.directory);
-        if let Err(error) = process::kill(&all) {
-            eprintln!("{}: {error:#}", self.directory.display());
-        }
-        let _ = std::fs::remove_dir_all(&self.directory);
+        service::remove(&self.directory);
     }
 }
 

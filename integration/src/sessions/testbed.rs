@@ -5,8 +5,8 @@ use super::schema;
 use super::wire::Client;
 use crate::admin::ReplicaRow;
 use crate::cluster::HEAL_LIMIT;
-use crate::peer::{self, PlainCluster};
-use crate::{Admin, Cluster, DEMO_DATABASE, Endpoint, copies, leftovers, nemesis, wait};
+use crate::plain_postgres::{self, PlainCluster};
+use crate::{Admin, Cluster, DEMO_DATABASE, Endpoint, copies, nemesis, operations, wait};
 use anyhow::Context;
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl<'a> Arena<'a> {
 
     async fn beside(cluster: Option<&Cluster>, ports: Vec<Endpoint>) -> anyhow::Result<Arena<'_>> {
         let first = ports.first().context("a port")?;
-        let plain = PlainCluster::alone(&peer::settings_of(first, &SETTINGS).await?)?;
+        let plain = PlainCluster::alone(&plain_postgres::settings_of(first, &SETTINGS).await?)?;
         plain.sql("app", schema::ROLE)?;
         for side in [first, &plain.endpoint()] {
             side.session().await?.run(schema::TABLES).await.context("the tables of programs")?;
@@ -132,7 +132,7 @@ impl<'a> Arena<'a> {
 pub async fn switch_over(cluster: &Cluster) -> anyhow::Result<()> {
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
     let key = format!("sessions {}", rand::random::<u64>());
-    let operation = leftovers::begin(cluster.nodes(), &order, &key).await?;
+    let operation = operations::begin(cluster.nodes(), &order, &key).await?;
     cluster.admin().await?.wait_operation(&operation, ORDER_LIMIT).await
 }
 

@@ -4,8 +4,8 @@
 //! Errors are classified before the request goes to plain PostgreSQL, because the loss must be mirrored
 //! there: a lost transaction is rolled back, a lost session reconnects.
 
-use super::answer::{Answer, Problem, Word};
 use super::program::{Ask, Fault, Mode, Segment};
+use super::reply::{Answer, Problem, Word};
 
 /// Words by which an error names session state that cannot move to another backend.
 const UNMOVABLE: [&str; 6] = ["temporary", "cursor", "lock", "load", "random", "names are not known"];
