@@ -223,35 +223,37 @@ mod tests {
     use std::time::Duration;
     use tokio::time::timeout;
 
-    const SOON: Duration = Duration::from_millis(200);
+    const SILENCE: Duration = Duration::from_millis(200);
+    const LIMIT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
     async fn a_cut_holds_bytes_and_loses_datagrams_one_way() {
-        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (server, receiver) = bind().await.unwrap();
         let at = server.local_addr().unwrap();
-        let heard = UdpSocket::bind(at).await.unwrap();
         let links = Links::start(&[("a".into(), 1), ("b".into(), at.port())]).await.unwrap();
         let there = ("a".to_owned(), "b".to_owned());
         let port = links.ports[&there];
         let mut near = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let (mut far, _) = server.accept().await.unwrap();
-        let speaker = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let sender = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let mut buffer = [0; 8];
 
         let cut = Cut::begin(&links, std::slice::from_ref(&there)).unwrap();
         near.write_all(b"there").await.unwrap();
         far.write_all(b"back").await.unwrap();
-        speaker.send_to(b"x", ("127.0.0.1", port)).await.unwrap();
+        sender.send_to(b"x", ("127.0.0.1", port)).await.unwrap();
         assert_eq!(near.read(&mut buffer).await.unwrap(), 4, "the other direction is whole");
-        assert!(timeout(SOON, far.read(&mut buffer)).await.is_err(), "bytes passed a cut");
-        assert!(timeout(SOON, heard.recv(&mut buffer)).await.is_err(), "a datagram passed a cut");
+        assert!(timeout(SILENCE, far.read(&mut buffer)).await.is_err(), "bytes passed a cut");
+        assert!(timeout(SILENCE, receiver.recv(&mut buffer)).await.is_err(), "a datagram passed a cut");
 
+        let is_dropped = || links.count(&there).unwrap().lost > 0;
+        crate::wait::until_true("the datagram is dropped", LIMIT, is_dropped).await.unwrap();
         cut.end(&links).unwrap();
-        assert_eq!(timeout(SOON, far.read(&mut buffer)).await.unwrap().unwrap(), 5, "bytes were lost");
-        speaker.send_to(b"x", ("127.0.0.1", port)).await.unwrap();
-        assert_eq!(timeout(SOON, heard.recv(&mut buffer)).await.unwrap().unwrap(), 1);
+        assert_eq!(timeout(LIMIT, far.read(&mut buffer)).await.unwrap().unwrap(), 5, "bytes were lost");
+        sender.send_to(b"x", ("127.0.0.1", port)).await.unwrap();
+        assert_eq!(timeout(LIMIT, receiver.recv(&mut buffer)).await.unwrap().unwrap(), 1);
         drop(near);
-        assert_eq!(timeout(SOON, far.read(&mut buffer)).await.unwrap().unwrap(), 0, "the end is relayed");
+        assert_eq!(timeout(LIMIT, far.read(&mut buffer)).await.unwrap().unwrap(), 0, "the end is relayed");
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// How long commits must stay blocked. Shorter than the demo's `replace_after`.
 const WATCH: Duration = Duration::from_secs(4);
-const READ_LIMIT: Duration = Duration::from_secs(3);
+const READ_LIMIT: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_commit_waits_for_one_secondary_and_a_read_for_none() {

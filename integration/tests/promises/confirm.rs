@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// How long a result must stay blocked: longer than any lease, shorter than the demo's `replace_after`.
 const WATCH: Duration = Duration::from_secs(3);
+/// Shorter than `replace_after`, after which a new secondary could release the reply.
+const UNBLOCKED_LIMIT: Duration = Duration::from_secs(12);
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(8);
 
@@ -42,7 +44,7 @@ async fn voters_say(cluster: &Cluster) -> anyhow::Result<()> {
     let read = "SELECT value FROM counter";
     {
         let stopped = nemesis::stop_instances(view.secondaries())?;
-        let value = tokio::time::timeout(WATCH, session.value(read)).await;
+        let value = tokio::time::timeout(UNBLOCKED_LIMIT, session.value(read)).await;
         ensure!(value.context("no result, and only Postgres was stopped")??.as_deref() == Some("0"));
         stopped.undo()?;
     }

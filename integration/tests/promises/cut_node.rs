@@ -8,10 +8,13 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::Plan;
 use quorate_integration::links::{Cut, Way};
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, driver, with_cluster};
+use quorate_integration::{
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, driver, wait, with_cluster,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
 /// Limit for /healthz to reflect a cut or its end.
@@ -46,11 +49,18 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
 
     let stop = Arc::new(AtomicBool::new(false));
     let mut readers = Vec::new();
+    let mut last_reads = Vec::new();
     for _ in 0..READERS {
         let tied = cluster.node(&node)?.app();
-        readers.push(tokio::spawn(read(tied, stop.clone())));
+        let (sender, receiver) = watch::channel(None);
+        last_reads.push(receiver);
+        readers.push(tokio::spawn(read(tied, stop.clone(), sender)));
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let all_read_after = async |time: Instant| {
+        let done = || last_reads.iter().all(|last| *last.borrow() > Some(time));
+        wait::until_true("every reader has read", ANSWER_LIMIT, done).await
+    };
+    all_read_after(Instant::now()).await?;
     let all = links.of(&node);
     let ways: Vec<Way> = all.into_iter().filter(|(from, _)| !only_away || *from == node).collect();
     let began = Instant::now();
@@ -67,8 +77,7 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
     ledger.progress(100, GAP_LIMIT).await?;
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after the cut")?;
     says_that_it_serves(cluster, &node, true).await?;
-    // Give each reader time for a query after the node has recovered.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    all_read_after(healed).await?;
     stop.store(true, Ordering::SeqCst);
     let (mut in_time, mut stale, mut fresh, mut failed) = (0, 0, 0, 0);
     for reader in readers {
@@ -119,7 +128,11 @@ async fn says_that_it_serves(cluster: &Cluster, name: &str, serves: bool) -> any
 }
 
 /// Returns the time and value of each read, None for an error. Reconnects after errors.
-async fn read(port: Endpoint, stop: Arc<AtomicBool>) -> anyhow::Result<Vec<(Instant, Option<i64>)>> {
+async fn read(
+    port: Endpoint,
+    stop: Arc<AtomicBool>,
+    last_read: watch::Sender<Option<Instant>>,
+) -> anyhow::Result<Vec<(Instant, Option<i64>)>> {
     let mut told = Vec::new();
     let mut session = None;
     while !stop.load(Ordering::SeqCst) {
@@ -133,9 +146,12 @@ async fn read(port: Endpoint, stop: Arc<AtomicBool>) -> anyhow::Result<Vec<(Inst
                 Err(_) => None,
             },
         };
-        told.push((Instant::now(), asked));
+        let now = Instant::now();
+        told.push((now, asked));
         if asked.is_none() {
             session = None;
+        } else {
+            last_read.send_replace(Some(now));
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

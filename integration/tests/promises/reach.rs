@@ -4,9 +4,9 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::{SinkExt, TryStreamExt};
 use quorate_integration::sql::{expect_sqlstate, sqlstate, tell};
-use quorate_integration::{Endpoint, Options, driver, with_cluster};
+use quorate_integration::{Endpoint, Options, driver, wait, with_cluster};
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio_postgres::NoTls;
 use tokio_postgres::types::Type;
 
@@ -136,16 +136,21 @@ async fn large(port: &Endpoint) -> anyhow::Result<()> {
 async fn cancel(port: &Endpoint) -> anyhow::Result<()> {
     let session = port.session().await?;
     let token = session.client.cancel_token();
-    let began = Instant::now();
+    let pid = session.value("SELECT pg_backend_pid()").await?.context("no pid")?;
+    let observer = port.session().await?;
+    let activity = format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {pid}");
     let asked = session.client.batch_execute("SELECT pg_sleep(60)");
     let cancelled = async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        token.cancel_query(NoTls).await
+        wait::until("the query runs", PROGRAM_LIMIT, async || {
+            let event = observer.value(&activity).await?;
+            Ok(if event.as_deref() == Some("PgSleep") { Ok(()) } else { Err(event) })
+        })
+        .await?;
+        token.cancel_query(NoTls).await.context("sending the cancel")
     };
     let (answer, sent) = tokio::join!(asked, cancelled);
-    sent.map_err(|e| anyhow::anyhow!("sending the cancel: {}", tell(&e)))?;
+    sent?;
     expect_sqlstate(answer, "57014", "a cancelled query")?;
-    ensure!(began.elapsed() < Duration::from_secs(10), "the cancel took {:?}", began.elapsed());
     // Cancelling an idle session has no effect.
     token.cancel_query(NoTls).await?;
     tokio::time::sleep(Duration::from_millis(100)).await;

@@ -44,7 +44,7 @@ async fn full_node(cluster: &Cluster) -> anyhow::Result<()> {
     }
     cluster.nodes()[1].app().session().await.context("another node is not full")?;
     drop(sessions.pop());
-    wait::until("room again", Duration::from_secs(5), async || {
+    wait::until("a free session slot", HEAL_LIMIT, async || {
         Ok(port.connect().await.map_err(|e| e.to_string()))
     })
     .await?;

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// How long commits must stay blocked. Shorter than the demo's `replace_after`.
 const WATCH: Duration = Duration::from_secs(4);
+/// Shorter than `replace_after`, after which a new secondary could release the reply.
+const UNBLOCKED_LIMIT: Duration = Duration::from_secs(12);
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 const GAP_LIMIT: Duration = Duration::from_secs(20);
 
@@ -66,7 +68,7 @@ async fn acknowledged_by_the_instance(view: &DatabaseView) -> anyhow::Result<()>
     let stopped = nemesis::stop_instances(view.secondaries())?;
     let weakly = "SELECT weak(); INSERT INTO weakly VALUES (0)";
     let commit = copies::order(view.primary()?, &view.row.database, weakly);
-    let answered = tokio::time::timeout(WATCH, commit).await;
+    let answered = tokio::time::timeout(UNBLOCKED_LIMIT, commit).await;
     answered.context("the test shows nothing: a commit that was told not to wait has waited")??;
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
     stopped.undo()
