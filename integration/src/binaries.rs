@@ -24,16 +24,16 @@ pub fn quorate() -> anyhow::Result<PathBuf> {
 /// The previous release's daemon, built by `scripts/previous-release`. None if the clone lacks the history.
 pub fn previous_release() -> anyhow::Result<Option<PathBuf>> {
     let script = sources().join("../scripts/previous-release");
-    let said =
+    let output =
         std::process::Command::new(&script).output().with_context(|| format!("{}", script.display()))?;
-    let told = String::from_utf8_lossy(&said.stderr);
-    match said.status.code() {
-        Some(0) => Ok(Some(PathBuf::from(String::from_utf8_lossy(&said.stdout).trim()))),
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    match output.status.code() {
+        Some(0) => Ok(Some(PathBuf::from(String::from_utf8_lossy(&output.stdout).trim()))),
         Some(3) => {
-            eprintln!("left out: {}", told.trim());
+            eprintln!("left out: {}", stderr.trim());
             Ok(None)
         }
-        _ => bail!("{} failed: {told}", script.display()),
+        _ => bail!("{} failed: {stderr}", script.display()),
     }
 }
 

@@ -171,26 +171,26 @@ impl Cluster {
     }
 
     /// Like [`Cluster::start_demo`], with extra arguments.
-    pub async fn start_demo_with(&mut self, words: &[&str]) -> anyhow::Result<()> {
+    pub async fn start_demo_with(&mut self, args: &[&str]) -> anyhow::Result<()> {
         ensure!(self.demo.is_none(), "the demo runs already");
         self.starts += 1;
         let log = self.directory.join(format!("demo-{}.out", self.starts));
         let mut command = self.demo_command(&self.demo_dir())?;
-        command.args(words);
+        command.args(args);
         self.demo = Some(spawn(command, &log)?);
         let started = Instant::now();
         loop {
-            let said = std::fs::read_to_string(&log).unwrap_or_default();
-            if said.lines().any(|line| line.trim() == "ready") {
+            let output = std::fs::read_to_string(&log).unwrap_or_default();
+            if output.lines().any(|line| line.trim() == "ready") {
                 break;
             }
             let child = self.demo.as_mut().context("the demo was started")?;
             if let Some(status) = child.try_wait()? {
                 self.demo = None;
-                bail!("the demo ended with {status} before it was ready:\n{}", logs::tail(&said, 40));
+                bail!("the demo ended with {status} before it was ready:\n{}", logs::tail(&output, 40));
             }
             if started.elapsed() > START_LIMIT {
-                bail!("the demo was not ready within {START_LIMIT:?}:\n{}", logs::tail(&said, 40));
+                bail!("the demo was not ready within {START_LIMIT:?}:\n{}", logs::tail(&output, 40));
             }
             tokio::time::sleep(wait::POLL).await;
         }
@@ -209,9 +209,9 @@ impl Cluster {
     /// Expects a demo in this directory to fail within `limit`, and returns its stderr.
     pub async fn refused_demo(&self, directory: &Path, limit: Duration) -> anyhow::Result<String> {
         let command = self.demo_command(directory)?;
-        let said = crate::driver::run(command.into(), "", limit).await?;
-        ensure!(!said.success, "a demo runs in {}", directory.display());
-        Ok(said.err)
+        let output = crate::driver::run(command.into(), "", limit).await?;
+        ensure!(!output.success, "a demo runs in {}", directory.display());
+        Ok(output.err)
     }
 
     fn quorate(&self) -> anyhow::Result<Command> {
@@ -321,7 +321,7 @@ impl Cluster {
         copies: usize,
         limit: Duration,
     ) -> anyhow::Result<DatabaseView> {
-        wait::until(&format!("{database} whole with {copies} copies"), limit, async || {
+        wait::until(&format!("{database} healthy with {copies} replicas"), limit, async || {
             let admin = Admin::open(nodes.iter().copied()).await?;
             let view = admin.database(database).await?;
             Ok(if view.is_whole(copies) { Ok(view) } else { Err(view) })

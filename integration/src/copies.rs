@@ -14,7 +14,7 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Waits until all replicas return the same text for `sql`. Writes must have stopped.
 pub async fn agree(view: &DatabaseView, sql: &str) -> anyhow::Result<String> {
-    wait::until("all copies hold the same", CATCH_UP_LIMIT, async || {
+    wait::until("all replicas are equal", CATCH_UP_LIMIT, async || {
         let mut answers = Vec::new();
         for replica in &view.replicas {
             answers.push((replica.replica.clone(), ask(replica, &view.row.database, sql).await?));

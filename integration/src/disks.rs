@@ -50,14 +50,14 @@ impl Drop for Disks {
 }
 
 fn run(command: &mut Command) -> anyhow::Result<()> {
-    let said = command.output().with_context(|| format!("{command:?}"))?;
-    ensure!(said.status.success(), "{command:?}: {}", String::from_utf8_lossy(&said.stderr).trim());
+    let output = command.output().with_context(|| format!("{command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
     Ok(())
 }
 
 fn free(place: &Path) -> anyhow::Result<u64> {
-    let told = rustix::fs::statvfs(place)?;
-    Ok(told.f_bavail * told.f_frsize)
+    let stats = rustix::fs::statvfs(place)?;
+    Ok(stats.f_bavail * stats.f_frsize)
 }
 
 /// Keeps a disk full until dropped.

@@ -36,9 +36,9 @@ pub async fn python(script: &str, args: &[&str], limit: Duration) -> anyhow::Res
     let path = binaries::sources().join("drivers").join(script);
     let mut command = Command::new(binaries::python()?);
     command.arg(&path).args(args);
-    let said = run(command, "", limit).await?;
-    ensure!(said.success, "{script} {args:?} failed:\n{}{}", said.out, said.err);
-    Ok(said.out)
+    let output = run(command, "", limit).await?;
+    ensure!(output.success, "{script} {args:?} failed:\n{}{}", output.out, output.err);
+    Ok(output.out)
 }
 
 pub async fn run(mut command: Command, input: &str, limit: Duration) -> anyhow::Result<Said> {

@@ -48,9 +48,9 @@ impl Program {
         let mut command = Command::new(&self.path);
         command.args(&self.words).arg(url).arg(stop).envs(self.variables.clone());
         driver::without_defaults(&mut command);
-        let said = driver::run(command, "", limit).await?;
-        ensure!(said.success, "{:?} failed:\n{}{}", self.drivers, said.out, said.err);
-        Ok(said.out)
+        let output = driver::run(command, "", limit).await?;
+        ensure!(output.success, "{:?} failed:\n{}{}", self.drivers, output.out, output.err);
+        Ok(output.out)
     }
 }
 
@@ -80,7 +80,7 @@ impl Programs {
             let may_install = rustix::process::geteuid().is_root() || binaries::system("sudo").is_ok();
             let must = may_install && binaries::system("apt-get").is_ok();
             ensure!(!must, "no {missing:?} here: run scripts/setup --drivers");
-            eprintln!("left out, for they are not installed: {missing:?}");
+            eprintln!("left out, not installed: {missing:?}");
         }
         Ok(Programs { all, _built: built })
     }
@@ -141,7 +141,7 @@ async fn rust(sources: &Path) -> anyhow::Result<Program> {
 
 async fn build(command: Command) -> anyhow::Result<()> {
     let shown = format!("{:?}", command.as_std());
-    let said = driver::run(command, "", BUILD_LIMIT).await?;
-    ensure!(said.success, "{shown}:\n{}{}", said.out, said.err);
+    let output = driver::run(command, "", BUILD_LIMIT).await?;
+    ensure!(output.success, "{shown}:\n{}{}", output.out, output.err);
     Ok(())
 }

@@ -85,7 +85,7 @@ impl Passed {
         let tried: BTreeSet<String> = tried.iter().copied().flatten().map(|point| step_of(point)).collect();
         let within = |step: &&String| step.split("::").next().is_some_and(|scope| scopes.contains(&scope));
         let forgotten: Vec<&String> = self.0.difference(&tried).filter(within).collect();
-        ensure!(forgotten.is_empty(), "steps at which nobody died: {forgotten:?}");
+        ensure!(forgotten.is_empty(), "steps without a failpoint test: {forgotten:?}");
         ensure!(self.0.iter().any(|step| within(&step)), "no step was passed at all");
         Ok(())
     }

@@ -88,7 +88,7 @@ impl Links {
             if name == node {
                 continue;
             }
-            let port = self.ports.get(&(node.to_owned(), name.to_owned())).context("a peer nobody knows")?;
+            let port = self.ports.get(&(node.to_owned(), name.to_owned())).context("an unknown peer")?;
             let address = toml::Value::String(format!("127.0.0.1:{port}"));
             peer.as_table_mut().context("a peer is a table")?.insert("peer".to_owned(), address);
         }
@@ -122,7 +122,7 @@ impl Links {
     }
 
     fn switch(&self, way: &Way) -> anyhow::Result<&Arc<Switch>> {
-        self.switches.get(way).with_context(|| format!("no way from {} to {}", way.0, way.1))
+        self.switches.get(way).with_context(|| format!("no link from {} to {}", way.0, way.1))
     }
 }
 
@@ -206,11 +206,11 @@ impl Cut {
         let ways: Vec<Way> = self.before.iter().map(|(way, _)| way.clone()).collect();
         links.heal(&ways)?;
         let lost: u64 = self.before.iter().zip(&after).map(|((_, b), a)| a.lost - b.lost).sum();
-        ensure!(lost > 0, "no datagram was lost: the nodes do not talk by {ways:?}");
+        ensure!(lost > 0, "no datagram was lost: the nodes do not use {ways:?}");
         for ((way, before), after) in self.before.iter().zip(&after) {
             ensure!(
                 before.passed == after.passed,
-                "datagrams passed a cut way: {way:?} {before:?} {after:?}"
+                "datagrams passed a cut link: {way:?} {before:?} {after:?}"
             );
         }
         Ok(())
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cut_that_nobody_noticed_is_no_cut() {
+    async fn a_cut_without_traffic_is_an_error() {
         let links = Links::start(&[("a".into(), 1), ("b".into(), 2)]).await.unwrap();
         let cut = Cut::begin(&links, &links.of("a")).unwrap();
         assert!(cut.end(&links).is_err());

@@ -79,6 +79,9 @@ pub async fn lose(cluster: &mut Cluster, lost: &[String], order: &str, point: &s
         row.text("owner")?
     );
     let is_claimed_once = point.ends_with("before_claim") || point.ends_with("after_end");
-    ensure!(attempts >= if is_claimed_once { 1 } else { 2 }, "nobody took it over: {row:?}");
+    ensure!(
+        attempts >= if is_claimed_once { 1 } else { 2 },
+        "no other coordinator resumed the operation: {row:?}"
+    );
     Ok(row)
 }

@@ -124,7 +124,7 @@ impl Patroni {
 
     /// Waits until one leads, the two others stream and count toward the quorum. Returns the leader's name.
     pub async fn whole(&self) -> anyhow::Result<String> {
-        wait::until("Patroni whole", WHOLE_LIMIT, async || {
+        wait::until("Patroni healthy", WHOLE_LIMIT, async || {
             let mut seen = Vec::new();
             for node in &self.nodes {
                 let Ok((_, body)) = driver::http_get(node.rest, "/cluster").await else { continue };
@@ -190,11 +190,11 @@ impl Patroni {
         Ok(())
     }
 
-    async fn order(&self, words: &[&str]) -> anyhow::Result<()> {
+    async fn order(&self, args: &[&str]) -> anyhow::Result<()> {
         let mut command = tokio::process::Command::new(binaries::patroni()?.join("patronictl"));
-        command.arg("-c").arg(self.nodes[0].directory.join("patroni.yml")).args(words);
-        let said = driver::run(command, "", ORDER_LIMIT).await?;
-        ensure!(said.success, "patronictl {words:?}: {}{}", said.out, said.err);
+        command.arg("-c").arg(self.nodes[0].directory.join("patroni.yml")).args(args);
+        let output = driver::run(command, "", ORDER_LIMIT).await?;
+        ensure!(output.success, "patronictl {args:?}: {}{}", output.out, output.err);
         Ok(())
     }
 
@@ -264,8 +264,8 @@ impl Patroni {
             self.nodes.iter().map(|n| format!("{}=http://127.0.0.1:{}", n.name, n.etcd_peer)).collect();
         let client = format!("http://127.0.0.1:{}", node.etcd_client);
         let peer = format!("http://127.0.0.1:{}", node.etcd_peer);
-        let mut words = vec!["--name".to_owned(), node.name.clone(), "--data-dir".to_owned()];
-        words.push(node.directory.join("etcd").display().to_string());
+        let mut args = vec!["--name".to_owned(), node.name.clone(), "--data-dir".to_owned()];
+        args.push(node.directory.join("etcd").display().to_string());
         for (name, value) in [
             ("--listen-client-urls", &client),
             ("--advertise-client-urls", &client),
@@ -273,9 +273,9 @@ impl Patroni {
             ("--initial-advertise-peer-urls", &peer),
             ("--initial-cluster", &members.join(",")),
         ] {
-            words.extend([name.to_owned(), value.clone()]);
+            args.extend([name.to_owned(), value.clone()]);
         }
-        self.spawn(i, &binaries::system("etcd")?, &words)
+        self.spawn(i, &binaries::system("etcd")?, &args)
     }
 
     fn start_patroni(&mut self, i: usize) -> anyhow::Result<()> {
@@ -283,11 +283,11 @@ impl Patroni {
         self.spawn(i, &binaries::patroni()?.join("patroni"), &[config])
     }
 
-    fn spawn(&mut self, i: usize, program: &Path, words: &[String]) -> anyhow::Result<()> {
+    fn spawn(&mut self, i: usize, program: &Path, args: &[String]) -> anyhow::Result<()> {
         self.starts += 1;
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let log = self.directory.join(format!("{}-{name}-{}.log", self.nodes[i].name, self.starts));
-        service::spawn(program, words, &self.nodes[i].directory, &log).map(drop)
+        service::spawn(program, args, &self.nodes[i].directory, &log).map(drop)
     }
 
     pub fn show_logs(&self) {

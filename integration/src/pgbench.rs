@@ -21,8 +21,8 @@ pub struct Run {
 pub async fn fill(url: &str, scale: u32) -> anyhow::Result<()> {
     let mut command = command()?;
     command.args(["-i", "-q", "-s", &scale.to_string(), url]);
-    let said = driver::run(command, "", FILL_LIMIT).await?;
-    ensure!(said.success, "pgbench -i: {}", said.err);
+    let output = driver::run(command, "", FILL_LIMIT).await?;
+    ensure!(output.success, "pgbench -i: {}", output.err);
     Ok(())
 }
 
@@ -34,29 +34,31 @@ fn command() -> anyhow::Result<Command> {
 }
 
 /// One transaction of each client.
-pub async fn once(url: &str, words: &[&str], clients: usize) -> anyhow::Result<()> {
+pub async fn once(url: &str, args: &[&str], clients: usize) -> anyhow::Result<()> {
     let mut command = command()?;
-    command.args(["-n", "-t", "1", "-j", "2", "-c", &clients.to_string()]).args(words).arg(url);
-    let said = driver::run(command, "", GRACE).await?;
-    ensure!(said.success, "pgbench: {}{}", said.out, said.err);
+    command.args(["-n", "-t", "1", "-j", "2", "-c", &clients.to_string()]).args(args).arg(url);
+    let output = driver::run(command, "", GRACE).await?;
+    ensure!(output.success, "pgbench: {}{}", output.out, output.err);
     Ok(())
 }
 
-/// `words` are the workload's arguments, such as `-S`.
-pub async fn run(url: &str, words: &[&str], clients: usize, seconds: u64) -> anyhow::Result<Run> {
+/// `args` are the workload's arguments, such as `-S`.
+pub async fn run(url: &str, args: &[&str], clients: usize, seconds: u64) -> anyhow::Result<Run> {
     let logs = tempfile::tempdir()?;
     let mut command = command()?;
     let (count, jobs) = (clients.to_string(), clients.min(2).to_string());
     command.args(["-n", "-c", &count, "-j", &jobs, "-T", &seconds.to_string(), "-l"]);
-    command.args(words).arg(url).current_dir(logs.path());
-    let said = driver::run(command, "", Duration::from_secs(seconds) + GRACE).await?;
-    ensure!(said.success, "pgbench: {}{}", said.out, said.err);
+    command.args(args).arg(url).current_dir(logs.path());
+    let output = driver::run(command, "", Duration::from_secs(seconds) + GRACE).await?;
+    ensure!(output.success, "pgbench: {}{}", output.out, output.err);
     let number = |name: &str| {
-        let found =
-            said.out.lines().find_map(|line| line.strip_prefix(name)?.trim().split(' ').next()?.parse().ok());
+        let found = output
+            .out
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.trim().split(' ').next()?.parse().ok());
         // pgbench prints no figures if no transaction finished (`printResults` in pgbench.c).
         found.with_context(|| {
-            format!("pgbench says no \"{name}\" of its {seconds} s: {}{}", said.out, said.err)
+            format!("pgbench says no \"{name}\" of its {seconds} s: {}{}", output.out, output.err)
         })
     };
     let mut latencies = Vec::new();

@@ -75,14 +75,14 @@ impl Endpoint {
         let (client, mut connection) = self.config().connect(NoTls).await?;
         let notices: Arc<Mutex<Vec<DbError>>> = Arc::default();
         let (end, ended) = watch::channel(None);
-        let told = notices.clone();
+        let received = notices.clone();
         tokio::spawn(async move {
             let reason = loop {
                 match poll_fn(|cx| connection.poll_message(cx)).await {
                     Some(Ok(AsyncMessage::Notice(notice))) => {
-                        let mut told = told.lock();
-                        if told.len() < MAX_NOTICES {
-                            told.push(notice);
+                        let mut received = received.lock();
+                        if received.len() < MAX_NOTICES {
+                            received.push(notice);
                         }
                     }
                     Some(Ok(_)) => {}

@@ -259,10 +259,10 @@ async fn switch(cluster: &Cluster, before: &DatabaseView) -> anyhow::Result<Done
     // A secondary that has just returned is refused as a target.
     wait::until("a switchover", PATIENCE, async || {
         let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
-        let told = cluster.admin().await?.carry_out(&order, PATIENCE).await;
-        match told {
+        let result = cluster.admin().await?.carry_out(&order, PATIENCE).await;
+        match result {
             Err(error) if format!("{error:#}").contains("does not follow") => Ok(Err(format!("{error:#}"))),
-            told => Ok(Ok(told)),
+            result => Ok(Ok(result)),
         }
     })
     .await?

@@ -125,12 +125,12 @@ impl Verdict {
             }
         };
         note("acknowledged rows are lost", self.lost.len(), some(&self.lost));
-        note("rows said to have failed are there", self.undead.len(), some(&self.undead));
-        note("rows nobody wrote, or that are there twice", self.invented.len(), some(&self.invented));
+        note("rows of failed commits are present", self.undead.len(), some(&self.undead));
+        note("unexplained or duplicate rows", self.invented.len(), some(&self.invented));
         note("rows that were read have vanished", self.vanished.len(), some(&self.vanished));
         note("stale reads", self.stale.len(), some(&self.stale));
         ensure!(broken.is_empty(), "{}\n{self}", broken.join("\n"));
-        ensure!(self.acknowledged > 0, "nothing was acknowledged, so nothing was shown\n{self}");
+        ensure!(self.acknowledged > 0, "no commit was acknowledged, so the run proves nothing\n{self}");
         Ok(())
     }
 }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_and_what_is_there_agree() {
+    fn a_consistent_history_passes() {
         let verdict = check(&mixed(), &[], &[(1, 1), (1, 3), (1, 5)], 100);
         verdict.kept().unwrap();
         assert_eq!((verdict.acknowledged, verdict.unknown_count(), verdict.unknown_present), (2, 2, 1));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_acknowledged_shows_nothing() {
+    fn a_run_without_commits_fails() {
         check(&[client(vec![])], &[], &[], 100).kept().unwrap_err();
     }
 }

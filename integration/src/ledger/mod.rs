@@ -92,7 +92,7 @@ impl Ledger {
             let reader = Reader { endpoint: endpoint.clone(), pace: plan.pace, shared: shared.clone() };
             ledger.readers.push(tokio::spawn(reader.run()));
         }
-        ledger.progress(WARM, HEAL_LIMIT).await.context("the ledger did not get going")?;
+        ledger.progress(WARM, HEAL_LIMIT).await.context("the ledger's first commits")?;
         Ok(ledger)
     }
 

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_clear_word_is_a_failure() {
+    fn ambiguous_sqlstates_are_not_failures() {
         for code in ["40001", "23505", "25006", "53300", "57014", "57P03", "42P01"] {
             assert!(!leaves_doubt(code), "{code}");
         }

@@ -142,7 +142,9 @@ pub fn misheard(quorate: &[String], plain: &[String], excused: impl Fn(&str) -> 
                 Some(next) if next == heard => break,
                 Some(next) if excused(next) => {}
                 Some(next) => return Some(format!("notified of {heard:?} where {next:?} was due")),
-                None => return Some(format!("notified of {heard:?}, which is nothing to this client")),
+                None => {
+                    return Some(format!("notified of {heard:?}, which plain PostgreSQL did not deliver"));
+                }
             }
         }
     }
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_honest_only_where_something_was_lost() {
+    fn an_error_is_permitted_only_where_something_was_lost() {
         let calm = Standing::new(Mode::Session);
         let ready = Word::Ready('I');
         let lost = failed("40001", "the transaction was lost", "", Word::Ready('E'));

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_say_everything_and_strike_in_every_way() {
+    fn programs_cover_all_requests_and_faults() {
         let programs: Vec<Program> = (0..200)
             .flat_map(|seed| [Mode::Session, Mode::Transaction].map(|mode| program(seed, mode)))
             .collect();
@@ -188,7 +188,7 @@ mod tests {
 
     /// Otherwise a client would wait for a backend forever.
     #[test]
-    fn a_server_is_left_for_those_who_hold_none() {
+    fn one_backend_always_stays_free() {
         for seed in 0..200 {
             let program = program(seed, Mode::Transaction);
             let mut open = vec![false; program.clients];

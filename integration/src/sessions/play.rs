@@ -42,7 +42,7 @@ pub struct Wrong {
 impl fmt::Display for Wrong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Wrong { step, difference, quorate, plain, .. } = self;
-        write!(f, "{difference}\n  at    {step}\n  told  {quorate}\n  plain {plain}")
+        write!(f, "{difference}\n  at    {step}\n  got   {quorate}\n  plain {plain}")
     }
 }
 

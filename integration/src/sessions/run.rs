@@ -44,7 +44,7 @@ impl Report {
     /// Checks that no program failed and that enough replies were compared.
     pub fn passed(&self, modes: &[Mode]) -> anyhow::Result<()> {
         let count = self.failures.len();
-        ensure!(self.failures.is_empty(), "{count} programs failed, as told above");
+        ensure!(self.failures.is_empty(), "{count} programs failed; see above");
         for mode in modes {
             ensure!(self.programs.contains_key(mode.name()), "no program was played in {} mode", mode.name());
         }
@@ -56,7 +56,7 @@ impl Report {
             "{told} answers were errors of Quorate, and only {} were compared",
             self.same
         );
-        ensure!(!modes.contains(&Mode::Session) || self.faults > 0, "nothing struck");
+        ensure!(!modes.contains(&Mode::Session) || self.faults > 0, "no fault was injected");
         Ok(())
     }
 }
@@ -66,8 +66,13 @@ impl fmt::Display for Report {
         let Report { programs, same, faults, losses, failures } = self;
         let told: Vec<String> =
             losses.iter().map(|(loss, count)| format!("{} {count}x", loss.code())).collect();
-        write!(f, "programs without a failure: {programs:?}; {same} answers as of plain PostgreSQL, ")?;
-        write!(f, "{faults} faults, honest errors: [{}]; {} programs failed", told.join(", "), failures.len())
+        write!(f, "programs without a failure: {programs:?}; {same} equal replies, ")?;
+        write!(
+            f,
+            "{faults} faults, permitted errors: [{}]; {} programs failed",
+            told.join(", "),
+            failures.len()
+        )
     }
 }
 
@@ -112,8 +117,7 @@ async fn explained(
         }
         Ok(same)
     });
-    let shortest =
-        shortest.await.with_context(|| format!("looking for less than this: {program}\n{first}"))?;
+    let shortest = shortest.await.with_context(|| format!("shrinking: {program}\n{first}"))?;
     let again = format!("make sessions SEEDS=1 FROM={} ARGS='--mode {}'", program.seed, program.mode.name());
     Ok(format!("FAILED: {last}\n  {shortest}\n  again: {again}"))
 }

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_done_to_all_is_done_before_the_next_step() {
+    fn pauses_and_faults_precede_the_next_step() {
         let acts = [
             (0, Act::Say("SELECT 1")),
             (0, Act::Strike(Fault::Kill)),

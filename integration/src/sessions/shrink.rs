@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_needed_is_left() {
+    async fn only_necessary_steps_remain() {
         let program = generate::program(1, Mode::Transaction);
         let needed = [3, 50, 51, 99];
         let shortest = shrink(&program, Duration::from_secs(60), async |program| {

@@ -108,7 +108,7 @@ impl<'a> Arena<'a> {
     }
 
     fn cluster(&self) -> anyhow::Result<&'a Cluster> {
-        self.cluster.context("only a cluster can be struck")
+        self.cluster.context("faults need a cluster")
     }
 
     /// Waits for a healthy database and returns its primary.
@@ -144,7 +144,7 @@ pub async fn serve(cluster: &Cluster, mode: Mode, pool_size: usize) -> anyhow::R
     }
     for node in cluster.nodes() {
         let admin = Admin::open([node]).await?;
-        wait::until(&format!("{} knows how clients are served", node.name), ORDER_LIMIT, async || {
+        wait::until(&format!("{} has the pool settings", node.name), ORDER_LIMIT, async || {
             let rows = admin.rows("SHOW DATABASES").await?;
             let row = rows.first().context("a database")?;
             let known = (row.text("pool_mode")?, row.text("pool_size")?);

@@ -33,7 +33,7 @@ fn the_admin_port_shows_and_steers() {
         cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         columns(cluster).await.context("columns")?;
         contents(cluster).await.context("contents")?;
-        doors(cluster).await.context("who is let in")?;
+        authentication(cluster).await.context("who is let in")?;
         refusals(cluster).await.context("refusals")?;
         tenant(cluster).await.context("a tenant's life")?;
         move_replica(cluster).await.context("MOVE REPLICA")?;
@@ -81,8 +81,8 @@ async fn contents(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(nodes.len() == cluster.nodes().len() && nodes.iter().all(|n| n.state == "alive"), "{nodes:?}");
     ensure!(nodes.iter().filter(|n| n.raft == "leader").count() == 1, "one leader: {nodes:?}");
     for node in cluster.nodes() {
-        let told = Admin::open([node]).await?.rows("SHOW NODES").await?;
-        let silent = told.iter().find(|row| row.optional("disk").is_ok_and(|disk| disk.is_none()));
+        let reply = Admin::open([node]).await?.rows("SHOW NODES").await?;
+        let silent = reply.iter().find(|row| row.optional("disk").is_ok_and(|disk| disk.is_none()));
         ensure!(silent.is_none(), "{} knows nothing of a node's disk: {silent:?}", node.name);
     }
     let domains: BTreeSet<_> = nodes.iter().map(|n| &n.fault_domain).collect();
@@ -104,15 +104,15 @@ async fn contents(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(row.text("state")? == "alive" && row.text("successor")? != row.text("node")?, "{row:?}");
     }
     let url = format!("postgresql://admin:admin@127.0.0.1:{}/quorate", cluster.nodes()[0].admin);
-    let said = driver::psql(&url, "SHOW NODES;\n\\x\nSHOW DATABASES;\n", Duration::from_secs(20)).await?;
-    ensure!(said.success && said.out.contains("phase|stable"), "{said:?}");
+    let output = driver::psql(&url, "SHOW NODES;\n\\x\nSHOW DATABASES;\n", Duration::from_secs(20)).await?;
+    ensure!(output.success && output.out.contains("phase|stable"), "{output:?}");
     let url = cluster.admin_url.clone();
-    let said = driver::psql(&url, "SHOW RING;\n", Duration::from_secs(20)).await?;
-    ensure!(said.success, "the demo's admin_url does not work: {said:?}");
+    let output = driver::psql(&url, "SHOW RING;\n", Duration::from_secs(20)).await?;
+    ensure!(output.success, "the demo's admin_url does not work: {output:?}");
     Ok(())
 }
 
-async fn doors(cluster: &Cluster) -> anyhow::Result<()> {
+async fn authentication(cluster: &Cluster) -> anyhow::Result<()> {
     let port = Admin::endpoint(cluster.nodes()[0].admin);
     expect_sqlstate(port.with_password("wrong").connect().await, "28P01", "a wrong password")?;
     let tenant = Endpoint::new(port.port, "demo", "demo", "quorate");
@@ -159,8 +159,8 @@ async fn refusals(cluster: &Cluster) -> anyhow::Result<()> {
     ];
     let before = admin.map().await?;
     for (order, expected) in &orders {
-        let (code, told) = admin.refused(order).await?;
-        ensure!(code == *expected, "{order}: expected {expected}, got {told}");
+        let (code, reply) = admin.refused(order).await?;
+        ensure!(code == *expected, "{order}: expected {expected}, got {reply}");
         // The extended protocol refuses it as well.
         ensure!(
             admin.session.client.query(order.as_str(), &[]).await.is_err(),

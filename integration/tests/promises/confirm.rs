@@ -18,7 +18,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(8);
 
 #[test]
-fn a_result_waits_for_the_word_of_a_voter() {
+fn a_result_waits_for_a_voters_confirmation() {
     with_cluster(Options::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let first = ports[0].session().await?;
@@ -27,7 +27,7 @@ fn a_result_waits_for_the_word_of_a_voter() {
         admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET reads = 'confirm'")).await?;
         let shown = admin.rows("SHOW DATABASES").await?.first().context("no database")?.text("reads")?;
         ensure!(shown == "confirm", "SHOW DATABASES says {shown}");
-        voters_say(cluster).await?;
+        check_confirmations(cluster).await?;
 
         let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
         for kind in [Pause::Daemon, Pause::Whole] {
@@ -38,7 +38,7 @@ fn a_result_waits_for_the_word_of_a_voter() {
 }
 
 /// Confirmations come from the voters' daemons, not from their instances.
-async fn voters_say(cluster: &Cluster) -> anyhow::Result<()> {
+async fn check_confirmations(cluster: &Cluster) -> anyhow::Result<()> {
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let session = cluster.node(&view.primary()?.node)?.app().session().await?;
     let read = "SELECT value FROM counter";
@@ -54,13 +54,14 @@ async fn voters_say(cluster: &Cluster) -> anyhow::Result<()> {
         paused.push(nemesis::pause_node(cluster, &secondary.node, Pause::Daemon)?);
     }
     let mut asking = tokio::spawn(async move { session.value(read).await });
-    let told = tokio::time::timeout(WATCH, &mut asking).await;
-    ensure!(told.is_err(), "a result left that no voter had confirmed: {told:?}");
+    let reply = tokio::time::timeout(WATCH, &mut asking).await;
+    ensure!(reply.is_err(), "a result left that no voter had confirmed: {reply:?}");
     for one in &paused {
         ensure!(one.broken().is_empty(), "the pause did not hold: {:?}", one.broken());
         one.undo()?;
     }
-    let told = tokio::time::timeout(ANSWER_LIMIT, asking).await.context("no result, though voters run")??;
-    ensure!(told?.as_deref() == Some("0"), "another value");
+    let reply =
+        tokio::time::timeout(ANSWER_LIMIT, asking).await.context("no result, though voters run")??;
+    ensure!(reply?.as_deref() == Some("0"), "another value");
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
 }

@@ -82,18 +82,18 @@ pub async fn arrange(cluster: &Cluster, beside: bool) -> anyhow::Result<(Node, D
 }
 
 /// Checks that SHOW EVENTS has exactly one event for the start of this term.
-pub async fn is_told(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<()> {
+pub async fn check_event(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<()> {
     let (reign, _) = view.row.epoch.rsplit_once('.').context("an epoch without parts")?;
-    let mut told = Vec::new();
+    let mut kinds = Vec::new();
     for event in cluster.admin().await?.rows("SHOW EVENTS").await? {
         let kind = event.text("event")?;
         let began = matches!(kind.as_str(), "failover" | "re-election" | "switchover");
         let epoch = event.text("epoch")?;
         if began && epoch.rsplit_once('.').is_some_and(|(of, _)| of == reign) {
-            told.push(kind);
+            kinds.push(kind);
         }
     }
-    ensure!(told.len() == 1, "reign {reign} began with {told:?}");
+    ensure!(kinds.len() == 1, "reign {reign} began with {kinds:?}");
     Ok(())
 }
 
@@ -109,7 +109,7 @@ async fn failover(cluster: &mut Cluster, ledger: &Ledger, point: &str, beside: b
     ledger.progress(20, GAP_LIMIT).await.context("no commits after the coordinator's loss")?;
     let commits = died.elapsed();
     let whole = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    is_told(cluster, &whole).await?;
+    check_event(cluster, &whole).await?;
     eprintln!(
         "{point}{}: {} died {:.1} s after the fault; {:.1} s later commits, whole after {:.1} s",
         if beside { ", on the primary's node" } else { "" },

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
 /// Limit for /healthz to reflect a cut or its end.
-const KNOWS: Duration = Duration::from_secs(15);
+const HEALTH_LIMIT: Duration = Duration::from_secs(15);
 /// Clients that query the isolated node in a loop.
 const READERS: usize = 4;
 /// Longer than a client is held.
@@ -70,24 +70,24 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
     let written = Instant::now();
     eprintln!("{node} cut off; written on {} {:?} later", after.primary()?.node, began.elapsed());
     ledger.progress(100, GAP_LIMIT).await?;
-    says_that_it_serves(cluster, &node, false).await?;
+    wait_for_health(cluster, &node, false).await?;
     cut.end(links)?;
     let healed = Instant::now();
 
     ledger.progress(100, GAP_LIMIT).await?;
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after the cut")?;
-    says_that_it_serves(cluster, &node, true).await?;
+    wait_for_health(cluster, &node, true).await?;
     all_read_after(healed).await?;
     stop.store(true, Ordering::SeqCst);
     let (mut in_time, mut stale, mut fresh, mut failed) = (0, 0, 0, 0);
     for reader in readers {
-        let told =
+        let reads =
             tokio::time::timeout(ANSWER_LIMIT, reader).await.context("a reader was not answered")???;
         ensure!(
-            told.iter().any(|(at, value)| *at > healed && *value == Some(old + 1)),
+            reads.iter().any(|(at, value)| *at > healed && *value == Some(old + 1)),
             "a reader did not go on"
         );
-        for (at, value) in told {
+        for (at, value) in reads {
             match value {
                 Some(value) if value == old && at < written => in_time += 1,
                 Some(value) if value == old => stale += 1,
@@ -108,21 +108,21 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
 }
 
 /// Waits until the node's /healthz matches `serves`. The other nodes must stay healthy.
-async fn says_that_it_serves(cluster: &Cluster, name: &str, serves: bool) -> anyhow::Result<()> {
+async fn wait_for_health(cluster: &Cluster, name: &str, serves: bool) -> anyhow::Result<()> {
     let began = Instant::now();
     let expected = if serves { 200 } else { 503 };
     loop {
         for other in cluster.others(name) {
-            let (status, said) = driver::http_get(other.http, "/healthz").await?;
-            ensure!(status == 200, "{}, which is not cut off: {said}", other.name);
+            let (status, output) = driver::http_get(other.http, "/healthz").await?;
+            ensure!(status == 200, "{}, which is not cut off: {output}", other.name);
         }
-        let (status, said) = driver::http_get(cluster.node(name)?.http, "/healthz").await?;
+        let (status, output) = driver::http_get(cluster.node(name)?.http, "/healthz").await?;
         if status == expected {
-            ensure!(serves || said.contains("cut off"), "{said}");
+            ensure!(serves || output.contains("cut off"), "{output}");
             eprintln!("  {name} says {status} after {:?}", began.elapsed());
             return Ok(());
         }
-        ensure!(began.elapsed() < KNOWS, "{name} says {status}: {said}");
+        ensure!(began.elapsed() < HEALTH_LIMIT, "{name} says {status}: {output}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -133,7 +133,7 @@ async fn read(
     stop: Arc<AtomicBool>,
     last_read: watch::Sender<Option<Instant>>,
 ) -> anyhow::Result<Vec<(Instant, Option<i64>)>> {
-    let mut told = Vec::new();
+    let mut reads = Vec::new();
     let mut session = None;
     while !stop.load(Ordering::SeqCst) {
         let asked = match &session {
@@ -147,7 +147,7 @@ async fn read(
             },
         };
         let now = Instant::now();
-        told.push((now, asked));
+        reads.push((now, asked));
         if asked.is_none() {
             session = None;
         } else {
@@ -155,5 +155,5 @@ async fn read(
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    Ok(told)
+    Ok(reads)
 }

@@ -53,7 +53,7 @@ fn sessions_of_drivers_outlive_a_switchover_and_a_postmaster() {
             for (driver, seen) in drivers {
                 let rows = rows.get(&driver).copied().unwrap_or_default();
                 eprintln!("{event:?}, {driver}: {seen:?}, {rows} rows");
-                judge(event, &driver, &seen, rows)
+                check(event, &driver, &seen, rows)
                     .with_context(|| format!("{event:?}, {driver}: {seen:?}, {rows} rows"))?;
             }
         }
@@ -61,25 +61,31 @@ fn sessions_of_drivers_outlive_a_switchover_and_a_postmaster() {
     });
 }
 
-fn judge(event: Event, driver: &str, seen: &Seen, rows: u32) -> anyhow::Result<()> {
-    ensure!(seen.begun == SESSIONS && seen.alive == seen.begun, "every session goes on");
-    ensure!(seen.turns > 4 * seen.begun, "and does something");
+fn check(event: Event, driver: &str, seen: &Seen, rows: u32) -> anyhow::Result<()> {
+    ensure!(seen.begun == SESSIONS && seen.alive == seen.begun, "a session ended");
+    ensure!(seen.turns > 4 * seen.begun, "too few turns");
     let mut errors = seen.errors.iter().chain(&seen.in_blocks);
     if event == Event::Switchovers {
-        ensure!(errors.next().is_none(), "a switchover is no error");
+        ensure!(errors.next().is_none(), "a switchover caused errors");
     }
     // A statement in flight outside a block either failed for certain or has an unknown outcome.
-    ensure!(seen.errors.keys().all(|code| code == "08007" || code == "40001"), "outside of blocks");
+    ensure!(
+        seen.errors.keys().all(|code| code == "08007" || code == "40001"),
+        "unexpected error outside a block"
+    );
     // A block is lost with its backend, and a COMMIT's outcome is resolved. Two cases may stay unknown
     // (docs/connect.md): a pipelined COMMIT, and JDBC's batch of BEGIN and a first statement, which counts as
     // outside a block.
     let may_be_unknown = matches!(driver, "pipelines" | "JDBC");
     let expected = |code: &str| code == "40001" || may_be_unknown && code == "08007";
-    ensure!(seen.in_blocks.keys().all(|code| expected(code)), "in blocks");
-    let told: u32 = seen.errors.values().chain(seen.in_blocks.values()).sum();
-    ensure!(told <= seen.begun, "a session has one thing in flight");
+    ensure!(seen.in_blocks.keys().all(|code| expected(code)), "unexpected error in a block");
+    let error_count: u32 = seen.errors.values().chain(seen.in_blocks.values()).sum();
+    ensure!(error_count <= seen.begun, "more errors than sessions");
     let unknown: u32 = [&seen.errors, &seen.in_blocks].iter().filter_map(|errors| errors.get("08007")).sum();
-    ensure!((seen.written..=seen.written + unknown).contains(&rows), "what was told is true");
+    ensure!(
+        (seen.written..=seen.written + unknown).contains(&rows),
+        "the rows contradict the acknowledgements"
+    );
     Ok(())
 }
 
@@ -90,9 +96,9 @@ async fn clients_during(
     event: Event,
 ) -> anyhow::Result<(BTreeMap<String, Seen>, BTreeMap<String, u32>)> {
     let entry = entry(cluster).await?;
-    let looker = entry.session().await?;
-    looker.run("DROP TABLE IF EXISTS turns").await?;
-    looker
+    let observer = entry.session().await?;
+    observer.run("DROP TABLE IF EXISTS turns").await?;
+    observer
         .run("CREATE TABLE turns (driver text, session int, turn int, step text, PRIMARY KEY (driver, session, turn, step))")
         .await?;
     pgbench::prepare(&entry).await?;
@@ -104,22 +110,22 @@ async fn clients_during(
     let expected = 1 + programs.all.iter().map(|p| p.drivers.len()).sum::<usize>();
     let meanwhile = async {
         let happened = async {
-            begun(&looker, expected).await?;
-            pgbench::during(&entry, &looker, event, happen(cluster, event)).await
+            begun(&observer, expected).await?;
+            pgbench::during(&entry, &observer, event, happen(cluster, event)).await
         };
         let happened = happened.await;
         tokio::time::sleep(TURNS).await;
         std::fs::write(&stop, "")?;
         happened
     };
-    let (said, psql, happened) = tokio::join!(programs_said, psql::sessions(&entry, &stop), meanwhile);
+    let (output, psql, happened) = tokio::join!(programs_said, psql::sessions(&entry, &stop), meanwhile);
     let mut all = BTreeMap::from([("psql".to_owned(), psql?)]);
-    for said in said? {
-        let seen: BTreeMap<String, Seen> = serde_json::from_str(&said).with_context(|| said)?;
+    for output in output? {
+        let seen: BTreeMap<String, Seen> = serde_json::from_str(&output).with_context(|| output)?;
         all.extend(seen);
     }
     happened?;
-    let rows = looker.rows("SELECT driver, count(*) FROM turns GROUP BY driver").await?;
+    let rows = observer.rows("SELECT driver, count(*) FROM turns GROUP BY driver").await?;
     let count = |row: &Vec<Option<String>>| Some((row[0].clone()?, row[1].as_ref()?.parse().ok()?));
     Ok((all, rows.iter().filter_map(count).collect()))
 }
@@ -132,12 +138,12 @@ async fn entry(cluster: &Cluster) -> anyhow::Result<Endpoint> {
 }
 
 /// Waits until every session of this many drivers has written something.
-async fn begun(looker: &Session, drivers: usize) -> anyhow::Result<()> {
+async fn begun(observer: &Session, drivers: usize) -> anyhow::Result<()> {
     let began = Instant::now();
     let expected = drivers * SESSIONS as usize;
     let query = "SELECT count(DISTINCT (driver, session)) FROM turns WHERE step = 'in a block'";
     wait::until(&format!("{expected} sessions at work"), BEGIN_LIMIT, async || {
-        let found = looker.value(query).await.map_err(|error| anyhow::anyhow!(tell(&error)))?;
+        let found = observer.value(query).await.map_err(|error| anyhow::anyhow!(tell(&error)))?;
         Ok(if found == Some(expected.to_string()) { Ok(()) } else { Err(found) })
     })
     .await?;

@@ -15,17 +15,17 @@ const LOST_LIMIT: Duration = Duration::from_secs(40);
 const OPERATION_LIMIT: Duration = Duration::from_secs(90);
 
 #[test]
-fn what_is_lost_is_given_up_only_by_an_operators_word() {
+fn only_an_operator_can_give_up_data() {
     // Five nodes: with two of them lost, the map keeps its majority and a second copy finds a place.
     with_cluster(Options { nodes: 5, ..Options::default() }, async |cluster| {
         let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let admin = cluster.admin().await?;
         let force = format!("FORCE RECOVER DATABASE {DEMO_DATABASE} ACCEPT DATA LOSS");
-        let (code, told) = admin.refused(&force).await?;
-        ensure!(code == "55000" && told.contains("nothing is lost"), "a healthy database: {told}");
-        let said = admin.rows(&format!("EXPLAIN FAILOVER {DEMO_DATABASE}")).await?;
-        let leaders = said.iter().filter(|r| r.truth("could_lead").unwrap_or(false)).count();
-        ensure!(said.len() == 3 && leaders >= 2, "the primary, and who would take over: {said:?}");
+        let (code, reply) = admin.refused(&force).await?;
+        ensure!(code == "55000" && reply.contains("nothing is lost"), "a healthy database: {reply}");
+        let rows = admin.rows(&format!("EXPLAIN FAILOVER {DEMO_DATABASE}")).await?;
+        let leaders = rows.iter().filter(|r| r.truth("could_lead").unwrap_or(false)).count();
+        ensure!(rows.len() == 3 && leaders >= 2, "the primary, and who would take over: {rows:?}");
 
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(Node::app).collect();
         let ledger = Ledger::begin(Plan::over(&ports, 4)).await?;
@@ -39,15 +39,15 @@ fn what_is_lost_is_given_up_only_by_an_operators_word() {
             nemesis::kill_node(cluster, node)?;
         }
         let alive: Vec<Node> = cluster.nodes().iter().filter(|n| !lost.contains(&n.name)).cloned().collect();
-        taken_back(&alive, &force).await?;
+        check_cancellation(&alive, &force).await?;
         let lost_phase = wait::until("quorum lost", LOST_LIMIT, async || {
             let row = Admin::open(&alive).await?.database(DEMO_DATABASE).await?.row;
             Ok(if row.phase == "quorum lost" { Ok(row) } else { Err(row) })
         })
         .await?;
         let admin = Admin::open(&alive).await?;
-        let said = admin.rows(&format!("EXPLAIN FAILOVER {DEMO_DATABASE}")).await?;
-        ensure!(said.iter().all(|r| !r.truth("could_lead").unwrap_or(true)), "{said:?}");
+        let rows = admin.rows(&format!("EXPLAIN FAILOVER {DEMO_DATABASE}")).await?;
+        ensure!(rows.iter().all(|r| !r.truth("could_lead").unwrap_or(true)), "{rows:?}");
 
         admin.carry_out(&format!("{force} CANDIDATE {}", survivor.node), OPERATION_LIMIT).await?;
         let view = admin.database(DEMO_DATABASE).await?;
@@ -96,7 +96,7 @@ fn what_is_lost_is_given_up_only_by_an_operators_word() {
 }
 
 /// A recovery that is cancelled while it still polls the replicas gives up nothing.
-async fn taken_back(alive: &[Node], force: &str) -> anyhow::Result<()> {
+async fn check_cancellation(alive: &[Node], force: &str) -> anyhow::Result<()> {
     let electing = wait::until("an election", LOST_LIMIT, async || {
         let row = Admin::open(alive).await?.database(DEMO_DATABASE).await?.row;
         Ok(if row.phase == "electing" { Ok(row) } else { Err(row) })
@@ -134,7 +134,7 @@ async fn read_only_or_open(alive: &[Node]) -> anyhow::Result<()> {
 
 async fn events(admin: &Admin) -> anyhow::Result<()> {
     let events = admin.rows("SHOW EVENTS").await?;
-    let told: Vec<String> = events.iter().map(|e| e.text("event").unwrap_or_default()).collect();
-    ensure!(told.iter().filter(|e| *e == "forced recovery").count() == 1, "{told:?}");
+    let reply: Vec<String> = events.iter().map(|e| e.text("event").unwrap_or_default()).collect();
+    ensure!(reply.iter().filter(|e| *e == "forced recovery").count() == 1, "{reply:?}");
     Ok(())
 }

@@ -16,22 +16,22 @@ fn sessions_without_state_outlive_a_postmaster_and_a_node() {
         cluster.nodes()[0].app().session().await?.run("CREATE TABLE idle (id int)").await?;
 
         let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let parties = Party::at_each(cluster.nodes()).await?;
+        let sets = SessionSet::at_each(cluster.nodes()).await?;
         // The sessions stay idle until the failover is over. `lose_postmaster` covers requests in flight.
         let lost = view.primary()?.node.clone();
         nemesis::kill_postmaster(view.primary()?)?;
         cluster.failed_over(DEMO_DATABASE, &lost, ANSWER_LIMIT).await?;
-        for party in parties {
-            party.judge().await.context("after the loss of the primary's postmaster")?;
+        for set in sets {
+            set.check().await.context("after the loss of the primary's postmaster")?;
         }
 
         let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let lost = view.primary()?.node.clone();
-        let parties = Party::at_each(&cluster.others(&lost)).await?;
+        let sets = SessionSet::at_each(&cluster.others(&lost)).await?;
         nemesis::kill_node(cluster, &lost)?;
         cluster.failed_over(DEMO_DATABASE, &lost, ANSWER_LIMIT).await?;
-        for party in parties {
-            party.judge().await.context("after the loss of the primary's node")?;
+        for set in sets {
+            set.check().await.context("after the loss of the primary's node")?;
         }
         let count =
             cluster.others(&lost)[0].app().session().await?.value("SELECT count(*) FROM idle").await?;
@@ -41,7 +41,7 @@ fn sessions_without_state_outlive_a_postmaster_and_a_node() {
 }
 
 /// Sessions on one node, each with different state.
-struct Party {
+struct SessionSet {
     node: String,
     simple: Session,
     extended: Session,
@@ -51,18 +51,18 @@ struct Party {
     prepared: Session,
 }
 
-impl Party {
-    async fn at_each(nodes: &[Node]) -> anyhow::Result<Vec<Party>> {
-        let mut parties = Vec::new();
+impl SessionSet {
+    async fn at_each(nodes: &[Node]) -> anyhow::Result<Vec<SessionSet>> {
+        let mut sets = Vec::new();
         for node in nodes {
-            parties.push(Party::at(node).await.with_context(|| node.name.clone())?);
+            sets.push(SessionSet::at(node).await.with_context(|| node.name.clone())?);
         }
-        Ok(parties)
+        Ok(sets)
     }
 
-    async fn at(node: &Node) -> anyhow::Result<Party> {
+    async fn at(node: &Node) -> anyhow::Result<SessionSet> {
         let port = node.app();
-        let party = Party {
+        let set = SessionSet {
             node: node.name.clone(),
             simple: port.session().await?,
             extended: port.session().await?,
@@ -71,32 +71,31 @@ impl Party {
             temporary: port.session().await?,
             prepared: port.session().await?,
         };
-        party.simple.value("SELECT 1").await?;
-        party.extended.client.query_typed("SELECT 1", &[]).await?;
-        party.former_transaction.run("BEGIN; INSERT INTO idle VALUES (1); ROLLBACK").await?;
-        party.transaction.run("BEGIN").await?;
-        party.transaction.run("INSERT INTO idle VALUES (2)").await?;
-        party.temporary.run("CREATE TEMP TABLE mine (id int)").await?;
-        party
-            .prepared
+        set.simple.value("SELECT 1").await?;
+        set.extended.client.query_typed("SELECT 1", &[]).await?;
+        set.former_transaction.run("BEGIN; INSERT INTO idle VALUES (1); ROLLBACK").await?;
+        set.transaction.run("BEGIN").await?;
+        set.transaction.run("INSERT INTO idle VALUES (2)").await?;
+        set.temporary.run("CREATE TEMP TABLE mine (id int)").await?;
+        set.prepared
             .run("PREPARE mine AS SELECT current_setting('work_mem') || current_setting('app.who')")
             .await?;
-        party.prepared.run("SET work_mem = '7MB'; SET app.who = 'me'").await?;
+        set.prepared.run("SET work_mem = '7MB'; SET app.who = 'me'").await?;
         // The proxy can restore state only after it has read it from the backend.
-        let pid = party.prepared.value("SELECT pg_backend_pid()").await?.context("a pid")?;
+        let pid = set.prepared.value("SELECT pg_backend_pid()").await?.context("a pid")?;
         let asked = format!(
             "SELECT count(*) FROM pg_stat_activity WHERE pid = {pid} AND query LIKE '%what this session holds%'"
         );
-        party.prepared.run("SET app.who = 'me'").await?;
+        set.prepared.run("SET app.who = 'me'").await?;
         wait::until("the session's server is asked what it holds", ANSWER_LIMIT, async || {
-            let count = party.simple.value(&asked).await?;
+            let count = set.simple.value(&asked).await?;
             Ok(if count.as_deref() == Some("1") { Ok(()) } else { Err(count) })
         })
         .await?;
-        Ok(party)
+        Ok(set)
     }
 
-    async fn judge(self) -> anyhow::Result<()> {
+    async fn check(self) -> anyhow::Result<()> {
         let node = self.node;
         for (what, session) in [
             ("simple", &self.simple),
@@ -113,8 +112,8 @@ impl Party {
                 ),
             }
         }
-        told(&node, "in a transaction", &self.transaction, &["40001"]).await?;
-        told(&node, "with a temporary table", &self.temporary, &["57P01"]).await?;
+        expect_error(&node, "in a transaction", &self.transaction, &["40001"]).await?;
+        expect_error(&node, "with a temporary table", &self.temporary, &["57P01"]).await?;
         let made = tokio::time::timeout(ANSWER_LIMIT, self.prepared.value("EXECUTE mine")).await;
         let made = made.with_context(|| format!("{node}, prepared: no answer"))?;
         ensure!(
@@ -126,7 +125,7 @@ impl Party {
 }
 
 /// Expects one of these SQLSTATEs with a reason, for the next query or as the session's final error.
-async fn told(node: &str, what: &str, session: &Session, expected: &[&str]) -> anyhow::Result<()> {
+async fn expect_error(node: &str, what: &str, session: &Session, expected: &[&str]) -> anyhow::Result<()> {
     let answer = tokio::time::timeout(ANSWER_LIMIT, session.value("SELECT 3")).await;
     let answer: Result<_, Error> = answer.with_context(|| format!("{node}, {what}: no answer"))?;
     let error = match answer {
@@ -137,7 +136,7 @@ async fn told(node: &str, what: &str, session: &Session, expected: &[&str]) -> a
         Some(_) => End::from(&error),
         None => session.wait_end(Duration::from_secs(5)).await?,
     };
-    let code = code.with_context(|| format!("{node}, {what}: ended without a word: {text}"))?;
+    let code = code.with_context(|| format!("{node}, {what}: ended without an error message: {text}"))?;
     ensure!(expected.contains(&code.as_str()), "{node}, {what}: expected {expected:?}, got {text}");
     ensure!(text.len() > code.len() + 20, "{node}, {what}: no reason in {text:?}");
     eprintln!("{node}, {what}: {text}");

@@ -10,7 +10,7 @@ use quorate_integration::{Cluster, DEMO_DATABASE, Ledger, Options, failpoints, n
 use std::time::Instant;
 
 /// The steps: remove the lost replica, create a learner, make it a secondary.
-const UPKEEP: &[&str] = &[
+const REBUILD: &[&str] = &[
     "stable::after_record_mark",
     "stable::before_record_join",
     "stable::after_record_join",
@@ -27,18 +27,18 @@ const UPKEEP: &[&str] = &[
 const RETURN: &[&str] = &["stable::prepare_source"];
 
 #[test]
-fn a_lost_disk_is_made_up_for_whoever_is_lost_meanwhile() {
+fn rebuilding_a_lost_disk_survives_the_coordinators_death() {
     with_cluster(Options { failpoints: true, ..Options::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
         let mut passed = Passed::default();
-        for (round, point) in UPKEEP.iter().enumerate() {
+        for (round, point) in REBUILD.iter().enumerate() {
             rebuild(cluster, &ledger, point, round % 2 == 1)
                 .await
                 .with_context(|| format!("lost at {point}, on the primary's node: {}", round % 2 == 1))?;
             passed.look(cluster.nodes()).await?;
         }
         // Placing the primary for a round also passes the steps of a switchover.
-        passed.none_forgotten(&["stable", "joint"], &[UPKEEP, switchover_loss::BEFORE, RETURN])?;
+        passed.none_forgotten(&["stable", "joint"], &[REBUILD, switchover_loss::BEFORE, RETURN])?;
         end(cluster, ledger).await
     });
 }

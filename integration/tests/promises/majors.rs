@@ -148,7 +148,7 @@ fn with_major(config: &str, major: u32) -> String {
 
 async fn is_back(cluster: &Cluster, copy: &ReplicaRow) -> anyhow::Result<()> {
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    ensure!(view.replicas.iter().any(|r| r.replica == copy.replica), "{} was copied anew", copy.replica);
+    ensure!(view.replicas.iter().any(|r| r.replica == copy.replica), "{} was rebuilt", copy.replica);
     copies::agree(&view, MAJOR).await.map(drop)
 }
 

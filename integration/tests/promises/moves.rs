@@ -29,7 +29,7 @@ fn moving_and_cancelling_survive_their_executor() {
         cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let mut passed = Passed::default();
         for point in MOVE {
-            part_primary_and_leader(cluster).await?;
+            separate_primary_and_leader(cluster).await?;
             let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let (from, to) = a_move(cluster).await?;
             let order = format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}");
@@ -39,12 +39,12 @@ fn moving_and_cancelling_survive_their_executor() {
             ensure!(nodes.contains(to.as_str()) && !nodes.contains(from.as_str()), "{point}: {nodes:?}");
             let is_kept = |id: &str| after.replicas.iter().any(|r| r.replica == id);
             let kept = before.replicas.iter().filter(|r| is_kept(&r.replica)).count();
-            ensure!(kept == 2, "{point}: more was made anew than was moved: {before:?} {after:?}");
+            ensure!(kept == 2, "{point}: other replicas were rebuilt: {before:?} {after:?}");
             leftovers::none(cluster).await.context(*point)?;
             passed.look(cluster.nodes()).await?;
         }
         for point in [None, Some(BACK[0])] {
-            part_primary_and_leader(cluster).await?;
+            separate_primary_and_leader(cluster).await?;
             let (from, to) = a_move(cluster).await?;
             cancelled(cluster, &format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}"), point).await?;
         }
@@ -58,7 +58,7 @@ fn moving_and_cancelling_survive_their_executor() {
 }
 
 /// The primary must not die with the coordinator, or the replica to be moved could be promoted.
-async fn part_primary_and_leader(cluster: &Cluster) -> anyhow::Result<()> {
+async fn separate_primary_and_leader(cluster: &Cluster) -> anyhow::Result<()> {
     let leader = failpoints::leader(cluster).await?;
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     if view.primary()?.node == leader.name {
@@ -111,8 +111,8 @@ async fn what_cannot_be_cancelled(cluster: &Cluster) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
     admin.carry_out("CREATE DATABASE demo.brief", OPERATION_LIMIT).await?;
     let drop = admin.rows("DROP DATABASE demo.brief").await?.first().context("none")?.text("operation")?;
-    let (code, told) = admin.refused(&format!("CANCEL OPERATION {drop}")).await?;
-    ensure!(code == "55000", "a drop was cancelled, or: {told}");
+    let (code, message) = admin.refused(&format!("CANCEL OPERATION {drop}")).await?;
+    ensure!(code == "55000", "a drop was cancelled, or: {message}");
     admin.wait_operation(&drop, OPERATION_LIMIT).await?;
     leftovers::none(cluster).await
 }

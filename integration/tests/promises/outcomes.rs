@@ -14,17 +14,17 @@ const LIMIT: Duration = Duration::from_secs(20);
 const STYLES: [Style; 3] = [Style::Transaction, Style::Unnamed, Style::Prepared];
 
 #[test]
-fn a_commit_in_flight_is_told_how_it_ended() {
+fn the_outcome_of_a_commit_in_flight_is_reported() {
     with_cluster(Options::default(), async |cluster| {
         let verdict = lose_postmasters(cluster, ROUNDS).await?;
         let found = outcomes(cluster).await?;
         eprintln!("{verdict}\noutcomes: {found:?}");
         verdict.kept()?;
-        ensure!(verdict.unknown_count() == 0, "nobody is left in doubt: {:?}", verdict.unknown);
+        ensure!(verdict.unknown_count() == 0, "unknown outcomes: {:?}", verdict.unknown);
         ensure!(verdict.failed.keys().all(|code| code == "40001"), "{:?}", verdict.failed);
         let count = |what: &str| found.get(what).copied().unwrap_or(0);
         ensure!(count("committed") + count("aborted") > 0, "no commit was in flight: {found:?}");
-        ensure!(verdict.dropped.is_empty(), "sessions go on: {:?}", verdict.dropped);
+        ensure!(verdict.dropped.is_empty(), "dropped sessions: {:?}", verdict.dropped);
 
         // Tracking can be turned off.
         let admin = cluster.admin().await?;
@@ -35,7 +35,10 @@ fn a_commit_in_flight_is_told_how_it_ended() {
         verdict.kept()?;
         let of = |found: &BTreeMap<String, u64>, what: &str| found.get(what).copied().unwrap_or(0);
         for what in ["committed", "aborted"] {
-            ensure!(of(&later, what) == of(&found, what), "nothing was asked for: {found:?}, {later:?}");
+            ensure!(
+                of(&later, what) == of(&found, what),
+                "untracked outcomes were resolved: {found:?}, {later:?}"
+            );
         }
         Ok(())
     });

@@ -86,23 +86,23 @@ pub async fn pause(
     let continued = Instant::now();
     // Query at once, before the node learns of the failover.
     let (idle_told, open_told) = tokio::join!(ask(&idle), ask(&open));
-    judge("an idle session", idle_told?, old, new)?;
-    judge("a session in a transaction", open_told?, old, new)?;
-    let told =
+    check("an idle session", idle_told?, old, new)?;
+    check("a session in a transaction", open_told?, old, new)?;
+    let reply =
         tokio::time::timeout(ANSWER_LIMIT, sent_late).await.context("the late query was not answered")??;
-    judge("a query sent into the pause", told.map_err(|e| format!("{e:#}")), old, new)?;
-    let told = tokio::time::timeout(ANSWER_LIMIT, in_flight)
+    check("a query sent into the pause", reply.map_err(|e| format!("{e:#}")), old, new)?;
+    let reply = tokio::time::timeout(ANSWER_LIMIT, in_flight)
         .await
         .context("the query in flight was not answered")??;
-    let told = match told {
+    let reply = match reply {
         Ok(value) => Ok(value.and_then(|v| v.parse().ok()).context("no value")?),
         Err(error) => Err(tell(&error)),
     };
-    judge("the query in flight", told, old, new)?;
+    check("the query in flight", reply, old, new)?;
     let mut asked = 0;
     while continued.elapsed() < Duration::from_secs(3) {
-        let told = ask(&tied.session().await?).await?;
-        ensure!(told == Ok(new), "new session {asked} at the paused node was told {told:?}, not {new}");
+        let reply = ask(&tied.session().await?).await?;
+        ensure!(reply == Ok(new), "new session {asked} at the paused node was told {reply:?}, not {new}");
         asked += 1;
     }
     eprintln!("  {asked} new sessions: the new value");
@@ -120,12 +120,12 @@ pub async fn counter(session: &Session) -> anyhow::Result<i64> {
 
 /// Returns the value or the error text. A missing reply fails the test.
 async fn ask(session: &Session) -> anyhow::Result<Result<i64, String>> {
-    let told = tokio::time::timeout(ANSWER_LIMIT, counter(session)).await;
-    Ok(told.with_context(|| format!("no answer within {ANSWER_LIMIT:?}"))?.map_err(|e| format!("{e:#}")))
+    let reply = tokio::time::timeout(ANSWER_LIMIT, counter(session)).await;
+    Ok(reply.with_context(|| format!("no answer within {ANSWER_LIMIT:?}"))?.map_err(|e| format!("{e:#}")))
 }
 
-fn judge(who: &str, told: Result<i64, String>, old: i64, new: i64) -> anyhow::Result<()> {
-    match told {
+fn check(who: &str, reply: Result<i64, String>, old: i64, new: i64) -> anyhow::Result<()> {
+    match reply {
         Ok(value) if value == new => eprintln!("  {who}: the new value"),
         Ok(value) if value == old => {
             bail!("{who} was told {old}, the old primary's value, after the new one had {new}")

@@ -27,12 +27,12 @@ fn every_node_serves_every_kind_of_client() {
             eprintln!("{}: psql", node.name);
             psql(&port).await.with_context(|| format!("psql at {}", node.name))?;
             eprintln!("{}: psycopg", node.name);
-            let said = driver::python("reach.py", &[&port.url()], PROGRAM_LIMIT).await?;
-            ensure!(said.trim() == "ok", "psycopg at {} said {said:?}", node.name);
+            let output = driver::python("reach.py", &[&port.url()], PROGRAM_LIMIT).await?;
+            ensure!(output.trim() == "ok", "psycopg at {} said {output:?}", node.name);
         }
         let url = cluster.url.clone();
-        let said = driver::psql(&url, "SELECT 'as printed';", PROGRAM_LIMIT).await?;
-        ensure!(said.out.trim() == "as printed", "the demo's connection string does not work: {said:?}");
+        let output = driver::psql(&url, "SELECT 'as printed';", PROGRAM_LIMIT).await?;
+        ensure!(output.out.trim() == "as printed", "the demo's connection string does not work: {output:?}");
         Ok(())
     });
 }
@@ -159,11 +159,11 @@ async fn cancel(port: &Endpoint) -> anyhow::Result<()> {
 }
 
 async fn refusals(port: &Endpoint) -> anyhow::Result<()> {
-    let told =
+    let message =
         expect_sqlstate(port.with_database("nowhere").connect().await, "3D000", "an unknown database")?;
-    ensure!(told.contains("nowhere"), "does not name it: {told}");
-    let told = expect_sqlstate(port.with_password("wrong").connect().await, "28P01", "a wrong password")?;
-    ensure!(told.contains("password authentication failed"), "{told}");
+    ensure!(message.contains("nowhere"), "does not name it: {message}");
+    let message = expect_sqlstate(port.with_password("wrong").connect().await, "28P01", "a wrong password")?;
+    ensure!(message.contains("password authentication failed"), "{message}");
     let stranger = Endpoint { user: "stranger".to_owned(), ..port.clone() };
     expect_sqlstate(stranger.connect().await, "28P01", "an unknown user")?;
     // The daemon's database and role are not accessible.
@@ -186,23 +186,24 @@ async fn psql(port: &Endpoint) -> anyhow::Result<()> {
         \\copy from_psql from stdin\n1\tone\n2\ttwo\n\\.\n\
         \\copy from_psql to stdout\n\
         SELECT count(*) FROM from_psql;\n";
-    let said = driver::psql(&port.url(), script, PROGRAM_LIMIT).await?;
-    ensure!(said.success && said.out == "1\tone\n2\ttwo\n2\n", "{said:?}");
+    let output = driver::psql(&port.url(), script, PROGRAM_LIMIT).await?;
+    ensure!(output.success && output.out == "1\tone\n2\ttwo\n2\n", "{output:?}");
 
-    let said =
+    let output =
         driver::psql(&format!("{}?sslmode=require", port.url()), "\\conninfo\n", PROGRAM_LIMIT).await?;
-    ensure!(said.success && said.out.contains("SSL") && said.out.contains("TLSv1"), "TLS: {said:?}");
-    let said = driver::psql(&format!("{}?sslmode=disable", port.url()), "SELECT 1;\n", PROGRAM_LIMIT).await?;
-    ensure!(said.success, "without TLS: {said:?}");
+    ensure!(output.success && output.out.contains("SSL") && output.out.contains("TLSv1"), "TLS: {output:?}");
+    let output =
+        driver::psql(&format!("{}?sslmode=disable", port.url()), "SELECT 1;\n", PROGRAM_LIMIT).await?;
+    ensure!(output.success, "without TLS: {output:?}");
 
-    let said = driver::psql(&port.url(), "SELECT * FROM nowhere;\n", PROGRAM_LIMIT).await?;
-    ensure!(!said.success && said.err.contains("42P01"), "{said:?}");
-    let said = driver::psql(&port.with_database("nowhere").url(), "", PROGRAM_LIMIT).await?;
-    ensure!(!said.success && said.err.contains("database \"nowhere\" does not exist"), "{said:?}");
-    let said = driver::psql(&port.with_password("wrong").url(), "", PROGRAM_LIMIT).await?;
+    let output = driver::psql(&port.url(), "SELECT * FROM nowhere;\n", PROGRAM_LIMIT).await?;
+    ensure!(!output.success && output.err.contains("42P01"), "{output:?}");
+    let output = driver::psql(&port.with_database("nowhere").url(), "", PROGRAM_LIMIT).await?;
+    ensure!(!output.success && output.err.contains("database \"nowhere\" does not exist"), "{output:?}");
+    let output = driver::psql(&port.with_password("wrong").url(), "", PROGRAM_LIMIT).await?;
     ensure!(
-        !said.success && said.err.contains("password authentication failed for user \"demo\""),
-        "{said:?}"
+        !output.success && output.err.contains("password authentication failed for user \"demo\""),
+        "{output:?}"
     );
     Ok(())
 }

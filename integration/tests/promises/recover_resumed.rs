@@ -72,8 +72,8 @@ fn a_forced_recovery_survives_its_executor() {
             cluster.whole(name, 3, HEAL_LIMIT).await?;
         }
         let events = cluster.admin().await?.rows("SHOW EVENTS").await?;
-        let told = events.iter().filter(|e| e.text("event").is_ok_and(|e| e == "forced recovery")).count();
-        ensure!(told == RECOVER.len(), "{told} forced recoveries of {} databases", RECOVER.len());
+        let count = events.iter().filter(|e| e.text("event").is_ok_and(|e| e == "forced recovery")).count();
+        ensure!(count == RECOVER.len(), "{count} forced recoveries of {} databases", RECOVER.len());
         leftovers::none(cluster).await
     });
 }

@@ -36,9 +36,12 @@ async fn full_node(cluster: &Cluster) -> anyhow::Result<()> {
     for _ in 0..FULL {
         sessions.push(port.session().await?);
     }
-    let told = expect_sqlstate(port.connect().await, "53300", "one session too many")?;
-    ensure!(told.contains(&FULL.to_string()) || told.contains("HINT"), "does not say what to do: {told}");
-    eprintln!("{told}");
+    let message = expect_sqlstate(port.connect().await, "53300", "one session too many")?;
+    ensure!(
+        message.contains(&FULL.to_string()) || message.contains("HINT"),
+        "does not say what to do: {message}"
+    );
+    eprintln!("{message}");
     for session in &sessions {
         ensure!(session.value("SELECT 1").await?.as_deref() == Some("1"), "a session of a full node");
     }
@@ -59,10 +62,10 @@ async fn stopped_database(cluster: &Cluster) -> anyhow::Result<()> {
     let stopped = nemesis::stop_instances(view.secondaries())?;
     nemesis::kill_postmaster(view.primary()?)?;
     let began = Instant::now();
-    let told = expect_sqlstate(node.app().connect().await, "57P03", "a stopped database")?;
+    let message = expect_sqlstate(node.app().connect().await, "57P03", "a stopped database")?;
     ensure!(began.elapsed() >= HOLD / 2, "refused after {:?}, not held first", began.elapsed());
-    ensure!(told.contains("HINT") || told.contains("SHOW"), "does not say what to do: {told}");
-    eprintln!("after {:?}: {told}", began.elapsed());
+    ensure!(message.contains("HINT") || message.contains("SHOW"), "does not say what to do: {message}");
+    eprintln!("after {:?}: {message}", began.elapsed());
     drop(waiting);
     stopped.undo()?;
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after SIGCONT")?;

@@ -11,17 +11,17 @@ const LIMIT: Duration = Duration::from_secs(300);
 const MADE_BY: &str = "(PostgreSQL) 15.";
 
 #[tokio::test]
-async fn what_earlier_releases_stored_opens_whole() -> anyhow::Result<()> {
-    let said = std::process::Command::new(binaries::postgres("postgres")?).arg("--version").output()?;
-    let version = String::from_utf8_lossy(&said.stdout).into_owned();
+async fn data_of_earlier_releases_opens_intact() -> anyhow::Result<()> {
+    let output = std::process::Command::new(binaries::postgres("postgres")?).arg("--version").output()?;
+    let version = String::from_utf8_lossy(&output.stdout).into_owned();
     if !version.contains(MADE_BY) || !binaries::is_root() {
         eprintln!("left out: it needs root and PostgreSQL 15, and this is {}", version.trim());
         return Ok(());
     }
     let mut command = Command::new(binaries::python()?);
     command.arg(binaries::sources().join("released/open.py")).arg(binaries::quorate()?);
-    let said = driver::run(command, "", LIMIT).await?;
-    eprint!("{}{}", said.out, said.err);
-    ensure!(said.success, "stored data does not open as it was");
+    let output = driver::run(command, "", LIMIT).await?;
+    eprint!("{}{}", output.out, output.err);
+    ensure!(output.success, "stored data does not open as it was");
     Ok(())
 }

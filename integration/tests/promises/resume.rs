@@ -38,19 +38,19 @@ fn the_demo_resumes_with_its_data() {
 
 /// A directory admits one demo. It resumes with the operator's changes, and `--fresh` discards them.
 #[test]
-fn the_demo_is_alone_and_goes_on_with_what_was_made_of_it() {
+fn the_demo_locks_its_directory_and_keeps_changes() {
     with_cluster(Options::default(), async |cluster| {
         let pids = |cluster: &Cluster| cluster.nodes().iter().map(|n| n.pid).collect::<Vec<_>>();
         let (before, json) = (pids(cluster), cluster.demo_dir().join("demo.json"));
-        let said = cluster.refused_demo(&cluster.demo_dir(), BEGIN_LIMIT).await?;
-        ensure!(said.contains("runs here already") && said.contains("hint: "), "{said}");
+        let output = cluster.refused_demo(&cluster.demo_dir(), BEGIN_LIMIT).await?;
+        ensure!(output.contains("runs here already") && output.contains("hint: "), "{output}");
         ensure!(json.exists(), "a refused demo took the first one's file");
         // Only under root does PostgreSQL run as another user, who cannot enter this directory.
         if rustix::process::geteuid().is_root() {
             let closed = tempfile::tempdir()?;
             std::fs::set_permissions(closed.path(), Permissions::from_mode(0o700))?;
-            let said = cluster.refused_demo(&closed.path().join("demo"), BEGIN_LIMIT).await?;
-            ensure!(said.contains("cannot enter") && said.contains("hint: "), "{said}");
+            let output = cluster.refused_demo(&closed.path().join("demo"), BEGIN_LIMIT).await?;
+            ensure!(output.contains("cannot enter") && output.contains("hint: "), "{output}");
             ensure!(!closed.path().join("demo").exists(), "a refused demo made its directory");
         }
 

@@ -27,16 +27,16 @@ fn a_former_primary_is_rewound_and_votes_again() {
         ensure!(back.role == "secondary" && back.node == former.node, "it does not vote again: {back:?}");
         for (what, part) in [("divergent", "it is rewound"), ("rewound", "is past its floor")] {
             let events = cluster.admin().await?.rows("SHOW EVENTS").await?;
-            let told = events.iter().any(|e| e.text("reason").is_ok_and(|r| r.contains(part)));
-            ensure!(told, "no event tells that it was {what}: {events:?}");
+            let found = events.iter().any(|e| e.text("reason").is_ok_and(|r| r.contains(part)));
+            ensure!(found, "no event tells that it was {what}: {events:?}");
         }
         agree(&after, "0 of the tail, 1 kept").await?;
-        flattened(cluster).await
+        interrupted_rewind(cluster).await
     });
 }
 
 /// A replica whose rewind is interrupted is replaced by one with a new id.
-async fn flattened(cluster: &Cluster) -> anyhow::Result<()> {
+async fn interrupted_rewind(cluster: &Cluster) -> anyhow::Result<()> {
     let primary = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.clone();
     let target = PathBuf::from(&primary.data_directory);
     let interrupting =

@@ -47,10 +47,10 @@ async fn refused(cluster: &Cluster, node: &Node, shared: &str, base_port: u16) -
     std::fs::write(&file, toml::to_string(&config)?)?;
     let mut command = tokio::process::Command::new(binaries::quorate()?);
     command.args(["node", "--config"]).arg(file);
-    let said = driver::run(command, "", HEAL_LIMIT).await.with_context(|| format!("sharing {shared}"))?;
-    eprint!("{}", said.err);
-    let explains = said.err.contains("in use") && said.err.trim_end().ends_with(shared);
-    ensure!(!said.success && explains, "sharing {shared}: {}", said.err);
+    let output = driver::run(command, "", HEAL_LIMIT).await.with_context(|| format!("sharing {shared}"))?;
+    eprint!("{}", output.err);
+    let explains = output.err.contains("in use") && output.err.trim_end().ends_with(shared);
+    ensure!(!output.success && explains, "sharing {shared}: {}", output.err);
     ensure!(!home.exists(), "sharing {shared}: it created its directories");
     Ok(())
 }

@@ -151,7 +151,7 @@ const KNOWN: [(&str, Mode, Acts); 13] = [
         ],
     ),
     (
-        "what was paid beside a PREPARE is paid once",
+        "restoring a PREPARE does not repeat the rest of its query",
         Mode::Session,
         &[
             (0, Say("PREPARE pay AS INSERT INTO entry VALUES ($1, 'paid'); EXECUTE pay(100)")),
@@ -161,7 +161,7 @@ const KNOWN: [(&str, Mode, Acts); 13] = [
         ],
     ),
     (
-        "what is only written down sets nothing, and the safe value may be asked for",
+        "literals set nothing, and safe values are accepted",
         Mode::Session,
         &[
             (0, Say("INSERT INTO entry VALUES (0, 'SET synchronous_commit = off')")),
@@ -201,8 +201,11 @@ fn sessions_answer_as_those_of_plain_postgresql() {
         }
         for (promise, kept) in [
             ("clients that give different names share servers", names_share(cluster).await),
-            ("what a role or a database is given counts for who comes then", given(cluster).await),
-            ("the wait for the quorum cannot be turned off by a view", viewed(cluster).await),
+            (
+                "defaults of a role or database apply to new sessions",
+                role_and_database_defaults(cluster).await,
+            ),
+            ("the wait for the quorum cannot be turned off by a view", update_of_pg_settings(cluster).await),
         ] {
             wrong.extend(kept.err().map(|why| format!("{promise}: {why:#}")));
         }
@@ -310,7 +313,7 @@ async fn names_share(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn given(cluster: &Cluster) -> anyhow::Result<()> {
+async fn role_and_database_defaults(cluster: &Cluster) -> anyhow::Result<()> {
     serve(cluster, Mode::Transaction, 2).await?;
     let port = cluster.nodes()[0].app();
     let mut seen = Vec::new();
@@ -328,7 +331,7 @@ async fn given(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn viewed(cluster: &Cluster) -> anyhow::Result<()> {
+async fn update_of_pg_settings(cluster: &Cluster) -> anyhow::Result<()> {
     serve(cluster, Mode::Session, 2).await?;
     let session = cluster.nodes()[0].app().session().await?;
     for which in ["name = 'synchronous_commit'", "name LIKE 'synch%commit'"] {

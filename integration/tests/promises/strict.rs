@@ -77,9 +77,9 @@ async fn acknowledged_by_the_instance(view: &DatabaseView) -> anyhow::Result<()>
 async fn held_without_a_quorum(cluster: &Cluster) -> anyhow::Result<()> {
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let sessions = weakened(cluster).await?;
-    let told = cluster.nodes()[0].app().session().await?;
+    let observer = cluster.nodes()[0].app().session().await?;
     let rows = "SELECT count(*) FROM weakly";
-    let before: usize = told.value(rows).await?.context("no count")?.parse()?;
+    let before: usize = observer.value(rows).await?.context("no count")?.parse()?;
     let stopped = nemesis::stop_instances(view.secondaries())?;
     let mut commits = tokio::task::JoinSet::new();
     for session in sessions {
@@ -97,7 +97,7 @@ async fn held_without_a_quorum(cluster: &Cluster) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
     tokio::time::timeout(ANSWER_LIMIT, all).await.context("commits that waited were not answered")??;
-    let after: usize = told.value(rows).await?.context("no count")?.parse()?;
+    let after: usize = observer.value(rows).await?.context("no count")?.parse()?;
     ensure!(after == expected, "{after} rows, of {expected} that were acknowledged");
     Ok(())
 }

@@ -44,12 +44,12 @@ fn clients_do_not_notice_a_switchover() {
         }
         let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
-        taken_back(cluster, &ports).await
+        check_cancellation(cluster, &ports).await
     });
 }
 
 /// A switchover can be cancelled without effect until it pauses sessions.
-async fn taken_back(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<()> {
+async fn check_cancellation(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<()> {
     let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let ledger = Ledger::begin(Plan::over(ports, 4).styled(&Style::STATELESS)).await?;
     let stopped = nemesis::stop_checkpointer(before.primary()?)?;

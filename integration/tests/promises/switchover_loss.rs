@@ -1,7 +1,7 @@
 //! Promise: the coordinator may die at any step of a switchover, on the primary's node or another. Its
 //! successor moves the primary to the requested node, and no acknowledged commit is lost.
 
-use crate::coordinator_loss::{FAILOVER, GAP_LIMIT, arrange, begin, end, is_told};
+use crate::coordinator_loss::{FAILOVER, GAP_LIMIT, arrange, begin, check_event, end};
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::failpoints::Passed;
@@ -48,7 +48,7 @@ async fn switchover(cluster: &mut Cluster, ledger: &Ledger, point: &str, beside:
     operations::lose(cluster, &[], &order, point).await?;
     ledger.progress(20, GAP_LIMIT).await.context("no commits after the coordinator's loss")?;
     let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    is_told(cluster, &after).await?;
+    check_event(cluster, &after).await?;
     ensure!(after.primary()?.node == target, "the primary is on {}, not {target}", after.primary()?.node);
     Ok(())
 }

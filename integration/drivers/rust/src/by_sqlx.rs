@@ -1,6 +1,6 @@
 //! Every statement is prepared once and kept, as is the driver's default.
 
-use crate::report::{Report, Step};
+use crate::report::{DriverReport, TurnPart};
 use crate::{PAUSE, ROWS, STATE, WRITE};
 use sqlx::{Connection, Error, Executor, PgConnection};
 use std::path::Path;
@@ -8,7 +8,12 @@ use std::sync::Arc;
 
 const DRIVER: &str = "sqlx";
 
-pub async fn session(report: Arc<Report>, url: Arc<str>, stop: Arc<Path>, number: i32) -> anyhow::Result<()> {
+pub async fn session(
+    report: Arc<DriverReport>,
+    url: Arc<str>,
+    stop: Arc<Path>,
+    number: i32,
+) -> anyhow::Result<()> {
     let who = format!("sqlx{number}");
     let mut connection = PgConnection::connect(&url).await?;
     connection.execute("SET work_mem = '7MB'").await?;
@@ -21,7 +26,7 @@ pub async fn session(report: Arc<Report>, url: Arc<str>, stop: Arc<Path>, number
         match alone(&mut connection, number, turn).await {
             Ok(told) => report.alone(&who, number, told)?,
             Err(error) => {
-                if !goes_on(&mut connection, &report, Step::Alone, error).await {
+                if !goes_on(&mut connection, &report, TurnPart::Alone, error).await {
                     return Ok(());
                 }
                 continue;
@@ -30,7 +35,7 @@ pub async fn session(report: Arc<Report>, url: Arc<str>, stop: Arc<Path>, number
         match in_block(&mut connection, number, turn).await {
             Ok(rows) => report.in_block(&who, rows)?,
             Err(error) => {
-                if !goes_on(&mut connection, &report, Step::InBlock, error).await {
+                if !goes_on(&mut connection, &report, TurnPart::InBlock, error).await {
                     return Ok(());
                 }
             }
@@ -41,7 +46,7 @@ pub async fn session(report: Arc<Report>, url: Arc<str>, stop: Arc<Path>, number
 }
 
 /// Records the error and pings, the only way to learn whether the connection survived.
-async fn goes_on(connection: &mut PgConnection, report: &Report, step: Step, error: Error) -> bool {
+async fn goes_on(connection: &mut PgConnection, report: &DriverReport, step: TurnPart, error: Error) -> bool {
     let code = error.as_database_error().and_then(|told| told.code());
     report.failed(step, code.as_deref(), &error);
     connection.ping().await.is_ok()

@@ -1,6 +1,6 @@
 //! A statement that is given as text is prepared and closed at each use, as is the driver's default.
 
-use crate::report::{Report, Step};
+use crate::report::{DriverReport, TurnPart};
 use crate::{PAUSE, ROWS, STATE, WRITE};
 use std::path::Path;
 use std::sync::Arc;
@@ -8,7 +8,12 @@ use tokio_postgres::{Client, Error, NoTls, Statement};
 
 const DRIVER: &str = "tokio-postgres";
 
-pub async fn session(report: Arc<Report>, url: Arc<str>, stop: Arc<Path>, number: i32) -> anyhow::Result<()> {
+pub async fn session(
+    report: Arc<DriverReport>,
+    url: Arc<str>,
+    stop: Arc<Path>,
+    number: i32,
+) -> anyhow::Result<()> {
     let who = format!("tokio{number}");
     let (mut client, connection) = tokio_postgres::connect(&url, NoTls).await?;
     tokio::spawn(connection);
@@ -23,7 +28,7 @@ pub async fn session(report: Arc<Report>, url: Arc<str>, stop: Arc<Path>, number
         match alone(&client, &state, number, turn).await {
             Ok(told) => report.alone(&who, number, told)?,
             Err(error) => {
-                report.failed(Step::Alone, error.code().map(|code| code.code()), &error);
+                report.failed(TurnPart::Alone, error.code().map(|code| code.code()), &error);
                 if client.is_closed() {
                     return Ok(());
                 }
@@ -33,7 +38,7 @@ pub async fn session(report: Arc<Report>, url: Arc<str>, stop: Arc<Path>, number
         match in_block(&mut client, number, turn).await {
             Ok(rows) => report.in_block(&who, rows)?,
             Err(error) => {
-                report.failed(Step::InBlock, error.code().map(|code| code.code()), &error);
+                report.failed(TurnPart::InBlock, error.code().map(|code| code.code()), &error);
                 if client.is_closed() {
                     return Ok(());
                 }

@@ -5,7 +5,7 @@ mod by_tokio_postgres;
 mod report;
 
 use anyhow::Context;
-use report::Report;
+use report::DriverReport;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let url: Arc<str> = arguments.next().context("URL")?.into();
     let stop: Arc<Path> = Path::new(&arguments.next().context("FILE")?).into();
-    let [tokio_postgres, sqlx] = [Arc::new(Report::default()), Arc::new(Report::default())];
+    let [tokio_postgres, sqlx] = [Arc::new(DriverReport::default()), Arc::new(DriverReport::default())];
     let mut sessions = JoinSet::new();
     for number in 0..SESSIONS {
         sessions.spawn(by_tokio_postgres::session(tokio_postgres.clone(), url.clone(), stop.clone(), number));

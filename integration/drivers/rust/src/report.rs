@@ -6,7 +6,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 #[derive(Default, Serialize)]
-pub struct Seen {
+pub struct DriverCounts {
     pub begun: u32,
     pub alive: u32,
     pub turns: u32,
@@ -17,16 +17,16 @@ pub struct Seen {
 
 #[derive(Default, Serialize)]
 #[serde(transparent)]
-pub struct Report(Mutex<Seen>);
+pub struct DriverReport(Mutex<DriverCounts>);
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Step {
+pub enum TurnPart {
     Alone,
     InBlock,
 }
 
-impl Report {
-    pub fn seen(&self) -> MutexGuard<'_, Seen> {
+impl DriverReport {
+    pub fn seen(&self) -> MutexGuard<'_, DriverCounts> {
         self.0.lock()
     }
 
@@ -47,9 +47,9 @@ impl Report {
     }
 
     /// `code` is the SQLSTATE, if the server sent one.
-    pub fn failed(&self, step: Step, code: Option<&str>, error: &dyn std::error::Error) {
+    pub fn failed(&self, step: TurnPart, code: Option<&str>, error: &dyn std::error::Error) {
         let mut seen = self.seen();
-        let errors = if step == Step::Alone { &mut seen.errors } else { &mut seen.in_blocks };
+        let errors = if step == TurnPart::Alone { &mut seen.errors } else { &mut seen.in_blocks };
         *errors.entry(code.map_or_else(|| error.to_string(), str::to_owned)).or_default() += 1;
     }
 }

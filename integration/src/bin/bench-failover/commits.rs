@@ -77,7 +77,7 @@ pub async fn measure(
     let local = cluster.node(primary)?.app();
     let remote = cluster.others(primary).first().context("another node")?.app();
     let settings = settings_of(&local).await?;
-    eprintln!("the peer takes over: {settings:?}");
+    eprintln!("settings of the baseline: {settings:?}");
     let plain = PlainCluster::start(&settings).await.context("starting plain PostgreSQL")?;
     let sides = [(PLAIN, plain.url()), (LOCAL, local.url()), (REMOTE, remote.url())];
     for (side, url) in &sides[..2] {

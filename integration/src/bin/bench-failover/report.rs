@@ -52,7 +52,7 @@ impl Report {
     pub fn nothing_lost(&self) -> anyhow::Result<()> {
         let ours = self.series.iter().filter(|s| s.side == QUORATE);
         let lost: usize = ours.flat_map(|s| &s.rounds).map(|round| round.lost).sum();
-        ensure!(lost == 0, "{lost} commits are not as their clients were told");
+        ensure!(lost == 0, "{lost} commits contradict the replies to their clients");
         Ok(())
     }
 

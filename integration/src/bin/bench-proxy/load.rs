@@ -65,8 +65,8 @@ pub async fn run(side: &Side, mode: Mode, clients: usize, seconds: u64, start: S
     // pgbench's time begins with the first login.
     let seconds = seconds + start.time.as_secs_f64().round() as u64;
     let before = side.cpu()? + start.cpu;
-    let words = ["-S", "-M", mode.name(), "--sampling-rate", "0.1"];
-    let run = pgbench::run(&side.port.url(), &words, clients, seconds).await?;
+    let args = ["-S", "-M", mode.name(), "--sampling-rate", "0.1"];
+    let run = pgbench::run(&side.port.url(), &args, clients, seconds).await?;
     let cpu = side.cpu()?.saturating_sub(before);
     Ok(Run {
         tps: run.tps,
@@ -85,7 +85,7 @@ pub async fn copy_out(side: &Side) -> anyhow::Result<f64> {
         "COPY (SELECT repeat('x', {COPY_ROW_BYTES}) FROM generate_series(1, {COPY_ROWS})) TO STDOUT"
     ));
     let began = Instant::now();
-    let said = driver::run(command, "", LIMIT).await?;
-    ensure!(said.success, "psql: {}", said.err);
+    let output = driver::run(command, "", LIMIT).await?;
+    ensure!(output.success, "psql: {}", output.err);
     Ok((COPY_ROWS * COPY_ROW_BYTES) as f64 / 1e6 / began.elapsed().as_secs_f64())
 }

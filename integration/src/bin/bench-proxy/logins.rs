@@ -66,8 +66,9 @@ async fn next(stream: &mut TcpStream) -> anyhow::Result<(u8, Vec<u8>)> {
 async fn log_in(port: &Endpoint, keys: &Keys) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect((port.host.as_str(), port.port)).await?;
     stream.set_nodelay(true)?;
-    let said = format!("user\0{}\0database\0{}\0\0", port.user, port.database);
-    let packet = [&(said.len() as u32 + 8).to_be_bytes()[..], &196_608u32.to_be_bytes(), said.as_bytes()];
+    let parameters = format!("user\0{}\0database\0{}\0\0", port.user, port.database);
+    let packet =
+        [&(parameters.len() as u32 + 8).to_be_bytes()[..], &196_608u32.to_be_bytes(), parameters.as_bytes()];
     stream.write_all(&packet.concat()).await?;
     let (tag, _) = next(&mut stream).await?;
     ensure!(tag == b'R', "not asked to authenticate");

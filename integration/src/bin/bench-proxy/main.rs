@@ -70,7 +70,7 @@ impl Watch<'_> {
         let latest = &events[events.len().saturating_sub(4)..];
         eprintln!("{}: the primary moved to {now}, and it is measured again: {latest:?}", side.name);
         self.moves += 1;
-        ensure!(self.moves <= MAX_MOVES, "the primary does not stay where it is measured");
+        ensure!(self.moves <= MAX_MOVES, "the primary moved too often; run on an idle machine");
         self.cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let back = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {}", self.primary);
         admin.carry_out(&back, HEAL_LIMIT).await?;

@@ -140,8 +140,9 @@ impl Proxies {
 
     pub fn versions(&self) -> String {
         let first = |program: &str, argument: &str| {
-            let said = binaries::system(program).map(|path| document::said(Command::new(path).arg(argument)));
-            said.unwrap_or_default().lines().next().unwrap_or_default().to_owned()
+            let output =
+                binaries::system(program).map(|path| document::said(Command::new(path).arg(argument)));
+            output.unwrap_or_default().lines().next().unwrap_or_default().to_owned()
         };
         let haproxy = first("haproxy", "-v");
         let haproxy = haproxy.split(' ').take(3).collect::<Vec<_>>().join(" ");
@@ -187,9 +188,9 @@ impl Proxies {
         Ok(())
     }
 
-    fn spawn(&self, program: &str, words: &[String]) -> anyhow::Result<u32> {
+    fn spawn(&self, program: &str, args: &[String]) -> anyhow::Result<u32> {
         let log = self.directory.join(format!("{program}-{}.log", self.all.len()));
-        service::spawn(&binaries::system(program)?, words, &self.directory, &log)
+        service::spawn(&binaries::system(program)?, args, &self.directory, &log)
     }
 }
 

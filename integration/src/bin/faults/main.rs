@@ -12,7 +12,7 @@ use std::time::Duration;
 const PLANNED_PER_MINUTE: usize = 600;
 
 #[derive(Debug, Parser)]
-#[command(about = "Random faults against a real cluster, with a ledger of what clients were told")]
+#[command(about = "Random faults against a real cluster, under a workload that checks its commits and reads")]
 struct Args {
     /// Number of faults.
     #[arg(long, env = "N", default_value_t = 20)]

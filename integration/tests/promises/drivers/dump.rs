@@ -1,6 +1,6 @@
 //! Runs pg_dump and a parallel pg_restore, each during a switchover or failover. A switchover fails pg_dump
 //! only if it outlasts the drain. pg_restore changes settings and is never idle, so its sessions may end with
-//! 57P01 (docs/connect.md). A failed program's first error must give the reason, and a second run must
+//! 57P01 (see docs/connect.md). A failed program's first error must give the reason, and a second run must
 //! succeed.
 
 use super::{Event, entry, happen};
@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const WORK_LIMIT: Duration = Duration::from_secs(20);
 /// Texts that report a lost transaction, statement or session. If PostgreSQL's own error came first, they are
 /// in its DETAIL.
-const TOLD: [&str; 6] = [
+const LOSS_MESSAGES: [&str; 6] = [
     "the transaction was lost with its server",
     "the session's server is gone",
     "The session held",
@@ -33,25 +33,25 @@ const TOLD: [&str; 6] = [
 fn a_dump_is_restored_over_a_switchover_and_a_postmaster() {
     with_cluster(Options::default(), async |cluster| {
         let entry = entry(cluster).await?;
-        let looker = entry.session().await?;
-        make(&looker).await?;
-        let before = digest(&looker).await?;
+        let observer = entry.session().await?;
+        make(&observer).await?;
+        let before = digest(&observer).await?;
         let directory = tempfile::tempdir()?;
         for event in [Event::Switchovers, Event::LostPostmaster] {
             let file = directory.path().join(format!("{event:?}"));
             let begin = || dump(&entry, &file);
-            let said = during(cluster, &looker, event, "pg_dump", begin).await?;
-            if !said.success {
+            let output = during(cluster, &observer, event, "pg_dump", begin).await?;
+            if !output.success {
                 ensure!(dump(&entry, &file).await?.success, "pg_dump, again");
             }
-            looker.run("DROP SCHEMA shop CASCADE").await?;
+            observer.run("DROP SCHEMA shop CASCADE").await?;
             let begin = || restore(&entry, &file);
-            let said = during(cluster, &looker, event, "pg_restore", begin).await?;
-            if !said.success {
+            let output = during(cluster, &observer, event, "pg_restore", begin).await?;
+            if !output.success {
                 let again = restore(&entry, &file).await?;
                 ensure!(again.success, "pg_restore, again: {}", again.err);
             }
-            let after = digest(&looker).await?;
+            let after = digest(&observer).await?;
             for (before, after) in before.iter().zip(&after) {
                 ensure!(after == before, "{event:?}: {before:?} was dumped, and {after:?} restored");
             }
@@ -63,7 +63,7 @@ fn a_dump_is_restored_over_a_switchover_and_a_postmaster() {
 /// Runs a program and causes the event at its first COPY.
 async fn during<F: Future<Output = anyhow::Result<Said>>>(
     cluster: &Cluster,
-    looker: &Session,
+    observer: &Session,
     event: Event,
     name: &str,
     begin: impl Fn() -> F,
@@ -75,42 +75,42 @@ async fn during<F: Future<Output = anyhow::Result<Said>>>(
             let copies = format!(
                 "SELECT count(*) FROM pg_stat_activity WHERE application_name = '{name}' AND query LIKE 'COPY %'"
             );
-            let rows = looker.rows(&copies).await?;
+            let rows = observer.rows(&copies).await?;
             Ok(if rows == [[Some("0".to_owned())]] { Err("none") } else { Ok(()) })
         })
         .await?;
         happen(cluster, event).await.map(|at| at.duration_since(began))
     };
-    let ((said, took), happened) = tokio::join!(working, happening);
-    let (before, said) = (happened?, said?);
-    eprintln!("{event:?}, {name}: {} after {took:?}", if said.success { "done" } else { "failed" });
+    let ((output, took), happened) = tokio::join!(working, happening);
+    let (before, output) = (happened?, output?);
+    eprintln!("{event:?}, {name}: {} after {took:?}", if output.success { "done" } else { "failed" });
     ensure!(took > before, "{name} was done after {took:?}, and it happened after {before:?}");
-    let why = TOLD.iter().any(|told| first_error(&said.err).contains(told));
-    ensure!(said.success || why, "{name}: {}", said.err);
-    Ok(said)
+    let why = LOSS_MESSAGES.iter().any(|told| first_error(&output.err).contains(told));
+    ensure!(output.success || why, "{name}: {}", output.err);
+    Ok(output)
 }
 
 /// The first error with its details, which for a COPY hold the server's message.
-fn first_error(said: &str) -> &str {
-    let Some(at) = said.find(" error: ") else { return "" };
-    let rest = &said[at + 1..];
+fn first_error(output: &str) -> &str {
+    let Some(at) = output.find(" error: ") else { return "" };
+    let rest = &output[at + 1..];
     &rest[..rest.find(" error: ").unwrap_or(rest.len())]
 }
 
-async fn make(looker: &Session) -> anyhow::Result<()> {
-    looker.run("CREATE SCHEMA shop").await?;
+async fn make(observer: &Session) -> anyhow::Result<()> {
+    observer.run("CREATE SCHEMA shop").await?;
     for table in 0..TABLES {
         let name = format!("shop.t{table}");
-        looker.run(&format!("CREATE TABLE {name} (id int PRIMARY KEY, word text, at timestamptz)")).await?;
+        observer.run(&format!("CREATE TABLE {name} (id int PRIMARY KEY, word text, at timestamptz)")).await?;
         let rows = format!("SELECT i, md5(i::text), to_timestamp(i) FROM generate_series(1, {ROWS}) i");
-        looker.run(&format!("INSERT INTO {name} {rows}")).await?;
-        looker.run(&format!("CREATE INDEX ON {name} (word)")).await?;
+        observer.run(&format!("INSERT INTO {name} {rows}")).await?;
+        observer.run(&format!("CREATE INDEX ON {name} (word)")).await?;
     }
     Ok(())
 }
 
 /// Checksums of all rows and index definitions.
-async fn digest(looker: &Session) -> anyhow::Result<Vec<Vec<Option<String>>>> {
+async fn digest(observer: &Session) -> anyhow::Result<Vec<Vec<Option<String>>>> {
     let table =
         |t| format!("SELECT '{t}', count(*), md5(string_agg(r::text, ',' ORDER BY id)) FROM shop.t{t} r");
     let mut queries: Vec<String> = (0..TABLES).map(table).collect();
@@ -119,7 +119,7 @@ async fn digest(looker: &Session) -> anyhow::Result<Vec<Vec<Option<String>>>> {
          FROM pg_indexes WHERE schemaname = 'shop'"
             .to_owned(),
     );
-    Ok(looker.rows(&(queries.join(" UNION ALL ") + " ORDER BY 1")).await?)
+    Ok(observer.rows(&(queries.join(" UNION ALL ") + " ORDER BY 1")).await?)
 }
 
 async fn dump(entry: &Endpoint, file: &Path) -> anyhow::Result<Said> {
@@ -132,17 +132,17 @@ async fn dump(entry: &Endpoint, file: &Path) -> anyhow::Result<Said> {
 }
 
 async fn restore(entry: &Endpoint, file: &Path) -> anyhow::Result<Said> {
-    let words = ["-j", "4", "--clean", "--if-exists"].map(OsStr::new);
-    program("pg_restore", words.into_iter().chain([file.as_ref()]), entry).await
+    let args = ["-j", "4", "--clean", "--if-exists"].map(OsStr::new);
+    program("pg_restore", args.into_iter().chain([file.as_ref()]), entry).await
 }
 
 async fn program<'a>(
     name: &str,
-    words: impl IntoIterator<Item = &'a OsStr>,
+    args: impl IntoIterator<Item = &'a OsStr>,
     entry: &Endpoint,
 ) -> anyhow::Result<Said> {
     let mut command = Command::new(binaries::postgres(name)?);
     driver::without_defaults(&mut command);
-    command.args(words).arg("-d").arg(entry.url());
+    command.args(args).arg("-d").arg(entry.url());
     driver::run(command, "", LIMIT).await
 }
