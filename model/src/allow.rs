@@ -1,26 +1,26 @@
-//! From which addresses the clients of a logical server may come.
+//! The client addresses that a logical server accepts.
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::IpAddr;
 
-/// Networks that one list may name.
+/// The most networks in one list.
 pub const MAX_NETWORKS: usize = 64;
 
-/// What stands for everybody.
+/// The keyword that accepts every address.
 const ALL: &str = "all";
 
-/// Empty: from everywhere.
+/// An empty list accepts every address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllowList(Vec<IpNet>);
 
-/// A list that is none. Safe to show.
+/// An invalid list. The text is safe to show.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AllowError {
     #[error("\"{0}\" is no address and no network")]
     Malformed(String),
-    /// As PostgreSQL's type `cidr` has it: most likely another length was meant.
+    /// Rejected as by PostgreSQL's type `cidr`: the prefix length is probably a mistake.
     #[error("\"{0}\" has bits set to the right of its mask")]
     HostBits(String),
     #[error("more than {MAX_NETWORKS} networks")]
@@ -28,7 +28,7 @@ pub enum AllowError {
 }
 
 impl AllowList {
-    /// Reads addresses and networks with commas between them, or `all`.
+    /// Parses comma-separated addresses and networks, or `all`.
     pub fn parse(text: &str) -> Result<AllowList, AllowError> {
         if text.trim().eq_ignore_ascii_case(ALL) {
             return Ok(AllowList::default());
@@ -41,9 +41,9 @@ impl AllowList {
         Ok(AllowList(networks))
     }
 
-    /// Whether a client with this address may come; none: it is not known.
+    /// Whether a client may connect from `address`, which is `None` if unknown.
     pub fn admits(&self, address: Option<IpAddr>) -> bool {
-        // An IPv4 client of a socket that speaks both comes with its address inside an IPv6 one.
+        // A dual-stack socket reports an IPv4 client with an IPv4-mapped IPv6 address.
         let address = address.map(|address| address.to_canonical());
         self.0.is_empty() || address.is_some_and(|address| self.0.iter().any(|net| net.contains(&address)))
     }

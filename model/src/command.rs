@@ -1,4 +1,4 @@
-//! What may be asked of the partition map, and how it refuses.
+//! The commands of the partition map, their results and their errors.
 
 use crate::{
     ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, Lineage, NodeId, NodeRecord,
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// One entry of the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A node tells who it is; repeated at every start.
+    /// Sent by a node at every start.
     RegisterNode(NodeRecord),
     CreateServer {
         name: String,
@@ -24,7 +24,7 @@ pub enum Command {
         server: String,
         option: ServerOption,
     },
-    /// Records the database in phase Creating, with the first node of `placement` as its first primary's.
+    /// Records the database in phase Creating. Its first primary is on the first node of `placement`.
     CreateDatabase {
         server: String,
         name: String,
@@ -36,7 +36,6 @@ pub enum Command {
         name: String,
         now_ms: u64,
     },
-    /// Starts a move or a switchover of an existing database.
     BeginSwitchover {
         database: DatabaseId,
         to: Option<NodeId>,
@@ -48,37 +47,36 @@ pub enum Command {
         to: NodeId,
         now_ms: u64,
     },
-    /// An operator accepts the loss of what the replicas that do not answer hold (DESIGN §5, step e). Refused unless
-    /// the quorum is lost.
+    /// An operator accepts the loss of the data on unreachable replicas. See
+    /// [`crate::operation::may_force_recover`].
     BeginForceRecover {
         database: DatabaseId,
         candidate: Option<NodeId>,
         now_ms: u64,
     },
-    /// A command that begins an operation, with the client's idempotency key: given again, it finds the operation that
-    /// it began. Refused when the key stands for another order.
+    /// A command that begins an operation, with the client's idempotency key. A repetition returns the same
+    /// operation. Refused if the key was used with a different command.
     Keyed {
         key: String,
         command: Box<Command>,
     },
-    /// Asks for the way back of an operation. From its owner with the attempt and the reason for which it is given
-    /// up; from an operator with neither.
+    /// Rolls an operation back. Its owner passes its attempt and a reason; an operator passes neither.
     CancelOperation {
         operation: OperationId,
         attempt: Option<u32>,
         because: Option<String>,
         now_ms: u64,
     },
-    /// Takes an operation over: its attempt is the next, and commands of the one before are refused. Refused itself
-    /// when somebody else was quicker.
+    /// Takes an operation over and increments its attempt, so that commands of earlier attempts are refused.
+    /// Refused if another coordinator claimed it first.
     Claim {
         operation: OperationId,
         attempt: u32,
         owner: NodeId,
         now_ms: u64,
     },
-    /// Takes an operation to its next step, together with the change of the record that makes the step: both, or
-    /// neither. Refused once the operation is over, or was taken over by a later attempt (I13).
+    /// Records an operation's next step atomically with that step's change of the database. Refused if the
+    /// operation has ended or has a later attempt (I13).
     Advance {
         operation: OperationId,
         attempt: u32,
@@ -87,7 +85,8 @@ pub enum Command {
         change: Option<(u64, Change)>,
         now_ms: u64,
     },
-    /// Refused like [`Command::Advance`]. The end of a drop, or of the way back of a create, takes the record away.
+    /// Refused like [`Command::Advance`]. The end of a drop, or of a rolled-back create, removes the
+    /// database.
     EndOperation {
         operation: OperationId,
         attempt: u32,
@@ -106,11 +105,11 @@ pub enum Command {
         version: u64,
         change: Change,
     },
-    /// Several at once, so that the databases of a lost node fail over in few log entries. Each stands for itself.
+    /// Independent commands in one log entry, so that the databases of a lost node fail over together.
     Batch(Vec<Command>),
-    /// An event alone, as former daemons recorded it: their logs are still read.
+    /// An event without a command. Only logs written by earlier releases contain it.
     Record(Event),
-    /// What is done, together with its event: both, or neither. The event is given the epoch that the database has then.
+    /// A command and its event, atomically. The event gets the epoch that the database has after the command.
     Noted {
         command: Box<Command>,
         event: Event,
@@ -142,7 +141,7 @@ pub enum Command {
 /// A change of one database's record, compare-and-set on its version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Adds a learner on `node`; its id is in [`Applied::Replica`].
+    /// Adds a learner on `node`; its id is in [`CommandResult::Replica`].
     AllocateReplica {
         node: NodeId,
     },
@@ -154,7 +153,7 @@ pub enum Change {
         replica: ReplicaId,
         state: ReplicaState,
     },
-    /// Stable -> Joint, towards `current` (R1: recorded before any new voter's flush may count).
+    /// Stable -> Joint, towards `current`. Recorded before any new voter's flush may count (R1).
     Join {
         current: Configuration,
     },
@@ -181,14 +180,14 @@ pub enum Change {
         coordinator: NodeId,
         to: Option<ReplicaId>,
     },
-    /// QuorumLost -> Electing in the next data-loss epoch, by an operator's word: `survivor` is the only one that
-    /// counts, `quarantined` never counts again, and no older configuration need be covered (I10).
+    /// QuorumLost -> Electing in the next data-loss epoch, on an operator's order. Only `survivor` counts,
+    /// `quarantined` never counts again, and older configurations need no cover (I10).
     Recover {
         coordinator: NodeId,
         survivor: ReplicaId,
         quarantined: BTreeSet<ReplicaId>,
     },
-    /// Dropping, when every reachable node has deleted its data: the record goes.
+    /// Removes the record of a database in Dropping, once every reachable node has deleted its data.
     Remove,
 }
 
@@ -203,14 +202,14 @@ pub enum Applied {
         database: DatabaseId,
     },
     Replica(ReplicaId),
-    /// The operation is the caller's, in this attempt.
+    /// The caller now owns the operation, in this attempt.
     Attempt(u32),
     /// The database's new version.
     Version(u64),
     Batch(Vec<Result<Applied, Refusal>>),
 }
 
-/// Why a command changed nothing. The text is for people and safe to show.
+/// Why a command changed nothing. The text is safe to show to users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error("server \"{0}\" does not exist")]
@@ -229,7 +228,7 @@ pub enum Refusal {
     InvalidName(String),
     #[error("server \"{0}\" still has databases; drop them first")]
     ServerNotEmpty(String),
-    /// The record has moved on since it was analysed: look again.
+    /// The record changed after the decision was made. The caller must decide again.
     #[error("the record of {database} has version {found}, not {expected}")]
     Stale { database: DatabaseId, expected: u64, found: u64 },
     #[error("{0}")]

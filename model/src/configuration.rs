@@ -1,4 +1,4 @@
-//! Configurations and the quorums that follow from them (DESIGN §5).
+//! Configurations and their quorums. See docs/internals/safety.md.
 //!
 //! A commit needs the primary and any `k` voters. A fence set *covers* a configuration when it meets every such
 //! write quorum: then nothing more can be acknowledged in it, and everything that was is held by a member of the
@@ -8,12 +8,12 @@ use crate::ids::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Who holds a database, and how many copies make a commit.
+/// The members of a database, and how many of them a commit needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Configuration {
     pub primary: ReplicaId,
-    /// Secondaries whose flushes count. Never holds the primary. Empty only after a forced recovery: then no commit
-    /// can be acknowledged, until a second copy exists (I9).
+    /// Standbys whose flushes count; never the primary. Empty only after a forced recovery, when no commit
+    /// can be acknowledged until a second replica exists (I9).
     pub voters: BTreeSet<ReplicaId>,
     /// How many voters a commit needs beside the primary; 1 <= k, and k <= voters when there are any (I9).
     pub k: u32,
@@ -24,7 +24,7 @@ impl Configuration {
         Configuration { primary, voters: voters.into_iter().collect(), k }
     }
 
-    /// A primary that nobody follows: it reads, and every commit waits.
+    /// A primary without voters: it serves reads, and every commit waits.
     pub fn lone(primary: ReplicaId) -> Self {
         Configuration { primary, voters: BTreeSet::new(), k: 1 }
     }
@@ -33,7 +33,7 @@ impl Configuration {
         self.voters.is_empty()
     }
 
-    /// I9 as far as one configuration can break it.
+    /// Checks the part of the membership invariant that concerns a single configuration (I9).
     pub fn is_valid(&self) -> bool {
         let enough = self.k as usize <= self.voters.len() || self.is_lone() && self.k == 1;
         self.k >= 1 && enough && !self.voters.contains(&self.primary)
@@ -57,7 +57,7 @@ impl Configuration {
         fenced_voters + self.k as usize > self.voters.len()
     }
 
-    /// Replicas any of whose answers could still complete the cover; empty when it is complete.
+    /// The members whose replies could still complete the cover; empty when it is complete.
     pub fn missing_for_cover(&self, fenced: &BTreeSet<ReplicaId>) -> Vec<ReplicaId> {
         if self.is_covered_by(fenced) {
             return Vec::new();
@@ -78,8 +78,8 @@ impl Configuration {
         values.get((self.k as usize).checked_sub(1)?).copied()
     }
 
-    /// The value of `synchronous_standby_names` on the primary. Never empty (R5): a name that no walreceiver bears
-    /// simply waits, and a lone primary gets one that none ever bears.
+    /// The primary's `synchronous_standby_names`. Never empty (R5): a lone primary gets a name that no
+    /// walreceiver uses, so its commits wait.
     pub fn sync_names(&self) -> String {
         if self.is_lone() {
             return SENTINEL_SYNC_NAMES.to_owned();
@@ -93,10 +93,10 @@ impl Configuration {
 /// no tunnel ever presents, so that a stray commit waits instead of being acknowledged (R5).
 pub const SENTINEL_SYNC_NAMES: &str = "ANY 1 (quorate_nobody)";
 
-/// PostgreSQL lets everybody write to the view `pg_settings`, which is a SET whose text need not name what it sets
-/// (`WHERE name LIKE 'synch%'`). This takes the right away in the database where it is run, if it is still there. The
-/// change counts as PostgreSQL's own, so that dumps leave it out. It waits for no quorum: who takes over without it does
-/// it again.
+/// Revokes `UPDATE` on `pg_settings` in the current database. PostgreSQL grants it to `PUBLIC`, and such an
+/// update is a SET whose text need not name the setting (`WHERE name LIKE 'synch%'`). The change is recorded
+/// as an initial privilege, so that dumps omit it. It does not wait for the quorum: a new primary that lacks
+/// it runs it again.
 pub const CLOSE_SETTINGS_VIEW: &str = "DO $do$ BEGIN
     IF pg_catalog.has_table_privilege('public', 'pg_catalog.pg_settings', 'UPDATE') THEN
         PERFORM pg_catalog.set_config('synchronous_commit', 'local', true),
@@ -143,7 +143,7 @@ mod tests {
         assert!(!Configuration::new(ReplicaId(1), [], 2).is_valid());
     }
 
-    /// I3 by brute force: covered exactly when the set meets every write quorum.
+    /// Checks by brute force that a set covers exactly when it meets every write quorum (I3).
     #[test]
     fn cover_meets_every_write_quorum() {
         for voters in 1..=4u64 {

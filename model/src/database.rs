@@ -1,4 +1,4 @@
-//! The map's record of a database (DESIGN §4).
+//! The map's record of a database.
 
 use crate::{Configuration, DatabaseId, Epoch, Lineage, NodeId, OperationId, Position, ReplicaId, ServerId};
 use serde::{Deserialize, Serialize};
@@ -16,21 +16,21 @@ pub struct Database {
     pub phase: Phase,
     /// The configuration in force, or being brought into force.
     pub current: Configuration,
-    /// The reign since which its primary has been the primary, or the only candidate, without another between.
+    /// The term since which `current.primary` has been the primary or the candidate without interruption.
     pub primary_since: Epoch,
     /// Configurations that a fence set must cover besides `current` (R3): set in Joint, Electing, Promoting and
     /// QuorumLost, empty in Stable. More than one, when an election interrupted a change before its barrier.
     pub previous: Vec<Configuration>,
-    /// Every copy that counts or may come to count. Those in no configuration are learners.
+    /// All replicas. Those in no configuration are learners, unless they are quarantined.
     pub replicas: BTreeMap<ReplicaId, Replica>,
     pub lineage: Vec<Lineage>,
     pub operation: Option<OperationId>,
-    /// Copies to keep, the primary included.
+    /// The number of replicas to keep, including the primary.
     pub copies: u32,
     pub options: Options,
 }
 
-/// What an operator has chosen.
+/// The options of `ALTER DATABASE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Options {
     pub reads: Reads,
@@ -53,8 +53,8 @@ impl Default for Options {
     }
 }
 
-/// As PgBouncer's `default_pool_size`: enough to keep several processors busy, and four nodes of it are less than an
-/// instance has connections.
+/// The same as PgBouncer's `default_pool_size`. It keeps several processors busy, and the pools of four nodes
+/// fit into an instance's default `max_connections`.
 pub const DEFAULT_POOL_SIZE: u16 = 20;
 
 impl Options {
@@ -69,13 +69,13 @@ impl Options {
     }
 }
 
-/// When the primary's gate may release a result (DESIGN §5 *Reads*).
+/// When the primary's gate may release a result. See docs/guarantees.md.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Reads {
     /// While it holds a lease of its voters.
     #[default]
     Lease,
-    /// After one round in which a voter confirms that the primary still is one: no clock is trusted.
+    /// After a round trip in which a voter confirms the primary's term. This relies on no clock.
     Confirm,
 }
 
@@ -92,13 +92,13 @@ impl Reads {
     }
 }
 
-/// What the acknowledgement of a commit rests on.
+/// What ensures that an acknowledged commit is on a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Commits {
-    /// On Postgres, which waits for the quorum unless it was told not to, and on the guard, which refuses the telling.
+    /// PostgreSQL waits for the quorum, and the guard refuses statements that would turn that off.
     #[default]
     Guarded,
-    /// On the positions that a quorum has acknowledged, whatever Postgres was told.
+    /// The gate checks the WAL position that a quorum has acknowledged, regardless of the session's settings.
     Strict,
 }
 
@@ -115,10 +115,10 @@ impl Commits {
     }
 }
 
-/// Whether a commit whose answer is lost with its primary is asked for at the next one.
+/// Whether the proxy asks the next primary for the outcome of a commit whose reply was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Outcomes {
-    /// The id of a transaction is asked for in front of its commit.
+    /// The proxy reads the transaction id before each commit.
     #[default]
     Tracked,
     Untracked,
@@ -143,7 +143,8 @@ pub enum PoolMode {
     /// As long as it is connected.
     #[default]
     Session,
-    /// For a transaction; and on, while the server holds something of the session that cannot be made elsewhere.
+    /// For one transaction, or longer while the backend holds session state that cannot be restored
+    /// elsewhere.
     Transaction,
 }
 
@@ -160,7 +161,7 @@ impl PoolMode {
     }
 }
 
-/// What an operator may choose for a database at any time.
+/// One option, which an operator may change at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DatabaseOption {
     Reads(Reads),
@@ -192,23 +193,23 @@ pub struct Replica {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplicaState {
     Up,
-    /// Not heard of since then (Unix milliseconds by the recorder's clock; drives the slow replacement only).
+    /// Unavailable since then, in Unix milliseconds by the coordinator's clock. Used only to time its
+    /// replacement.
     Down {
         since_ms: u64,
     },
     /// Given up by a forced recovery: it never counts again and is not started. Its data stays on its node until an
     /// operator drops it.
     Quarantined,
-    /// It discards the end of its log, which the history does not hold, and may hold less than it once acknowledged
-    /// until it is past `floor`: where its log ended (I12).
+    /// It discards WAL that is not in the history. It may lack commits that it acknowledged until it is past
+    /// `floor`, the former end of its WAL (I12).
     Incomplete {
         floor: Position,
     },
 }
 
 impl ReplicaState {
-    /// Whether a replica in this state may be a member of a configuration, and its answer to a fence a part of a
-    /// cover (I11, I12).
+    /// Whether a replica in this state may be a member of a configuration or of a fence set (I11, I12).
     pub fn may_count(self) -> bool {
         !matches!(self, ReplicaState::Incomplete { .. } | ReplicaState::Quarantined)
     }
@@ -216,7 +217,7 @@ impl ReplicaState {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Phase {
-    /// Its first primary is being made and its first voters copied. The gate has never been open.
+    /// The first primary is being initialised and copied to the voters. The gate has never been open.
     Creating,
     Stable,
     /// Voters are being changed; commits may be acknowledged under `previous` or `current`.
@@ -227,12 +228,12 @@ pub enum Phase {
     Promoting {
         coordinator: NodeId,
     },
-    /// The gate parks sessions while the log moves to `to`.
+    /// The gate drains sessions while `to` receives the rest of the WAL.
     Switching {
         coordinator: NodeId,
         to: Option<ReplicaId>,
     },
-    /// No fence set covers: the answers of `missing` (any that completes the cover) are waited for.
+    /// No fence set covers. The election waits for replies from `missing`.
     QuorumLost {
         coordinator: NodeId,
         missing: Vec<ReplicaId>,
@@ -289,7 +290,7 @@ impl Database {
         std::iter::once(&self.current).chain(self.previous.iter())
     }
 
-    /// Members of any configuration in force. Nobody else's flush counts (I9, I11).
+    /// Members of any configuration in force. Only their flushes count (I9, I11).
     pub fn members(&self) -> BTreeSet<ReplicaId> {
         self.configurations().flat_map(|c| c.members()).collect()
     }
@@ -310,13 +311,13 @@ impl Database {
         self.replicas.get(&replica).is_some_and(|r| !r.state.may_count())
     }
 
-    /// Copies that may come to count but do not yet.
+    /// Replicas that may become voters.
     pub fn learners(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let members = self.members();
         self.copies().filter(move |r| !members.contains(r))
     }
 
-    /// Every replica that counts or may come to count: all but the quarantined.
+    /// All replicas that are not quarantined.
     pub fn copies(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.replicas.iter().filter(|(_, r)| r.state != ReplicaState::Quarantined).map(|(id, _)| *id)
     }
@@ -325,12 +326,13 @@ impl Database {
         self.replicas.get(&replica).is_some_and(|r| r.state == ReplicaState::Quarantined)
     }
 
-    /// The copies on a node; a quarantined one there is in nobody's way.
+    /// The replicas on a node, without quarantined ones.
     pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = ReplicaId> + '_ {
         self.copies().filter(move |id| self.node_of(*id) == Some(node))
     }
 
-    /// Whether nobody could acknowledge a commit: after a forced recovery, until a second copy exists.
+    /// Whether no voter exists to acknowledge a commit: after a forced recovery, until a second replica is
+    /// ready.
     pub fn is_read_only(&self) -> bool {
         self.current.is_lone()
     }

@@ -1,14 +1,14 @@
-//! What a node says of the disks that it lives on.
+//! A node's reports about its file systems.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// One file system, told by the directory of it that the node uses.
+/// One file system, identified by a directory that the node uses on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskReport {
     pub directory: String,
     pub keeps: Vec<Kept>,
-    /// Zero, with `free_bytes`, until it has answered.
+    /// Zero, like `free_bytes`, until the first measurement.
     pub total_bytes: u64,
     pub free_bytes: u64,
     pub state: DiskState,
@@ -17,28 +17,27 @@ pub struct DiskReport {
 /// What a node keeps on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kept {
-    /// Copies of databases.
+    /// Replicas of databases.
     Copies,
     /// The node's copy of the partition map.
     Map,
     Sockets,
-    /// What the daemon logs.
+    /// The daemon's log.
     Log,
 }
 
-/// From good to bad.
+/// Ordered from best to worst.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DiskState {
     Well,
     NearlyFull,
-    /// Nothing that needs room can be begun there.
+    /// No work that needs space can start.
     Full,
-    /// It does not say how full it is, or takes nothing although it has room.
+    /// Its usage cannot be measured, or writes fail although it has space.
     Failing(String),
 }
 
 impl DiskState {
-    /// Whether nothing can go on there.
     pub fn takes_nothing(&self) -> bool {
         matches!(self, DiskState::Full | DiskState::Failing(_))
     }
@@ -50,7 +49,7 @@ impl DiskReport {
     }
 }
 
-/// The disk among them that copies of databases are on.
+/// The disk that holds the replicas.
 pub fn of_copies(disks: &[DiskReport]) -> Option<&DiskReport> {
     disks.iter().find(|disk| disk.keeps(Kept::Copies))
 }
@@ -68,7 +67,7 @@ impl fmt::Display for DiskReport {
     }
 }
 
-/// Bytes as people read them.
+/// Displays a number of bytes in MB or GB.
 #[derive(Clone, Copy, Debug)]
 pub struct Size(pub u64);
 

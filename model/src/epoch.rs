@@ -1,11 +1,11 @@
-//! Epochs: who may speak for a database.
+//! Epochs order the configurations of a database.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// The number of a reconfiguration, ordered lexicographically. A replica that promised an epoch obeys no order
-/// and passes no byte of an older one (invariant I5: epochs and promises never go back).
+/// The number of a reconfiguration, ordered lexicographically. A replica that promised an epoch accepts no
+/// order and no traffic of an older one. Epochs and promises never decrease (I5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Epoch {
     /// Bumped only when an operator accepts the loss of acknowledged data.
@@ -26,7 +26,7 @@ impl Epoch {
         Epoch { data_loss: self.data_loss, primary: self.primary + 1, config: 0 }
     }
 
-    /// The epoch in which a forced recovery goes on without what was lost.
+    /// The epoch of a forced recovery.
     pub const fn next_data_loss(self) -> Self {
         Epoch { data_loss: self.data_loss + 1, primary: self.primary + 1, config: 0 }
     }
@@ -36,12 +36,12 @@ impl Epoch {
         Epoch { config: self.config + 1, ..self }
     }
 
-    /// Whether both belong to the reign of one primary: tunnels and gates stay up between such epochs.
+    /// Whether both belong to one primary's term. Tunnels and gates stay open between such epochs.
     pub const fn same_reign(self, other: Epoch) -> bool {
         self.data_loss == other.data_loss && self.primary == other.primary
     }
 
-    /// The epoch without its configuration number: what tunnels, gates, leases and promises are held under.
+    /// The epoch without its configuration number. Tunnels, gates, leases and promises belong to a term.
     pub const fn reign(self) -> Self {
         Epoch { config: 0, ..self }
     }

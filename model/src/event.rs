@@ -1,4 +1,4 @@
-//! What happened, for people: every reconfiguration with its reason and the time each step took.
+//! The event log for operators: each reconfiguration with its reason and the duration of its steps.
 
 use crate::{DatabaseId, Epoch, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     pub id: u64,
-    /// Unix milliseconds by the clock of whoever recorded it.
+    /// Unix milliseconds by the proposer's clock.
     pub at_ms: u64,
     pub database: DatabaseId,
     /// `server.database`
     pub target: String,
     pub kind: EventKind,
     pub epoch: Epoch,
-    /// Why, in words: "postmaster of r4 exited with signal 9".
+    /// For example "postmaster of r4 exited with signal 9".
     pub reason: String,
     pub reported_by: Option<NodeId>,
     pub from: Option<ReplicaId>,
@@ -35,7 +35,7 @@ pub enum EventKind {
     QuorumLost,
     /// An operator accepted the loss of data.
     ForcedRecovery,
-    /// An operation was cancelled or given up, and what it had made is gone.
+    /// An operation was cancelled or aborted, and has been rolled back.
     TakenBack,
     Dropped,
     /// A copy is placed on a node whose collation libraries are not the database's. Since 0.3.

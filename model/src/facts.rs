@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 pub type Facts = BTreeMap<String, String>;
 
-/// Names and values of one node, one database or the cluster together.
+/// The limit for all names and values of one node, of one database or of the cluster.
 pub const MAX_FACTS_BYTES: usize = 16 * 1024;
 
 impl PartitionMap {

@@ -1,4 +1,4 @@
-//! Identities. Each is a number of its own type, handed out by the partition map and never reused.
+//! Identifiers. Each is a number with its own type and is never reused.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -30,8 +30,8 @@ id!(
     DatabaseId, "d"
 );
 id!(
-    /// One copy of a database. A rebuilt copy is a new replica: the number is never reused, so that nothing
-    /// said about a lost copy can be believed of its successor.
+    /// One copy of a database. A rebuilt replica gets a new id, so that no message about a lost replica can
+    /// apply to its successor.
     ReplicaId, "r"
 );
 id!(
@@ -39,7 +39,7 @@ id!(
     OperationId, "op"
 );
 
-/// Which cluster: chosen when its map was made, so that nodes that lost theirs and made another are told apart.
+/// Chosen when the map is created. It distinguishes nodes that lost their map and created another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 

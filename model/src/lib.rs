@@ -1,6 +1,6 @@
-//! The words and rules that every other crate shares: identities, positions in the log, epochs,
-//! configurations and their quorums, the record of a database, and the one function that changes the
-//! partition map, [`PartitionMap::apply`].
+//! The types and rules that all crates share: identifiers, WAL positions, epochs, configurations and their
+//! quorums, the record of a database, and the only function that changes the partition map,
+//! [`PartitionMap::apply`].
 //!
 //! Nothing here performs I/O, reads a clock or draws a random number; the same values go through the daemon,
 //! a simulator and a model checker. Everything is ordered and hashed deterministically (`BTreeMap`, never

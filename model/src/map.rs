@@ -1,5 +1,5 @@
-//! The partition map: the replicated record of nodes, servers, databases, operations and events, and the only
-//! function that changes it. `apply` is deterministic: every replica of the map computes the same.
+//! The partition map: the replicated record of nodes, servers, databases, operations and events. Only
+//! [`PartitionMap::apply`] changes it.
 
 use crate::command::{Applied, Change, Command, Refusal};
 use crate::transition::wrong_phase;
@@ -27,11 +27,11 @@ pub struct PartitionMap {
     pub databases: BTreeMap<DatabaseId, Database>,
     pub operations: BTreeMap<OperationId, Operation>,
     pub events: VecDeque<Event>,
-    /// The last number handed out, for every kind of id: none is ever used twice.
+    /// The last id allocated. All kinds of id share this counter.
     pub last_id: u64,
     pub last_event: u64,
-    /// Which cluster this is; none in a map of 0.1 that not all nodes have left behind. Not a part of the map's own form,
-    /// which earlier releases read: whoever keeps a map keeps this beside it.
+    /// `None` while a node still runs 0.1. It is stored beside the serialised map, so that earlier releases
+    /// can read the map.
     #[serde(skip)]
     pub cluster: Option<ClusterId>,
     /// Since 0.3, and stored beside the map like `cluster`, as are the facts below. See [`crate::facts`].
@@ -43,7 +43,7 @@ pub struct PartitionMap {
     pub database_facts: BTreeMap<DatabaseId, Facts>,
 }
 
-/// What a node says of itself.
+/// What a node registers about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub id: NodeId,
@@ -74,7 +74,7 @@ impl PartitionMap {
         self.databases.values().find(|d| d.server == server && d.name == name)
     }
 
-    /// Databases of that name on any server: routing by name alone works while there is one.
+    /// Databases of that name on any server. Routing by name alone works if there is exactly one.
     pub fn databases_called<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Database> {
         self.databases.values().filter(move |d| d.name == name)
     }
@@ -85,7 +85,7 @@ impl PartitionMap {
         format!("{server}.{}", database.name)
     }
 
-    /// Carries out one command, or refuses it and changes nothing.
+    /// Applies one command, or refuses it and changes nothing.
     pub fn apply(&mut self, command: Command) -> Result<Applied, Refusal> {
         match command {
             Command::RegisterNode(record) => self.register_node(record),
@@ -116,7 +116,7 @@ impl PartitionMap {
                 self.end_operation(operation, state, now_ms)
             }
             Command::SetOption { server, name, option } => self.set_option(&server, &name, option),
-            // I10: what may be lost is given up by an operator's word, which is an operation.
+            // Only an operator's operation may give up data (I10).
             Command::Reconfigure { change: Change::Recover { .. }, .. } => {
                 Err(Refusal::Unsafe("a recovery by force is a step of an operator's order (I10)".to_owned()))
             }
@@ -314,9 +314,9 @@ impl PartitionMap {
     }
 }
 
-/// Roles that the daemon keeps for itself in every instance.
+/// Role names that a tenant's login must not use.
 pub const RESERVED_LOGINS: [&str; 4] = ["postgres", "quorate", "quorate_rewind", "public"];
-/// Databases that every instance has or that clients reach otherwise.
+/// Databases that exist in every instance, and the admin database.
 pub const RESERVED_DATABASES: [&str; 4] = ["postgres", "template0", "template1", "quorate"];
 
 /// Names are lower-case identifiers, so that they need no quotes in SQL, DNS labels or file names.

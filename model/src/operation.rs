@@ -1,15 +1,14 @@
-//! Long-running changes, recorded step by step so that any node can take one over (DESIGN §8).
+//! Long-running changes, recorded step by step so that any node can take one over.
 //!
-//! An operation is carried out by one coordinator at a time, its *owner*. Whoever takes it over bumps `attempt`
-//! through the map, and from then on the map refuses every command of an older attempt (I13): a zombie may still
-//! talk, it is not obeyed. A step and the change of the database's record that it makes are one entry of the log,
-//! so that a step takes effect once.
+//! One coordinator at a time, the *owner*, runs an operation. A takeover increments `attempt`, after which
+//! the map refuses commands of older attempts (I13). A step and its change of the database's record are one
+//! log entry, so each step takes effect once.
 
 use crate::{Command, Database, DatabaseId, NodeId, OperationId, Phase, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Coordinators that may try one operation; the next gives it up. Far more than a cluster loses in a day.
+/// An operation is aborted after this many takeovers: far more coordinators than a cluster loses in a day.
 pub const MAX_ATTEMPTS: u32 = 64;
 /// Longest idempotency key, bytes.
 pub const MAX_KEY: usize = 128;
@@ -17,21 +16,21 @@ pub const MAX_KEY: usize = 128;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Operation {
     pub id: OperationId,
-    /// The client's idempotency key: the same order with the same key finds this operation instead of beginning
-    /// another. Known as long as the operation is kept.
+    /// The client's idempotency key. While the map keeps this operation, the same command with the same key
+    /// returns it.
     pub key: Option<String>,
     pub kind: OperationKind,
     pub database: DatabaseId,
     /// `server.database`, kept because the record outlives a dropped database.
     pub target: String,
     pub step: Step,
-    /// How often it was taken over: 0 before the first coordinator did.
+    /// The number of claims; 0 until the first coordinator claims it.
     pub attempt: u32,
     /// The node whose coordinator carries it out.
     pub owner: Option<NodeId>,
     pub state: OperationState,
-    /// Unix milliseconds, as the proposer's clock had it: for people. No decision rests on them, because the clocks of
-    /// different nodes are not compared.
+    /// Unix milliseconds by the proposer's clock. For display only, because clocks of different nodes are not
+    /// compared.
     pub started_ms: u64,
     pub updated_ms: u64,
 }
@@ -40,58 +39,59 @@ pub struct Operation {
 pub enum OperationKind {
     CreateDatabase,
     DropDatabase,
-    /// Make another replica the primary without losing a session. `to` is chosen after the freeze when absent.
+    /// Makes another replica the primary without losing a session. Without `to`, the coordinator chooses a
+    /// voter.
     Switchover {
         to: Option<NodeId>,
     },
-    /// Build a copy on `to`, then drop `from`, which was on `from_node`. `built` is allocated with the operation, so
-    /// that a second run finds it.
+    /// Builds a replica on `to`, then drops `from`, which is on `from_node`. `built` is allocated with the
+    /// operation, so that a later attempt finds it.
     MoveReplica {
         from: ReplicaId,
         from_node: NodeId,
         to: NodeId,
         built: ReplicaId,
     },
-    /// Give up what the replicas that do not answer hold, and go on with one that does (DESIGN §5, step e).
+    /// Gives up the data of unreachable replicas and continues with a reachable one.
     ForceRecover {
         candidate: Option<NodeId>,
     },
 }
 
-/// Where an operation stands. Words for people are derived from it.
+/// The progress of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Step {
     /// Nothing was done yet.
     Recorded,
-    /// create: the first primary is being made.
+    /// create: the first primary is being initialised.
     Initialising { replica: ReplicaId },
-    /// create, move: copies are being made, so many of them are ready.
+    /// create, move: base backups are running.
     Copying { ready: u32, of: u32 },
     /// create: the first barrier, then the gate.
     Opening,
     /// switchover: the old primary writes a checkpoint while clients still work.
     Checkpointing,
-    /// switchover: the freeze has begun. From here on there is no way back, and a primary other than `from` means
-    /// that it is done; with `from` still primary, a later attempt than this may try once more.
+    /// switchover: sessions are being drained, and it can no longer be cancelled. It is complete when `from`
+    /// is no longer the primary; otherwise a later attempt may try again.
     Switching { from: ReplicaId, attempt: u32 },
-    /// move: the new copy counts instead of the old one. No way back from here on.
+    /// move: the new replica replaces the old one as a voter. It can no longer be cancelled.
     Exchanging,
-    /// move: the old copy is not needed any more and goes.
+    /// move: the old replica is dropped.
     Discarding { replica: ReplicaId },
-    /// drop, and the way back of create: so many nodes still have data to delete.
+    /// drop, and the rollback of create: `left` nodes still have data to delete.
     Deleting { left: u32 },
-    /// recover: who answers is being asked.
+    /// recover: the replicas are asked for their positions.
     Asking,
-    /// recover: the loss is recorded; the survivor is being made primary. No way back from here on.
+    /// recover: the loss is recorded and the survivor is being promoted. It can no longer be cancelled.
     Recovering { survivor: ReplicaId },
-    /// The way back of move.
+    /// The rollback of move.
     TakingBack { replica: ReplicaId },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum OperationState {
     Running,
-    /// On its way back: what it made is being removed. With a reason it will end as failed, without as cancelled.
+    /// Being rolled back. It ends as failed if there is a reason, otherwise as cancelled.
     Cancelling {
         because: Option<String>,
     },
@@ -118,7 +118,7 @@ impl Operation {
         }
     }
 
-    /// What a cancelled or given-up operation ends as, once its way back is done.
+    /// The final state of a cancelled or aborted operation.
     pub fn end_of_way_back(&self) -> OperationState {
         match &self.state {
             OperationState::Cancelling { because: Some(reason) } => OperationState::Failed(reason.clone()),
@@ -126,7 +126,7 @@ impl Operation {
         }
     }
 
-    /// Whether `command` asks for what this operation was begun for, so that its key may be used again.
+    /// Whether this command repeats the one that began `operation`, and so may use the same key.
     pub fn answers(&self, command: &Command) -> bool {
         match (command, &self.kind) {
             (Command::CreateDatabase { server, name, .. }, OperationKind::CreateDatabase)
@@ -172,8 +172,8 @@ impl OperationKind {
         }
     }
 
-    /// How long one may take in the hands of one coordinator before it is given up, milliseconds. A copy takes as long
-    /// as there is data, so the limit of a move is there for what hangs, not for what is slow.
+    /// How long one attempt may take before the operation is aborted. A base backup takes time in proportion
+    /// to the data, so the limit of a move only catches hangs.
     pub fn limit_ms(&self) -> u64 {
         const MINUTE: u64 = 60_000;
         match self {
@@ -240,7 +240,7 @@ impl OperationState {
         !matches!(self, OperationState::Running | OperationState::Cancelling { .. })
     }
 
-    /// Why it failed, or will have failed at the end of its way back.
+    /// Why it failed or is being aborted.
     pub fn error(&self) -> Option<&str> {
         match self {
             OperationState::Failed(reason) | OperationState::Cancelling { because: Some(reason) } => {
@@ -251,7 +251,7 @@ impl OperationState {
     }
 }
 
-/// Why a forced recovery of this database may not begin, if it may not: nobody may give up what is not lost.
+/// Checks that a forced recovery may begin. Data may be given up only while the database has no quorum.
 ///
 /// `while_promoting`: every node accepts the order for a primary that waits for its voters. Release 0.2 refuses it.
 pub fn may_force_recover(database: &Database, while_promoting: bool) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! Operations in the map: begun, taken over, advanced, cancelled, ended (DESIGN §8).
+//! The commands that begin, claim, advance, cancel and end operations.
 
 use crate::command::{Applied, Change, Command, Refusal};
 use crate::map::MAX_ENDED_OPERATIONS;
@@ -72,7 +72,7 @@ impl PartitionMap {
     ) -> Result<Applied, Refusal> {
         let operation = self.attempted(id, attempt)?;
         let database = operation.database;
-        // Nor by an order that was taken back.
+        // Only a forced recovery that is not cancelled may give up data (I10).
         let is_word = matches!(operation.kind, OperationKind::ForceRecover { .. })
             && operation.state == OperationState::Running;
         if matches!(change, Some((_, Change::Recover { .. }))) && !is_word {
@@ -106,7 +106,7 @@ impl PartitionMap {
         operation.updated_ms = now_ms;
         let (database, creating) = (operation.database, operation.kind == OperationKind::CreateDatabase);
         if let Some(record) = self.databases.get_mut(&database) {
-            // The way back of a create is a drop.
+            // A create is rolled back by a drop.
             if creating {
                 record.phase = Phase::Dropping;
                 record.previous.clear();
@@ -132,7 +132,7 @@ impl PartitionMap {
         if database.phase == Phase::Dropping {
             return Err(Refusal::WrongPhase(format!("database \"{target}\" is already being dropped")));
         }
-        // Dropping overrides whatever else is under way: the record stays, so the numbers stay taken.
+        // A drop supersedes any other operation. The record stays until the drop ends.
         self.supersede(id, "the database is being dropped", now_ms)?;
         if let Some(database) = self.databases.get_mut(&id) {
             database.phase = Phase::Dropping;
@@ -141,7 +141,7 @@ impl PartitionMap {
         Ok(self.begin_operation(id, OperationKind::DropDatabase, target, now_ms))
     }
 
-    /// Ends what is under way for a database, because something else overrides it.
+    /// Fails the database's running operation, if it has one.
     fn supersede(&mut self, id: DatabaseId, why: &str, now_ms: u64) -> Result<(), Refusal> {
         if let Some(operation) = self.database(id)?.operation {
             self.end_operation(operation, OperationState::Failed(why.to_owned()), now_ms)?;
@@ -298,7 +298,7 @@ impl PartitionMap {
         if let Some(record) = record {
             record.operation = None;
             record.version += 1;
-            // Whoever waited for the end may use the name again.
+            // Removed in the same command, so that a client that waited for the drop can reuse the name.
             if record.phase == Phase::Dropping {
                 self.remove_database(database);
             }

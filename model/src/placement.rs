@@ -1,12 +1,12 @@
-//! Where new replicas go: on nodes that have the database's PostgreSQL major, in different fault domains; preferably
-//! where the collations are the database's, then where there is room, then where there is least.
+//! Places new replicas in different fault domains, on nodes that have the database's PostgreSQL major. It
+//! prefers matching collations, then free disk space, then the lowest load.
 
 use crate::postgres::TESTED_MAJORS;
 use crate::{Database, NodeId, PartitionMap};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Why no place was found.
+/// Too few nodes are usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{needed} nodes in different fault domains are needed, {found} are usable")]
 pub struct NoPlace {
@@ -14,7 +14,7 @@ pub struct NoPlace {
     pub found: usize,
 }
 
-/// Replicas and primaries a node holds, by the map.
+/// The number of replicas and of primaries on each node.
 fn loads(map: &PartitionMap) -> BTreeMap<NodeId, (usize, usize)> {
     let mut loads: BTreeMap<NodeId, (usize, usize)> = map.nodes.keys().map(|n| (*n, (0, 0))).collect();
     for database in map.databases.values() {
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
     use crate::{Command, NodeRecord};
 
-    /// Nodes 1, 2, … in these fault domains, and a server.
+    /// Nodes 1, 2, … in these fault domains.
     fn cluster(domains: &[&str]) -> PartitionMap {
         let mut map = PartitionMap::default();
         for (id, domain) in (1..).zip(domains) {

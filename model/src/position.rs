@@ -1,15 +1,15 @@
-//! How far a replica's log reaches, and whether two logs are one (rules R8 and I4).
+//! Orders the WAL positions of replicas (R8) and detects divergence (I4).
 
 use crate::{Epoch, Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
-/// The position of a replica: the highest epoch row in its log, then the end of its valid log. Epoch first,
-/// because a longer log of an older reign holds commits that were never acknowledged (R8).
+/// The highest epoch row in a replica's WAL, and the end of its valid WAL. The epoch is compared first,
+/// because the extra WAL of an older term holds only commits that were never acknowledged (R8).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
     pub epoch: Epoch,
     pub lsn: Lsn,
-    /// Where the end of the log was found. Not part of the order that elects: equal for equal epochs.
+    /// The timeline at the end of the WAL. Elections do not compare it.
     pub timeline: Timeline,
 }
 
@@ -20,20 +20,20 @@ impl Position {
     }
 }
 
-/// One stretch of a database's history: from `start_lsn` on, its log was written on `timeline`, by the primary
-/// elected in `epoch` and by every incumbent re-elected after it without a promotion.
+/// One part of a database's history. From `start_lsn` on, the WAL was written on `timeline` by the primary
+/// elected in `epoch`, including later terms in which it was re-elected without a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lineage {
     pub epoch: Epoch,
     pub timeline: Timeline,
-    /// Where this timeline's history left the timeline of the entry before: a log of that timeline which goes
-    /// further holds bytes that are not in the history.
+    /// Where this timeline forked from that of the previous entry. WAL beyond this point on the previous
+    /// timeline is not in the history.
     pub start_lsn: Lsn,
-    /// Drawn once per promotion, so that two promotions that chose the same timeline are told apart.
+    /// Distinguishes two promotions that chose the same timeline.
     pub uuid: uuid::Uuid,
 }
 
-/// How a replica's log stands to a database's recorded history.
+/// How a replica's WAL relates to the database's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     /// It is a prefix: the replica may attach and stream.
@@ -44,11 +44,10 @@ pub enum Relation {
 
 /// Compares a replica's position with the recorded history, oldest entry first.
 ///
-/// The log is a prefix when it ends on the timeline of the entry that its epoch row belongs to, at or before
-/// the point where the history left that timeline. A log on another timeline than its epoch row's was written by
-/// a promotion that never passed its barrier, or was cut inside the few records before the row: the two cannot be
-/// told apart, because timelines are not unique, so both are rebuilt. An empty history knows nothing and refuses
-/// nobody.
+/// The WAL is a prefix if it ends on the timeline of its epoch row's entry, at or before the next fork. WAL
+/// that ends on another timeline either comes from a promotion that never passed its barrier, or stops in the
+/// few records before the next epoch row. Timelines are not unique, so these cases look the same and both are
+/// rebuilt. An empty history accepts every position.
 pub fn relate(lineage: &[Lineage], position: &Position) -> Relation {
     let reign = position.epoch.reign();
     let Some(own) = lineage.iter().rfind(|l| l.epoch.reign() <= reign) else {
@@ -63,19 +62,19 @@ pub fn relate(lineage: &[Lineage], position: &Position) -> Relation {
     }
 }
 
-/// Where no log is: the timeline of reigns whose log is no part of a history.
+/// Marks terms whose WAL is not in a history. PostgreSQL never uses timeline 0.
 const NOWHERE: Timeline = Timeline(0);
 
-/// The history of one primary's log, promotions included that were never recorded.
+/// The history of a primary's WAL, including promotions that the map never recorded.
 ///
-/// The record knows the promotions that reached their end. Those between it and the present left their epoch rows in
-/// the log of whoever followed. A row has one writer and one place, so a log whose highest row is among `rows`, and which
-/// ends on the timeline of that row, is this log as far as it goes. A log whose highest row is not among them holds what
-/// this one does not, whatever the number of its timeline: hence an entry for every row, and one that nothing fits for
-/// the reigns between.
+/// The map records only completed promotions; interrupted ones left their epoch rows in the WAL. Each row has
+/// one writer and one position. So a WAL whose highest row is in `rows`, and which ends on that row's
+/// timeline, agrees with the primary's up to the fork. A WAL with any other highest row diverges, whatever
+/// its timeline. The result therefore has an entry for each row, and an entry that matches nothing for the
+/// terms in between.
 ///
-/// `rows` are the epoch rows that the log holds, each with the timeline that it is on; `left` is where each older
-/// timeline was left. The log goes on in `reign`, on `timeline`.
+/// `rows` are the primary's epoch rows with their timelines, and `left` has the fork point of each older
+/// timeline. The primary now writes in `term`, on `timeline`.
 pub fn written_out(
     recorded: &[Lineage],
     rows: &[(Epoch, Timeline)],
@@ -113,12 +112,11 @@ pub fn written_out(
     history
 }
 
-/// Where the history left a log that went on beyond it: the point to which such a log can be rewound.
+/// The point to which a divergent WAL can be rewound: the end of the history entry that it continued past.
 ///
-/// Only a log that is known to lie on a recorded stretch of the history and to go on past its end has such a point.
-/// A log that ends on another timeline than its epoch row's comes from a promotion that never passed its barrier;
-/// its timeline may bear the number of a recorded one, and then pg_rewind takes the two for one and says that there
-/// is nothing to do. So there is none for it, nor for a log on a timeline whose number comes again later.
+/// There is none if the WAL ends on a different timeline from its epoch row. It then comes from a promotion
+/// that never passed its barrier and may share its timeline number with a recorded one, in which case
+/// pg_rewind wrongly finds nothing to do. The same holds if its timeline number recurs later in the history.
 pub fn fork(lineage: &[Lineage], position: &Position) -> Option<Lsn> {
     let reign = position.epoch.reign();
     let own = lineage.iter().rfind(|l| l.epoch.reign() <= reign)?;
@@ -171,7 +169,7 @@ mod tests {
         assert_eq!(relate(&history, &at(1, 2, 90)), Relation::Divergent);
     }
 
-    /// Timeline 3 was made in reign 3, and again in reign 5 by somebody else: the log of reign 6 holds the first.
+    /// Different primaries created timeline 3 in terms 3 and 5. The WAL of term 6 contains the first.
     #[test]
     fn what_was_never_recorded_is_told_apart_by_the_rows_of_the_log() {
         let recorded = [entry(1, 1, 0), entry(2, 2, 100)];
@@ -188,13 +186,13 @@ mod tests {
         for prefix in [at(2, 2, 200), at(3, 3, 250), at(4, 3, 300), at(6, 4, 9000)] {
             assert_eq!(relate(&history, &prefix), Relation::Prefix, "{prefix:?}");
         }
-        // Past the end of their timeline, before their row, another's row, and a reign before this one's.
+        // Past the fork (twice), before the epoch row, and with the row of another primary (twice).
         for other in [at(2, 2, 201), at(4, 3, 301), at(2, 3, 250), at(5, 3, 250), at(5, 4, 350)] {
             assert_eq!(relate(&history, &other), Relation::Divergent, "{other:?}");
         }
     }
 
-    /// It was promoted in reign 3, somebody else led reign 4 on a timeline of the same number, and it leads again.
+    /// The primary of terms 3 and 5 is the same. Another one led term 4 with the same timeline number.
     #[test]
     fn a_primary_that_leads_again_does_not_take_in_who_led_between() {
         let recorded = [entry(1, 1, 0)];

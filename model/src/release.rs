@@ -1,12 +1,11 @@
-//! Which release a node runs, and so what it understands.
+//! The release that each node runs.
 //!
-//! Two neighbouring releases form one cluster while machines are upgraded one by one. What only the newer one
-//! understands is said to a node, or proposed to the map, once those who will read it run that release: every daemon
-//! tells its version when it registers.
+//! Two consecutive releases form one cluster during a rolling upgrade. A new message or command is used only
+//! once all its readers run the new release. Each daemon records its version when it registers.
 
 use crate::{NodeId, PartitionMap};
 
-/// The part of a version that tells what is understood.
+/// The part of a version that determines protocol support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release {
     pub major: u32,
@@ -14,12 +13,12 @@ pub struct Release {
 }
 
 impl Release {
-    /// Leases are asked of a replica, not only of its node.
+    /// Lease requests name a replica as well as its node.
     pub const V0_2: Release = Release { major: 0, minor: 2 };
     /// The map holds cluster settings, and facts of nodes and databases.
     pub const V0_3: Release = Release { major: 0, minor: 3 };
 
-    /// Of a version such as `0.2.1`. What cannot be read counts as the oldest.
+    /// Parses a version such as `0.2.1`. An invalid version counts as the oldest.
     pub fn of(version: &str) -> Release {
         let mut parts = version.split('.').map(|part| part.parse().unwrap_or(0));
         Release { major: parts.next().unwrap_or(0), minor: parts.next().unwrap_or(0) }
@@ -27,12 +26,12 @@ impl Release {
 }
 
 impl PartitionMap {
-    /// Whether a node's daemon understands what came with this release. False for a node that never registered.
+    /// Whether a node runs at least this release. False for a node that never registered.
     pub fn understands(&self, node: NodeId, release: Release) -> bool {
         self.nodes.get(&node).is_some_and(|record| Release::of(&record.version) >= release)
     }
 
-    /// Whether all of them do: only then may the map be given commands that came with this release.
+    /// Whether all nodes run at least this release, so that its new commands may be proposed.
     pub fn all_understand(&self, release: Release) -> bool {
         self.nodes.values().all(|record| Release::of(&record.version) >= release)
     }

@@ -1,4 +1,4 @@
-//! What a node says of the replicas it holds: the volatile half of what the reconfiguration agent decides by.
+//! A node's reports about its replicas: the volatile input of the coordinator's decisions.
 
 use crate::{DatabaseId, Epoch, Lsn, NodeId, Position, ReplicaId, Timeline};
 use serde::{Deserialize, Serialize};
@@ -13,13 +13,13 @@ pub struct ReplicaReport {
     pub role: InstanceRole,
     /// The epoch this replica's node has durably promised.
     pub promise: Epoch,
-    /// Known while the instance answers; of a primary, its flush position.
+    /// Known while the instance responds. A primary reports its flush position.
     pub position: Option<Position>,
     pub timeline: Timeline,
-    /// On a secondary: the reign whose primary it is streaming from now.
+    /// On a standby: the term of the primary that it streams from.
     pub streaming: Option<Epoch>,
     pub flush_lsn: Lsn,
-    /// Bytes behind the last position heard from the primary through the tunnel.
+    /// Bytes behind the last position that the primary sent through the tunnel.
     pub lag_bytes: u64,
     pub gate: GateReport,
     /// Postmaster's process id, when it runs.
@@ -40,31 +40,31 @@ impl ReplicaReport {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RunState {
-    /// Nothing is there yet.
+    /// It has no data directory.
     Absent,
     /// initdb or a base backup is under way.
     Building,
     /// The postmaster was started; it does not answer queries yet.
     Starting,
-    /// It answers.
+    /// It answers queries.
     Running,
-    /// The postmaster is there and misses its probes.
+    /// The postmaster exists but fails its probes.
     Hung,
     /// The postmaster ended; it will be started again.
     Stopped(String),
-    /// Its log holds what the database's history does not; it waits to be rewound, or dropped and rebuilt.
+    /// Its WAL diverges from the history. It waits to be rewound, or dropped and rebuilt.
     Divergent,
-    /// pg_rewind makes it a copy of the primary again.
+    /// pg_rewind is running.
     Rewinding,
     /// It cannot be used again, with the reason.
     Failed(String),
-    /// It answers, and is not to be relied on: its disk is full, for instance. Since 0.2; others are told `Running` of a
-    /// primary and `Hung` of a standby.
+    /// It answers queries but is unreliable, for example because its disk is full. Since 0.2; older nodes
+    /// receive `Running` for a primary and `Hung` for a standby.
     Impaired(String),
 }
 
 impl RunState {
-    /// What [`RunState::name`] may say.
+    /// All values of [`RunState::name`].
     pub const NAMES: [&str; 10] = [
         "absent",
         "building",
@@ -93,7 +93,7 @@ impl RunState {
         }
     }
 
-    /// Why, where that is more than its name says.
+    /// An explanation, for states that need one.
     pub fn reason(&self) -> Option<&str> {
         match self {
             RunState::Stopped(why) | RunState::Failed(why) | RunState::Impaired(why) => Some(why),
@@ -112,9 +112,9 @@ impl RunState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum InstanceRole {
-    /// Not in recovery: it writes.
+    /// Not in recovery.
     Primary,
-    /// In recovery: it follows.
+    /// In recovery.
     Standby,
     Unknown,
 }
@@ -122,11 +122,11 @@ pub enum InstanceRole {
 /// The state of a replica's gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum GateReport {
-    /// No session passes and none is kept.
+    /// Sessions are refused and existing ones are detached.
     Closed,
-    /// Sessions are kept, nothing passes: a reconfiguration is under way.
+    /// Sessions stay attached but are paused during a reconfiguration.
     Held,
-    /// Sessions pass, in this reign.
+    /// Sessions are served in this term.
     Open(Epoch),
 }
 

@@ -1,11 +1,11 @@
-//! A logical server, and what may be set of it.
+//! A logical server and its options.
 
 use crate::map::PartitionMap;
 use crate::{AllowList, Applied, Refusal, ServerId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Bytes of certificates that one server may have for its clients: a few authorities.
+/// The size limit of `client_ca`, enough for a few certificate authorities.
 pub const MAX_CLIENT_CA_BYTES: usize = 32 * 1024;
 
 /// A logical server: a tenant.
@@ -13,19 +13,17 @@ pub const MAX_CLIENT_CA_BYTES: usize = 32 * 1024;
 pub struct Server {
     pub id: ServerId,
     pub name: String,
-    /// The tenant's login, made in each of its databases.
+    /// The tenant's login role, created in each of its databases.
     pub admin: String,
     /// Its SCRAM-SHA-256 verifier, in PostgreSQL's form. Never a password.
     pub verifier: String,
-    /// From where its clients may come.
     pub allow: AllowList,
-    /// How its clients show who they are.
     pub client_auth: ClientAuth,
-    /// Who signs the certificates of its clients: certificates in PEM, or nothing.
+    /// The certificate authorities for client certificates, in PEM. May be empty.
     pub client_ca: String,
 }
 
-/// How a client shows that it is the role that it names.
+/// How a client authenticates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientAuth {
     /// By the role's password.
@@ -33,14 +31,14 @@ pub enum ClientAuth {
     Password,
     /// By a certificate for the role; as PostgreSQL's method `cert`.
     Certificate,
-    /// By a certificate where it shows one for the role, else by the password.
+    /// By a certificate if it presents one for the role, otherwise by the password.
     Either,
     /// By both; as PostgreSQL's `clientcert=verify-full` beside a password.
     Both,
 }
 
 impl ClientAuth {
-    /// As an operator writes it.
+    /// The values of the option `client_auth`.
     pub const NAMES: [(&'static str, ClientAuth); 4] = [
         ("password", ClientAuth::Password),
         ("certificate", ClientAuth::Certificate),
@@ -56,18 +54,17 @@ impl ClientAuth {
         Self::NAMES.iter().find(|(_, auth)| *auth == self).map_or("", |(name, _)| name)
     }
 
-    /// Whether certificates count.
     pub fn takes_certificates(self) -> bool {
         self != ClientAuth::Password
     }
 }
 
-/// One thing to be set of a server.
+/// One option of `ALTER SERVER`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServerOption {
     Allow(AllowList),
     ClientAuth(ClientAuth),
-    /// PEM; empty: none. Whoever proposes it has seen that it can be used.
+    /// PEM, or empty to remove it. The proposer validates it.
     ClientCa(String),
 }
 
@@ -95,7 +92,7 @@ impl PartitionMap {
             }
             ServerOption::ClientCa(pem) => changed.client_ca = pem,
         }
-        // It would shut everybody out, or let nobody in by what he was told to use.
+        // Without a CA, no client could log in with a certificate.
         if changed.client_auth.takes_certificates() && changed.client_ca.is_empty() {
             return Err(Refusal::Unsafe(format!(
                 "server \"{name}\" has no client_ca, and client_auth = '{}' needs one",

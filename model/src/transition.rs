@@ -9,16 +9,17 @@ pub(crate) fn wrong_phase(database: &Database, what: &str) -> Refusal {
 }
 
 impl Database {
-    /// Carries out one change, or refuses it; what it left half-done is thrown away by the caller.
+    /// Applies one change. After an error the record may be partly changed, and the caller discards it.
     pub(crate) fn change(&mut self, change: Change) -> Result<(), Refusal> {
         match change {
-            // Both need the map around the database and are done by the caller.
+            // The caller handles these, because they need the whole map.
             Change::AllocateReplica { .. } | Change::Remove => {
                 return Err(wrong_phase(self, "be changed so"));
             }
             Change::DropReplica { replica } => {
-                // A candidate may need the room of a copy that cannot follow it (`decide::placeholders`). Whoever is
-                // gone answers no fence: what is still to be covered gets no easier by it (I3).
+                // A candidate may need the node of a replica that cannot follow it (`decide::placeholders`).
+                // This is safe: a dropped replica answers no fence, so dropping it never completes a cover
+                // (I3).
                 let makes_room =
                     matches!(self.phase, Phase::Promoting { .. }) && !self.current.contains(replica);
                 if self.members().contains(&replica) && !makes_room {
@@ -30,11 +31,11 @@ impl Database {
             }
             Change::MarkReplica { replica, state } => {
                 let marked = self.replicas.get_mut(&replica).ok_or(Refusal::NoSuchReplica(replica))?;
-                // Only a forced recovery quarantines, and nothing brings back what it gave up (I10, I11).
+                // Only a forced recovery quarantines a replica, and that is final (I10, I11).
                 if (marked.state == ReplicaState::Quarantined) != (state == ReplicaState::Quarantined) {
                     return Err(Refusal::Unsafe(format!("{replica} cannot be marked so")));
                 }
-                // A floor is forgotten by being passed, by nothing else; and a copy is rewound once (I12).
+                // Only passing the floor clears it, and an incomplete replica is not rewound again (I12).
                 if matches!(marked.state, ReplicaState::Incomplete { .. }) && state != ReplicaState::Up {
                     return Err(Refusal::Unsafe(format!(
                         "{replica} is incomplete until it is past its floor"
@@ -49,8 +50,8 @@ impl Database {
                 if current.primary != self.current.primary {
                     return Err(Refusal::Unsafe("a change of voters keeps the primary".to_owned()));
                 }
-                // A lone primary holds no lease, so it must answer a fence before anybody else may count: it gets
-                // its first voter by an election.
+                // A lone primary holds no lease, so it must be fenced before another replica may count. It
+                // gets its first voter by an election.
                 if current.is_lone() || self.current.is_lone() {
                     return Err(Refusal::Unsafe("a lone primary gets its voters by an election".to_owned()));
                 }
@@ -185,8 +186,8 @@ mod tests {
         changes
     }
 
-    /// What a primary tells an old record by, when it asks who counts: within an epoch only the end of its election changes
-    /// the voters. Otherwise what was in force is only left behind.
+    /// A primary recognises an outdated record by epoch and phase. That works because, within an epoch, only
+    /// the end of the election changes the voters; all other changes only remove previous configurations.
     #[test]
     fn epoch_and_phase_tell_configurations_apart() {
         let (mut seen, mut last) = (HashSet::from([stable()]), vec![stable()]);

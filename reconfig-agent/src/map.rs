@@ -1,4 +1,4 @@
-//! The partition map as the agents see it.
+//! The agents' interface to the partition map.
 
 use quorate_model::{Applied, Command, PartitionMap, Refusal};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub enum ProposeError {
     Unavailable(String),
 }
 
-/// What the agents need of the replicated map.
+/// Reads and changes the replicated map.
 #[async_trait::async_trait]
 pub trait Map: Send + Sync + 'static {
     /// The state applied on this node, which may lag behind.
@@ -23,7 +23,7 @@ pub trait Map: Send + Sync + 'static {
     async fn propose(&self, command: Command) -> Result<Applied, ProposeError>;
 }
 
-/// Who leads the map, as this node knows it.
+/// The map's Raft leader, as far as this node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leader {
     pub node: Option<quorate_model::NodeId>,

@@ -1,4 +1,4 @@
-//! The actor: hears and decides. What it sends is in `orders` and `proposals`.
+//! The coordinator's event loop. It collects reports, runs the decisions and dispatches them.
 
 mod orders;
 mod proposals;
@@ -21,12 +21,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Decisions that depend on time alone are looked at so often.
+/// The interval for decisions that depend only on time.
 const TICK: Duration = Duration::from_millis(20);
-/// Suspects and nodes that are down are asked again so often.
+/// The interval at which down nodes are pinged.
 const RECHECK: Duration = Duration::from_millis(500);
 
-/// A proposal under way, with the event that is recorded with it.
+/// A proposal in flight, with the event that is recorded with it.
 #[derive(Debug)]
 pub(super) enum Proposal {
     Elect(Trigger),
@@ -34,7 +34,7 @@ pub(super) enum Proposal {
     Operation(Option<quorate_model::Event>),
 }
 
-/// Where a proposal stands among the failpoints.
+/// Identifies the failpoints before and after a proposal.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Point {
     scope: &'static str,
@@ -56,10 +56,10 @@ pub(super) struct Actor {
     reports: BTreeMap<ReplicaId, Heard>,
     pub(super) progress: BTreeMap<DatabaseId, Progress>,
     pub(super) laps: BTreeMap<DatabaseId, Laps>,
-    /// A proposal of this version is under way or not yet visible here.
+    /// Databases with a proposal that is in flight or not yet applied on this node.
     proposing: BTreeMap<DatabaseId, Proposing>,
     refusals: Refusals,
-    /// Operations taken over since this node leads, and those being taken over.
+    /// Operations claimed since this node became leader.
     claims: BTreeMap<OperationId, Claim>,
     claiming: BTreeSet<OperationId>,
 }
@@ -115,7 +115,7 @@ impl Actor {
         let mut leader = self.leader.clone();
         let mut watch = self.watch.clone();
         loop {
-            // Whoever does not lead decides nothing.
+            // Only the leader makes decisions.
             let rest = if self.leading_since_ms.is_some() { TICK } else { RECHECK };
             tokio::select! {
                 event = events.recv() => {
@@ -185,7 +185,7 @@ impl Actor {
         self.nodes.heard(from);
         self.publish_down();
         let named: BTreeSet<ReplicaId> = reports.iter().map(|r| r.replica).collect();
-        // What the map places there and the node does not name is not there (yet, or any more).
+        // A replica that the map places on the node but that the node does not report is absent.
         let map = self.watch.borrow().clone();
         for database in map.databases.values() {
             for id in database.replicas_on(from).filter(|r| !named.contains(r)) {
@@ -199,7 +199,7 @@ impl Actor {
             !map.databases.get(&report.database).is_some_and(|d| d.replicas.contains_key(&report.replica))
         };
         for report in reports {
-            // How it was when it was given up is remembered, not how it is deleted.
+            // Placement needs the last report from before the drop, not reports about the deletion.
             if is_dropped(&report) && self.reports.contains_key(&report.replica) {
                 continue;
             }
@@ -227,7 +227,7 @@ impl Actor {
                 self.laps.clear();
                 self.claims.clear();
                 self.claiming.clear();
-                // Who is down is not known here yet: ask everybody once.
+                // A new leader does not know which nodes are down, so it pings all of them.
                 for node in self.peers.nodes() {
                     if node != self.me {
                         self.nodes.check(node, self.me, 0, &self.peers, &self.inbox);
@@ -283,7 +283,7 @@ impl Actor {
         self.elect(&map, elections);
     }
 
-    /// The elections of one look go into one entry of the log.
+    /// Proposes all elections of one pass in a single log entry.
     fn elect(&mut self, map: &PartitionMap, elections: Vec<(DatabaseId, u64, Trigger)>) {
         if elections.is_empty() {
             return;
@@ -291,7 +291,7 @@ impl Actor {
         let mut commands = Vec::new();
         for (database, version, trigger) in &elections {
             self.proposing.insert(*database, Proposing { version: *version, ended: false });
-            // The election that ends a switchover goes on with what that took.
+            // The election that ends a switchover continues the switchover's timer.
             if !(trigger.switchover && self.laps.contains_key(database)) {
                 self.laps.insert(*database, Laps::begin(trigger.detect_ms, self.now_us()));
             }
@@ -324,8 +324,7 @@ impl Actor {
         });
     }
 
-    /// A node that answers is under suspicion by somebody's word: its primaries are fenced and, being healthy,
-    /// elected again.
+    /// Fences the primaries of a node that an operator suspects. Healthy ones are re-elected.
     fn doubt(&mut self, node: NodeId, reporter: NodeId) {
         let Some(leading_since_ms) = self.leading_since_ms else { return };
         let map = self.watch.borrow().clone();
@@ -350,7 +349,7 @@ impl Actor {
             })
             .partition(|(id, ..)| self.proposing.contains_key(id));
         if free.is_empty() && !busy.is_empty() {
-            // A change is on its way into the log: as soon as it is there.
+            // Retries after the proposal in flight.
             let inbox = self.inbox.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(TICK).await;
@@ -430,7 +429,7 @@ impl Actor {
     }
 }
 
-/// The report of a replica that its node does not name.
+/// The report for a replica that has no data on its node.
 fn absent(database: DatabaseId, replica: ReplicaId, node: NodeId) -> ReplicaReport {
     ReplicaReport {
         replica,

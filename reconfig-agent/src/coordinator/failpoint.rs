@@ -1,14 +1,14 @@
-//! Places at which a coordinator can be made to die, for the tests of its loss.
+//! Points at which tests can crash a coordinator.
 //!
-//! Armed only when the environment variable `FAILPOINTS` is set when the node starts, even to nothing; otherwise a
-//! point is one relaxed load. Its value arms points as the `fail` crate writes them (`name=return;name=1*off->return`);
-//! the admin port arms more while the node runs. The action `return` kills the daemon as `kill -9` would: nothing is
-//! flushed, no destructor runs.
+//! Enabled only if the environment variable `FAILPOINTS` is set at start, even if empty; otherwise a point
+//! costs one relaxed load. Its value arms points in the syntax of the `fail` crate
+//! (`name=return;name=1*off->return`), and the admin port can arm more. The action `return` sends SIGKILL:
+//! nothing is flushed and no destructor runs.
 //!
-//! Names: `coordinator::<phase>::before_<order>`, `…::after_<order>` for orders, with `record_<change>` in place of the
-//! order for proposals of a change, and `coordinator::<operation>::before_<step>`, `…::after_<step>` for the steps of
-//! operations (`claim` and `end` among them). Which of them a coordinator comes by is not written down anywhere: an armed
-//! daemon remembers those that it passed, so that a test can see that it forgot none.
+//! Orders have the points `coordinator::<phase>::before_<order>` and `…::after_<order>`. Proposals use
+//! `record_<change>` in place of the order. Operations have `coordinator::<operation>::before_<step>` and
+//! `…::after_<step>`, including `claim` and `end`. There is no static list: the daemon records the points
+//! that it passes, so that a test can check its coverage.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ pub fn arm_from_environment() -> Result<(), String> {
     Ok(())
 }
 
-/// Arms one point in this process. Refused unless the node was started for it.
+/// Arms one point in this process. Refused unless failpoints are enabled.
 pub fn arm(name: &str, action: &str) -> Result<(), String> {
     if !is_armed() {
         return Err("this node was not started with FAILPOINTS in its environment".to_owned());
@@ -46,12 +46,12 @@ pub fn is_armed() -> bool {
     ARMED.load(Ordering::Relaxed)
 }
 
-/// The points that this process has passed. Empty unless the node was started for it.
+/// The points that this process has passed. Empty unless failpoints are enabled.
 pub fn passed() -> Vec<String> {
     PASSED.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
 }
 
-/// Dies here, if it was told to.
+/// Kills the process if this point is armed.
 pub(super) fn hit(scope: &str, when: &str, step: &str) {
     if !is_armed() {
         return;
@@ -60,7 +60,6 @@ pub(super) fn hit(scope: &str, when: &str, step: &str) {
     PASSED.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone());
     if fail::eval(&name, |_| ()).is_some() {
         tracing::warn!(name, "dying at a failpoint");
-        // As kill -9: at once.
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
     }
 }

@@ -1,8 +1,8 @@
 //! The coordinator: carries out the decisions of [`crate::decide`] on the node that leads the partition map.
 //!
-//! One actor for all databases of the cluster. It hears reports, the ring's suspicions and the ends of its own
-//! orders; after each it asks `decide::next` for every database concerned and sends what comes out. It holds no
-//! state that a successor needs: what must survive is in the map.
+//! One actor serves all databases. It receives reports, suspicions from the ring and replies to its orders,
+//! then runs `decide::next` for each database and dispatches the result. Everything that a successor needs is
+//! in the map.
 
 mod actor;
 pub mod failpoint;
@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Events that wait for the actor; more are dropped, and the next report or tick makes up for them.
+/// The capacity of the actor's inbox. Excess reports and suspicions are dropped; they are sent periodically.
 const QUEUE: usize = 4096;
 
 /// A cheap handle to the actor.
@@ -33,16 +33,16 @@ pub struct Coordinator {
     down: Arc<Mutex<std::collections::BTreeSet<NodeId>>>,
 }
 
-/// An order that was given, as far as its answer has to be understood.
+/// What the actor needs to interpret the reply to an order.
 struct Given {
     kind: OrderKind,
     replica: ReplicaId,
     epoch: Epoch,
-    /// The database's then; when the answer comes, another phase may have begun.
+    /// The database's phase when the order was sent. It may change before the reply arrives.
     phase: &'static str,
 }
 
-/// Everything the actor hears of.
+/// The actor's input.
 enum Event {
     Reports {
         from: NodeId,
@@ -56,14 +56,14 @@ enum Event {
     Alive {
         node: NodeId,
     },
-    /// The coordinator's own call to a suspect was not answered, or was.
+    /// The result of pinging a suspect.
     Checked {
         node: NodeId,
         reporter: NodeId,
         silent_ms: u64,
         answered: bool,
     },
-    /// Nodes whose disks are not well.
+    /// Nodes with unhealthy disks.
     Disks(BTreeMap<NodeId, DiskState>),
     Obeyed {
         database: DatabaseId,
@@ -82,7 +82,7 @@ enum Event {
         point: actor::Point,
         outcome: Result<Applied, ProposeError>,
     },
-    /// Somebody says that a node is not to be trusted, whether it answers or not.
+    /// An operator suspects a node, even if it responds.
     Doubt {
         node: NodeId,
         reporter: NodeId,
@@ -117,30 +117,30 @@ impl Coordinator {
         self.send(Event::Reports { from, reports });
     }
 
-    /// A neighbour in the ring has not heard of `node` for `silent_ms`.
+    /// A ring neighbour has received nothing from `node` for `silent_ms`.
     pub fn suspect(&self, node: NodeId, reporter: NodeId, silent_ms: u64) {
         self.send(Event::Suspect { node, reporter, silent_ms });
     }
 
-    /// An operator suspects `node`, whatever it answers: if it is silent it is found to be down; if it answers, its
-    /// primaries are fenced and elected again. The same path as the ring's suspicion, without waiting for a fault.
+    /// An operator suspects `node`. If it does not respond, it is marked down; otherwise its primaries are
+    /// fenced and re-elected.
     pub fn doubt(&self, node: NodeId, reporter: NodeId) {
         self.send(Event::Suspect { node, reporter, silent_ms: 0 });
         self.send(Event::Doubt { node, reporter });
     }
 
-    /// A suspect was heard again.
+    /// The ring received a packet from a suspect.
     pub fn alive(&self, node: NodeId) {
         self.send(Event::Alive { node });
     }
 
-    /// Nodes that this coordinator takes for down.
+    /// Nodes that this coordinator considers down.
     pub fn down(&self) -> std::collections::BTreeSet<NodeId> {
         self.down.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// Waits until the map shows a version past `version`, or says that it does already.
+/// Whether the database has a version after `version`, or no longer exists.
 fn is_past(map: &PartitionMap, database: DatabaseId, version: u64) -> bool {
     map.databases.get(&database).is_none_or(|d| d.version > version)
 }

@@ -1,4 +1,5 @@
-//! Which nodes are down: what the ring suspects and the coordinator cannot reach either. And whose disks are not well.
+//! Tracks unhealthy disks and down nodes. A node is down if the ring suspects it and the coordinator cannot
+//! reach it.
 
 use super::Event;
 use crate::decide::NodeDown;
@@ -13,7 +14,7 @@ use tokio::sync::mpsc;
 
 /// A suspect that answers a call in this time is not down.
 const CHECK_DEADLINE: Duration = Duration::from_millis(120);
-/// New copies go where there is room: how often that is asked.
+/// The interval at which disk states are polled for placement.
 const DISKS_EVERY: Duration = Duration::from_secs(5);
 const DISKS_DEADLINE: Duration = Duration::from_secs(1);
 
@@ -26,7 +27,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Asks a suspect directly, once at a time.
+    /// Pings a suspect, unless a ping is in flight.
     pub fn check(
         &mut self,
         node: NodeId,
@@ -42,7 +43,7 @@ impl Nodes {
         tokio::spawn(async move {
             let answer = peers.call(node, Service::Agent, encode(&Request::Ping), CHECK_DEADLINE).await;
             let answered = answer.is_ok_and(|a| decode::<Response>(&a).is_ok());
-            // The actor's end is the only reason for a failure here.
+            // Fails only if the actor has stopped.
             let _ = inbox.send(Event::Checked { node, reporter, silent_ms, answered }).await;
         });
     }
@@ -61,7 +62,7 @@ impl Nodes {
         });
     }
 
-    /// Asks all nodes for their disks, if it is time to.
+    /// Polls the disks of all nodes, if that is due.
     pub fn ask_disks(
         &mut self,
         map: Arc<PartitionMap>,
@@ -78,7 +79,7 @@ impl Nodes {
             let states =
                 told.into_iter().filter_map(|(node, disks)| Some((node, of_copies(&disks)?.state.clone())));
             let unwell = states.filter(|(_, state)| *state != DiskState::Well).collect();
-            // The actor's end is the only reason for a failure here.
+            // Fails only if the actor has stopped.
             let _ = inbox.send(Event::Disks(unwell)).await;
         });
     }

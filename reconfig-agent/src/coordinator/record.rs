@@ -1,5 +1,5 @@
-//! What is done, recorded for people: in one command with what does it, so that whoever is lost, neither is there without
-//! the other.
+//! Builds the entries of the event log. An event shares a command with its change, so a crash never separates
+//! them.
 
 use super::actor::{Actor, Proposal, unix_ms};
 use crate::decide::{self, Note};
@@ -47,7 +47,7 @@ impl Actor {
         }
     }
 
-    /// It was accepted.
+    /// Logs an event that the map accepted.
     pub(super) fn recorded(
         &mut self,
         map: &PartitionMap,
@@ -65,7 +65,7 @@ impl Actor {
 }
 
 impl Proposal {
-    /// The command that carries it out, together with its event.
+    /// Attaches the proposal's event, if any, to `command`.
     pub(super) fn noted(&self, command: Command) -> Command {
         match self {
             Proposal::Change(_, Some(event)) | Proposal::Operation(Some(event)) => {

@@ -1,9 +1,9 @@
-//! What the map has refused: the same change of the same record would be refused again, at every look.
+//! Backs off from refused changes, which would otherwise be proposed and refused on every tick.
 
 use quorate_model::{Change, Database, DatabaseId};
 use std::collections::BTreeMap;
 
-/// Not for ever: a few refusals rest on more than the database's record.
+/// The pause is limited because some refusals depend on more than the database's record.
 const PAUSE_MS: u64 = 2_000;
 
 #[derive(Default)]
@@ -20,7 +20,7 @@ impl Refusals {
         self.0.insert(database, Refused { version, change, until_ms: now_ms + PAUSE_MS });
     }
 
-    /// Whether this change is not to be proposed now.
+    /// Whether this change was refused recently, at the same version.
     pub fn holds(&self, database: &Database, change: &Change, now_ms: u64) -> bool {
         self.0.get(&database.id).is_some_and(|refused| {
             refused.version == database.version && refused.change == *change && now_ms < refused.until_ms

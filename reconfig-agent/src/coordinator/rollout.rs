@@ -14,7 +14,7 @@ use tokio::sync::watch;
 const INTERVAL: Duration = Duration::from_millis(500);
 const REPORTS_DEADLINE: Duration = Duration::from_secs(2);
 const ORDER_DEADLINE: Duration = Duration::from_secs(60);
-/// So many steps for one goal follow each other at once; a change of three copies takes up to eight.
+/// The steps for one goal that run without backoff. A database with three replicas needs up to eight.
 const FREE_STEPS: u32 = 12;
 const LONGEST_PAUSE_S: u64 = 600;
 const DATABASES_AT_ONCE: usize = 4;

@@ -1,25 +1,25 @@
-//! Who becomes primary (DESIGN §5, steps d3-d4).
+//! Chooses the primary and its voters from the replies to a fence. See docs/internals/safety.md.
 //!
-//! Pure: a record, the answers to its fence, and how long was waited. The rules:
-//! * only answers with a position make the cover: a promise alone does not say what the log holds;
-//! * the most advanced of them wins, epoch first (R8); among equals the incumbent, then a wished-for target;
-//! * an incumbent that is still primary is re-elected without promotion;
-//! * only replicas that answered become voters, so that the new configuration does not count a dead one. When
-//!   nobody else answered, the former voters stay as placeholders: the barrier then waits for one of them, or for
-//!   a learner, and the gate stays closed meanwhile (I9).
+//! * Only replies with a position count towards the cover: a promise alone does not show what the WAL holds.
+//! * The most advanced member wins, epoch first (R8). Ties go to the incumbent, then to the preferred
+//!   replica.
+//! * An incumbent that is still a primary is re-elected without promotion.
+//! * Only replicas that replied become voters. If there are none, the former voters stay as placeholders, and
+//!   the gate stays closed until one of them or a learner acknowledges the barrier (I9).
 
 use super::order::Fenced;
 use quorate_model::{Configuration, Database, InstanceRole, Position, ReplicaId, position};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is known at this moment of an election.
+/// The current state of an election.
 pub struct Ballot<'a> {
     pub database: &'a Database,
     pub fences: &'a BTreeMap<ReplicaId, Fenced>,
-    /// Replicas whose answer, or whose position, may still come soon and is worth waiting for.
+    /// Replicas whose position is still worth waiting for.
     pub awaited: &'a BTreeSet<ReplicaId>,
-    /// Replicas that say of themselves that they are divergent or failed. Their positions help to cover, and one may win; but they
-    /// vote under nobody: the history that told them so may not be recorded yet, and they cannot follow.
+    /// Replicas that report being divergent or failed. Their positions count towards the cover and may win,
+    /// but they cannot follow and so never vote. The history that they diverge from may not be in the map
+    /// yet.
     pub divergent: &'a BTreeSet<ReplicaId>,
     /// A replica to prefer among the most advanced (the target of a switchover).
     pub wish: Option<ReplicaId>,
@@ -27,7 +27,7 @@ pub struct Ballot<'a> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The fence set covers; these answers are still worth a short wait.
+    /// The fence set covers, but more replies are worth a short wait.
     Patience,
     Elected(Configuration),
     /// It does not cover: the position of any of these could complete it.
@@ -38,7 +38,7 @@ pub enum Outcome {
 
 pub fn judge(ballot: &Ballot<'_>) -> Outcome {
     let database = ballot.database;
-    // I12: a replica that discards log may hold less than it once acknowledged. Its answer says nothing.
+    // An incomplete replica may lack commits that it acknowledged, so its reply is ignored (I12).
     let positions: BTreeMap<ReplicaId, Position> = ballot
         .fences
         .iter()
@@ -60,7 +60,7 @@ pub fn judge(ballot: &Ballot<'_>) -> Outcome {
         .max_by_key(|(r, p)| (p.rank(), **r == incumbent, Some(**r) == ballot.wish, std::cmp::Reverse(**r)))
         .map(|(r, _)| *r);
     let winner = match (winner, ballot.wish) {
-        // A wish counts among equals, before the incumbent when the incumbent is no longer primary.
+        // The preferred replica wins a tie, even against the incumbent if that is no longer a primary.
         (Some(w), Some(wish))
             if members.contains(&wish)
                 && positions.get(&wish).is_some_and(|p| p.rank() == positions[&w].rank())
@@ -78,7 +78,8 @@ fn is_primary(fences: &BTreeMap<ReplicaId, Fenced>, replica: ReplicaId) -> bool 
     fences.get(&replica).is_some_and(|f| f.role == InstanceRole::Primary)
 }
 
-/// The configuration under `winner`: voters that answered, follow and hold a prefix of the winner's log.
+/// The configuration under `winner`. Its voters are standbys that replied and hold a prefix of the winner's
+/// WAL.
 fn configuration(
     ballot: &Ballot<'_>,
     positions: &BTreeMap<ReplicaId, Position>,
@@ -110,8 +111,8 @@ fn configuration(
     Configuration { primary: winner, voters, k }
 }
 
-/// Who is named as a voter when nobody can vote: who may come back and follow. Where everybody is divergent, the most
-/// advanced alone: it is the one that is kept, and the others may make room for a new copy.
+/// The voters to name when no replica can vote: members that may return and follow. If all are divergent,
+/// only the most advanced is kept, so that the others can be dropped to free a node.
 fn placeholders(
     ballot: &Ballot<'_>,
     positions: &BTreeMap<ReplicaId, Position>,
@@ -131,7 +132,7 @@ fn placeholders(
     others().max_by_key(|r| (positions.get(r).map(Position::rank), *r)).into_iter().collect()
 }
 
-/// Whether a log at `position` is a prefix of the winner's, as far as positions and the recorded history tell.
+/// Whether a WAL that ends at `position` is a prefix of the winner's, according to the recorded history.
 fn follows(database: &Database, position: &Position, best: &Position) -> bool {
     if position.rank() > best.rank() {
         return false;
@@ -191,7 +192,7 @@ mod tests {
         judge(&Ballot { database, fences: &fences, awaited: &BTreeSet::new(), divergent: &divergent, wish })
     }
 
-    /// Its history was never recorded, so the record alone would take it for a follower, election after election.
+    /// It diverges from an unrecorded history, so by the record alone every election would make it a voter.
     #[test]
     fn a_divergent_copy_covers_and_a_learner_votes_in_its_place() {
         let mut d = database();

@@ -1,5 +1,5 @@
-//! Why a failover would happen, or does not: `EXPLAIN FAILOVER`. The election's own judgement, over what the nodes say
-//! now in place of the answers to a fence.
+//! `EXPLAIN FAILOVER`: runs the election on current reports instead of fence replies, and explains the
+//! result.
 
 mod verdict;
 
@@ -10,7 +10,7 @@ use quorate_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// More members than this are not enumerated for their covering sets.
+/// Covering sets are not enumerated for more members than this.
 const MAX_ENUMERATED: usize = 12;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,32 +27,32 @@ pub struct Row {
     pub role: &'static str,
     pub state: &'static str,
     pub position: Option<Position>,
-    /// "current", "previous" or both: where its answer counts.
+    /// The configurations that contain it: "current", "previous" or both.
     pub counts_in: Vec<&'static str>,
     /// The smallest fence sets with this replica in them that cover every configuration in force.
     pub would_cover: Vec<BTreeSet<ReplicaId>>,
-    /// Whether it would be primary if the present one were lost now, or is.
+    /// Whether it is the primary, or would be elected if the primary were lost now.
     pub could_lead: bool,
     pub why: String,
 }
 
-/// What is known at the moment of the question.
+/// The input of [`explain`].
 pub struct Question<'a> {
     pub map: &'a PartitionMap,
     pub database: &'a Database,
-    /// What nodes answered just now.
+    /// Fresh reports from the reachable nodes.
     pub reports: &'a BTreeMap<ReplicaId, ReplicaReport>,
 }
 
 impl Question<'_> {
-    /// Where its log ends, if it would answer a fence. One that is divergent does: its log counts.
+    /// The position that a replica would return to a fence. A divergent replica returns one too.
     fn position(&self, replica: ReplicaId) -> Option<Position> {
         let answers = |r: &&ReplicaReport| r.run.answers() || r.run == RunState::Divergent;
         let report = self.reports.get(&replica).filter(answers)?;
         report.position.filter(|_| !self.database.is_barred(replica))
     }
 
-    /// Who would be elected by those whose logs end there; none while they do not cover.
+    /// The winner of an election with these positions, or `None` if they do not cover.
     fn elected(&self, answering: &BTreeMap<ReplicaId, Position>) -> Option<ReplicaId> {
         let said = |replica: &ReplicaId| self.reports.get(replica);
         let fences = answering
@@ -85,7 +85,7 @@ impl Question<'_> {
         }
     }
 
-    /// As in an election: where a voter is impaired, a healthy one comes first among equals.
+    /// As in an election: if a voter is impaired, a healthy one wins a tie.
     fn unimpaired(&self) -> Option<ReplicaId> {
         let voters = &self.database.current.voters;
         voters.iter().find_map(|r| self.impairment(*r))?;
@@ -102,7 +102,7 @@ impl Question<'_> {
         names.join(", ")
     }
 
-    /// The primary, if it leads and answers now.
+    /// The primary, if it responds and is not in recovery.
     fn healthy_primary(&self) -> Option<ReplicaId> {
         let primary = self.database.primary()?;
         let report = self.reports.get(&primary)?;
@@ -113,7 +113,7 @@ impl Question<'_> {
 pub fn explain(question: &Question<'_>) -> Explanation {
     let database = question.database;
     let primary = question.healthy_primary();
-    // Who would answer if the primary were lost now.
+    // The replicas that would reply if the primary were lost now.
     let answering: BTreeMap<ReplicaId, Position> = database
         .copies()
         .filter(|r| Some(*r) != primary)
@@ -175,7 +175,7 @@ fn counts_in(database: &Database, replica: ReplicaId) -> Vec<&'static str> {
     all
 }
 
-/// Every fence set that covers and of which no part does.
+/// The covering fence sets that have no covering proper subset.
 fn minimal_covers(database: &Database) -> Vec<BTreeSet<ReplicaId>> {
     let members: Vec<ReplicaId> = database.members().into_iter().collect();
     if members.len() > MAX_ENUMERATED {

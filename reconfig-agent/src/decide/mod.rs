@@ -1,11 +1,11 @@
-//! Decisions of the reconfiguration agent: functions of values.
+//! The coordinator's decisions, as pure functions.
 //!
-//! [`next`] looks at one database's record, at what is known of its replicas and at how far the orders given so
-//! far got, and says what to do now. It never waits, sends, reads a clock or draws a number, so the daemon, a
-//! simulator and a model checker run the same decisions.
+//! [`next`] takes a database's record, the reports of its replicas and the progress of earlier orders, and
+//! returns what to do now. It uses no I/O, clock or randomness, so the daemon, the simulator and the model
+//! checker share it.
 //!
-//! **Invariant.** Everything that changes the record is proposed against the version that was looked at here
-//! (R4). Everything that is ordered names the epoch that was looked at here.
+//! Each change is proposed against the version that it was decided from (R4), and each order names that
+//! record's epoch.
 
 pub mod election;
 pub mod explain;
@@ -39,15 +39,15 @@ pub enum Act {
     },
     /// Begin a reconfiguration for this reason.
     Elect(Trigger),
-    /// Give an order to the node of its replica.
+    /// Send an order to a replica's node.
     Order(Order),
-    /// Take an operation over, as the attempt after this one.
+    /// Take over an operation that is in `attempt`.
     Claim {
         operation: OperationId,
         attempt: u32,
     },
-    /// Take an operation to a step, and make the change of the record that this step is. What was decided for an
-    /// earlier attempt is refused by the map (I13).
+    /// Record an operation's next step with its change of the record. The map refuses an outdated attempt
+    /// (I13).
     Advance {
         operation: OperationId,
         attempt: u32,
@@ -55,7 +55,7 @@ pub enum Act {
         change: Option<Change>,
         note: Note,
     },
-    /// Give an operation up: its way back begins.
+    /// Abort an operation and roll it back.
     GiveUp {
         operation: OperationId,
         attempt: u32,
@@ -69,7 +69,7 @@ pub enum Act {
     },
 }
 
-/// What to record for people when a proposal is accepted.
+/// The event to record with a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
     Nothing,
@@ -106,7 +106,7 @@ fn in_phase(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Ac
     }
 }
 
-/// An order to the node of `replica`, unless the same is under way or has just failed.
+/// An order to the node of `replica`, unless the same order is in flight or has just failed.
 fn order(
     view: &View<'_>,
     database: &Database,

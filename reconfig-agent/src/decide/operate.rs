@@ -1,9 +1,8 @@
-//! What operations ask for: each step in the form *already done? → do → verify → go on* (DESIGN §8).
+//! The steps of operations. Each step first checks whether its work is already done.
 //!
-//! Only the coordinator that holds the attempt acts for an operation; a new one takes it over first. A step that
-//! changes the database's record is one entry of the log with the record's change, so whoever takes over finds both
-//! or neither. What an operation makes is named in its record (`built`, the replicas of a database being created),
-//! so a second run finds it and the way back knows what to remove.
+//! A coordinator claims an operation before it acts for it. A step and its change of the record are one log
+//! entry, so a successor sees both or neither. The map names everything that an operation creates, so that a
+//! later attempt or a rollback finds it.
 
 use super::reconfigure::{allowed, barrier};
 use super::settle::joined;
@@ -16,21 +15,21 @@ use quorate_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Before anything is given up, whoever can be reached is asked once more for so long, milliseconds: longer than a
-/// fence may take to answer.
+/// How long a forced recovery waits for reachable replicas before it gives any up. Longer than a fence's
+/// deadline.
 const LAST_CHANCE_MS: u64 = 3_000;
 
-/// How long a coordinator leaves an operation to whoever took it from it, milliseconds: longer than two take themselves
-/// for the leader.
+/// The least time between two claims of one operation by one coordinator. Longer than two nodes can both
+/// believe that they lead.
 const RECLAIM_MS: u64 = 2_000;
 
 /// How long a switchover that was taken over waits for its target to follow again, milliseconds.
 const RETURN_MS: u64 = 15_000;
 
-/// The operation on a database, as far as this coordinator is concerned.
+/// Which coordinator owns a database's operation.
 pub enum UnderWay<'a> {
     Nothing,
-    /// Not taken over yet.
+    /// This coordinator has not claimed it.
     Elsewhere,
     Mine(&'a Operation),
 }
@@ -58,8 +57,8 @@ fn mine<'a>(view: &'a View<'_>, database: &Database) -> Option<&'a Operation> {
     }
 }
 
-/// Takes over what is under way and not this coordinator's. What was taken from it is left alone for a while: a leader
-/// that does not know yet that it is none would otherwise take it back at every look, until no attempt is left.
+/// Claims a running operation that this coordinator does not own. It waits before reclaiming one, because a
+/// deposed leader would otherwise use up all attempts before it notices.
 pub fn claim(view: &View<'_>, database: &Database) -> Option<Act> {
     let UnderWay::Elsewhere = under_way(view, database) else { return None };
     let operation = running(view, database)?;
@@ -69,12 +68,12 @@ pub fn claim(view: &View<'_>, database: &Database) -> Option<Act> {
     Some(Act::Claim { operation: operation.id, attempt: operation.attempt })
 }
 
-/// The attempt that orders are given for, while an operation is under way.
+/// The attempt that orders carry while this coordinator runs an operation.
 pub fn behalf(view: &View<'_>, database: &Database) -> Option<Behalf> {
     mine(view, database).map(|o| Behalf { operation: o.id, attempt: o.attempt })
 }
 
-/// Every operation has a limit. Past it the way back is taken, or where there is none the end is.
+/// Rolls back an operation that exceeded its limits, or fails it if it cannot be rolled back.
 pub fn give_up(view: &View<'_>, database: &Database) -> Option<Act> {
     let operation = mine(view, database).filter(|o| o.state == OperationState::Running)?;
     let because = overdue(view, operation)?;
@@ -98,8 +97,8 @@ fn overdue(view: &View<'_>, operation: &Operation) -> Option<String> {
     })
 }
 
-/// For how long this coordinator has had the operation, milliseconds. Whoever takes it over begins anew: what bounds
-/// the whole is the number of attempts.
+/// Milliseconds since this coordinator claimed the operation. Each takeover restarts this time; the number of
+/// attempts limits the total.
 fn held_for(view: &View<'_>, operation: &Operation) -> u64 {
     view.claims.get(&operation.id).map_or(0, |claim| view.now_ms.saturating_sub(claim.since_ms))
 }
@@ -116,14 +115,15 @@ fn advance(operation: &Operation, step: Step, change: Change, note: Note) -> Act
     Act::Advance { operation: operation.id, attempt: operation.attempt, step, change: Some(change), note }
 }
 
-/// Says where an operation stands, if the map does not say so already.
+/// Records the step, unless the map already has it.
 fn at(operation: Option<&Operation>, step: Step) -> Option<Act> {
     let operation = operation.filter(|o| o.step != step)?;
     let (id, attempt) = (operation.id, operation.attempt);
     Some(Act::Advance { operation: id, attempt, step, change: None, note: Note::Nothing })
 }
 
-/// Creating: the primary's node makes the instance by itself, the others copy it; then barrier, open, record.
+/// Creating: the nodes initialise and copy the instance without orders. Then follow the barrier, the gate and
+/// the record.
 pub fn creating(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let operation = match under_way(view, database) {
         UnderWay::Elsewhere => return Vec::new(),
@@ -137,7 +137,7 @@ pub fn creating(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
         return acts;
     };
     if report.role != InstanceRole::Primary {
-        // Its node restarted in the middle: every instance starts as a standby.
+        // Its node restarted during the creation, and every instance starts as a standby.
         let what = What::Promote {
             sync_names: database.current.sync_names(),
             allowed: allowed(database),
@@ -181,15 +181,15 @@ pub fn creating(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
     acts
 }
 
-/// Dropping: nodes delete by themselves what the map calls dropped; the record goes with the operation's end, when
-/// nobody holds any. A node that is down deletes when it is back: directories that no map knows are swept.
+/// Dropping: the nodes delete their data without orders, then the operation ends and removes the record. A
+/// node that is down deletes directories unknown to the map when it returns.
 pub fn dropping(view: &View<'_>, database: &Database) -> Vec<Act> {
     let operation = match under_way(view, database) {
         UnderWay::Elsewhere => return Vec::new(),
         UnderWay::Mine(operation) => Some(operation),
         UnderWay::Nothing => None,
     };
-    // The quarantined are kept by nobody: their directories are swept once the record is gone.
+    // Quarantined replicas have no reconciler. Their directories are deleted once the record is gone.
     let left: Vec<ReplicaId> = database
         .copies()
         .filter(|id| database.node_of(*id).is_some_and(|n| !view.down.contains_key(&n)))
@@ -223,7 +223,7 @@ pub fn dropping(view: &View<'_>, database: &Database) -> Vec<Act> {
     vec![end(operation, state, note)]
 }
 
-/// Whom a switchover whose freeze has begun wants as the primary, so that whoever elects in its middle knows.
+/// The target of a switchover that has begun to drain, for an election that interrupts it.
 pub fn wished(view: &View<'_>, database: &Database) -> Option<ReplicaId> {
     let operation = running(view, database)?;
     let (OperationKind::Switchover { to }, Step::Switching { from, .. }) = (&operation.kind, &operation.step)
@@ -232,13 +232,13 @@ pub fn wished(view: &View<'_>, database: &Database) -> Option<ReplicaId> {
     };
     match to {
         Some(node) => database.replicas_on(*node).next(),
-        // The candidate that was chosen, or whoever is well.
+        // The candidate that was already elected, otherwise any healthy voter.
         None if database.current.primary != *from => Some(database.current.primary),
         None => database.current.voters.iter().copied().find(|r| view.health(database, *r) == Health::Well),
     }
 }
 
-/// What an operation asks for while the database is stable; `None` leaves it to its usual upkeep.
+/// The next step of an operation on a stable database. `None` lets normal maintenance run.
 pub fn stable(
     view: &View<'_>,
     database: &Database,
@@ -262,7 +262,7 @@ pub fn stable(
     }
 }
 
-/// The way back: what the operation made goes, then it ends.
+/// Removes what the operation created, then ends it.
 fn take_back(database: &Database, operation: &Operation) -> Vec<Act> {
     let built = match operation.kind {
         OperationKind::MoveReplica { built, .. } => Some(built),
@@ -291,7 +291,7 @@ fn switchover(
     to: Option<NodeId>,
 ) -> Option<Vec<Act>> {
     let primary = database.current.primary;
-    // However it came there: a failover in the middle may have fulfilled the wish too.
+    // A failover may also have moved the primary to the target.
     let is_there = match (to, &operation.step) {
         (Some(node), _) => database.node_of(primary) == Some(node),
         (None, Step::Switching { from, .. }) => *from != primary,
@@ -300,7 +300,8 @@ fn switchover(
     if is_there {
         return Some(vec![end(operation, OperationState::Done, Note::Nothing)]);
     }
-    // In an earlier attempt its coordinator was lost on the way, and another than the target was elected: once more.
+    // Each attempt switches once. If an earlier attempt was interrupted and missed the target, this one tries
+    // again.
     if let Step::Switching { from, attempt } = operation.step
         && attempt == operation.attempt
     {
@@ -315,8 +316,7 @@ fn switchover(
         None => view.successor(database),
     };
     let Some(target) = target.filter(|r| view.is_ready(database, *r)) else {
-        // Whoever has just begun to coordinate has not heard of everybody yet; and whoever takes it over may find a target
-        // that has just lost the primary that it followed.
+        // A new coordinator may lack reports, and after a takeover the target may have just lost its primary.
         let unheard = database.current.voters.iter().any(|r| view.health(database, *r) == Health::Unknown);
         if (unheard || operation.attempt > 1) && held_for(view, operation) < RETURN_MS {
             return None;
@@ -379,7 +379,7 @@ fn move_replica(
         if built != database.current.primary {
             voters.insert(built);
         }
-        // The primary would be alone: another copy is made a voter first.
+        // The primary would have no voter. Maintenance adds one first.
         if voters.is_empty() {
             return None;
         }
@@ -403,8 +403,8 @@ pub(super) fn may_recover_alone(view: &View<'_>, database: &Database, elected: &
         .is_some_and(|(_, candidate)| candidate.is_none() || candidate == database.node_of(elected.primary))
 }
 
-/// What a forced recovery asks for while no voter of the elected primary answers: an election, in which every replica is
-/// asked once more before [`recover`] gives any up.
+/// Starts an election for a forced recovery while no voter of the elected primary responds. Every replica is
+/// then fenced once more before [`recover`] gives any up.
 pub(super) fn recover_from_promoting(view: &View<'_>, database: &Database) -> Option<Act> {
     let (operation, _) = pending_recovery(view, database)?;
     let primary = database.current.primary;
@@ -418,7 +418,7 @@ pub(super) fn recover_from_promoting(view: &View<'_>, database: &Database) -> Op
     })
 }
 
-/// What a forced recovery asks for while the election cannot cover.
+/// The next step of a forced recovery while the election cannot cover.
 pub fn recover(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
     let operation = mine(view, database)?;
     let OperationKind::ForceRecover { candidate } = operation.kind else { return None };
@@ -428,13 +428,13 @@ pub fn recover(view: &View<'_>, database: &Database, progress: &Progress) -> Opt
     if matches!(operation.step, Step::Recorded) {
         return at(Some(operation), Step::Asking);
     }
-    // The loss was recorded, and now the survivor does not answer: that is for another order to decide.
+    // If the survivor fails after the loss was recorded, the operator must give a new order.
     if matches!(operation.step, Step::Recovering { .. }) {
         let lost_again = matches!(database.phase, Phase::QuorumLost { .. });
         let reason = "the survivor does not answer any more";
         return lost_again.then(|| end(operation, OperationState::Failed(reason.to_owned()), Note::Nothing));
     }
-    // Until it is recorded that the quorum is lost, answers are still waited for.
+    // The election waits for replies until the loss of quorum is recorded.
     if !matches!(database.phase, Phase::QuorumLost { .. }) {
         return None;
     }
@@ -452,7 +452,7 @@ pub fn recover(view: &View<'_>, database: &Database, progress: &Progress) -> Opt
     let survivor = answered
         .iter()
         .filter(|(r, _)| candidate.is_none_or(|node| database.node_of(**r) == Some(node)))
-        // Whoever discards log may lack what it once acknowledged (I12).
+        // An incomplete replica may lack commits that it acknowledged (I12).
         .max_by_key(|(r, p)| {
             (!database.is_barred(**r), p.rank(), members.contains(r), std::cmp::Reverse(**r))
         });
@@ -465,7 +465,7 @@ pub fn recover(view: &View<'_>, database: &Database, progress: &Progress) -> Opt
     if let Some(act) = take_for_whole(database, operation, survivor) {
         return Some(act);
     }
-    // Whoever holds more than the survivor is kept as it is as well: its data is what is being given up.
+    // Replicas ahead of the survivor are quarantined too, which preserves the data that is given up.
     let quarantined: BTreeSet<ReplicaId> =
         database.copies().filter(|r| answered.get(r).is_none_or(|p| p.rank() > position.rank())).collect();
     let names: Vec<String> = quarantined.iter().map(ReplicaId::to_string).collect();
@@ -484,8 +484,9 @@ pub fn recover(view: &View<'_>, database: &Database, progress: &Progress) -> Opt
     Some(advance(operation, Step::Recovering { survivor }, change, note))
 }
 
-/// An incomplete copy can be no member of a configuration. When it is all that is left, the operator's word covers what it
-/// may lack too. A step of its own: it counts nowhere until the next one, should the others come back in between.
+/// Marks an incomplete survivor as complete, so that it can be a member; the operator's order covers what it
+/// may lack. This is a separate step. If the other replicas return before the next one, the survivor is still
+/// only a learner.
 fn take_for_whole(database: &Database, operation: &Operation, survivor: ReplicaId) -> Option<Act> {
     let ReplicaState::Incomplete { floor } = database.replicas.get(&survivor)?.state else { return None };
     let note = Note::Event {

@@ -1,7 +1,7 @@
-//! What the reconfiguration agent may order a replica's node to do, and what it hears back.
+//! The coordinator's orders to the node of a replica, and their replies.
 //!
-//! Every order names the epoch it is given in. A node refuses an order whose epoch is older than what the
-//! replica promised (I5, I13), and every order may be given again: it then finds its work done.
+//! Each order names its epoch, and a node refuses one that is older than the replica's promise (I5, I13). All
+//! orders are idempotent.
 
 use quorate_model::{
     DatabaseId, Epoch, InstanceRole, Lineage, Lsn, NodeId, OperationId, Position, ReplicaId, Timeline,
@@ -29,8 +29,8 @@ pub struct Behalf {
 }
 
 impl Behalf {
-    /// Whether an order given for `latest` makes this one a zombie's: a later attempt of the same operation, or a later
-    /// operation on the same database, of which there is one at a time.
+    /// Whether `latest` is a later attempt of this operation or a later operation. A database has one
+    /// operation at a time.
     pub fn yields_to(self, latest: Behalf) -> bool {
         (latest.operation, latest.attempt) > (self.operation, self.attempt)
     }
@@ -38,25 +38,25 @@ impl Behalf {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum What {
-    /// Promise the epoch durably, close gate and tunnels to every older one, say where the log ends.
+    /// Promise the epoch durably, close the gate and tunnels to older epochs, and report the end of the WAL.
     Fence,
-    /// Set the names that may acknowledge, then become primary (R6). An incumbent only changes its reign.
+    /// Set `synchronous_standby_names`, then promote (R6). An incumbent only changes its term.
     Promote { sync_names: String, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid },
-    /// Follow the new primary, if the own log is a prefix of its history: all of it, see
-    /// [`quorate_model::position::written_out`].
+    /// Follow the new primary if the local WAL is a prefix of `history`. See
+    /// [`quorate_model::position::full_history`].
     Attach { primary: ReplicaId, node: NodeId, history: Vec<Lineage> },
-    /// On the primary: let only `allowed` replicate, let `sync_names` acknowledge, then pass a write through the
-    /// quorum. Cutting and naming come before the write (R2).
+    /// On the primary: restrict replication to `allowed`, set `sync_names`, and only then commit a write
+    /// through the quorum (R2).
     Barrier { sync_names: String, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid },
-    /// Let sessions pass.
+    /// Open the gate.
     Open,
     /// Shorten the stall of a switchover: write a checkpoint while clients still work.
     Checkpoint,
-    /// On the primary: become fit to be the source of a rewind. Its role is there, and a checkpoint of its own timeline
-    /// has been written: pg_rewind takes the timeline from the control file.
+    /// On the primary: prepare to be the source of pg_rewind, which needs its role and a checkpoint on the
+    /// current timeline, because it reads the timeline from the control file.
     PrepareSource,
-    /// Stop sessions at transaction boundaries, wait this long for open transactions, then stop the instance so
-    /// that its log ends with a shutdown checkpoint that every secondary has.
+    /// Pause sessions at transaction boundaries, wait up to `drain_ms` for open transactions, then stop the
+    /// instance so that its WAL ends with a shutdown checkpoint that every standby has.
     Retire { drain_ms: u64 },
 }
 
@@ -118,16 +118,16 @@ pub enum Reply {
     Done,
 }
 
-/// A replica's promise, and where its log ends.
+/// The reply to a fence: the replica has promised the epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fenced {
-    /// The end of its log, when the instance answers; without it the promise stops acknowledgements but does
-    /// not tell what the log holds, so it does not count toward a cover.
+    /// The end of its WAL, if known. A promise without a position stops acknowledgements but does not count
+    /// towards a cover.
     pub position: Option<Position>,
     pub role: InstanceRole,
     /// How long a lease that this replica's node granted to the old primary may still run, milliseconds.
     pub lease_left_ms: u64,
-    /// Why there is no position, for people.
+    /// Why there is no position.
     pub note: String,
 }
 
@@ -135,18 +135,18 @@ pub struct Fenced {
 pub struct Promoted {
     /// False when it was primary already.
     pub promoted: bool,
-    /// The reign in which it was promoted to its present timeline: an earlier one, for an incumbent.
+    /// The term in which it was promoted to its current timeline. For an incumbent this is an earlier term.
     pub since: Epoch,
     pub timeline: Timeline,
-    /// Where each older timeline was left, oldest first.
+    /// The fork point of each older timeline, oldest first.
     pub history: Vec<(Timeline, Lsn)>,
-    /// The epoch rows that its log holds, each with the timeline that it is on.
+    /// The epoch rows in its WAL, with their timelines.
     pub rows: Vec<(Epoch, Timeline)>,
     pub lsn: Lsn,
     pub uuid: uuid::Uuid,
 }
 
-/// A refused or failed order. The text is for people and for the log.
+/// Why an order was refused or failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
     #[error("{replica} has promised epoch {promise}")]

@@ -6,8 +6,8 @@ use super::view::{Health, Progress, Trigger, View};
 use super::{Act, Note, operate, settle};
 use quorate_model::{Change, Configuration, Database, EventKind, ReplicaId, RunState};
 
-/// No voter of the new configuration answers: the barrier waits for one of them to return, or for a learner that
-/// a further election can make a voter. Meanwhile such a learner is built.
+/// Builds a learner while no voter of the new configuration responds. The barrier waits until a voter returns
+/// or another election makes the learner a voter.
 pub(super) fn replace(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let candidate = database.current.primary;
     let live = |r: &ReplicaId| view.health(database, *r) == Health::Well && !progress.divergent.contains(r);
@@ -30,7 +30,7 @@ pub(super) fn replace(view: &View<'_>, database: &Database, progress: &Progress)
     {
         return vec![act];
     }
-    // One that is divergent, or is given up, becomes no voter in this reign: it is not waited for.
+    // A divergent, barred or failed replica cannot become a voter in this term.
     let is_lost =
         |r: ReplicaId| progress.divergent.contains(&r) || database.is_barred(r) || view.is_no_copy(r);
     let is_stuck = |r: ReplicaId| {
@@ -38,12 +38,13 @@ pub(super) fn replace(view: &View<'_>, database: &Database, progress: &Progress)
             && settle::is_lost_for_good(view, database, r)
     };
     let building = learners.iter().any(|r| !is_lost(*r) && !is_down(view, database, *r) && !is_stuck(*r));
-    // A reboot is cheaper than a copy, and makes none of what is divergent.
+    // A reboot is cheaper than a base backup, but it does not repair a divergent replica.
     let may_return = database.copies().any(|r| r != candidate && !is_lost(r));
     if building || may_return && waited < view.timers.replace_after {
         return Vec::new();
     }
-    // Where every node holds a copy, one that is lost makes room. A failed member answers no fence, so no cover needs it.
+    // If every node holds a replica, a lost one is dropped. A failed member answers no fence, so no cover
+    // needs it.
     let members = database.members();
     let lost =
         || learners.iter().copied().find(|r| is_lost(*r) && (!members.contains(r) || has_failed(view, *r)));
@@ -56,12 +57,12 @@ pub(super) fn replace(view: &View<'_>, database: &Database, progress: &Progress)
         .collect()
 }
 
-/// Whom another copy that cannot follow either outdoes: by every position that is known of them.
+/// The least advanced replica that cannot follow, if another such replica is at least as advanced.
 ///
-/// Its log and the candidate's may seem to be the only two that hold what was acknowledged, but all that it acknowledged
-/// is in a log that ranks as high or higher. If their epoch rows are of one reign, the higher is the longer; if not, the
-/// higher reign's primary was elected by a cover of everything that the lower may have acknowledged. So without it as
-/// many copies hold each acknowledged commit as before, and it may go, while the highest stays until the barrier.
+/// It can be dropped, because every WAL of equal or higher rank holds all that it acknowledged. Within one
+/// term the higher WAL is the longer one; across terms, the later primary was elected by a cover of the
+/// earlier term. The most advanced one stays until the barrier, so each acknowledged commit remains on a
+/// replica besides the candidate.
 fn outdone(database: &Database, progress: &Progress, among: &[ReplicaId]) -> Option<ReplicaId> {
     let rank = |r: ReplicaId| {
         let known = progress.divergent.contains(&r) && !database.is_barred(r);
@@ -71,8 +72,8 @@ fn outdone(database: &Database, progress: &Progress, among: &[ReplicaId]) -> Opt
     among.iter().filter_map(|r| rank(*r)).filter(|lower| *lower < highest).min().map(|(_, r)| r)
 }
 
-/// Nobody makes room because all that could are voters, none of whom can follow: the next election names the highest of
-/// them alone, and the others may go.
+/// Starts an election if no replica can be dropped because all are voters that cannot follow. The election
+/// keeps only the most advanced of them.
 fn narrow(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
     let voters: Vec<ReplicaId> = database.current.voters.iter().copied().collect();
     let known = voters.iter().all(|r| progress.divergent.contains(r) && is_divergent(view, *r));

@@ -1,4 +1,4 @@
-//! Electing, promoting and switching over (DESIGN §5, steps c and d).
+//! Changes the primary: election, promotion and switchover. See docs/internals/safety.md.
 
 use super::election::{self, Ballot, Outcome};
 use super::view::{Health, Progress, Trigger, View};
@@ -8,10 +8,11 @@ use quorate_model::{
 };
 use std::collections::BTreeSet;
 
-/// A failed order is repeated so often before a new election replaces the candidate.
+/// The failed promotions after which a new election starts.
 const PROMOTE_TRIES: u32 = 3;
 
-/// A coordinator that did not give the orders of this reign itself knows nothing of them: it starts over.
+/// Whether this coordinator sent the orders of this term. Otherwise it does not know their results and must
+/// start over.
 fn is_mine(view: &View<'_>, database: &Database, progress: &Progress) -> bool {
     database.phase.coordinator() == Some(view.me) && progress.reign == database.epoch.reign()
 }
@@ -24,7 +25,7 @@ fn take_over(view: &View<'_>, database: &Database) -> Vec<Act> {
     vec![Act::Elect(Trigger { switchover: wish.is_some(), wish, ..trigger })]
 }
 
-/// Electing and QuorumLost: fence everybody, judge the answers.
+/// Electing and QuorumLost: fences all replicas and evaluates their replies.
 pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     if !is_mine(view, database, progress) {
         return take_over(view, database);
@@ -79,7 +80,7 @@ pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
     acts
 }
 
-/// Among voters of which one is impaired, who is well: it comes first among equals.
+/// If a voter is impaired, returns a healthy one to prefer in a tie.
 fn unimpaired(view: &View<'_>, database: &Database) -> Option<ReplicaId> {
     let is_impaired = |r: &ReplicaId| matches!(view.report(*r).map(|x| &x.run), Some(RunState::Impaired(_)));
     let voters = &database.current.voters;
@@ -92,24 +93,26 @@ fn describe(view: &View<'_>, database: &Database, replica: ReplicaId) -> String 
     format!("{replica} on {}", node.map_or("?", |n| n.name.as_str()))
 }
 
-/// Whose answers are still worth a wait: nobody whose node is down; the others for the grace; a possibly healthy
-/// incumbent longer, because its re-election costs no session; a restarted incumbent longest, because it is
-/// likely the most advanced and would otherwise have to be rebuilt. So is one whose instance ended, where too few are left
-/// to commit without it: it is back in a moment, and a rewind or a copy takes longer.
+/// The replicas whose positions are still worth waiting for. Replicas on down nodes are not; most others get
+/// `grace`.
+///
+/// An incumbent gets longer, because its re-election disturbs no session. A restarted incumbent gets longest,
+/// because it is probably the most advanced and would otherwise be rebuilt. So does a stopped incumbent
+/// without which too few replicas remain to commit: a restart is faster than a rewind or a base backup.
 fn awaited(view: &View<'_>, database: &Database, progress: &Progress) -> BTreeSet<ReplicaId> {
     let incumbent = database.current.primary;
     let waited = view.now_ms.saturating_sub(progress.entered_ms);
     let trigger = progress.trigger.as_ref();
     let members = database.members();
-    // A divergent copy says where its log ends, which helps to cover, and cannot vote.
+    // A divergent replica's position helps to cover, but the replica cannot vote.
     let may_vote = |r: ReplicaId| {
         progress.fences.get(&r).is_some_and(|f| f.position.is_some()) && !is_divergent(view, r)
     };
-    // Without a voter beside the incumbent a learner that answers becomes one: one that was built for this election
-    // must not come a moment too late for it, election after election.
+    // If no member can vote, a learner that replies becomes the voter. Without a wait for it, every election
+    // could end just before its reply.
     let learners_count = !members.iter().any(|r| *r != incumbent && may_vote(*r));
     let others = database.copies().filter(|r| *r != incumbent && may_vote(*r)).count();
-    // What a switchover has stopped has nothing that the others lack.
+    // A primary that a switchover stopped has no WAL that the others lack.
     let is_needed = others <= database.current.k as usize
         && !view.is_no_copy(incumbent)
         && !trigger.is_some_and(|t| t.switchover);
@@ -137,7 +140,7 @@ fn awaited(view: &View<'_>, database: &Database, progress: &Progress) -> BTreeSe
         .collect()
 }
 
-/// Whether a replica's own node says that its log holds what the history does not.
+/// Whether a replica reports that its WAL diverges from the history.
 pub(super) fn is_divergent(view: &View<'_>, replica: ReplicaId) -> bool {
     view.report(replica).is_some_and(|report| report.run == RunState::Divergent)
 }
@@ -166,13 +169,13 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
         };
         return order(view, database, progress, candidate, what).into_iter().collect();
     };
-    // The candidate ended after its promotion: its report says so, and only a new election helps.
+    // The candidate stopped after its promotion, which requires a new election.
     if let Some(RunState::Stopped(why) | RunState::Failed(why)) = view.report(candidate).map(|r| &r.run)
         && view.reports.get(&candidate).is_some_and(|h| h.at_ms > progress.entered_ms)
     {
         return restart(format!("candidate {candidate} stopped: {why}"));
     }
-    // It ended and was started again, and nobody heard of it in between: every instance starts as a standby.
+    // The candidate restarted between two reports, and every instance starts as a standby.
     let refused = [super::OrderKind::Barrier, super::OrderKind::Open]
         .into_iter()
         .any(|kind| progress.failures_of(kind, candidate) > 0);
@@ -196,7 +199,8 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
         .copies()
         .filter(|r| *r != candidate && !progress.divergent.contains(r))
         .filter(|r| progress.attached.get(r).is_none_or(|at| fell_off(view, database, *r, *at)))
-        // Whoever did not answer the fence is attached too: the order is a promise as well, and nobody asks again.
+        // A replica that missed the fence is attached too: the order includes the promise, and the fence is
+        // not repeated.
         .filter(|r| progress.fences.contains_key(r) || view.health(database, *r) == Health::Well)
         .filter_map(|r| {
             let node = database.node_of(candidate)?;
@@ -223,7 +227,7 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
     acts
 }
 
-/// Whether a replica that was attached follows no more: it was started again, and waits for another order.
+/// Whether an attached replica has stopped streaming, as after a restart, and needs the order again.
 fn fell_off(view: &View<'_>, database: &Database, replica: ReplicaId, attached_ms: u64) -> bool {
     view.reports.get(&replica).is_some_and(|heard| {
         heard.at_ms > attached_ms + view.timers.settle
@@ -236,13 +240,13 @@ pub(super) fn is_down(view: &View<'_>, database: &Database, replica: ReplicaId) 
     database.node_of(replica).is_some_and(|n| view.down.contains_key(&n))
 }
 
-/// Who may replicate from the primary: every copy of the record but itself.
+/// The replicas that may stream from the primary.
 pub fn allowed(database: &Database) -> BTreeSet<ReplicaId> {
     database.copies().filter(|r| *r != database.current.primary).collect()
 }
 
-/// A node that answers was suspected: its primary is fenced and, being healthy, elected again. None, when there is
-/// nothing to be suspicious of.
+/// The trigger for fencing and re-electing the primary of a suspected node. `None` if the node has no serving
+/// primary of this database.
 pub fn suspected(view: &View<'_>, database: &Database, node: NodeId, reported_by: NodeId) -> Option<Trigger> {
     let led = matches!(database.phase, Phase::Stable | Phase::Joint) && database.primary_node() == Some(node);
     let name = view.map.nodes.get(&node).map_or("?", |n| n.name.as_str());
@@ -251,7 +255,7 @@ pub fn suspected(view: &View<'_>, database: &Database, node: NodeId, reported_by
     })
 }
 
-/// The barrier of the configuration in force: it names the voters and cuts everybody else first (R2).
+/// The barrier of the current configuration. It disconnects removed voters before it writes (R2).
 pub fn barrier(database: &Database) -> What {
     let removed: BTreeSet<ReplicaId> = database
         .previous
@@ -267,18 +271,17 @@ pub fn barrier(database: &Database) -> What {
     }
 }
 
-/// A number that is unique to a reign of a database, the same for every coordinator that asks, so that repeating
-/// an order changes nothing.
+/// Identifies one term of a database. It is deterministic, so that repeated orders are identical.
 fn uuid_of(database: &Database) -> uuid::Uuid {
     let high = (database.id.0 as u128) << 96 | (database.epoch.data_loss as u128) << 80;
     uuid::Uuid::from_u128(high | (database.epoch.primary as u128) << 16 | 0x8000_4000)
 }
 
-/// The new entry of the history, when a promotion made one: it starts where the new timeline's history left the
-/// timeline of the last recorded entry, whatever happened in elections between that were never recorded.
+/// The history entry for a promotion, if there was one. It starts at the fork from the last recorded
+/// timeline, regardless of unrecorded elections in between.
 ///
-/// It bears the reign in which its primary was promoted, or the one since which nobody else was to be primary, if
-/// that is later: the log of whoever was elected between, and may have chosen the same timeline, is no part of it.
+/// Its term is that of the promotion, or `primary_since` if that is later. This excludes the WAL of a
+/// candidate that was elected in between and may have chosen the same timeline.
 pub fn lineage(database: &Database, promoted: &super::Promoted) -> Option<Lineage> {
     let last = database.lineage.last();
     if last.is_some_and(|l| l.epoch.reign() >= promoted.since) {
@@ -290,7 +293,7 @@ pub fn lineage(database: &Database, promoted: &super::Promoted) -> Option<Lineag
     Some(Lineage { epoch, timeline: promoted.timeline, start_lsn, uuid: promoted.uuid })
 }
 
-/// Switching: the old primary stops at a transaction boundary, then a normal election finds everybody equal.
+/// Switching: the old primary stops at a transaction boundary, then a normal election finds equal positions.
 pub fn switching(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let from = database.current.primary;
     let Phase::Switching { to, coordinator } = &database.phase else { return Vec::new() };
@@ -325,7 +328,7 @@ pub fn switching(view: &View<'_>, database: &Database, progress: &Progress) -> V
     order(view, database, progress, from, What::Retire { drain_ms: view.timers.drain }).into_iter().collect()
 }
 
-/// Whether the record says that somebody became primary who was not before.
+/// Whether the elected replica was already a primary.
 pub fn is_reelection(progress: &Progress) -> bool {
     progress.promoted.as_ref().is_some_and(|p| !p.promoted)
 }

@@ -1,9 +1,9 @@
-//! Tells from a series of samples whether a standby has stopped receiving or replaying the log, and what to do about it.
+//! Detects from samples that a standby has stopped receiving or replaying WAL, and decides when to repair it.
 
 use quorate_model::Lsn;
 use std::time::Duration;
 
-/// One look at a running standby.
+/// One sample of a running standby.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReplaySample {
     pub paused: bool,
@@ -82,8 +82,8 @@ impl ReplayWatch {
         (lasted.as_secs() >= fault.limits().0).then_some(fault)
     }
 
-    /// Whether to repair the fault now. A standby that follows nobody may be needed for an election, which cannot get its
-    /// position while replay is paused.
+    /// Whether to repair the fault now. A standby without a primary may be needed for an election, which
+    /// cannot get its position while replay is paused.
     pub fn take_repair(&mut self, follows: bool) -> bool {
         let Some((fault, lasted)) = self.fault else { return false };
         let due = fault.limits().1.is_some_and(|after| lasted.as_secs() >= after << self.repairs.min(5))

@@ -1,17 +1,17 @@
-//! A replica comes back with a log that the history does not hold (DESIGN §5, step f).
+//! Brings back a replica whose WAL diverges from the history.
 //!
-//! It is rewound once, or else flattened: dropped, and rebuilt under a new id. Between the two the record carries it,
-//! so that a coordinator may be replaced at any point:
+//! It is rewound once; failing that, it is dropped and rebuilt under a new id. The map holds the progress, so
+//! the coordinator may change at any point:
 //!
-//! 1. the primary is made fit to be the source ([`What::PrepareSource`]);
-//! 2. the record says `Incomplete{floor}`. From here on the replica's node rewinds it by itself, and its answers to
-//!    fences are no part of a cover (I12);
-//! 3. past its floor it is `Up`, and a learner like any other.
+//! 1. The primary is prepared as the source ([`OrderAction::PrepareSource`]).
+//! 2. The replica is marked `Incomplete { floor }`. Its node now rewinds it, and its fence replies do not
+//!    count (I12).
+//! 3. Once past its floor, it is marked `Up` and is an ordinary learner.
 //!
-//! Whatever goes wrong after 2 the node reports as Failed, a rewind that was interrupted included: flattened.
+//! After step 2 the node reports any error, including an interrupted rewind, as `Failed`.
 //!
-//! **Past the floor.** Positions are compared as in an election, epoch first (R8): a log that replayed the epoch row of
-//! the present reign holds everything that was acknowledged before it, however long the log was that it replaced.
+//! The floor is compared as in an election, epoch first (R8). A WAL with the current term's epoch row holds
+//! everything acknowledged before that row, however long the discarded WAL was.
 
 use super::view::{Health, Progress, View};
 use super::{Act, Note, What, order};
@@ -19,8 +19,7 @@ use quorate_model::{
     Change, Database, EventKind, InstanceRole, Position, ReplicaId, ReplicaState, RunState, position,
 };
 
-/// Whether a divergent copy may still be rewound: it counts nowhere, and its log leaves the history at a point that is
-/// known.
+/// Whether a divergent replica is in no configuration and has a known fork point.
 pub fn can_be_rewound(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
     floor(view, database, replica).is_some()
 }
@@ -32,7 +31,7 @@ fn floor(view: &View<'_>, database: &Database, replica: ReplicaId) -> Option<Pos
     (!database.members().contains(&replica)).then_some(end)
 }
 
-/// The next step of a divergent copy's return.
+/// The next step towards rewinding a divergent replica.
 pub fn rewind(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
     let mut divergent = database.learners().filter_map(|r| Some((r, floor(view, database, r)?))).peekable();
     divergent.peek()?;

@@ -1,5 +1,5 @@
-//! The upkeep of a database that has its primary: keeping the copies complete, changing voters (DESIGN §5, steps a,
-//! b and f).
+//! Maintains a database that has a primary: detects the primary's failure, replaces replicas and changes
+//! voters.
 
 use super::operate::{self, UnderWay};
 use super::reconfigure::barrier;
@@ -11,7 +11,7 @@ use quorate_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first thing that is wrong with the primary, if anything is.
+/// The reason to elect a new primary, if there is one.
 fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Trigger> {
     let primary = database.current.primary;
     let trigger = |reason: String, reported_by, detect_ms, restart| Trigger {
@@ -31,7 +31,7 @@ fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) ->
     let settled = view.timers.settle + progress.entered_ms.max(view.leading_since_ms);
     let Some(heard) = heard.filter(|h| view.now_ms.saturating_sub(h.at_ms) <= view.timers.report_stale)
     else {
-        // The node is reachable but its agent says nothing: after a while that is a fault as well.
+        // The node is reachable but sends no reports, which is a fault if it lasts.
         let quiet = view.now_ms.saturating_sub(heard.map_or(0, |h| h.at_ms).max(settled));
         return (quiet > 2 * view.timers.report_stale)
             .then(|| trigger(format!("no report of {primary} for {quiet} ms"), None, quiet, true));
@@ -39,7 +39,8 @@ fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) ->
     let report = &heard.report;
     match &report.run {
         run if run.answers() && report.role == InstanceRole::Primary => {}
-        // After a restart of its node it follows; a fresh record may also be older than the report's journey.
+        // A restarted instance is a standby. Unless its gate was seen open in this term, the report may
+        // predate the record.
         RunState::Running | RunState::Impaired(_) | RunState::Starting
             if heard.led == Some(database.epoch.reign()) =>
         {
@@ -50,7 +51,7 @@ fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) ->
             return (heard.at_ms > settled)
                 .then(|| trigger(format!("{primary} was restarted"), Some(report.node), 0, true));
         }
-        // Its node has just started and its agent has not looked yet.
+        // Its node has just started, and its agent has not inspected the replica yet.
         RunState::Absent | RunState::Building => {
             let Health::Unwell { reason, reported_by } = view.health(database, primary) else { return None };
             return (heard.at_ms > settled).then(|| trigger(reason, reported_by, 0, true));
@@ -105,8 +106,8 @@ fn elect_without_voters(view: &View<'_>, database: &Database) -> Option<Act> {
     is_stuck.then(|| Act::Elect(Trigger::new(format!("every voter of {primary} is lost"), view.me, *primary)))
 }
 
-/// A lone primary gets its first voter by an election: it holds no lease, so it has to answer a fence before anybody
-/// else may count.
+/// A lone primary gets its first voter by an election: it holds no lease, so it must be fenced before another
+/// replica may count.
 fn second_copy(view: &View<'_>, database: &Database) -> Option<Trigger> {
     if !database.is_read_only() {
         return None;
@@ -119,11 +120,10 @@ fn second_copy(view: &View<'_>, database: &Database) -> Option<Trigger> {
     ))
 }
 
-/// A primary that is impaired, by a full disk for instance, goes on with what it still can. A copy that works takes its
-/// place, in order and without a lost session, if commits can go on without the former one. Where all are impaired nobody
-/// is better, and the database stays where it is.
+/// Switches over from an impaired primary, for example one with a full disk, if enough healthy voters remain
+/// to commit without it. Otherwise the primary stays and serves what it can.
 fn hand_over(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
-    /// A new primary gets so long before it may be replaced in this way: if nothing is won, not at every look.
+    /// The least time between such switchovers, in case they do not help.
     const REST_MS: u64 = 10_000;
     let primary = database.current.primary;
     let rests = view.now_ms.saturating_sub(progress.entered_ms) < REST_MS;
@@ -148,7 +148,7 @@ pub fn joint(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<A
     if let Some(trigger) = primary_trouble(view, database, progress) {
         return vec![Act::Elect(trigger)];
     }
-    // Whoever was to vote is lost: the change cannot end, and only an election may go back on it (R3).
+    // All new voters are lost, so the barrier cannot pass. Only an election may abandon the change (R3).
     if !progress.passed_barrier_of(database.epoch)
         && database.current.voters.iter().all(|r| is_lost_for_good(view, database, *r))
     {
@@ -181,11 +181,11 @@ pub fn joint(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<A
     }]
 }
 
-/// Records for how long a replica has been lost, so that the slow timer outlives a coordinator.
+/// Records replicas as down or up in the map, so that the replacement timer survives a change of coordinator.
 fn marks(view: &View<'_>, database: &Database) -> Option<Act> {
     let mut copies = database.replicas.iter().filter(|(id, _)| !database.is_quarantined(**id));
     copies.find_map(|(id, replica)| {
-        // The primary is not lost while it leads, if impaired.
+        // An impaired primary still serves, so it is not lost.
         let lost = *id != database.current.primary
             && matches!(view.health(database, *id), Health::Unwell { .. })
             && !matches!(
@@ -235,7 +235,7 @@ fn has_live_voter(view: &View<'_>, database: &Database) -> bool {
     database.current.voters.iter().any(|r| view.health(database, *r) == Health::Well)
 }
 
-/// A dead voter is taken out at once when another lives, so that the other alone can take over.
+/// Removes a lost voter if another is healthy, so that the remaining voter can take over alone.
 fn shrink(view: &View<'_>, database: &Database) -> Option<Act> {
     let voters = &database.current.voters;
     let live = has_live_voter(view, database);
@@ -247,7 +247,7 @@ fn shrink(view: &View<'_>, database: &Database) -> Option<Act> {
     (live && !rest.is_empty()).then(|| join(database, rest))
 }
 
-/// A voter more than wanted, as after a move whose old copy was lost meanwhile: the oldest is taken out.
+/// Removes the oldest voter if there are too many, as after an interrupted move.
 fn take_out_surplus(view: &View<'_>, database: &Database) -> Option<Act> {
     let wanted = (database.copies as usize).saturating_sub(1).max(1);
     let voters = &database.current.voters;
@@ -258,7 +258,7 @@ fn take_out_surplus(view: &View<'_>, database: &Database) -> Option<Act> {
     Some(join(database, voters.iter().copied().filter(|r| r != oldest).collect()))
 }
 
-/// A learner that keeps up becomes a voter; with only a dead voter left, it takes that one's place.
+/// Makes a learner that has caught up a voter, in place of a lost voter if necessary.
 fn admit_learner(view: &View<'_>, database: &Database) -> Option<Act> {
     let wanted = (database.copies as usize).saturating_sub(1).max(1);
     let moving = match operate::running(view, database).map(|o| &o.kind) {
@@ -283,7 +283,7 @@ fn admit_learner(view: &View<'_>, database: &Database) -> Option<Act> {
     Some(join(database, voters))
 }
 
-/// Its data is no copy any more, or it has been away for longer than a restart takes.
+/// Whether a replica's data is unusable, or it has been unavailable for longer than a reboot takes.
 pub(super) fn is_lost_for_good(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
     view.is_no_copy(replica)
         || (lost(view, database, replica) && view.unwell_for(database, replica) >= view.timers.replace_after)
@@ -294,13 +294,13 @@ fn lost(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
         && view.unwell_for(database, replica) >= view.timers.shrink_after
 }
 
-/// Whether a learner can never be used as it is, or was away for too long.
+/// Whether a replica is beyond repair or has been unavailable for too long.
 fn is_beyond_return(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
     let run = view.report(replica).map(|r| &r.run);
     match run {
         Some(RunState::Failed(_)) => return true,
         Some(RunState::Divergent) if !returning::can_be_rewound(view, database, replica) => return true,
-        // Commits wait for it: no time to see whether somebody makes room on its disk.
+        // Commits are blocked, so there is no time to wait for an operator to free disk space.
         Some(RunState::Impaired(_)) if database.current.voters.iter().all(|r| lost(view, database, *r)) => {
             return lost(view, database, replica);
         }
@@ -320,7 +320,7 @@ fn is_beyond_return(view: &View<'_>, database: &Database, replica: ReplicaId) ->
     }
 }
 
-/// Drops what will not come back: a copy that cannot be used at once, a lost one when its successor has a place.
+/// Drops an unusable learner at once, and an unavailable one when a node exists for its replacement.
 fn forget_lost(view: &View<'_>, database: &Database) -> Option<Act> {
     let mut lost = database.learners().filter(|r| is_beyond_return(view, database, *r));
     lost.find_map(|gone| drop_unless_needed(view, database, gone))
@@ -328,9 +328,9 @@ fn forget_lost(view: &View<'_>, database: &Database) -> Option<Act> {
 
 fn drop_unless_needed(view: &View<'_>, database: &Database, gone: ReplicaId) -> Option<Act> {
     let node_is_down = database.node_of(gone).is_some_and(|n| view.down.contains_key(&n));
-    // Its data is in order, and a new copy would find the same disk.
+    // Its data is intact, and a replacement on its node would use the same disk.
     let is_impaired = matches!(view.report(gone).map(|r| &r.run), Some(RunState::Impaired(_)));
-    // Its data is in order too, and it runs again once its major is installed.
+    // Its data is intact, and it runs again once its major is installed.
     let lacks_major = !view.is_no_copy(gone)
         && database.node_of(gone).is_some_and(|n| view.map.missing_major(database.id, n).is_some());
     let successor_elsewhere = place(view, database, Some(gone)).is_some();
@@ -361,8 +361,8 @@ fn drop_unless_needed(view: &View<'_>, database: &Database, gone: ReplicaId) -> 
     })
 }
 
-/// Adds a learner when copies are missing, or when a voter is beyond return and must be exchanged first; drops a
-/// learner that is one too many (a copy that came back after its successor was built).
+/// Adds a learner if a replica is missing or needs replacement. Drops a surplus learner, as when a replica
+/// returns after its replacement was built.
 fn complete(view: &View<'_>, database: &Database) -> Option<Act> {
     let operation = operate::running(view, database);
     let moving = matches!(operation.map(|o| &o.kind), Some(OperationKind::MoveReplica { .. }));
@@ -405,7 +405,7 @@ fn place_apart_from(view: &View<'_>, database: &Database, kept: &BTreeSet<NodeId
     let usable: BTreeSet<NodeId> =
         view.usable_nodes().into_iter().filter(|node| !is_impaired(view, *node)).collect();
     let scarce = view.disks.keys().copied().collect();
-    // Nodes take turns: those on which the fewest copies failed go first.
+    // Nodes on which the fewest replicas failed are tried first.
     let mut by_failures: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
     for node in usable {
         let failed = view.failed_copies(database, node);
@@ -416,7 +416,7 @@ fn place_apart_from(view: &View<'_>, database: &Database, kept: &BTreeSet<NodeId
     by_failures.values().find_map(|nodes| placement::place_replica(view.map, nodes, &scarce, database, kept))
 }
 
-/// Whether copies on that node, of whatever database, cannot go on: its disk is full, and one more would find it so.
+/// Whether the node's disk is unwritable or a replica of any database is impaired there.
 fn is_impaired(view: &View<'_>, node: NodeId) -> bool {
     if view.disks.get(&node).is_some_and(DiskState::takes_nothing) {
         return true;

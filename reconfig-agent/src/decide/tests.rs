@@ -1,4 +1,4 @@
-//! Whole reconfigurations, played against a world of values: no clock, no sockets, no Postgres.
+//! Complete reconfigurations in an in-memory model of the cluster.
 
 #![allow(clippy::unwrap_used)]
 
@@ -44,7 +44,7 @@ fn loses_the_node_of_the_primary_and_becomes_whole_again() {
     assert!(world.now - lost_at > 15_000, "not before replace_after");
 }
 
-/// The primary ended with log that nobody else has; another leads now, and it has come back.
+/// The primary stops with unreplicated WAL and returns after a failover.
 fn divergent_former_primary(world: &mut World) -> ReplicaId {
     assert!(world.commit());
     let first = world.db().current.primary;
@@ -79,7 +79,7 @@ fn a_rewind_goes_on_under_another_coordinator() {
     while world.db().current.primary == first || !world.progress.source_ready {
         world.step();
     }
-    // Its knowledge is lost at every step from the first order on; the record alone leads to the end.
+    // The coordinator loses its state after every step, so only the record carries the progress.
     for _ in 0..100 {
         world.progress = Progress::new(world.db().epoch.reign());
         world.step();
@@ -99,7 +99,7 @@ fn a_rewind_that_fails_is_not_tried_again() {
     assert!(!world.db().replicas.contains_key(&first), "rebuilt under another id");
 }
 
-/// Two promotions may choose one number: pg_rewind would find nothing to do, so nobody asks it.
+/// Two promotions may choose the same timeline, and pg_rewind would then find nothing to do.
 #[test]
 fn a_copy_on_a_timeline_of_an_unrecorded_promotion_is_flattened_without_a_try() {
     let mut world = World::new(4);
@@ -113,7 +113,7 @@ fn a_copy_on_a_timeline_of_an_unrecorded_promotion_is_flattened_without_a_try() 
     world.run_until("whole", World::is_whole);
 }
 
-/// I12: between the rewind and its floor it may hold less than it once acknowledged.
+/// Until it passes its floor, it may lack commits that it acknowledged (I12).
 #[test]
 fn an_incomplete_copy_makes_no_cover_and_never_wins() {
     let mut world = World::new(4);
@@ -150,7 +150,7 @@ fn an_incomplete_copy_makes_no_cover_and_never_wins() {
     assert_eq!(world.refused.len(), 2, "and does not forget the floor");
 }
 
-/// A postmaster that does not answer, or whose disk takes no log, is as good as dead.
+/// A postmaster that does not respond, or cannot write WAL, counts as failed.
 #[test]
 fn a_hung_primary_is_failed_over() {
     let mut world = World::new(4);
@@ -161,8 +161,7 @@ fn a_hung_primary_is_failed_over() {
     assert!(world.commit());
 }
 
-/// Its backends were killed one after the other, each time its postmaster with them. The last other copy was elected alone,
-/// and commits waited until the former primary was copied anew.
+/// If the only other replica were elected alone, commits would wait until the former primary was rebuilt.
 #[test]
 fn an_instance_that_ended_is_waited_for_where_commits_need_it() {
     let mut world = World::new(3);
@@ -172,7 +171,7 @@ fn an_instance_that_ended_is_waited_for_where_commits_need_it() {
     let first = world.db().current.primary;
     let fake = world.replicas.get_mut(&first).unwrap();
     (fake.alive, fake.role, fake.gate) = (false, InstanceRole::Standby, GateReport::Closed);
-    // Only it has this.
+    // WAL that no other replica has.
     fake.position.lsn.0 += 500;
     let back = world.now + 1_000;
     world.run_until("started again", |w| w.now >= back);

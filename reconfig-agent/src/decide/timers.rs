@@ -1,32 +1,32 @@
-//! The delays of the reconfiguration agent. Detection is not among them: it belongs to the ring and to the
-//! replica agents.
+//! The coordinator's delays. The ring and the replica agents have their own timers for failure detection.
 
 /// All in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timers {
-    /// A voter that is unwell for so long is taken out of the configuration, so that the other voter alone can
-    /// take over. Short: it costs one barrier.
+    /// A voter that is unhealthy for this long is removed, so that the remaining voter can take over alone.
+    /// Short, because a removal costs only one barrier.
     pub shrink_after: u64,
-    /// A replica that is unwell for so long is built anew elsewhere. Long: a reboot is cheaper than a copy.
+    /// A replica that is unhealthy for this long is rebuilt elsewhere. Long, because a reboot is cheaper than
+    /// a base backup.
     pub replace_after: u64,
-    /// Once the fence set covers, how long the answers of the other reachable replicas are waited for.
+    /// How long an election that already covers waits for other reachable replicas.
     pub grace: u64,
     /// The same for an incumbent that may be healthy: its re-election costs no promotion and no session.
     pub incumbent_grace: u64,
-    /// The same for an incumbent whose instance is starting after its whole node was started.
+    /// The same for an incumbent that is restarting.
     pub restart_patience: u64,
-    /// An election that cannot cover for so long is recorded as QuorumLost.
+    /// An election that cannot cover for this long is recorded as QuorumLost.
     pub quorum_lost_after: u64,
-    /// Reports older than this say nothing.
+    /// Older reports are ignored.
     pub report_stale: u64,
-    /// A record must have stood for so long before a report that contradicts it counts: reports taken before the
-    /// record changed are still on their way.
+    /// A report that contradicts the record counts only this long after a change, because older reports may
+    /// be in flight.
     pub settle: u64,
-    /// A failed order is given again after this.
+    /// The delay before a failed order is repeated.
     pub retry: u64,
     /// How long a switchover waits for open transactions.
     pub drain: u64,
-    /// A learner at most so many bytes behind may become a voter.
+    /// The largest lag, in bytes, with which a learner may become a voter.
     pub learner_lag_bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What a coordinator knows at one moment: the replicated map, what nodes report, and how far its own orders got.
+//! What a coordinator knows about the cluster: the map, the nodes' reports and its own claims.
 
 use super::order::{Failure, Fenced, OrderKind, Promoted, Reply};
 use super::timers::Timers;
@@ -8,19 +8,18 @@ use quorate_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A replica's last report and when it came (coordinator's monotonic milliseconds).
+/// A replica's last report and its arrival time, in the coordinator's monotonic milliseconds.
 #[derive(Clone, Debug)]
 pub struct Heard {
     pub report: ReplicaReport,
     pub at_ms: u64,
-    /// Since when it has been unwell without a break.
+    /// Since when it has been continuously unhealthy.
     pub unwell_since_ms: Option<u64>,
-    /// The last reign in which it was seen as primary with an open gate. What was seen so and is not any more has
-    /// ended in between, however fast it was started again.
+    /// The last term in which it reported an open gate. This reveals a restart between two reports.
     pub led: Option<Epoch>,
 }
 
-/// A node that the ring lost and the coordinator could not reach either.
+/// A node that the ring suspects and the coordinator cannot reach.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeDown {
     pub since_ms: u64,
@@ -33,34 +32,33 @@ pub struct View<'a> {
     pub me: NodeId,
     /// Monotonic milliseconds of the coordinator.
     pub now_ms: u64,
-    /// Unix milliseconds, recorded for people and for the slow replacement.
+    /// Unix milliseconds, for display and for the replacement timer.
     pub unix_ms: u64,
     /// Since when this node leads.
     pub leading_since_ms: u64,
     pub map: &'a PartitionMap,
     pub down: &'a BTreeMap<NodeId, NodeDown>,
-    /// Nodes whose disks are not well, as far as copies are kept there.
+    /// Nodes whose disk for replicas is unhealthy.
     pub disks: &'a BTreeMap<NodeId, DiskState>,
     pub reports: &'a BTreeMap<ReplicaId, Heard>,
     pub timers: &'a Timers,
-    /// Operations that this coordinator took over since it leads. It acts for no other.
+    /// Operations claimed since this node became leader. It acts for no others.
     pub claims: &'a BTreeMap<OperationId, Claim>,
 }
 
-/// A coordinator's hold on an operation.
+/// A coordinator's ownership of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Claim {
     pub attempt: u32,
-    /// When it took the operation over, by its own monotonic milliseconds: its limits count from here, because the
+    /// The time of the claim by the coordinator's monotonic clock. Time limits count from here, because
     /// clocks of different nodes are not compared.
     pub since_ms: u64,
 }
 
-/// How a replica is, as far as its coordinator can tell.
+/// A replica's health as its coordinator sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
     Well,
-    /// Not to be relied on now, with the reason in words and who said so.
     Unwell {
         reason: String,
         reported_by: Option<NodeId>,
@@ -100,7 +98,7 @@ impl View<'_> {
         }
     }
 
-    /// For how long a replica has been unwell, milliseconds.
+    /// For how many milliseconds a replica has been unhealthy.
     pub fn unwell_for(&self, database: &Database, replica: ReplicaId) -> u64 {
         let by_node = database.node_of(replica).and_then(|n| self.down.get(&n)).map(|d| d.since_ms);
         let by_report = self.reports.get(&replica).and_then(|h| h.unwell_since_ms);
@@ -112,12 +110,12 @@ impl View<'_> {
         self.now_ms.saturating_sub(since.max(self.leading_since_ms))
     }
 
-    /// Whether its own node says that it is no copy of the database any more: its data is lost, or left the history.
+    /// Whether a replica reports that it has failed or is divergent.
     pub fn is_no_copy(&self, replica: ReplicaId) -> bool {
         matches!(self.report(replica).map(|r| &r.run), Some(RunState::Failed(_) | RunState::Divergent))
     }
 
-    /// Whether a secondary follows the primary of this reign closely enough to vote.
+    /// Whether a standby follows this term's primary closely enough to vote.
     pub fn is_ready(&self, database: &Database, replica: ReplicaId) -> bool {
         self.health(database, replica) == Health::Well
             && !database.is_barred(replica)
@@ -141,8 +139,8 @@ impl View<'_> {
             .is_some_and(|r| matches!(r.gate, GateReport::Open(e) if e.same_reign(database.epoch)))
     }
 
-    /// The copies of a database that failed, stayed stopped or were impaired on a node of late and were given up, as their
-    /// last reports tell. Another one there may fail for the same reason: a setting, a package, a full disk.
+    /// The database's replicas on a node that were recently dropped while failed, stopped or impaired. A new
+    /// replica there may fail for the same reason, such as a setting, a package or a full disk.
     pub fn failed_copies(&self, database: &Database, node: NodeId) -> Option<FailedCopies> {
         let failed = self.reports.iter().filter(|(id, heard)| {
             heard.report.database == database.id
@@ -158,13 +156,13 @@ impl View<'_> {
         Some(FailedCopies { count: times.len() as u32, last_ms: times.into_iter().max()? })
     }
 
-    /// Nodes on which something new may be placed.
+    /// Nodes that may get new replicas.
     pub fn usable_nodes(&self) -> BTreeSet<NodeId> {
         self.map.nodes.keys().copied().filter(|n| !self.down.contains_key(n)).collect()
     }
 }
 
-/// What became of copies on a node where they do not work.
+/// The recent failures of one database's replicas on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailedCopies {
     pub count: u32,
@@ -177,7 +175,7 @@ impl FailedCopies {
     const FIRST_PAUSE_MS: u64 = 10_000;
     const LONGEST_PAUSE_MS: u64 = 600_000;
 
-    /// Whether another one may be tried where there is no other place. One failure is an accident.
+    /// Whether the node may be tried again. The first failure causes no pause.
     pub fn is_over(self, now_ms: u64) -> bool {
         let pause = match self.count {
             0 | 1 => 0,
@@ -202,7 +200,7 @@ pub struct Trigger {
 }
 
 impl Trigger {
-    /// One that nobody detected by a delay, for a primary that need not have failed.
+    /// A trigger without detection time, for a primary that may be healthy.
     pub fn new(reason: String, reported_by: NodeId, from: ReplicaId) -> Trigger {
         Trigger {
             reason,
@@ -216,8 +214,8 @@ impl Trigger {
     }
 }
 
-/// How far the orders of one reign got. Volatile: a coordinator that finds a record in the middle of a
-/// reconfiguration without having the progress for it elects anew.
+/// The results of one term's orders. It is not stored: a coordinator that finds a reconfiguration without
+/// having its progress starts a new election.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Progress {
     pub reign: Epoch,
@@ -228,7 +226,7 @@ pub struct Progress {
     pub fences: BTreeMap<ReplicaId, Fenced>,
     pub covered_ms: Option<u64>,
     pub promoted: Option<Promoted>,
-    /// Who was attached, and when, milliseconds.
+    /// The attached replicas, with the time of their replies in milliseconds.
     pub attached: BTreeMap<ReplicaId, u64>,
     pub divergent: BTreeSet<ReplicaId>,
     pub barrier: Option<(Epoch, Lsn)>,
@@ -237,7 +235,7 @@ pub struct Progress {
     pub opened: bool,
     pub retired: bool,
     pub checkpointed: bool,
-    /// The primary of this reign can be the source of a rewind.
+    /// This term's primary is ready to be the source of a rewind.
     pub source_ready: bool,
     pub in_flight: BTreeSet<(OrderKind, ReplicaId)>,
     pub failures: BTreeMap<(OrderKind, ReplicaId), FailureCount>,
@@ -258,7 +256,7 @@ impl Progress {
         Progress { reign, ..Progress::default() }
     }
 
-    /// Notes the phase, so that delays count from its first sight.
+    /// Records when the phase was first seen. Delays count from then.
     pub fn enter(&mut self, phase: &'static str, now_ms: u64) {
         if self.phase != phase {
             self.phase = phase;
@@ -266,7 +264,7 @@ impl Progress {
         }
     }
 
-    /// Whether an order may be given now: not under way, and not freshly failed.
+    /// Whether an order is neither in flight nor waiting for its retry.
     pub fn may_send(&self, kind: OrderKind, replica: ReplicaId, now_ms: u64) -> bool {
         !self.in_flight.contains(&(kind, replica))
             && self.failures.get(&(kind, replica)).is_none_or(|f| f.retry_at_ms <= now_ms)
@@ -276,7 +274,7 @@ impl Progress {
         self.failures.get(&(kind, replica)).map_or(0, |f| f.count)
     }
 
-    /// Takes in what an order brought.
+    /// Records the result of an order.
     pub fn on_reply(
         &mut self,
         kind: OrderKind,

@@ -1,4 +1,4 @@
-//! The orders that the coordinator gives to nodes, and what it makes of their answers.
+//! Sends orders to nodes and processes their replies.
 
 use super::Actor;
 use crate::coordinator::steps::Laps;
@@ -49,7 +49,7 @@ impl Actor {
         }
         progress.on_reply(kind, replica, epoch, outcome, now, retry);
         match kind {
-            // In vain or not, it took this long.
+            // A failed attempt also counts towards the switchover's duration.
             OrderKind::Retire => self.lap(id, "retire"),
             OrderKind::Promote if ok => self.lap(id, "promote"),
             OrderKind::Barrier if ok => self.lap(id, "barrier"),
@@ -59,7 +59,7 @@ impl Actor {
     }
 }
 
-/// How long the coordinator waits for an order to be obeyed.
+/// How long the coordinator waits for the reply.
 fn deadline(what: &What) -> Duration {
     match what {
         What::Fence => Duration::from_millis(2_000),

@@ -1,4 +1,4 @@
-//! What the coordinator proposes to the map, and what it does with the answers.
+//! Sends proposals to the map and processes their results.
 
 use super::{Actor, Point, Proposal, Proposing, unix_ms};
 use crate::coordinator::steps::Laps;
@@ -124,7 +124,7 @@ impl Actor {
     }
 }
 
-/// A change's name among the failpoints.
+/// The name of a change in failpoints.
 pub(super) fn word_of(change: &Change) -> &'static str {
     match change {
         Change::AllocateReplica { .. } => "record_allocate",

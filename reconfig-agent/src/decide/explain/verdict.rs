@@ -1,4 +1,4 @@
-//! The sentences above the rows: what would happen, or what is waited for.
+//! The summary above the rows: what would happen, or what the database waits for.
 
 use super::Question;
 use quorate_model::{GateReport, Phase, ReplicaId};
@@ -51,7 +51,7 @@ pub(super) fn verdict(
     told
 }
 
-/// What goes on with the primary, behind the name of the phase.
+/// Describes the primary's state. The text follows the name of the phase.
 fn now(question: &Question<'_>, primary: Option<ReplicaId>, covers: bool) -> String {
     let database = question.database;
     let elected = question.name(database.current.primary);

@@ -10,7 +10,7 @@ fn ids(world: &World) -> BTreeSet<ReplicaId> {
     world.db().replicas.keys().copied().collect()
 }
 
-/// It answered queries, so it was taken for well, and for one of the two that were left.
+/// It still answers queries, but must not count as a healthy voter.
 #[test]
 fn a_secondary_whose_disk_is_full_votes_no_more_and_is_replaced() {
     let mut world = World::new(4);
@@ -38,7 +38,7 @@ fn a_copy_in_a_long_recovery_is_not_dropped_to_make_room_for_a_new_one() {
     assert_eq!(ids(&world), before);
 }
 
-/// Commits wait for a second copy, and a node is free: nobody waits until somebody makes room.
+/// Commits are blocked and a node is free, so the replacement does not wait for disk space.
 #[test]
 fn with_the_other_secondary_lost_a_full_one_is_replaced_at_once() {
     let mut world = World::new(4);
@@ -55,7 +55,7 @@ fn with_the_other_secondary_lost_a_full_one_is_replaced_at_once() {
     assert!(world.now - begin < 5_000, "{} ms", world.now - begin);
 }
 
-/// It went on as the primary, and turned new sessions away until somebody ordered a switchover.
+/// Otherwise it would refuse new sessions until an operator ordered a switchover.
 #[test]
 fn a_primary_whose_disk_is_full_hands_over_to_one_that_works() {
     let mut world = World::new(4);
@@ -69,7 +69,7 @@ fn a_primary_whose_disk_is_full_hands_over_to_one_that_works() {
     world.run_until("whole", |w| w.is_whole() && !nodes(w).contains(&NodeId(1)));
 }
 
-/// No copy is better than another: none is elected in turns, and none is thrown away.
+/// No replica is better than another, so the primary does not rotate and nothing is dropped.
 #[test]
 fn where_all_disks_are_full_everything_stays_until_there_is_room() {
     let mut world = World::new(3);
@@ -85,7 +85,7 @@ fn where_all_disks_are_full_everything_stays_until_there_is_room() {
     assert_eq!((world.db().epoch.reign(), ids(&world)), (epoch, copies));
 }
 
-/// The node with the fewest replicas is the one on which they all fail: each new copy was tried there again.
+/// The node on which replicas fail has the lowest load, so load alone would choose it every time.
 #[test]
 fn a_copy_that_failed_is_tried_elsewhere() {
     let mut world = World::new(5);

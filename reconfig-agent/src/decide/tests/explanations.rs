@@ -54,7 +54,7 @@ fn who_is_behind_is_told_by_how_much() {
     assert!(row(&said, 3).could_lead);
 }
 
-/// Its fence counts towards the cover, as in the election: with it, somebody can take over.
+/// Its position counts towards the cover, as in an election.
 #[test]
 fn a_divergent_copy_helps_to_cover() {
     let mut world = World::new(4);

@@ -1,4 +1,4 @@
-//! Operations: each ends, each can be taken over after any step, each has a way back.
+//! Operations finish, survive a takeover after any step, and can be rolled back.
 
 use super::*;
 
@@ -37,7 +37,7 @@ impl World {
         &self.map.operations[&id]
     }
 
-    /// The coordinator is lost, and another that knows nothing but the map goes on.
+    /// Replaces the coordinator by one that knows only the map.
     pub(super) fn replace_coordinator(&mut self) {
         self.me = NodeId(if self.me == NodeId(4) { 2 } else { 4 });
         self.claims.clear();
@@ -94,7 +94,7 @@ fn drop_to_the_end(world: &mut World) {
     panic!("still there: {:?} {:?}", world.db(), world.refused);
 }
 
-/// The coordinator is lost after each look at the database; whoever goes on must not begin anything twice.
+/// The coordinator changes after each decision, and no step may run twice.
 #[test]
 fn an_operation_survives_the_loss_of_its_executor_after_every_step() {
     for begin in [moving, switching] {
@@ -119,7 +119,7 @@ fn an_operation_survives_the_loss_of_its_executor_after_every_step() {
     }
 }
 
-/// The wish of a switchover is in its operation, not in the memory of whoever began it.
+/// The target of a switchover is stored in its operation, not in the coordinator.
 #[test]
 fn a_switchover_reaches_its_target_through_an_election_by_another_coordinator() {
     for lost_in in ["switching", "electing", "promoting"] {
@@ -135,7 +135,7 @@ fn a_switchover_reaches_its_target_through_an_election_by_another_coordinator() 
     }
 }
 
-/// Its first coordinator was lost before it had claimed it, and the next one knows nothing of anybody yet.
+/// The first coordinator was lost before its claim, and the next has no reports yet.
 #[test]
 fn a_switchover_is_not_given_up_for_want_of_a_report() {
     let mut world = idle();
@@ -149,7 +149,7 @@ fn a_switchover_is_not_given_up_for_want_of_a_report() {
     world.unheard.clear();
     world.run_until("ended", |w| w.operation(id).state.is_over());
     assert_eq!(world.operation(id).state, OperationState::Done);
-    // What is heard and does not follow is an answer.
+    // A report that the target does not follow fails the switchover.
     let target =
         world.db().current.voters.iter().copied().find(|r| world.db().node_of(*r) == Some(NodeId(2)));
     world.replicas.get_mut(&target.unwrap()).unwrap().alive = false;
@@ -172,7 +172,7 @@ fn a_failover_to_the_target_fulfils_a_switchover() {
     assert_eq!(world.db().primary_node(), to);
 }
 
-/// Whoever recorded it may have had another clock.
+/// The node that recorded the operation may have a different clock.
 #[test]
 fn the_clock_of_another_node_ends_no_operation() {
     let mut world = idle();
@@ -183,7 +183,7 @@ fn the_clock_of_another_node_ends_no_operation() {
     assert_eq!(world.operation(id).state, OperationState::Done);
 }
 
-/// A leader that was replaced learns of it a little later. Until then both would take the operation from each other.
+/// A deposed leader notices late. Until then, both leaders would keep claiming the operation.
 #[test]
 fn two_that_take_themselves_for_the_leader_do_not_use_up_the_attempts() {
     let mut world = idle();
@@ -200,7 +200,7 @@ fn two_that_take_themselves_for_the_leader_do_not_use_up_the_attempts() {
     assert!(world.operation(id).attempt <= 4, "{:?}", world.operation(id));
 }
 
-/// I13: the commands of whoever was replaced are refused by the map.
+/// The map refuses the commands of a replaced coordinator (I13).
 #[test]
 fn a_zombie_executor_is_refused() {
     let mut world = idle();
@@ -275,7 +275,7 @@ fn a_cancelled_create_drops_what_was_made() {
     assert_eq!(world.operation(id).state, OperationState::Cancelled);
 }
 
-/// Every operation has a limit; past it the way back is taken, with the reason.
+/// An operation that exceeds its time limit is rolled back with a reason.
 #[test]
 fn an_operation_that_takes_too_long_is_taken_back() {
     let mut world = idle();
@@ -334,7 +334,7 @@ fn a_move_whose_copy_became_the_primary_ends() {
     assert!(ended.iter().any(fails), "{ended:?}");
 }
 
-/// What is told is what was done: a change that is refused leaves no event, and one that is not has its epoch.
+/// A refused change leaves no event, and the event of an accepted change has its epoch.
 #[test]
 fn a_change_and_its_event_are_there_together() {
     let mut world = World::new(4);

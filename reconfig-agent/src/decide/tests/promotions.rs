@@ -1,4 +1,4 @@
-//! Elections that were interrupted, and promotions that wait: whoever is lost, divergent or late, it comes to its end.
+//! Interrupted elections and blocked promotions finish despite lost, divergent or late replicas.
 
 use super::*;
 
@@ -16,8 +16,8 @@ fn a_coordinator_that_finds_somebody_elses_election_starts_over() {
     world.run_until("open", |w| w.is_open() && w.db().phase == Phase::Stable);
 }
 
-/// Found by the model checker: the incumbent alone covers, so the fences of both secondaries may fail, and the barrier
-/// then waits for voters that nobody attaches.
+/// The incumbent alone covers, so the fences of both standbys may fail. The barrier still needs them
+/// attached.
 #[test]
 fn a_reelected_incumbent_gets_its_voters_back_whose_fences_failed() {
     let mut world = World::new(4);
@@ -36,7 +36,7 @@ fn a_reelected_incumbent_gets_its_voters_back_whose_fences_failed() {
     assert_eq!(world.db().current.primary, ReplicaId(3), "without another election");
 }
 
-/// Found by the model checker: the end of the candidate was never reported, only that it follows again.
+/// The candidate never reports that it stopped, only that it is a standby again.
 #[test]
 fn a_candidate_that_was_restarted_unnoticed_is_elected_anew() {
     let mut world = World::new(4);
@@ -82,7 +82,7 @@ fn a_learner_is_waited_for_when_no_voter_has_a_position() {
     assert_eq!(promoted(&progress).unwrap().voters, BTreeSet::from([learner]));
 }
 
-/// Every copy but the new primary's left the history, and nothing is rewound before the reign has begun.
+/// All replicas but the new primary are divergent, and none is rewound before the promotion completes.
 fn alone_among_the_divergent(world: &mut World) -> (Database, Progress) {
     let (candidate, voters) = (world.db().current.primary, world.db().current.voters.clone());
     let (d, coordinator) = (world.db().clone(), world.me);
@@ -133,7 +133,7 @@ fn a_divergent_learner_that_does_not_run_is_not_waited_for() {
     assert!(acts.iter().any(builds), "{acts:?}");
 }
 
-/// Found by the simulator, seed 5349: every copy had followed a primary whose reign ended before it was recorded.
+/// Every replica followed a primary whose term ended before it was recorded.
 #[test]
 fn whoever_followed_a_reign_that_was_never_recorded_follows_the_next() {
     let mut world = World::new(4);
@@ -160,7 +160,7 @@ fn whoever_followed_a_reign_that_was_never_recorded_follows_the_next() {
     assert!(histories.iter().all(|h| relate(h, &end(201)) == Relation::Divergent), "{histories:?}");
 }
 
-/// Found by the model checker: the candidate ended after its promotion, and whoever followed it left the history.
+/// The candidate stopped after its promotion, and the replicas that followed it diverged.
 #[test]
 fn where_no_copy_can_return_another_is_built_at_once() {
     let mut world = World::new(4);
@@ -200,8 +200,7 @@ fn where_every_node_holds_a_copy_a_lost_one_makes_room() {
     assert_eq!(dropped, [learner], "what counted before the election is kept: {acts:?}");
 }
 
-/// Found by the simulator, seed 1796000324001: every copy had counted in an election that was never recorded, none could
-/// follow its winner, and each held a node.
+/// Every replica was a member in an unrecorded election, none can follow the winner, and no node is free.
 #[test]
 fn where_every_copy_counts_and_none_can_follow_the_lesser_makes_room() {
     let mut world = World::new(3);
@@ -232,7 +231,7 @@ fn where_every_copy_counts_and_none_can_follow_the_lesser_makes_room() {
     assert!(world.refused.is_empty(), "{:?}", world.refused);
 }
 
-/// The only other log that may hold what was acknowledged stays.
+/// The only other WAL that may hold acknowledged commits is kept.
 #[test]
 fn the_last_copy_that_counts_makes_no_room() {
     let mut world = World::new(3);

@@ -1,4 +1,5 @@
-//! Quorum lost for good: an operator's word, data_loss+1, read-only until a second copy exists (DESIGN §5, step e).
+//! Forced recovery increments the data-loss epoch and leaves the database read-only until it has a second
+//! replica.
 
 use super::*;
 
@@ -90,7 +91,7 @@ fn the_quarantined_go_only_by_an_order() {
     assert!(!world.db().replicas.contains_key(&lost));
 }
 
-/// Enough of them answer after all: nothing is given up.
+/// Enough replicas return in time, so no data is given up.
 #[test]
 fn a_quorum_that_comes_back_makes_the_recovery_unnecessary() {
     let mut world = without_quorum();
@@ -159,7 +160,7 @@ fn an_incomplete_copy_recovers_when_no_other_is_left() {
     assert!(world.refused.is_empty(), "{:?}", world.refused);
 }
 
-/// However much it says that it holds.
+/// Even if the incomplete replica reports a higher position.
 #[test]
 fn a_complete_survivor_goes_before_an_incomplete_one() {
     let mut world = without_quorum();
@@ -185,7 +186,7 @@ fn a_complete_survivor_goes_before_an_incomplete_one() {
     assert!(world.db().is_quarantined(incomplete), "it is kept as it is");
 }
 
-/// I10: the record takes it as a step of the operator's order alone, in its present attempt.
+/// The map accepts the change only from the current attempt of a forced recovery (I10).
 #[test]
 fn nothing_but_an_operators_order_recovers_by_force() {
     let mut world = without_quorum();
@@ -203,7 +204,7 @@ fn nothing_but_an_operators_order_recovers_by_force() {
         change: Some((version, change.clone())),
         now_ms: 0,
     };
-    // By no operation, by one of another kind that has ended, and by one of another kind that has not.
+    // Tried without an operation, and with an ended and a running operation of another kind.
     assert!(matches!(world.map.apply(bare.clone()), Err(Refusal::Unsafe(_))));
     let created = *world.map.operations.keys().next().unwrap();
     let attempt = world.operation(created).attempt;

@@ -1,8 +1,8 @@
-//! A world of values: replicas that obey, agents that follow, clients that commit. No clock, no sockets, no Postgres.
+//! An in-memory model of replicas, agents and clients, without clocks, sockets or PostgreSQL.
 
 use super::*;
 
-/// A replica as the world has it.
+/// A modelled replica.
 #[derive(Clone)]
 pub(super) struct Fake {
     pub alive: bool,
@@ -14,7 +14,7 @@ pub(super) struct Fake {
     pub run: RunState,
     /// When it was promoted.
     pub since: Epoch,
-    /// Where its log left each older timeline, oldest first.
+    /// The fork point of each older timeline, oldest first.
     pub left: Vec<(Timeline, Lsn)>,
     /// The epoch rows of its log.
     pub rows: Vec<(Epoch, Timeline)>,
@@ -40,7 +40,7 @@ pub(super) struct World {
     pub progress: Progress,
     pub timers: Timers,
     pub unwell_since: BTreeMap<ReplicaId, u64>,
-    /// The highest position that a client was told of, and who held it.
+    /// The highest position acknowledged to a client.
     pub acknowledged: Lsn,
     pub refused: Vec<Refusal>,
     pub claims: BTreeMap<OperationId, Claim>,
@@ -48,13 +48,13 @@ pub(super) struct World {
     pub steps: Vec<Step>,
     /// Whether rewinds succeed.
     pub rewinds: bool,
-    /// No report of these has come.
+    /// Replicas that have not reported.
     pub unheard: BTreeSet<ReplicaId>,
     /// Replicas that replay their log after a crash.
     pub recovering: BTreeSet<ReplicaId>,
     /// Nodes whose disks are full.
     pub full: BTreeSet<NodeId>,
-    /// What nodes say of their disks.
+    /// The disk states that nodes report.
     pub disks: BTreeMap<NodeId, DiskState>,
     /// Nodes on which PostgreSQL does not start.
     pub broken: BTreeSet<NodeId>,
@@ -130,7 +130,7 @@ impl World {
             .is_some_and(|f| f.alive && matches!(f.gate, GateReport::Open(e) if e.same_reign(d.epoch)))
     }
 
-    /// What agents do by themselves: build what is missing, start what ended, follow the primary.
+    /// Does what agents do without orders: build missing replicas, restart stopped ones, follow the primary.
     pub fn agents(&mut self) {
         let d = self.db().clone();
         for (id, record) in &d.replicas {
@@ -357,7 +357,7 @@ impl World {
                 _ => {}
             }
         }
-        // I1 in this world: an open primary's log holds everything that was acknowledged.
+        // An open primary's WAL holds every acknowledged commit (I1).
         if self.map.databases.contains_key(&self.id) && self.is_open() {
             let primary = &self.replicas[&self.db().current.primary];
             assert!(primary.position.lsn >= self.acknowledged, "an acknowledged commit is lost");
