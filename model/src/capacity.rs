@@ -186,11 +186,7 @@ mod tests {
     use crate::NodeRecord;
 
     fn register(map: &mut PartitionMap, id: u64, version: &str) {
-        let [name, fault_domain, update_domain, region, peer, client, admin, http] =
-            [id; 8].map(|id| id.to_string());
-        let (id, version) = (NodeId(id), version.to_owned());
-        let record =
-            NodeRecord { id, name, fault_domain, update_domain, region, peer, client, admin, http, version };
+        let record = NodeRecord { version: version.to_owned(), ..NodeRecord::sample(NodeId(id)) };
         map.apply(Command::RegisterNode(record)).unwrap();
     }
 

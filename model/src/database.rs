@@ -322,6 +322,11 @@ impl Database {
         self.replicas.iter().filter(|(_, r)| r.state != ReplicaState::Quarantined).map(|(id, _)| *id)
     }
 
+    /// The number of voters that the database should have.
+    pub fn wanted_voters(&self) -> usize {
+        (self.copies as usize).saturating_sub(1).max(1)
+    }
+
     pub fn is_quarantined(&self, replica: ReplicaId) -> bool {
         self.replicas.get(&replica).is_some_and(|r| r.state == ReplicaState::Quarantined)
     }

@@ -7,6 +7,7 @@
 //! `HashMap`), because each replica of the map must compute the same bytes.
 
 pub mod allow;
+mod apply;
 pub mod capacity;
 pub mod command;
 pub mod configuration;
@@ -19,15 +20,14 @@ pub mod ids;
 pub mod lease;
 pub mod lsn;
 pub mod map;
+pub mod node;
 pub mod operation;
-mod operations;
 pub mod placement;
 pub mod position;
 pub mod postgres;
 pub mod release;
 pub mod report;
 pub mod server;
-mod transition;
 
 pub use allow::{AllowError, AllowList};
 pub use capacity::{Capacity, CapacityGoal, ClusterSetting};
@@ -44,7 +44,8 @@ pub use facts::Facts;
 pub use ids::{ClusterId, DatabaseId, NodeId, OperationId, ReplicaId, ServerId};
 pub use lease::LeaseTargets;
 pub use lsn::{Lsn, Timeline};
-pub use map::{NodeRecord, PartitionMap};
+pub use map::PartitionMap;
+pub use node::NodeRecord;
 pub use operation::{Operation, OperationKind, OperationState, Step};
 pub use position::{Lineage, Position, Relation};
 pub use release::Release;

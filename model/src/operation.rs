@@ -4,7 +4,7 @@
 //! the map refuses commands of older attempts (I13). A step and its change of the database's record are one
 //! log entry, so each step takes effect once.
 
-use crate::{Command, Database, DatabaseId, NodeId, OperationId, Phase, ReplicaId};
+use crate::{Database, DatabaseId, NodeId, OperationId, Phase, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -123,29 +123,6 @@ impl Operation {
         match &self.state {
             OperationState::Cancelling { because: Some(reason) } => OperationState::Failed(reason.clone()),
             _ => OperationState::Cancelled,
-        }
-    }
-
-    /// Whether this command repeats the one that began `operation`, and so may use the same key.
-    pub fn answers(&self, command: &Command) -> bool {
-        match (command, &self.kind) {
-            (Command::CreateDatabase { server, name, .. }, OperationKind::CreateDatabase)
-            | (Command::CreateDatabaseWithFacts { server, name, .. }, OperationKind::CreateDatabase)
-            | (Command::DropDatabase { server, name, .. }, OperationKind::DropDatabase) => {
-                self.target == format!("{server}.{name}")
-            }
-            (Command::BeginSwitchover { database, to, .. }, OperationKind::Switchover { to: asked }) => {
-                self.database == *database && to == asked
-            }
-            (
-                Command::BeginMove { database, from, to, .. },
-                OperationKind::MoveReplica { from_node, to: target, .. },
-            ) => self.database == *database && from == from_node && to == target,
-            (
-                Command::BeginForceRecover { database, candidate, .. },
-                OperationKind::ForceRecover { candidate: asked },
-            ) => self.database == *database && candidate == asked,
-            _ => false,
         }
     }
 }

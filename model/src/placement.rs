@@ -131,19 +131,7 @@ mod tests {
     fn cluster(domains: &[&str]) -> PartitionMap {
         let mut map = PartitionMap::default();
         for (id, domain) in (1..).zip(domains) {
-            let text = || format!("n{id}");
-            let record = NodeRecord {
-                id: NodeId(id),
-                name: text(),
-                fault_domain: (*domain).to_owned(),
-                update_domain: text(),
-                region: text(),
-                peer: text(),
-                client: text(),
-                admin: text(),
-                http: text(),
-                version: text(),
-            };
+            let record = NodeRecord { fault_domain: (*domain).to_owned(), ..NodeRecord::sample(NodeId(id)) };
             map.apply(Command::RegisterNode(record)).unwrap();
         }
         map

@@ -32,6 +32,29 @@ pub struct ReplicaReport {
 }
 
 impl ReplicaReport {
+    /// The report for a replica that has no data on its node.
+    pub fn absent(database: DatabaseId, replica: ReplicaId, node: NodeId) -> ReplicaReport {
+        ReplicaReport {
+            replica,
+            database,
+            node,
+            run: RunState::Absent,
+            role: InstanceRole::Unknown,
+            promise: Epoch::default(),
+            position: None,
+            timeline: Timeline(0),
+            streaming: None,
+            flush_lsn: Lsn(0),
+            lag_bytes: 0,
+            gate: GateReport::Closed,
+            pid: None,
+            data_directory: String::new(),
+            socket: String::new(),
+            sessions: 0,
+            size_bytes: 0,
+        }
+    }
+
     /// Whether the instance runs and answers its agent's probe.
     pub fn is_healthy(&self) -> bool {
         self.run == RunState::Running

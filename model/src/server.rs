@@ -1,7 +1,6 @@
 //! A logical server and its options.
 
-use crate::map::PartitionMap;
-use crate::{AllowList, Applied, Refusal, ServerId};
+use crate::{AllowList, ServerId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -75,59 +74,5 @@ impl fmt::Display for ServerOption {
             ServerOption::ClientAuth(auth) => write!(f, "client_auth {}", auth.name()),
             ServerOption::ClientCa(pem) => write!(f, "client_ca ({} bytes)", pem.len()),
         }
-    }
-}
-
-impl PartitionMap {
-    pub(crate) fn set_server_option(&mut self, name: &str, option: ServerOption) -> Result<Applied, Refusal> {
-        let server = self.servers.values_mut().find(|s| s.name == name);
-        let server = server.ok_or_else(|| Refusal::NoSuchServer(name.to_owned()))?;
-        let mut changed = server.clone();
-        match option {
-            ServerOption::Allow(allow) => changed.allow = allow,
-            ServerOption::ClientAuth(auth) => changed.client_auth = auth,
-            ServerOption::ClientCa(pem) if pem.len() > MAX_CLIENT_CA_BYTES => {
-                let said = format!("certificates of more than {MAX_CLIENT_CA_BYTES} bytes");
-                return Err(Refusal::LimitReached(said));
-            }
-            ServerOption::ClientCa(pem) => changed.client_ca = pem,
-        }
-        // Without a CA, no client could log in with a certificate.
-        if changed.client_auth.takes_certificates() && changed.client_ca.is_empty() {
-            return Err(Refusal::Unsafe(format!(
-                "server \"{name}\" has no client_ca, and client_auth = '{}' needs one",
-                changed.client_auth.name()
-            )));
-        }
-        *server = changed;
-        Ok(Applied::Done)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::Command;
-
-    #[test]
-    fn certificates_are_asked_for_only_where_somebody_signs_them() {
-        let mut map = PartitionMap::default();
-        let create = Command::CreateServer { name: "s".into(), admin: "u".into(), verifier: "v".into() };
-        map.apply(create).unwrap();
-        let mut set =
-            |option: ServerOption| map.apply(Command::SetServerOption { server: "s".into(), option });
-        for (name, auth) in ClientAuth::NAMES {
-            assert_eq!((ClientAuth::named(name), auth.name()), (Some(auth), name));
-            let applied = set(ServerOption::ClientAuth(auth));
-            assert_eq!(applied.is_ok(), auth == ClientAuth::Password, "{name}");
-        }
-        set(ServerOption::ClientCa("pem".into())).unwrap();
-        set(ServerOption::ClientAuth(ClientAuth::Both)).unwrap();
-        assert!(matches!(set(ServerOption::ClientCa(String::new())), Err(Refusal::Unsafe(_))));
-        let much = ServerOption::ClientCa("x".repeat(MAX_CLIENT_CA_BYTES + 1));
-        assert!(matches!(set(much), Err(Refusal::LimitReached(_))));
-        set(ServerOption::ClientAuth(ClientAuth::Password)).unwrap();
-        set(ServerOption::ClientCa(String::new())).unwrap();
     }
 }

@@ -97,7 +97,7 @@ fn names_before_joint(view: &View<'_>, database: &Database, progress: &Progress)
     if progress.passed_barrier_of(database.epoch) {
         return acts;
     }
-    let What::Barrier { allowed, uuid, .. } = decide::reconfigure::barrier(database) else { return acts };
+    let What::Barrier { allowed, uuid, .. } = decide::order::barrier(database) else { return acts };
     let what = What::Barrier { sync_names: current.sync_names(), allowed, uuid };
     acts.clear();
     if progress.may_send(what.kind(), primary, view.now_ms) {

@@ -1,23 +1,27 @@
 //! The coordinator's event loop. It collects reports, runs the decisions and dispatches them.
 
+mod event_log;
 mod orders;
 mod proposals;
 
+use super::failpoint;
+use super::inbox::{Event, Point, Proposal};
 use super::nodes::Nodes;
 use super::refusals::Refusals;
-use super::steps::Laps;
-use super::{Event, failpoint, is_past};
+use super::step_timer::Laps;
+use super::unix_time::unix_ms;
 use crate::decide::{self, Act, Claim, Heard, Progress, Timers, Trigger, View};
 use crate::map::{Leader, Map, ProposeError};
+use parking_lot::Mutex;
 use proposals::word_of;
 use quorate_model::{
-    Applied, Change, Command, Database, DatabaseId, Epoch, GateReport, InstanceRole, Lsn, NodeId,
-    OperationId, PartitionMap, ReplicaId, ReplicaReport, RunState, Timeline,
+    Applied, Change, Command, Database, DatabaseId, GateReport, NodeId, OperationId, PartitionMap, ReplicaId,
+    ReplicaReport, RunState,
 };
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -26,25 +30,10 @@ const TICK: Duration = Duration::from_millis(20);
 /// The interval at which down nodes are pinged.
 const RECHECK: Duration = Duration::from_millis(500);
 
-/// A proposal in flight, with the event that is recorded with it.
-#[derive(Debug)]
-pub(super) enum Proposal {
-    Elect(Trigger),
-    Change(Change, Option<quorate_model::Event>),
-    Operation(Option<quorate_model::Event>),
-}
-
-/// Identifies the failpoints before and after a proposal.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Point {
-    scope: &'static str,
-    step: &'static str,
-}
-
 pub(super) struct Actor {
     me: NodeId,
     timers: Timers,
-    pub(super) map: Arc<dyn Map>,
+    map: Arc<dyn Map>,
     watch: watch::Receiver<Arc<PartitionMap>>,
     leader: watch::Receiver<Leader>,
     peers: Arc<dyn PeerNetwork>,
@@ -54,8 +43,8 @@ pub(super) struct Actor {
     leading_since_ms: Option<u64>,
     nodes: Nodes,
     reports: BTreeMap<ReplicaId, Heard>,
-    pub(super) progress: BTreeMap<DatabaseId, Progress>,
-    pub(super) laps: BTreeMap<DatabaseId, Laps>,
+    progress: BTreeMap<DatabaseId, Progress>,
+    laps: BTreeMap<DatabaseId, Laps>,
     /// Databases with a proposal that is in flight or not yet applied on this node.
     proposing: BTreeMap<DatabaseId, Proposing>,
     refusals: Refusals,
@@ -170,7 +159,7 @@ impl Actor {
 
     fn publish_down(&self) {
         let down = self.nodes.down.keys().copied().collect();
-        *self.shared_down.lock().unwrap_or_else(PoisonError::into_inner) = down;
+        *self.shared_down.lock() = down;
     }
 
     fn recheck(&mut self) {
@@ -191,7 +180,7 @@ impl Actor {
             for id in database.replicas_on(from).filter(|r| !named.contains(r)) {
                 let unwell_since_ms = self.reports.get(&id).and_then(|h| h.unwell_since_ms).or(Some(now));
                 let led = self.reports.get(&id).and_then(|h| h.led);
-                let report = absent(database.id, id, from);
+                let report = ReplicaReport::absent(database.id, id, from);
                 self.reports.insert(id, Heard { report, at_ms: now, unwell_since_ms, led });
             }
         }
@@ -344,7 +333,7 @@ impl Actor {
             .databases
             .values()
             .filter_map(|d| {
-                let trigger = decide::reconfigure::suspected(&view, d, node, reporter)?;
+                let trigger = decide::failover::suspected(&view, d, node, reporter)?;
                 Some((d.id, d.version, trigger))
             })
             .partition(|(id, ..)| self.proposing.contains_key(id));
@@ -429,29 +418,7 @@ impl Actor {
     }
 }
 
-/// The report for a replica that has no data on its node.
-fn absent(database: DatabaseId, replica: ReplicaId, node: NodeId) -> ReplicaReport {
-    ReplicaReport {
-        replica,
-        database,
-        node,
-        run: RunState::Absent,
-        role: InstanceRole::Unknown,
-        promise: Epoch::default(),
-        position: None,
-        timeline: Timeline(0),
-        streaming: None,
-        flush_lsn: Lsn(0),
-        lag_bytes: 0,
-        gate: GateReport::Closed,
-        pid: None,
-        data_directory: String::new(),
-        socket: String::new(),
-        sessions: 0,
-        size_bytes: 0,
-    }
-}
-
-pub(super) fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
+/// Whether the database has a version after `version`, or no longer exists.
+fn is_past(map: &PartitionMap, database: DatabaseId, version: u64) -> bool {
+    map.databases.get(&database).is_none_or(|d| d.version > version)
 }

@@ -10,9 +10,9 @@
 //! `…::after_<step>`, including `claim` and `end`. There is no static list: the daemon records the points
 //! that it passes, so that a test can check its coverage.
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 static ARMED: AtomicBool = AtomicBool::new(false);
 static PASSED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
@@ -48,7 +48,7 @@ pub fn is_armed() -> bool {
 
 /// The points that this process has passed. Empty unless failpoints are enabled.
 pub fn passed() -> Vec<String> {
-    PASSED.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+    PASSED.lock().iter().cloned().collect()
 }
 
 /// Kills the process if this point is armed.
@@ -57,7 +57,7 @@ pub(super) fn hit(scope: &str, when: &str, step: &str) {
         return;
     }
     let name = format!("coordinator::{}::{when}_{}", scope.replace(' ', "_"), step.replace(' ', "_"));
-    PASSED.lock().unwrap_or_else(PoisonError::into_inner).insert(name.clone());
+    PASSED.lock().insert(name.clone());
     if fail::eval(&name, |_| ()).is_some() {
         tracing::warn!(name, "dying at a failpoint");
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);

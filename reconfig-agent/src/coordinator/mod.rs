@@ -6,20 +6,21 @@
 
 mod actor;
 pub mod failpoint;
+mod inbox;
 mod nodes;
-mod record;
 mod refusals;
 pub mod rollout;
-mod steps;
+mod step_timer;
+mod unix_time;
 
-use crate::decide::{Failure, OrderKind, Reply, Timers};
-use crate::map::{Leader, Map, ProposeError};
-use quorate_model::{
-    Applied, DatabaseId, DiskState, Epoch, NodeId, OperationId, PartitionMap, ReplicaId, ReplicaReport,
-};
+use crate::decide::Timers;
+use crate::map::{Leader, Map};
+use inbox::Event;
+use parking_lot::Mutex;
+use quorate_model::{NodeId, ReplicaReport};
 use quorate_transport::PeerNetwork;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -30,63 +31,7 @@ const QUEUE: usize = 4096;
 #[derive(Clone)]
 pub struct Coordinator {
     inbox: mpsc::Sender<Event>,
-    down: Arc<Mutex<std::collections::BTreeSet<NodeId>>>,
-}
-
-/// What the actor needs to interpret the reply to an order.
-struct Given {
-    kind: OrderKind,
-    replica: ReplicaId,
-    epoch: Epoch,
-    /// The database's phase when the order was sent. It may change before the reply arrives.
-    phase: &'static str,
-}
-
-/// The actor's input.
-enum Event {
-    Reports {
-        from: NodeId,
-        reports: Vec<ReplicaReport>,
-    },
-    Suspect {
-        node: NodeId,
-        reporter: NodeId,
-        silent_ms: u64,
-    },
-    Alive {
-        node: NodeId,
-    },
-    /// The result of pinging a suspect.
-    Checked {
-        node: NodeId,
-        reporter: NodeId,
-        silent_ms: u64,
-        answered: bool,
-    },
-    /// Nodes with unhealthy disks.
-    Disks(BTreeMap<NodeId, DiskState>),
-    Obeyed {
-        database: DatabaseId,
-        given: Given,
-        outcome: Result<Reply, Failure>,
-    },
-    Proposed {
-        database: DatabaseId,
-        version: u64,
-        proposal: actor::Proposal,
-        point: actor::Point,
-        outcome: Result<Applied, ProposeError>,
-    },
-    Claimed {
-        operation: OperationId,
-        point: actor::Point,
-        outcome: Result<Applied, ProposeError>,
-    },
-    /// An operator suspects a node, even if it responds.
-    Doubt {
-        node: NodeId,
-        reporter: NodeId,
-    },
+    down: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 impl Coordinator {
@@ -135,12 +80,7 @@ impl Coordinator {
     }
 
     /// Nodes that this coordinator considers down.
-    pub fn down(&self) -> std::collections::BTreeSet<NodeId> {
-        self.down.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn down(&self) -> BTreeSet<NodeId> {
+        self.down.lock().clone()
     }
-}
-
-/// Whether the database has a version after `version`, or no longer exists.
-fn is_past(map: &PartitionMap, database: DatabaseId, version: u64) -> bool {
-    map.databases.get(&database).is_none_or(|d| d.version > version)
 }

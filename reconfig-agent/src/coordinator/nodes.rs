@@ -1,7 +1,7 @@
 //! Tracks unhealthy disks and down nodes. A node is down if the ring suspects it and the coordinator cannot
 //! reach it.
 
-use super::Event;
+use super::inbox::Event;
 use crate::decide::NodeDown;
 use crate::protocol::{Request, Response, ask_disks};
 use quorate_model::disk::of_copies;
@@ -75,9 +75,10 @@ impl Nodes {
         self.disks_asked = Some(Instant::now());
         let (peers, inbox) = (peers.clone(), inbox.clone());
         tokio::spawn(async move {
-            let told = ask_disks(peers.as_ref(), &map, DISKS_DEADLINE).await;
-            let states =
-                told.into_iter().filter_map(|(node, disks)| Some((node, of_copies(&disks)?.state.clone())));
+            let reports = ask_disks(peers.as_ref(), &map, DISKS_DEADLINE).await;
+            let states = reports
+                .into_iter()
+                .filter_map(|(node, disks)| Some((node, of_copies(&disks)?.state.clone())));
             let unwell = states.filter(|(_, state)| *state != DiskState::Well).collect();
             // Fails only if the actor has stopped.
             let _ = inbox.send(Event::Disks(unwell)).await;

@@ -40,20 +40,8 @@ mod tests {
 
     fn database() -> Database {
         let mut map = PartitionMap::default();
-        let node = |id: u64| NodeRecord {
-            id: NodeId(id),
-            name: format!("n{id}"),
-            fault_domain: format!("fd{id}"),
-            update_domain: String::new(),
-            region: String::new(),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-            http: String::new(),
-            version: String::new(),
-        };
         for id in 1..=3 {
-            map.apply(Command::RegisterNode(node(id))).unwrap();
+            map.apply(Command::RegisterNode(NodeRecord::sample(NodeId(id)))).unwrap();
         }
         map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
             .unwrap();

@@ -1,6 +1,7 @@
 //! Carries out [`crate::decide::rollout`] on the map's leader. It stores no progress: each step follows from what the
 //! instances run with, so another leader continues where this one stopped.
 
+use super::unix_time::unix_ms;
 use crate::decide::rollout::{RolloutStep, next_step};
 use crate::map::{Leader, Map};
 use crate::protocol::{CapacityAction, CapacityOrder, Request, Response, ask_capacities};
@@ -8,7 +9,7 @@ use quorate_model::{Capacity, CapacityGoal, Command, Database, DatabaseId, Repli
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -95,7 +96,7 @@ impl Rollout<'_> {
         for replica in self.database.members() {
             self.order(replica, CapacityAction::ExpectSwitchover, values).await?;
         }
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
+        let now_ms = unix_ms();
         let command = Command::BeginSwitchover { database: self.database.id, to: None, now_ms };
         self.map.propose(command).await.map(drop).map_err(|error| error.to_string())
     }

@@ -97,7 +97,7 @@ fn configuration(
     let members = database.members();
     let mut voters: BTreeSet<ReplicaId> =
         positions.keys().filter(|r| members.contains(r)).copied().filter(fit).collect();
-    let wanted = (database.copies as usize).saturating_sub(1).max(1);
+    let wanted = database.wanted_voters();
     if voters.is_empty() {
         voters = positions.keys().copied().filter(fit).take(1).collect();
     }

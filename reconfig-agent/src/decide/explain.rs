@@ -1,7 +1,7 @@
 //! `EXPLAIN FAILOVER`: runs the election on current reports instead of fence replies, and explains the
 //! result.
 
-mod verdict;
+mod summary;
 
 use super::election::{Ballot, Outcome, judge};
 use super::order::Fenced;
@@ -54,17 +54,17 @@ impl Question<'_> {
 
     /// The winner of an election with these positions, or `None` if they do not cover.
     fn elected(&self, answering: &BTreeMap<ReplicaId, Position>) -> Option<ReplicaId> {
-        let said = |replica: &ReplicaId| self.reports.get(replica);
+        let report_of = |replica: &ReplicaId| self.reports.get(replica);
         let fences = answering
             .iter()
             .filter_map(|(replica, position)| {
-                let role = said(replica)?.role;
+                let role = report_of(replica)?.role;
                 let fenced =
                     Fenced { position: Some(*position), role, lease_left_ms: 0, note: String::new() };
                 Some((*replica, fenced))
             })
             .collect();
-        let is_divergent = |r: &&ReplicaId| said(r).is_some_and(|r| r.run == RunState::Divergent);
+        let is_divergent = |r: &&ReplicaId| report_of(r).is_some_and(|r| r.run == RunState::Divergent);
         let outcome = judge(&Ballot {
             database: self.database,
             fences: &fences,
@@ -144,7 +144,7 @@ pub fn explain(question: &Question<'_>) -> Explanation {
             }
         })
         .collect();
-    Explanation { verdict: verdict::verdict(question, primary, covers, best.map(|(r, _)| r), &missing), rows }
+    Explanation { verdict: summary::verdict(question, primary, covers, best.map(|(r, _)| r), &missing), rows }
 }
 
 fn role(database: &Database, replica: ReplicaId) -> &'static str {

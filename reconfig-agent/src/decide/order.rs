@@ -4,7 +4,8 @@
 //! orders are idempotent.
 
 use quorate_model::{
-    DatabaseId, Epoch, InstanceRole, Lineage, Lsn, NodeId, OperationId, Position, ReplicaId, Timeline,
+    Database, DatabaseId, Epoch, InstanceRole, Lineage, Lsn, NodeId, OperationId, Phase, Position, ReplicaId,
+    Timeline,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -163,6 +164,33 @@ pub enum Failure {
     Unreachable(String),
     #[error("{replica} goes by the record of epoch {by} already")]
     Overtaken { replica: ReplicaId, by: Epoch },
+}
+
+/// The replicas that may stream from the primary.
+pub(super) fn allowed(database: &Database) -> BTreeSet<ReplicaId> {
+    database.copies().filter(|r| *r != database.current.primary).collect()
+}
+
+/// The barrier of the current configuration. It disconnects removed voters before it writes (R2).
+pub fn barrier(database: &Database) -> What {
+    let removed: BTreeSet<ReplicaId> = database
+        .previous
+        .iter()
+        .flat_map(|c| c.members())
+        .filter(|r| !database.current.contains(*r))
+        .collect();
+    let in_joint = database.phase == Phase::Joint;
+    What::Barrier {
+        sync_names: database.current.sync_names(),
+        allowed: allowed(database).into_iter().filter(|r| !(in_joint && removed.contains(r))).collect(),
+        uuid: uuid_of(database),
+    }
+}
+
+/// Identifies one term of a database. It is deterministic, so that repeated orders are identical.
+pub(super) fn uuid_of(database: &Database) -> uuid::Uuid {
+    let high = (database.id.0 as u128) << 96 | (database.epoch.data_loss as u128) << 80;
+    uuid::Uuid::from_u128(high | (database.epoch.primary as u128) << 16 | 0x8000_4000)
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! A primary was elected and none of its voters can acknowledge the barrier: the voters are only placeholders. They are
 //! replaced by new replicas, or given up by a forced recovery.
 
-use super::reconfigure::{is_divergent, is_down};
-use super::view::{Health, Progress, Trigger, View};
-use super::{Act, Note, operate, settle};
+use super::decision::{Act, Note};
+use super::loss::{has_failed, is_divergent, is_down, is_lost_for_good};
+use super::progress::{Progress, Trigger};
+use super::view::{Health, View};
+use super::{allocation, recovery};
 use quorate_model::{Change, Configuration, Database, EventKind, ReplicaId, RunState};
 
 /// Builds a learner while no voter of the new configuration responds. The barrier waits until a voter returns
@@ -26,7 +28,7 @@ pub(super) fn replace(view: &View<'_>, database: &Database, progress: &Progress)
     let answers =
         |r: &ReplicaId| !is_down(view, database, *r) && view.report(*r).is_some_and(|x| x.run.answers());
     if !database.current.voters.iter().any(answers)
-        && let Some(act) = operate::recover_from_promoting(view, database)
+        && let Some(act) = recovery::recover_from_promoting(view, database)
     {
         return vec![act];
     }
@@ -34,8 +36,7 @@ pub(super) fn replace(view: &View<'_>, database: &Database, progress: &Progress)
     let is_lost =
         |r: ReplicaId| progress.divergent.contains(&r) || database.is_barred(r) || view.is_no_copy(r);
     let is_stuck = |r: ReplicaId| {
-        view.report(r).is_none_or(|x| x.run != RunState::Building)
-            && settle::is_lost_for_good(view, database, r)
+        view.report(r).is_none_or(|x| x.run != RunState::Building) && is_lost_for_good(view, database, r)
     };
     let building = learners.iter().any(|r| !is_lost(*r) && !is_down(view, database, *r) && !is_stuck(*r));
     // A reboot is cheaper than a base backup, but it does not repair a divergent replica.
@@ -46,13 +47,13 @@ pub(super) fn replace(view: &View<'_>, database: &Database, progress: &Progress)
     // If every node holds a replica, a lost one is dropped. A failed member answers no fence, so no cover
     // needs it.
     let members = database.members();
-    let lost =
+    let droppable =
         || learners.iter().copied().find(|r| is_lost(*r) && (!members.contains(r) || has_failed(view, *r)));
-    settle::allocate(view, database)
-        .or_else(|| Some(drop_lost(lost().or_else(|| outdone(database, progress, &learners))?)))
+    allocation::allocate(view, database)
+        .or_else(|| Some(drop_lost(droppable().or_else(|| outdone(database, progress, &learners))?)))
         .or_else(|| narrow(view, database, progress))
         .or_else(|| release_failed(view, database, progress))
-        .or_else(|| settle::allocate_second(view, database))
+        .or_else(|| allocation::allocate_second(view, database))
         .into_iter()
         .collect()
 }
@@ -104,16 +105,12 @@ pub(super) fn are_given_up(
     progress: &Progress,
     elected: &Configuration,
 ) -> bool {
-    operate::may_recover_alone(view, database, elected)
+    recovery::may_recover_alone(view, database, elected)
         && elected.voters.iter().all(|r| !has_position(progress, *r) || view.is_no_copy(*r))
 }
 
 fn has_position(progress: &Progress, replica: ReplicaId) -> bool {
     progress.fences.get(&replica).is_some_and(|fenced| fenced.position.is_some())
-}
-
-pub(super) fn has_failed(view: &View<'_>, replica: ReplicaId) -> bool {
-    view.report(replica).is_some_and(|report| matches!(report.run, RunState::Failed(_)))
 }
 
 fn drop_lost(replica: ReplicaId) -> Act {

@@ -1,8 +1,9 @@
 //! Sends orders to nodes and processes their replies.
 
 use super::Actor;
-use crate::coordinator::steps::Laps;
-use crate::coordinator::{Event, Given, failpoint};
+use crate::coordinator::failpoint;
+use crate::coordinator::inbox::{Event, Given};
+use crate::coordinator::step_timer::Laps;
 use crate::decide::{Failure, Order, OrderKind, Reply, What};
 use crate::protocol::{Request, Response};
 use quorate_model::{Database, DatabaseId, NodeId, Phase};

@@ -1,8 +1,10 @@
 //! Sends proposals to the map and processes their results.
 
-use super::{Actor, Point, Proposal, Proposing, unix_ms};
-use crate::coordinator::steps::Laps;
-use crate::coordinator::{Event, failpoint};
+use super::{Actor, Proposing};
+use crate::coordinator::failpoint;
+use crate::coordinator::inbox::{Event, Point, Proposal};
+use crate::coordinator::step_timer::Laps;
+use crate::coordinator::unix_time::unix_ms;
 use crate::decide::{Claim, Progress, Trigger};
 use crate::map::ProposeError;
 use quorate_model::{Applied, Change, Command, Database, DatabaseId, OperationId, Refusal};

@@ -18,7 +18,7 @@ fn world_with(nodes: u64, others: &[(u64, u32, &str)]) -> World {
 
 fn allocated(mut world: World) -> Option<(u64, Note)> {
     let reports = world.reports();
-    match settle::allocate(&world.view(&reports), world.db())? {
+    match allocation::allocate(&world.view(&reports), world.db())? {
         Act::Propose { change: Change::AllocateReplica { node }, note } => Some((node.0, note)),
         other => panic!("{other:?}"),
     }

@@ -316,7 +316,8 @@ fn a_move_whose_copy_became_the_primary_ends() {
     let mut d = world.db().clone();
     let lost = std::mem::replace(&mut d.current.primary, built);
     let acts = |d: &Database| {
-        operate::stable(&world.view(&reports), d, &world.progress, &operation).unwrap_or_default()
+        crate::decide::operations::stable(&world.view(&reports), d, &world.progress, &operation)
+            .unwrap_or_default()
     };
     let exchanged = acts(&d);
     let leaves = |act: &Act| {

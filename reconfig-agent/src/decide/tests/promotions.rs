@@ -273,7 +273,7 @@ fn the_history_of_a_primary_begins_after_whoever_was_to_be_primary_between() {
             lsn: Lsn(50),
             uuid: uuid::Uuid::nil(),
         };
-        reconfigure::lineage(d, &promoted).unwrap()
+        failover::lineage(d, &promoted).unwrap()
     };
     let d2 = elect(one, first);
     let d3 = elect(one, other);

@@ -132,8 +132,8 @@ fn a_suspected_node_that_answers_keeps_its_primary() {
         claims: &world.claims,
     };
     let primary = world.db().primary_node().unwrap();
-    assert!(reconfigure::suspected(&view, world.db(), primary, NodeId(4)).is_some());
-    assert!(reconfigure::suspected(&view, world.db(), NodeId(4), NodeId(4)).is_none());
+    assert!(failover::suspected(&view, world.db(), primary, NodeId(4)).is_some());
+    assert!(failover::suspected(&view, world.db(), NodeId(4), NodeId(4)).is_none());
 }
 
 /// r2 is primary since a failover, and r1 is being rewound, when r2 and r3 are lost for good.

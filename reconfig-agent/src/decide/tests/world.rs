@@ -66,19 +66,7 @@ impl World {
     pub fn new(nodes: u64) -> World {
         let mut map = PartitionMap::default();
         for n in 1..=nodes {
-            map.apply(Command::RegisterNode(NodeRecord {
-                id: NodeId(n),
-                name: format!("n{n}"),
-                fault_domain: format!("fd{n}"),
-                update_domain: format!("ud{n}"),
-                region: "here".into(),
-                peer: String::new(),
-                client: String::new(),
-                admin: String::new(),
-                http: String::new(),
-                version: "0".into(),
-            }))
-            .unwrap();
+            map.apply(Command::RegisterNode(NodeRecord::sample(NodeId(n)))).unwrap();
         }
         map.apply(Command::CreateServer { name: "demo".into(), admin: "demo".into(), verifier: "x".into() })
             .unwrap();

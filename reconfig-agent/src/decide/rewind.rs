@@ -13,8 +13,10 @@
 //! The floor is compared as in an election, epoch first (R8). A WAL with the current term's epoch row holds
 //! everything acknowledged before that row, however long the discarded WAL was.
 
-use super::view::{Health, Progress, View};
-use super::{Act, Note, What, order};
+use super::decision::{Act, Note, order};
+use super::order::What;
+use super::progress::Progress;
+use super::view::{Health, View};
 use quorate_model::{
     Change, Database, EventKind, InstanceRole, Position, ReplicaId, ReplicaState, RunState, position,
 };

@@ -13,27 +13,27 @@ pub(super) fn verdict(
 ) -> Vec<String> {
     let database = question.database;
     let name = question.map.full_name(database);
-    let mut told = vec![format!("{name} is {}{}", database.phase.name(), now(question, primary, covers))];
+    let mut lines = vec![format!("{name} is {}{}", database.phase.name(), now(question, primary, covers))];
     match (covers, best) {
         (true, Some(best)) if primary.is_some() => {
-            told.push(format!("if the primary were lost now, {} would take over", question.name(best)));
+            lines.push(format!("if the primary were lost now, {} would take over", question.name(best)));
         }
-        (true, Some(best)) => told.push(format!("{} can take over", question.name(best))),
+        (true, Some(best)) => lines.push(format!("{} can take over", question.name(best))),
         (true, None) if database.is_read_only() => {
-            told.push("it is read-only until a second copy exists; nobody else can take over".to_owned());
+            lines.push("it is read-only until a second copy exists; nobody else can take over".to_owned());
         }
-        _ => told.push(format!(
+        _ => lines.push(format!(
             "without the primary nobody could take over now; the answer of one of these is missing: {}",
             question.names(missing.iter().copied())
         )),
     }
     for replica in database.copies() {
-        told.extend(
+        lines.extend(
             question.impairment(replica).map(|why| format!("{} is impaired: {why}", question.name(replica))),
         );
     }
     if matches!(database.phase, Phase::QuorumLost { .. }) && !covers {
-        told.push(format!(
+        lines.push(format!(
             "bring one of them back; or, if they are lost for good: FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS"
         ));
     }
@@ -43,12 +43,12 @@ pub(super) fn verdict(
             Phase::Creating | Phase::Dropping => "",
             _ => ": a failover comes first, then it goes on",
         };
-        told.push(format!("operation {id} ({kind}) is under way, at {step}{comes_first}"));
+        lines.push(format!("operation {id} ({kind}) is under way, at {step}{comes_first}"));
     }
     if let Some(event) = question.map.events.iter().rev().find(|e| e.database == database.id) {
-        told.push(format!("last event: {} in epoch {}: {}", event.kind.name(), event.epoch, event.reason));
+        lines.push(format!("last event: {} in epoch {}: {}", event.kind.name(), event.epoch, event.reason));
     }
-    told
+    lines
 }
 
 /// Describes the primary's state. The text follows the name of the phase.

@@ -4,13 +4,13 @@ use crate::command::{Change, Refusal};
 use crate::map::MAX_PREVIOUS;
 use crate::{Configuration, Database, Phase, ReplicaState};
 
-pub(crate) fn wrong_phase(database: &Database, what: &str) -> Refusal {
+pub(super) fn wrong_phase(database: &Database, what: &str) -> Refusal {
     Refusal::WrongPhase(format!("a database that is {} cannot {what}", database.phase.name()))
 }
 
 impl Database {
     /// Applies one change. After an error the record may be partly changed, and the caller discards it.
-    pub(crate) fn change(&mut self, change: Change) -> Result<(), Refusal> {
+    pub(super) fn change(&mut self, change: Change) -> Result<(), Refusal> {
         match change {
             // The caller handles these, because they need the whole map.
             Change::AllocateReplica { .. } | Change::Remove => {

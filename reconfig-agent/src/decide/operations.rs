@@ -4,20 +4,17 @@
 //! entry, so a successor sees both or neither. The map names everything that an operation creates, so that a
 //! later attempt or a rollback finds it.
 
-use super::reconfigure::{allowed, barrier};
-use super::settle::joined;
-use super::view::{Health, Progress, Trigger, View};
-use super::{Act, Behalf, Note, OrderKind, What, order};
+use super::decision::{Act, Note, advance, at, end, order};
+use super::membership::joined;
+use super::order::{OrderKind, What, allowed, barrier};
+use super::ownership::{UnderWay, held_for, mine, running, under_way};
+use super::progress::Progress;
+use super::view::{Health, View};
 use quorate_model::operation::MAX_ATTEMPTS;
 use quorate_model::{
-    Change, Configuration, Database, EventKind, InstanceRole, Lineage, Lsn, NodeId, Operation, OperationKind,
-    OperationState, Phase, Position, Release, ReplicaId, ReplicaState, RunState, Step, Timeline,
+    Change, Database, EventKind, InstanceRole, Lineage, Lsn, NodeId, Operation, OperationKind,
+    OperationState, ReplicaId, RunState, Step, Timeline,
 };
-use std::collections::{BTreeMap, BTreeSet};
-
-/// How long a forced recovery waits for reachable replicas before it gives any up. Longer than a fence's
-/// deadline.
-const LAST_CHANCE_MS: u64 = 3_000;
 
 /// The least time between two claims of one operation by one coordinator. Longer than two nodes can both
 /// believe that they lead.
@@ -25,37 +22,6 @@ const RECLAIM_MS: u64 = 2_000;
 
 /// How long a switchover that was taken over waits for its target to follow again, milliseconds.
 const RETURN_MS: u64 = 15_000;
-
-/// Which coordinator owns a database's operation.
-pub enum UnderWay<'a> {
-    Nothing,
-    /// This coordinator has not claimed it.
-    Elsewhere,
-    Mine(&'a Operation),
-}
-
-pub fn running<'a>(view: &'a View<'_>, database: &Database) -> Option<&'a Operation> {
-    view.map.operations.get(&database.operation?).filter(|o| !o.state.is_over())
-}
-
-pub fn under_way<'a>(view: &'a View<'_>, database: &Database) -> UnderWay<'a> {
-    match running(view, database) {
-        None => UnderWay::Nothing,
-        Some(o)
-            if o.owner == Some(view.me) && view.claims.get(&o.id).is_some_and(|c| c.attempt == o.attempt) =>
-        {
-            UnderWay::Mine(o)
-        }
-        Some(_) => UnderWay::Elsewhere,
-    }
-}
-
-fn mine<'a>(view: &'a View<'_>, database: &Database) -> Option<&'a Operation> {
-    match under_way(view, database) {
-        UnderWay::Mine(operation) => Some(operation),
-        UnderWay::Nothing | UnderWay::Elsewhere => None,
-    }
-}
 
 /// Claims a running operation that this coordinator does not own. It waits before reclaiming one, because a
 /// deposed leader would otherwise use up all attempts before it notices.
@@ -66,11 +32,6 @@ pub fn claim(view: &View<'_>, database: &Database) -> Option<Act> {
         return None;
     }
     Some(Act::Claim { operation: operation.id, attempt: operation.attempt })
-}
-
-/// The attempt that orders carry while this coordinator runs an operation.
-pub fn behalf(view: &View<'_>, database: &Database) -> Option<Behalf> {
-    mine(view, database).map(|o| Behalf { operation: o.id, attempt: o.attempt })
 }
 
 /// Rolls back an operation that exceeded its limits, or fails it if it cannot be rolled back.
@@ -97,29 +58,8 @@ fn overdue(view: &View<'_>, operation: &Operation) -> Option<String> {
     })
 }
 
-/// Milliseconds since this coordinator claimed the operation. Each takeover restarts this time; the number of
-/// attempts limits the total.
-fn held_for(view: &View<'_>, operation: &Operation) -> u64 {
-    view.claims.get(&operation.id).map_or(0, |claim| view.now_ms.saturating_sub(claim.since_ms))
-}
-
-fn end(operation: &Operation, state: OperationState, note: Note) -> Act {
-    Act::EndOperation { operation: operation.id, attempt: operation.attempt, state, note }
-}
-
 fn failed(operation: &Operation, reason: impl Into<String>) -> Vec<Act> {
     vec![end(operation, OperationState::Failed(reason.into()), Note::Nothing)]
-}
-
-fn advance(operation: &Operation, step: Step, change: Change, note: Note) -> Act {
-    Act::Advance { operation: operation.id, attempt: operation.attempt, step, change: Some(change), note }
-}
-
-/// Records the step, unless the map already has it.
-fn at(operation: Option<&Operation>, step: Step) -> Option<Act> {
-    let operation = operation.filter(|o| o.step != step)?;
-    let (id, attempt) = (operation.id, operation.attempt);
-    Some(Act::Advance { operation: id, attempt, step, change: None, note: Note::Nothing })
 }
 
 /// Creating: the nodes initialise and copy the instance without orders. Then follow the barrier, the gate and
@@ -386,119 +326,4 @@ fn move_replica(
         return Some(vec![advance(operation, Step::Exchanging, joined(database, voters), Note::Nothing)]);
     }
     at(Some(operation), Step::Copying { ready: 0, of: 1 }).map(|act| vec![act])
-}
-
-/// A forced recovery that has not recorded its loss yet, with the candidate that it names. A coordinator of release 0.2
-/// promotes whoever covers, so a primary without voters is recovered only when every node runs 0.3.
-fn pending_recovery<'a>(view: &'a View<'_>, database: &Database) -> Option<(&'a Operation, Option<NodeId>)> {
-    let operation = mine(view, database)?;
-    let OperationKind::ForceRecover { candidate } = operation.kind else { return None };
-    let is_pending = !matches!(operation.step, Step::Recovering { .. }) && !database.is_read_only();
-    (is_pending && view.map.all_understand(Release::V0_3)).then_some((operation, candidate))
-}
-
-/// Whether an operator has ordered that the primary of `elected` goes on without voters.
-pub(super) fn may_recover_alone(view: &View<'_>, database: &Database, elected: &Configuration) -> bool {
-    pending_recovery(view, database)
-        .is_some_and(|(_, candidate)| candidate.is_none() || candidate == database.node_of(elected.primary))
-}
-
-/// Starts an election for a forced recovery while no voter of the elected primary responds. Every replica is
-/// then fenced once more before [`recover`] gives any up.
-pub(super) fn recover_from_promoting(view: &View<'_>, database: &Database) -> Option<Act> {
-    let (operation, _) = pending_recovery(view, database)?;
-    let primary = database.current.primary;
-    Some(if operation.state != OperationState::Running {
-        end(operation, operation.end_of_way_back(), Note::Nothing)
-    } else if may_recover_alone(view, database, &database.current) {
-        Act::Elect(Trigger::new(format!("forced recovery: no voter of {primary} answers"), view.me, primary))
-    } else {
-        let reason = format!("{primary} holds every acknowledged commit; repeat the order without CANDIDATE");
-        end(operation, OperationState::Failed(reason), Note::Nothing)
-    })
-}
-
-/// The next step of a forced recovery while the election cannot cover.
-pub fn recover(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
-    let operation = mine(view, database)?;
-    let OperationKind::ForceRecover { candidate } = operation.kind else { return None };
-    if matches!(operation.state, OperationState::Cancelling { .. }) {
-        return Some(end(operation, operation.end_of_way_back(), Note::Nothing));
-    }
-    if matches!(operation.step, Step::Recorded) {
-        return at(Some(operation), Step::Asking);
-    }
-    // If the survivor fails after the loss was recorded, the operator must give a new order.
-    if matches!(operation.step, Step::Recovering { .. }) {
-        let lost_again = matches!(database.phase, Phase::QuorumLost { .. });
-        let reason = "the survivor does not answer any more";
-        return lost_again.then(|| end(operation, OperationState::Failed(reason.to_owned()), Note::Nothing));
-    }
-    // The election waits for replies until the loss of quorum is recorded.
-    if !matches!(database.phase, Phase::QuorumLost { .. }) {
-        return None;
-    }
-    let answered: BTreeMap<ReplicaId, Position> = database
-        .copies()
-        .filter_map(|r| Some((r, progress.fences.get(&r)?.position?)))
-        .filter(|(r, _)| database.node_of(*r).is_some_and(|n| !view.down.contains_key(&n)))
-        .collect();
-    let asked_for = held_for(view, operation);
-    let reachable = |r: ReplicaId| database.node_of(r).is_some_and(|n| !view.down.contains_key(&n));
-    if asked_for < LAST_CHANCE_MS && database.copies().any(|r| reachable(r) && !answered.contains_key(&r)) {
-        return None;
-    }
-    let members = database.members();
-    let survivor = answered
-        .iter()
-        .filter(|(r, _)| candidate.is_none_or(|node| database.node_of(**r) == Some(node)))
-        // An incomplete replica may lack commits that it acknowledged (I12).
-        .max_by_key(|(r, p)| {
-            (!database.is_barred(**r), p.rank(), members.contains(r), std::cmp::Reverse(**r))
-        });
-    let Some((survivor, position)) = survivor.map(|(r, p)| (*r, *p)) else {
-        let waited = view.now_ms.saturating_sub(progress.entered_ms);
-        let who = candidate.map_or("no replica".to_owned(), |n| format!("the replica on {n}"));
-        let state = OperationState::Failed(format!("{who} says where its log ends; see EXPLAIN FAILOVER"));
-        return (waited > view.timers.quorum_lost_after).then(|| end(operation, state, Note::Nothing));
-    };
-    if let Some(act) = take_for_whole(database, operation, survivor) {
-        return Some(act);
-    }
-    // Replicas ahead of the survivor are quarantined too, which preserves the data that is given up.
-    let quarantined: BTreeSet<ReplicaId> =
-        database.copies().filter(|r| answered.get(r).is_none_or(|p| p.rank() > position.rank())).collect();
-    let names: Vec<String> = quarantined.iter().map(ReplicaId::to_string).collect();
-    let note = Note::Event {
-        kind: EventKind::ForcedRecovery,
-        reason: format!(
-            "by an operator's word: {survivor} goes on from {} of epoch {}; kept aside: {}",
-            position.lsn,
-            position.epoch,
-            if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
-        ),
-        from: Some(database.current.primary),
-        to: Some(survivor),
-    };
-    let change = Change::Recover { coordinator: view.me, survivor, quarantined };
-    Some(advance(operation, Step::Recovering { survivor }, change, note))
-}
-
-/// Marks an incomplete survivor as complete, so that it can be a member; the operator's order covers what it
-/// may lack. This is a separate step. If the other replicas return before the next one, the survivor is still
-/// only a learner.
-fn take_for_whole(database: &Database, operation: &Operation, survivor: ReplicaId) -> Option<Act> {
-    let ReplicaState::Incomplete { floor } = database.replicas.get(&survivor)?.state else { return None };
-    let note = Note::Event {
-        kind: EventKind::ForcedRecovery,
-        reason: format!(
-            "by an operator's word: {survivor} is taken for whole, as no complete copy answers; it may lack what it had \
-             acknowledged up to {} of epoch {}",
-            floor.lsn, floor.epoch
-        ),
-        from: None,
-        to: Some(survivor),
-    };
-    let change = Change::MarkReplica { replica: survivor, state: ReplicaState::Up };
-    Some(advance(operation, Step::Asking, change, note))
 }

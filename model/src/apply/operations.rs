@@ -1,23 +1,20 @@
 //! The commands that begin, claim, advance, cancel and end operations.
 
-use crate::command::{Applied, Change, Command, Refusal};
 use crate::map::MAX_ENDED_OPERATIONS;
-use crate::operation::{self, MAX_KEY};
-use crate::*;
+use crate::operation::{MAX_KEY, may_force_recover};
+use crate::{
+    Applied, Change, Command, Database, DatabaseId, NodeId, Operation, OperationId, OperationKind,
+    OperationState, PartitionMap, Phase, Refusal, Release, Replica, ReplicaId, ReplicaState, Step,
+};
 
 impl PartitionMap {
-    /// The operation that was begun with this key.
-    pub fn operation_keyed(&self, key: &str) -> Option<&Operation> {
-        self.operations.values().find(|o| o.key.as_deref() == Some(key))
-    }
-
     /// Begins an operation once for each key.
-    pub(crate) fn keyed(&mut self, key: String, command: Command) -> Result<Applied, Refusal> {
+    pub(super) fn keyed(&mut self, key: String, command: Command) -> Result<Applied, Refusal> {
         if key.is_empty() || key.len() > MAX_KEY {
             return Err(Refusal::InvalidName(format!("a key has 1 to {MAX_KEY} bytes")));
         }
         if let Some(known) = self.operation_keyed(&key) {
-            if known.answers(&command) {
+            if repeats(&command, known) {
                 return Ok(Applied::Operation { id: known.id, database: known.database });
             }
             return Err(Refusal::KeyTaken { key, operation: known.id });
@@ -40,7 +37,7 @@ impl PartitionMap {
     }
 
     /// The operation, if it still is in this attempt (I13).
-    pub(crate) fn attempted(&mut self, id: OperationId, attempt: u32) -> Result<&mut Operation, Refusal> {
+    pub(super) fn attempted(&mut self, id: OperationId, attempt: u32) -> Result<&mut Operation, Refusal> {
         let operation = self.running(id)?;
         if operation.attempt != attempt {
             return Err(Refusal::Superseded { operation: id, attempt: operation.attempt });
@@ -48,7 +45,7 @@ impl PartitionMap {
         Ok(operation)
     }
 
-    pub(crate) fn claim(
+    pub(super) fn claim(
         &mut self,
         id: OperationId,
         attempt: u32,
@@ -62,7 +59,7 @@ impl PartitionMap {
         Ok(Applied::Attempt(operation.attempt))
     }
 
-    pub(crate) fn advance(
+    pub(super) fn advance(
         &mut self,
         id: OperationId,
         attempt: u32,
@@ -73,9 +70,9 @@ impl PartitionMap {
         let operation = self.attempted(id, attempt)?;
         let database = operation.database;
         // Only a forced recovery that is not cancelled may give up data (I10).
-        let is_word = matches!(operation.kind, OperationKind::ForceRecover { .. })
+        let is_recovery = matches!(operation.kind, OperationKind::ForceRecover { .. })
             && operation.state == OperationState::Running;
-        if matches!(change, Some((_, Change::Recover { .. }))) && !is_word {
+        if matches!(change, Some((_, Change::Recover { .. }))) && !is_recovery {
             return Err(Refusal::Unsafe(format!("operation {id} is no order to recover by force (I10)")));
         }
         let applied = match change {
@@ -88,7 +85,7 @@ impl PartitionMap {
         Ok(applied)
     }
 
-    pub(crate) fn cancel_operation(
+    pub(super) fn cancel_operation(
         &mut self,
         id: OperationId,
         attempt: Option<u32>,
@@ -116,7 +113,7 @@ impl PartitionMap {
         Ok(Applied::Operation { id, database })
     }
 
-    pub(crate) fn drop_database(
+    pub(super) fn drop_database(
         &mut self,
         server: &str,
         name: &str,
@@ -164,7 +161,7 @@ impl PartitionMap {
         Ok(database)
     }
 
-    pub(crate) fn begin_switchover(
+    pub(super) fn begin_switchover(
         &mut self,
         id: DatabaseId,
         to: Option<NodeId>,
@@ -188,7 +185,7 @@ impl PartitionMap {
         Ok(self.begin_operation(id, OperationKind::Switchover { to }, target, now_ms))
     }
 
-    pub(crate) fn begin_move(
+    pub(super) fn begin_move(
         &mut self,
         id: DatabaseId,
         from: NodeId,
@@ -229,7 +226,7 @@ impl PartitionMap {
         Ok(self.begin_operation(id, kind, target, now_ms))
     }
 
-    pub(crate) fn begin_force_recover(
+    pub(super) fn begin_force_recover(
         &mut self,
         id: DatabaseId,
         candidate: Option<NodeId>,
@@ -237,7 +234,7 @@ impl PartitionMap {
     ) -> Result<Applied, Refusal> {
         let database = self.database(id)?;
         let target = self.full_name(database);
-        operation::may_force_recover(database, self.all_understand(crate::Release::V0_3))
+        may_force_recover(database, self.all_understand(Release::V0_3))
             .map_err(|reason| Refusal::WrongPhase(format!("database \"{target}\": {reason}")))?;
         if let Some(node) = candidate {
             if !self.nodes.contains_key(&node) {
@@ -255,7 +252,7 @@ impl PartitionMap {
         Ok(self.begin_operation(id, OperationKind::ForceRecover { candidate }, target, now_ms))
     }
 
-    pub(crate) fn begin_operation(
+    pub(super) fn begin_operation(
         &mut self,
         database: DatabaseId,
         kind: OperationKind,
@@ -284,7 +281,7 @@ impl PartitionMap {
         Applied::Operation { id, database }
     }
 
-    pub(crate) fn end_operation(
+    pub(super) fn end_operation(
         &mut self,
         id: OperationId,
         state: OperationState,
@@ -309,5 +306,28 @@ impl PartitionMap {
             self.operations.remove(old);
         }
         Ok(Applied::Done)
+    }
+}
+
+/// Whether `command` repeats the one that began `operation`, and so may use the same key.
+fn repeats(command: &Command, operation: &Operation) -> bool {
+    match (command, &operation.kind) {
+        (Command::CreateDatabase { server, name, .. }, OperationKind::CreateDatabase)
+        | (Command::CreateDatabaseWithFacts { server, name, .. }, OperationKind::CreateDatabase)
+        | (Command::DropDatabase { server, name, .. }, OperationKind::DropDatabase) => {
+            operation.target == format!("{server}.{name}")
+        }
+        (Command::BeginSwitchover { database, to, .. }, OperationKind::Switchover { to: asked }) => {
+            operation.database == *database && to == asked
+        }
+        (
+            Command::BeginMove { database, from, to, .. },
+            OperationKind::MoveReplica { from_node, to: target, .. },
+        ) => operation.database == *database && from == from_node && to == target,
+        (
+            Command::BeginForceRecover { database, candidate, .. },
+            OperationKind::ForceRecover { candidate: asked },
+        ) => operation.database == *database && candidate == asked,
+        _ => false,
     }
 }

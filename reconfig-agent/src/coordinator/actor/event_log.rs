@@ -1,7 +1,9 @@
 //! Builds the entries of the event log. An event shares a command with its change, so a crash never separates
 //! them.
 
-use super::actor::{Actor, Proposal, unix_ms};
+use super::Actor;
+use crate::coordinator::inbox::Proposal;
+use crate::coordinator::unix_time::unix_ms;
 use crate::decide::{self, Note};
 use quorate_model::{Change, Command, Database, DatabaseId, Epoch, Event, EventKind, PartitionMap};
 
@@ -27,7 +29,7 @@ impl Actor {
             Note::Reconfigured => {
                 let progress = self.progress.get(&database.id)?;
                 let trigger = progress.trigger.as_ref()?;
-                let kind = if decide::reconfigure::is_reelection(progress) {
+                let kind = if decide::failover::is_reelection(progress) {
                     EventKind::Reelection
                 } else if trigger.switchover {
                     EventKind::Switchover

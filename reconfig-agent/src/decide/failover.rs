@@ -1,8 +1,12 @@
 //! Changes the primary: election, promotion and switchover. See docs/internals/safety.md.
 
-use super::election::{self, Ballot, Outcome};
-use super::view::{Health, Progress, Trigger, View};
-use super::{Act, Note, What, operate, order, placeholders};
+use super::decision::{Act, Note, order};
+use super::election::{Ballot, Outcome};
+use super::loss::{is_divergent, is_down};
+use super::order::{OrderKind, Promoted, What, allowed, barrier, uuid_of};
+use super::progress::{Progress, Trigger};
+use super::view::{Health, View};
+use super::{election, operations, placeholders, recovery};
 use quorate_model::{
     Change, Database, EventKind, InstanceRole, Lineage, NodeId, Phase, ReplicaId, RunState, position,
 };
@@ -20,7 +24,7 @@ fn is_mine(view: &View<'_>, database: &Database, progress: &Progress) -> bool {
 fn take_over(view: &View<'_>, database: &Database) -> Vec<Act> {
     let former = database.phase.coordinator().unwrap_or(view.me);
     let reason = format!("coordinator {former} left the database {}", database.phase.name());
-    let wish = operate::wished(view, database);
+    let wish = operations::wished(view, database);
     let trigger = Trigger::new(reason, view.me, database.current.primary);
     vec![Act::Elect(Trigger { switchover: wish.is_some(), wish, ..trigger })]
 }
@@ -36,7 +40,7 @@ pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
         .filter_map(|r| order(view, database, progress, r, What::Fence))
         .collect();
     let awaited = awaited(view, database, progress);
-    let wish = progress.trigger.as_ref().and_then(|t| t.wish).or_else(|| operate::wished(view, database));
+    let wish = progress.trigger.as_ref().and_then(|t| t.wish).or_else(|| operations::wished(view, database));
     let wish = wish.or_else(|| unimpaired(view, database));
     let divergent = database.copies().filter(|r| view.is_no_copy(*r)).collect();
     let ballot =
@@ -54,7 +58,7 @@ pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
         }),
         Outcome::Patience => {}
         Outcome::Uncovered { missing } => {
-            if let Some(act) = operate::recover(view, database, progress) {
+            if let Some(act) = recovery::recover(view, database, progress) {
                 acts.push(act);
                 return acts;
             }
@@ -140,11 +144,6 @@ fn awaited(view: &View<'_>, database: &Database, progress: &Progress) -> BTreeSe
         .collect()
 }
 
-/// Whether a replica reports that its WAL diverges from the history.
-pub(super) fn is_divergent(view: &View<'_>, replica: ReplicaId) -> bool {
-    view.report(replica).is_some_and(|report| report.run == RunState::Divergent)
-}
-
 /// Promoting: promote, attach, barrier, wait out the lease, open, record.
 pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
     let fenced: BTreeSet<ReplicaId> =
@@ -158,7 +157,7 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
         return restart(format!("the candidate's node was silent for {} ms", down.silent_ms));
     }
     let Some(promoted) = &progress.promoted else {
-        let failures = progress.failures_of(super::OrderKind::Promote, candidate);
+        let failures = progress.failures_of(OrderKind::Promote, candidate);
         if failures >= PROMOTE_TRIES {
             return restart(format!("promotion of {candidate} failed {failures} times"));
         }
@@ -176,7 +175,7 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
         return restart(format!("candidate {candidate} stopped: {why}"));
     }
     // The candidate restarted between two reports, and every instance starts as a standby.
-    let refused = [super::OrderKind::Barrier, super::OrderKind::Open]
+    let refused = [OrderKind::Barrier, OrderKind::Open]
         .into_iter()
         .any(|kind| progress.failures_of(kind, candidate) > 0);
     let follows = view.reports.get(&candidate).is_some_and(|heard| {
@@ -236,15 +235,6 @@ fn fell_off(view: &View<'_>, database: &Database, replica: ReplicaId, attached_m
     })
 }
 
-pub(super) fn is_down(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
-    database.node_of(replica).is_some_and(|n| view.down.contains_key(&n))
-}
-
-/// The replicas that may stream from the primary.
-pub fn allowed(database: &Database) -> BTreeSet<ReplicaId> {
-    database.copies().filter(|r| *r != database.current.primary).collect()
-}
-
 /// The trigger for fencing and re-electing the primary of a suspected node. `None` if the node has no serving
 /// primary of this database.
 pub fn suspected(view: &View<'_>, database: &Database, node: NodeId, reported_by: NodeId) -> Option<Trigger> {
@@ -255,34 +245,12 @@ pub fn suspected(view: &View<'_>, database: &Database, node: NodeId, reported_by
     })
 }
 
-/// The barrier of the current configuration. It disconnects removed voters before it writes (R2).
-pub fn barrier(database: &Database) -> What {
-    let removed: BTreeSet<ReplicaId> = database
-        .previous
-        .iter()
-        .flat_map(|c| c.members())
-        .filter(|r| !database.current.contains(*r))
-        .collect();
-    let in_joint = database.phase == Phase::Joint;
-    What::Barrier {
-        sync_names: database.current.sync_names(),
-        allowed: allowed(database).into_iter().filter(|r| !(in_joint && removed.contains(r))).collect(),
-        uuid: uuid_of(database),
-    }
-}
-
-/// Identifies one term of a database. It is deterministic, so that repeated orders are identical.
-fn uuid_of(database: &Database) -> uuid::Uuid {
-    let high = (database.id.0 as u128) << 96 | (database.epoch.data_loss as u128) << 80;
-    uuid::Uuid::from_u128(high | (database.epoch.primary as u128) << 16 | 0x8000_4000)
-}
-
 /// The history entry for a promotion, if there was one. It starts at the fork from the last recorded
 /// timeline, regardless of unrecorded elections in between.
 ///
 /// Its term is that of the promotion, or `primary_since` if that is later. This excludes the WAL of a
 /// candidate that was elected in between and may have chosen the same timeline.
-pub fn lineage(database: &Database, promoted: &super::Promoted) -> Option<Lineage> {
+pub fn lineage(database: &Database, promoted: &Promoted) -> Option<Lineage> {
     let last = database.lineage.last();
     if last.is_some_and(|l| l.epoch.reign() >= promoted.since) {
         return None;
@@ -315,14 +283,14 @@ pub fn switching(view: &View<'_>, database: &Database, progress: &Progress) -> V
     if let Health::Unwell { reason, .. } = view.health(database, from)
         && !answers
         && !progress.retired
-        && !progress.in_flight.contains(&(super::OrderKind::Retire, from))
+        && !progress.in_flight.contains(&(OrderKind::Retire, from))
     {
         return elect(format!("switchover, and {reason}"));
     }
     if progress.retired {
         return elect("switchover".to_owned());
     }
-    if progress.failures_of(super::OrderKind::Retire, from) > 0 {
+    if progress.failures_of(OrderKind::Retire, from) > 0 {
         return elect("switchover; the old primary did not stop in time".to_owned());
     }
     order(view, database, progress, from, What::Retire { drain_ms: view.timers.drain }).into_iter().collect()
@@ -331,9 +299,4 @@ pub fn switching(view: &View<'_>, database: &Database, progress: &Progress) -> V
 /// Whether the elected replica was already a primary.
 pub fn is_reelection(progress: &Progress) -> bool {
     progress.promoted.as_ref().is_some_and(|p| !p.promoted)
-}
-
-/// Whether the incumbent answered as a primary.
-pub fn incumbent_answered(progress: &Progress, incumbent: ReplicaId) -> bool {
-    progress.fences.get(&incumbent).is_some_and(|f| f.role == InstanceRole::Primary)
 }

@@ -1,0 +1,134 @@
+//! The commands that create a database and change its record.
+
+use super::names::check_name;
+use super::transition::wrong_phase;
+use crate::map::{MAX_DATABASES, MAX_REPLICAS, RESERVED_DATABASES};
+use crate::{
+    Applied, Change, Configuration, Database, DatabaseId, DatabaseOption, Epoch, NodeId, OperationKind,
+    Options, PartitionMap, Phase, Refusal, Replica, ReplicaId, ReplicaState,
+};
+
+impl PartitionMap {
+    pub(super) fn create_database(
+        &mut self,
+        server: &str,
+        name: String,
+        placement: &[NodeId],
+        now_ms: u64,
+    ) -> Result<Applied, Refusal> {
+        check_name("database", &name)?;
+        if RESERVED_DATABASES.contains(&name.as_str()) {
+            return Err(Refusal::InvalidName(format!("database name \"{name}\" is reserved")));
+        }
+        let server_id = self.server_named(server).ok_or_else(|| Refusal::NoSuchServer(server.to_owned()))?.id;
+        if self.database_named(server, &name).is_some() {
+            return Err(Refusal::AlreadyExists(format!("database \"{server}.{name}\"")));
+        }
+        if self.databases.len() >= MAX_DATABASES {
+            return Err(Refusal::LimitReached(format!(
+                "this cluster holds at most {MAX_DATABASES} databases"
+            )));
+        }
+        if placement.len() < 2 || placement.len() > MAX_REPLICAS {
+            return Err(Refusal::Unsafe("a database needs at least two copies".to_owned()));
+        }
+        if let Some(missing) = placement.iter().find(|n| !self.nodes.contains_key(n)) {
+            return Err(Refusal::NoSuchNode(missing.to_string()));
+        }
+        let id = DatabaseId(self.next_id());
+        let replicas: Vec<(ReplicaId, Replica)> = placement
+            .iter()
+            .map(|node| (ReplicaId(self.next_id()), Replica { node: *node, state: ReplicaState::Up }))
+            .collect();
+        let primary = replicas[0].0;
+        let voters = replicas[1..].iter().map(|(id, _)| *id);
+        let target = format!("{server}.{name}");
+        let database = Database {
+            id,
+            server: server_id,
+            name,
+            version: 1,
+            epoch: Epoch::new(0, 1, 0),
+            phase: Phase::Creating,
+            current: Configuration::new(primary, voters, 1),
+            primary_since: Epoch::new(0, 1, 0),
+            previous: Vec::new(),
+            copies: replicas.len() as u32,
+            replicas: replicas.into_iter().collect(),
+            lineage: Vec::new(),
+            operation: None,
+            options: Options::default(),
+        };
+        self.databases.insert(id, database);
+        Ok(self.begin_operation(id, OperationKind::CreateDatabase, target, now_ms))
+    }
+
+    pub(super) fn set_option(
+        &mut self,
+        server: &str,
+        name: &str,
+        option: DatabaseOption,
+    ) -> Result<Applied, Refusal> {
+        if self.server_named(server).is_none() {
+            return Err(Refusal::NoSuchServer(server.to_owned()));
+        }
+        let id = self.database_named(server, name).map(|d| d.id);
+        let database = id.and_then(|id| self.databases.get_mut(&id));
+        let database = database.ok_or_else(|| Refusal::NoSuchDatabase(format!("{server}.{name}")))?;
+        let mut options = database.options;
+        options.set(option);
+        if options != database.options {
+            database.options = options;
+            database.version += 1;
+        }
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn reconfigure(
+        &mut self,
+        id: DatabaseId,
+        version: u64,
+        change: Change,
+    ) -> Result<Applied, Refusal> {
+        let found = self.database(id)?.version;
+        if found != version {
+            return Err(Refusal::Stale { database: id, expected: version, found });
+        }
+        if change == Change::Remove {
+            if self.database(id)?.phase != Phase::Dropping {
+                return Err(Refusal::WrongPhase(
+                    "only a database that is being dropped can be removed".to_owned(),
+                ));
+            }
+            self.remove_database(id);
+            return Ok(Applied::Done);
+        }
+        let mut next = self.database(id)?.clone();
+        let mut applied = Applied::Version(version + 1);
+        if let Change::AllocateReplica { node } = change {
+            if !self.nodes.contains_key(&node) {
+                return Err(Refusal::NoSuchNode(node.to_string()));
+            }
+            if next.phase == Phase::Dropping || next.phase == Phase::Creating {
+                return Err(wrong_phase(&next, "get another replica"));
+            }
+            if next.replicas.len() >= MAX_REPLICAS || next.replicas_on(node).next().is_some() {
+                return Err(Refusal::Unsafe(format!("{node} cannot take another replica of this database")));
+            }
+            let replica = ReplicaId(self.next_id());
+            next.replicas.insert(replica, Replica { node, state: ReplicaState::Up });
+            applied = Applied::Replica(replica);
+        } else {
+            next.change(change)?;
+        }
+        next.version = version + 1;
+        next.check().map_err(|broken| Refusal::Unsafe(broken.to_owned()))?;
+        self.databases.insert(id, next);
+        Ok(applied)
+    }
+
+    pub(super) fn remove_database(&mut self, id: DatabaseId) {
+        self.databases.remove(&id);
+        self.database_facts.remove(&id);
+    }
+}

@@ -1,0 +1,106 @@
+//! The only code that changes the partition map. It is deterministic, so all Raft replicas compute the same map.
+
+mod databases;
+mod facts;
+mod names;
+mod operations;
+mod servers;
+mod transition;
+
+use crate::map::MAX_EVENTS;
+use crate::{
+    Applied, Change, Command, Database, DatabaseId, Epoch, Event, NodeRecord, PartitionMap, Refusal,
+};
+
+impl PartitionMap {
+    /// Applies one command, or refuses it and changes nothing.
+    pub fn apply(&mut self, command: Command) -> Result<Applied, Refusal> {
+        match command {
+            Command::RegisterNode(record) => self.register_node(record),
+            Command::CreateServer { name, admin, verifier } => self.create_server(name, admin, verifier),
+            Command::DropServer { name } => self.drop_server(&name),
+            Command::SetServerOption { server, option } => self.set_server_option(&server, option),
+            Command::CreateDatabase { server, name, placement, now_ms } => {
+                self.create_database(&server, name, &placement, now_ms)
+            }
+            Command::DropDatabase { server, name, now_ms } => self.drop_database(&server, &name, now_ms),
+            Command::BeginSwitchover { database, to, now_ms } => self.begin_switchover(database, to, now_ms),
+            Command::BeginMove { database, from, to, now_ms } => self.begin_move(database, from, to, now_ms),
+            Command::BeginForceRecover { database, candidate, now_ms } => {
+                self.begin_force_recover(database, candidate, now_ms)
+            }
+            Command::Keyed { key, command } => self.keyed(key, *command),
+            Command::CancelOperation { operation, attempt, because, now_ms } => {
+                self.cancel_operation(operation, attempt, because, now_ms)
+            }
+            Command::Claim { operation, attempt, owner, now_ms } => {
+                self.claim(operation, attempt, owner, now_ms)
+            }
+            Command::Advance { operation, attempt, step, change, now_ms } => {
+                self.advance(operation, attempt, step, change, now_ms)
+            }
+            Command::EndOperation { operation, attempt, state, now_ms } => {
+                self.attempted(operation, attempt)?;
+                self.end_operation(operation, state, now_ms)
+            }
+            Command::SetOption { server, name, option } => self.set_option(&server, &name, option),
+            // Only an operator's operation may give up data (I10).
+            Command::Reconfigure { change: Change::Recover { .. }, .. } => {
+                Err(Refusal::Unsafe("a recovery by force is a step of an operator's order (I10)".to_owned()))
+            }
+            Command::Reconfigure { database, version, change } => self.reconfigure(database, version, change),
+            Command::Batch(commands) => {
+                Ok(Applied::Batch(commands.into_iter().map(|c| self.apply(c)).collect()))
+            }
+            Command::Record(event) => {
+                self.record(event);
+                Ok(Applied::Done)
+            }
+            Command::NameCluster(id) => match self.cluster {
+                Some(known) => Err(Refusal::AlreadyExists(format!("the id of this cluster, {known},"))),
+                None => {
+                    self.cluster = Some(id);
+                    Ok(Applied::Done)
+                }
+            },
+            Command::SetNodeFacts { node, facts } => self.set_node_facts(node, facts),
+            Command::SetDatabaseFacts { database, facts } => self.set_database_facts(database, facts),
+            Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts } => {
+                self.create_with_facts(Command::CreateDatabase { server, name, placement, now_ms }, facts)
+            }
+            Command::SetClusterSettings(settings) => self.set_cluster_settings(settings),
+            Command::Noted { command, mut event } => {
+                let applied = self.apply(*command)?;
+                event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);
+                self.record(event);
+                Ok(applied)
+            }
+        }
+    }
+
+    fn record(&mut self, mut event: Event) {
+        self.last_event += 1;
+        event.id = self.last_event;
+        self.events.push_back(event);
+        while self.events.len() > MAX_EVENTS {
+            self.events.pop_front();
+        }
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn database(&self, id: DatabaseId) -> Result<&Database, Refusal> {
+        self.databases.get(&id).ok_or_else(|| Refusal::NoSuchDatabase(id.to_string()))
+    }
+
+    fn register_node(&mut self, record: NodeRecord) -> Result<Applied, Refusal> {
+        if self.nodes.values().any(|n| n.name == record.name && n.id != record.id) {
+            return Err(Refusal::AlreadyExists(format!("node \"{}\"", record.name)));
+        }
+        self.nodes.insert(record.id, record);
+        Ok(Applied::Done)
+    }
+}

@@ -1,0 +1,55 @@
+//! Classifies unavailable replicas, from briefly down to beyond repair.
+
+use super::rewind;
+use super::view::{Health, View};
+use quorate_model::{Database, ReplicaId, ReplicaState, RunState};
+
+pub(super) fn is_down(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+    database.node_of(replica).is_some_and(|n| view.down.contains_key(&n))
+}
+
+/// Whether a replica reports that its WAL diverges from the history.
+pub(super) fn is_divergent(view: &View<'_>, replica: ReplicaId) -> bool {
+    view.report(replica).is_some_and(|report| report.run == RunState::Divergent)
+}
+
+pub(super) fn has_failed(view: &View<'_>, replica: ReplicaId) -> bool {
+    view.report(replica).is_some_and(|report| matches!(report.run, RunState::Failed(_)))
+}
+
+pub(super) fn lost(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+    matches!(view.health(database, replica), Health::Unwell { .. })
+        && view.unwell_for(database, replica) >= view.timers.shrink_after
+}
+
+/// Whether a replica's data is unusable, or it has been unavailable for longer than a reboot takes.
+pub(super) fn is_lost_for_good(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+    view.is_no_copy(replica)
+        || (lost(view, database, replica) && view.unwell_for(database, replica) >= view.timers.replace_after)
+}
+
+/// Whether a replica is beyond repair or has been unavailable for too long.
+pub(super) fn is_beyond_return(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+    let run = view.report(replica).map(|r| &r.run);
+    match run {
+        Some(RunState::Failed(_)) => return true,
+        Some(RunState::Divergent) if !rewind::can_be_rewound(view, database, replica) => return true,
+        // Commits are blocked, so there is no time to wait for an operator to free disk space.
+        Some(RunState::Impaired(_)) if database.current.voters.iter().all(|r| lost(view, database, *r)) => {
+            return lost(view, database, replica);
+        }
+        _ => {}
+    }
+    match database.replicas.get(&replica).map(|r| r.state) {
+        Some(ReplicaState::Incomplete { .. }) => {
+            run != Some(&RunState::Rewinding)
+                && lost(view, database, replica)
+                && view.unwell_for(database, replica) >= view.timers.replace_after
+        }
+        Some(ReplicaState::Down { since_ms }) => {
+            lost(view, database, replica)
+                && view.unix_ms.saturating_sub(since_ms) >= view.timers.replace_after
+        }
+        _ => false,
+    }
+}

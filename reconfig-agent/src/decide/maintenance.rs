@@ -1,0 +1,181 @@
+//! The phases Stable and Joint: detects a failed primary, and runs operations and repairs in order of priority.
+
+use super::decision::{Act, Note, order};
+use super::loss::{has_failed, is_beyond_return, is_lost_for_good};
+use super::order::barrier;
+use super::ownership::UnderWay;
+use super::progress::{Progress, Trigger};
+use super::view::{Health, View};
+use super::{membership, operations, ownership, rewind};
+use quorate_model::{Change, Configuration, Database, EventKind, InstanceRole, ReplicaId, RunState};
+use std::collections::BTreeSet;
+
+/// The reason to elect a new primary, if there is one.
+fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Trigger> {
+    let primary = database.current.primary;
+    let trigger = |reason: String, reported_by, detect_ms, restart| Trigger {
+        reason,
+        reported_by,
+        detect_ms,
+        from: primary,
+        restart,
+        switchover: false,
+        wish: None,
+    };
+    if let Some(down) = database.node_of(primary).and_then(|n| view.down.get(&n)) {
+        let Health::Unwell { reason, reported_by } = view.health(database, primary) else { return None };
+        return Some(trigger(reason, reported_by, down.silent_ms, false));
+    }
+    let heard = view.reports.get(&primary);
+    let settled = view.timers.settle + progress.entered_ms.max(view.leading_since_ms);
+    let Some(heard) = heard.filter(|h| view.now_ms.saturating_sub(h.at_ms) <= view.timers.report_stale)
+    else {
+        // The node is reachable but sends no reports, which is a fault if it lasts.
+        let quiet = view.now_ms.saturating_sub(heard.map_or(0, |h| h.at_ms).max(settled));
+        return (quiet > 2 * view.timers.report_stale)
+            .then(|| trigger(format!("no report of {primary} for {quiet} ms"), None, quiet, true));
+    };
+    let report = &heard.report;
+    match &report.run {
+        run if run.answers() && report.role == InstanceRole::Primary => {}
+        // A restarted instance is a standby. Unless its gate was seen open in this term, the report may
+        // predate the record.
+        RunState::Running | RunState::Impaired(_) | RunState::Starting
+            if heard.led == Some(database.epoch.reign()) =>
+        {
+            let reason = format!("postmaster of {primary} ended and was started again");
+            return Some(trigger(reason, Some(report.node), 0, false));
+        }
+        RunState::Running | RunState::Impaired(_) | RunState::Starting => {
+            return (heard.at_ms > settled)
+                .then(|| trigger(format!("{primary} was restarted"), Some(report.node), 0, true));
+        }
+        // Its node has just started, and its agent has not inspected the replica yet.
+        RunState::Absent | RunState::Building => {
+            let Health::Unwell { reason, reported_by } = view.health(database, primary) else { return None };
+            return (heard.at_ms > settled).then(|| trigger(reason, reported_by, 0, true));
+        }
+        _ => {
+            let Health::Unwell { reason, reported_by } = view.health(database, primary) else { return None };
+            return Some(trigger(reason, reported_by, 0, false));
+        }
+    }
+    let closed = !view.is_gate_open(database) && heard.at_ms > settled;
+    closed.then(|| trigger(format!("the gate of {primary} is not open"), Some(report.node), 0, true))
+}
+
+/// Stable: a fault of the primary first, then an operation, then the number and the health of the copies.
+pub fn stable(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+    if let Some(trigger) = primary_trouble(view, database, progress) {
+        return vec![Act::Elect(trigger)];
+    }
+    if let Some(trigger) = second_copy(view, database) {
+        return vec![Act::Elect(trigger)];
+    }
+    if let Some(act) = hand_over(view, database, progress) {
+        return vec![act];
+    }
+    match ownership::under_way(view, database) {
+        UnderWay::Nothing => {}
+        UnderWay::Elsewhere => return Vec::new(),
+        UnderWay::Mine(operation) => {
+            if let Some(acts) = operations::stable(view, database, progress, operation) {
+                return acts;
+            }
+        }
+    }
+    let act = membership::marks(view, database)
+        .or_else(|| membership::shrink(view, database))
+        .or_else(|| membership::take_out_surplus(view, database))
+        .or_else(|| membership::admit_learner(view, database))
+        .or_else(|| rewind::rewind(view, database, progress))
+        .or_else(|| membership::forget_lost(view, database))
+        .or_else(|| membership::complete(view, database))
+        .or_else(|| elect_without_voters(view, database));
+    act.into_iter().collect()
+}
+
+/// Every voter is lost and no node is free for a learner. No change of voters can pass its barrier, so only an election
+/// can free the node of a failed voter.
+fn elect_without_voters(view: &View<'_>, database: &Database) -> Option<Act> {
+    let Configuration { primary, voters, .. } = &database.current;
+    let is_stuck = voters.iter().any(|r| has_failed(view, *r))
+        && voters.iter().all(|r| is_lost_for_good(view, database, *r))
+        && database.learners().all(|r| is_beyond_return(view, database, r));
+    is_stuck.then(|| Act::Elect(Trigger::new(format!("every voter of {primary} is lost"), view.me, *primary)))
+}
+
+/// A lone primary gets its first voter by an election: it holds no lease, so it must be fenced before another
+/// replica may count.
+fn second_copy(view: &View<'_>, database: &Database) -> Option<Trigger> {
+    if !database.is_read_only() {
+        return None;
+    }
+    let ready = database.learners().find(|r| view.is_ready(database, *r))?;
+    Some(Trigger::new(
+        format!("{ready} is the second copy: commits can be acknowledged again"),
+        view.me,
+        database.current.primary,
+    ))
+}
+
+/// Switches over from an impaired primary, for example one with a full disk, if enough healthy voters remain
+/// to commit without it. Otherwise the primary stays and serves what it can.
+fn hand_over(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
+    /// The least time between such switchovers, in case they do not help.
+    const REST_MS: u64 = 10_000;
+    let primary = database.current.primary;
+    let rests = view.now_ms.saturating_sub(progress.entered_ms) < REST_MS;
+    let Some(RunState::Impaired(why)) = view.report(primary).map(|r| &r.run).filter(|_| !rests) else {
+        return None;
+    };
+    let ready = database.current.voters.iter().filter(|r| view.is_ready(database, **r)).count();
+    let to = view.successor(database).filter(|_| ready > database.current.k as usize)?;
+    Some(Act::Propose {
+        change: Change::Switch { coordinator: view.me, to: Some(to) },
+        note: Note::Event {
+            kind: EventKind::ReplicaLost,
+            reason: format!("{primary} is impaired: {why}; another copy becomes the primary"),
+            from: Some(primary),
+            to: Some(to),
+        },
+    })
+}
+
+/// Joint: the barrier of the new configuration, then Stable.
+pub fn joint(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+    if let Some(trigger) = primary_trouble(view, database, progress) {
+        return vec![Act::Elect(trigger)];
+    }
+    // All new voters are lost, so the barrier cannot pass. Only an election may abandon the change (R3).
+    if !progress.passed_barrier_of(database.epoch)
+        && database.current.voters.iter().all(|r| is_lost_for_good(view, database, *r))
+    {
+        let reason = "every voter of the change under way is lost".to_owned();
+        return vec![Act::Elect(Trigger::new(reason, view.me, database.current.primary))];
+    }
+    if !progress.passed_barrier_of(database.epoch) {
+        return order(view, database, progress, database.current.primary, barrier(database))
+            .into_iter()
+            .collect();
+    }
+    let former: BTreeSet<ReplicaId> = database.previous.iter().flat_map(|c| c.voters.clone()).collect();
+    let added = database.current.voters.difference(&former).next().copied();
+    let removed = former.difference(&database.current.voters).next().copied();
+    let (kind, reason) = match (added, removed) {
+        (Some(a), Some(r)) => (EventKind::VoterAdded, format!("{a} replaces {r}")),
+        (Some(a), None) => (EventKind::VoterAdded, format!("{a} has caught up")),
+        (None, Some(r)) => (
+            EventKind::VoterRemoved,
+            match view.health(database, r) {
+                Health::Unwell { reason, .. } => reason,
+                _ => format!("{r} is taken out"),
+            },
+        ),
+        (None, None) => (EventKind::VoterAdded, "no voter changed".to_owned()),
+    };
+    vec![Act::Propose {
+        change: Change::Stabilize { lineage: None },
+        note: Note::Event { kind, reason, from: removed, to: added },
+    }]
+}

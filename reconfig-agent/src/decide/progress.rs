@@ -1,0 +1,145 @@
+//! A coordinator's volatile state for one database: why its term began, and the results of its orders.
+
+use super::order::{Failure, Fenced, OrderKind, Promoted, Reply};
+use quorate_model::{Epoch, Lsn, NodeId, ReplicaId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Why a reconfiguration was begun.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Trigger {
+    pub reason: String,
+    pub reported_by: Option<NodeId>,
+    /// From the fault to its detection, as far as the detector knows, milliseconds.
+    pub detect_ms: u64,
+    pub from: ReplicaId,
+    /// The incumbent was only restarted: its position is worth waiting for.
+    pub restart: bool,
+    pub switchover: bool,
+    pub wish: Option<ReplicaId>,
+}
+
+impl Trigger {
+    /// A trigger without detection time, for a primary that may be healthy.
+    pub fn new(reason: String, reported_by: NodeId, from: ReplicaId) -> Trigger {
+        Trigger {
+            reason,
+            reported_by: Some(reported_by),
+            detect_ms: 0,
+            from,
+            restart: false,
+            switchover: false,
+            wish: None,
+        }
+    }
+}
+
+/// The results of one term's orders. It is not stored: a coordinator that finds a reconfiguration without
+/// having its progress starts a new election.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Progress {
+    pub reign: Epoch,
+    /// Monotonic milliseconds at which the current phase was first seen.
+    pub entered_ms: u64,
+    pub phase: &'static str,
+    pub trigger: Option<Trigger>,
+    pub fences: BTreeMap<ReplicaId, Fenced>,
+    pub promoted: Option<Promoted>,
+    /// The attached replicas, with the time of their replies in milliseconds.
+    pub attached: BTreeMap<ReplicaId, u64>,
+    pub divergent: BTreeSet<ReplicaId>,
+    pub barrier: Option<(Epoch, Lsn)>,
+    /// The old primary's lease has run out by then.
+    pub lease_until_ms: u64,
+    pub opened: bool,
+    pub retired: bool,
+    pub checkpointed: bool,
+    /// This term's primary is ready to be the source of a rewind.
+    pub source_ready: bool,
+    pub in_flight: BTreeSet<(OrderKind, ReplicaId)>,
+    pub failures: BTreeMap<(OrderKind, ReplicaId), FailureCount>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct FailureCount {
+    pub count: u32,
+    pub retry_at_ms: u64,
+    pub last: Failure,
+}
+
+impl Progress {
+    pub fn new(reign: Epoch) -> Self {
+        Progress { reign, ..Progress::default() }
+    }
+
+    /// Records when the phase was first seen. Delays count from then.
+    pub fn enter(&mut self, phase: &'static str, now_ms: u64) {
+        if self.phase != phase {
+            self.phase = phase;
+            self.entered_ms = now_ms;
+        }
+    }
+
+    /// Whether an order is neither in flight nor waiting for its retry.
+    pub fn may_send(&self, kind: OrderKind, replica: ReplicaId, now_ms: u64) -> bool {
+        !self.in_flight.contains(&(kind, replica))
+            && self.failures.get(&(kind, replica)).is_none_or(|f| f.retry_at_ms <= now_ms)
+    }
+
+    pub fn failures_of(&self, kind: OrderKind, replica: ReplicaId) -> u32 {
+        self.failures.get(&(kind, replica)).map_or(0, |f| f.count)
+    }
+
+    /// Records the result of an order.
+    pub fn on_reply(
+        &mut self,
+        kind: OrderKind,
+        replica: ReplicaId,
+        epoch: Epoch,
+        outcome: Result<Reply, Failure>,
+        now_ms: u64,
+        retry_ms: u64,
+    ) {
+        self.in_flight.remove(&(kind, replica));
+        let reply = match outcome {
+            Ok(reply) => reply,
+            Err(failure) => {
+                if matches!(failure, Failure::Divergent { .. }) {
+                    self.divergent.insert(replica);
+                }
+                let count = self.failures_of(kind, replica) + 1;
+                let retry_at_ms = now_ms + retry_ms;
+                self.failures.insert((kind, replica), FailureCount { count, retry_at_ms, last: failure });
+                return;
+            }
+        };
+        self.failures.remove(&(kind, replica));
+        match (kind, reply) {
+            (OrderKind::Fence, Reply::Fenced(fenced)) => {
+                if fenced.lease_left_ms > 0 {
+                    self.lease_until_ms = self.lease_until_ms.max(now_ms + fenced.lease_left_ms + 1);
+                }
+                if fenced.position.is_none() {
+                    let failure = Failure::Instance(fenced.note.clone());
+                    let count = self.failures_of(kind, replica) + 1;
+                    let retry_at_ms = now_ms + retry_ms;
+                    self.failures.insert((kind, replica), FailureCount { count, retry_at_ms, last: failure });
+                }
+                self.fences.insert(replica, fenced);
+            }
+            (OrderKind::Promote, Reply::Promoted(promoted)) => self.promoted = Some(promoted),
+            (OrderKind::Attach, _) => {
+                self.attached.insert(replica, now_ms);
+            }
+            (OrderKind::Barrier, Reply::Passed { lsn }) => self.barrier = Some((epoch, lsn)),
+            (OrderKind::Open, _) => self.opened = true,
+            (OrderKind::Retire, _) => self.retired = true,
+            (OrderKind::Checkpoint, _) => self.checkpointed = true,
+            (OrderKind::PrepareSource, _) => self.source_ready = true,
+            _ => {}
+        }
+    }
+
+    pub fn passed_barrier_of(&self, epoch: Epoch) -> bool {
+        self.barrier.is_some_and(|(e, _)| e == epoch)
+    }
+}
