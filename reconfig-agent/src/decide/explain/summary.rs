@@ -1,7 +1,7 @@
 //! The summary above the rows: what would happen, or what the database waits for.
 
 use super::Question;
-use quorate_model::{GateReport, Phase, ReplicaId};
+use quorate_model::{GateReport, Phase, Release, ReplicaId};
 use std::collections::BTreeSet;
 
 pub(super) fn verdict(
@@ -37,6 +37,12 @@ pub(super) fn verdict(
             "bring one of them back; or, if they are lost for good: FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS"
         ));
     }
+    if primary.is_some() && can_recover_without_voters(question) {
+        lines.push(format!(
+"no voter answers: bring one back or wait for a new replica; or, to open it read-only until it has one: \
+             FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS"
+));
+    }
     if let Some(operation) = database.operation.and_then(|id| question.map.operations.get(&id)) {
         let (id, kind, step) = (operation.id, operation.kind.name(), &operation.step);
         let comes_first = match database.phase {
@@ -49,6 +55,16 @@ pub(super) fn verdict(
         lines.push(format!("last event: {} in epoch {}: {}", event.kind.name(), event.epoch, event.reason));
     }
     lines
+}
+
+/// Whether the elected primary waits for voters that do not respond, and the map would accept a forced recovery.
+fn can_recover_without_voters(question: &Question<'_>) -> bool {
+    let database = question.database;
+    let responds = |voter| question.reports.get(voter).is_some_and(|report| report.run.answers());
+    matches!(database.phase, Phase::Promoting { .. })
+        && question.map.all_understand(Release::V0_3)
+        && !database.is_read_only()
+        && !database.current.voters.iter().any(responds)
 }
 
 /// Describes the primary's state. The text follows the name of the phase.

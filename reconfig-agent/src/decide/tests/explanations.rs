@@ -3,7 +3,7 @@
 use super::*;
 use crate::decide::explain::{Explanation, Question, Row, explain};
 
-fn ask(world: &mut World) -> Explanation {
+pub(super) fn ask(world: &mut World) -> Explanation {
     let heard = world.reports();
     let reports = heard
         .into_iter()

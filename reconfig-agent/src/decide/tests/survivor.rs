@@ -1,5 +1,6 @@
 //! The primary is the only replica left.
 
+use super::explanations::ask;
 use super::recovery::force;
 use super::*;
 
@@ -111,4 +112,14 @@ fn the_order_is_refused_while_a_node_runs_the_previous_release() {
     let mut world = alone(3, lose_both_nodes);
     world.map.nodes.get_mut(&NodeId(3)).unwrap().version = "0.2.0".into();
     assert!(matches!(force(&mut world, None), Err(Refusal::WrongPhase(_))));
+}
+
+#[test]
+fn explain_failover_suggests_the_recovery_only_where_it_would_run() {
+    let suggests = |world: &mut World| ask(world).verdict.iter().any(|line| line.contains("FORCE RECOVER"));
+    assert!(!suggests(&mut alone(3, |_| ())), "the voters respond");
+    let mut world = alone(3, lose_both_nodes);
+    assert!(suggests(&mut world));
+    world.map.nodes.get_mut(&NodeId(3)).unwrap().version = "0.2.0".into();
+    assert!(!suggests(&mut world));
 }
