@@ -84,8 +84,9 @@ pub(super) fn recover(view: &View<'_>, database: &Database, progress: &Progress)
         });
     let Some((survivor, position)) = survivor.map(|(r, p)| (*r, *p)) else {
         let waited = view.now_ms.saturating_sub(progress.entered_ms);
-        let who = candidate.map_or("no replica".to_owned(), |n| format!("the replica on {n}"));
-        let state = OperationState::Failed(format!("{who} says where its log ends; see EXPLAIN FAILOVER"));
+        let subject =
+            candidate.map_or("no replica says".to_owned(), |n| format!("the replica on {n} does not say"));
+        let state = OperationState::Failed(format!("{subject} where its log ends; see EXPLAIN FAILOVER"));
         return (waited > view.timers.quorum_lost_after).then(|| end(operation, state, Note::Nothing));
     };
     if let Some(act) = take_for_whole(database, operation, survivor) {

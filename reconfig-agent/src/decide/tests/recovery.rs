@@ -111,7 +111,7 @@ fn a_named_candidate_that_does_not_answer_is_refused_with_the_reason() {
     let OperationState::Failed(reason) = &world.map.operations.values().next_back().unwrap().state else {
         panic!()
     };
-    assert!(reason.contains("n3"), "{reason}");
+    assert!(reason.contains("n3 does not say"), "{reason}");
     assert_eq!(world.db().epoch.data_loss, 0);
 }
 
