@@ -18,7 +18,7 @@ pub struct AllowList(Vec<IpNet>);
 /// An invalid list. The text is safe to show.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AllowError {
-    #[error("\"{0}\" is no address and no network")]
+    #[error("\"{0}\" is not an address or a network")]
     Malformed(String),
     /// Rejected as by PostgreSQL's type `cidr`: the prefix length is probably a mistake.
     #[error("\"{0}\" has bits set to the right of its mask")]
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_come() {
+    fn accepts_only_listed_addresses() {
         assert!(admits("all", "192.0.2.1") && admits("ALL", "::1"));
         let list = "10.0.0.0/8, 192.0.2.7,2001:db8::/32";
         for address in ["10.255.0.1", "192.0.2.7", "2001:db8::5", "::ffff:10.1.2.3"] {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_told() {
+    fn rejects_invalid_lists() {
         for text in ["", "here", "10.0.0.0/33", "10.0.0.0/8,", "300.0.0.1"] {
             assert!(matches!(AllowList::parse(text), Err(AllowError::Malformed(_))), "{text}");
         }

@@ -235,7 +235,7 @@ pub enum Refusal {
     WrongPhase(String),
     #[error("operation {0} on this database has not ended")]
     Busy(OperationId),
-    #[error("operation {operation} is in attempt {attempt} now: this command is of another")]
+    #[error("operation {operation} is in attempt {attempt} now: this command is from another attempt")]
     Superseded { operation: OperationId, attempt: u32 },
     #[error("operation {operation} cannot be cancelled: {reason}")]
     NotCancellable { operation: OperationId, reason: String },

@@ -356,7 +356,7 @@ impl Database {
             return Err("a quarantined replica never counts");
         }
         if self.epoch.data_loss == 0 && self.configurations().any(Configuration::is_lone) {
-            return Err("only an operator's word leaves a primary without voters");
+            return Err("only a forced recovery leaves a primary without voters");
         }
         if self.members().into_iter().any(|r| self.is_barred(r)) {
             return Err("a replica that is incomplete cannot be a member of a configuration");

@@ -236,7 +236,7 @@ pub fn may_force_recover(database: &Database, while_promoting: bool) -> Result<(
         Phase::QuorumLost { .. } | Phase::Electing { .. } => Ok(()),
         Phase::Promoting { .. } if while_promoting => Ok(()),
         phase => Err(format!(
-            "it is {}, so nothing is lost: a forced recovery is for a database whose quorum is",
+            "it is {}, so nothing is lost: a forced recovery is for a database that has lost its quorum",
             phase.name()
         )),
     }

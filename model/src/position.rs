@@ -171,7 +171,7 @@ mod tests {
 
     /// Different primaries created timeline 3 in terms 3 and 5. The WAL of term 6 contains the first.
     #[test]
-    fn what_was_never_recorded_is_told_apart_by_the_rows_of_the_log() {
+    fn epoch_rows_distinguish_unrecorded_promotions() {
         let recorded = [entry(1, 1, 0), entry(2, 2, 100)];
         let reign = |primary| Epoch::new(0, primary, 0);
         let rows = [
@@ -194,7 +194,7 @@ mod tests {
 
     /// The primary of terms 3 and 5 is the same. Another one led term 4 with the same timeline number.
     #[test]
-    fn a_primary_that_leads_again_does_not_take_in_who_led_between() {
+    fn the_wal_of_an_intervening_primary_is_divergent() {
         let recorded = [entry(1, 1, 0)];
         let rows = [(Epoch::new(0, 1, 0), Timeline(1)), (Epoch::new(0, 3, 0), Timeline(2))];
         let history =

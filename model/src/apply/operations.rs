@@ -73,7 +73,7 @@ impl PartitionMap {
         let is_recovery = matches!(operation.kind, OperationKind::ForceRecover { .. })
             && operation.state == OperationState::Running;
         if matches!(change, Some((_, Change::Recover { .. }))) && !is_recovery {
-            return Err(Refusal::Unsafe(format!("operation {id} is no order to recover by force (I10)")));
+            return Err(Refusal::Unsafe(format!("operation {id} is not a running forced recovery (I10)")));
         }
         let applied = match change {
             Some((version, change)) => self.reconfigure(database, version, change)?,

@@ -67,7 +67,7 @@ mod tests {
     use crate::{ClientAuth, Command};
 
     #[test]
-    fn certificates_are_asked_for_only_where_somebody_signs_them() {
+    fn certificate_authentication_needs_a_client_ca() {
         let mut map = PartitionMap::default();
         let create = Command::CreateServer { name: "s".into(), admin: "u".into(), verifier: "v".into() };
         map.apply(create).unwrap();

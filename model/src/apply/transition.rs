@@ -14,7 +14,7 @@ impl Database {
         match change {
             // The caller handles these, because they need the whole map.
             Change::AllocateReplica { .. } | Change::Remove => {
-                return Err(wrong_phase(self, "be changed so"));
+                return Err(wrong_phase(self, "be changed in this way"));
             }
             Change::DropReplica { replica } => {
                 // A candidate may need the node of a replica that cannot follow it (`decide::placeholders`).
@@ -33,7 +33,9 @@ impl Database {
                 let marked = self.replicas.get_mut(&replica).ok_or(Refusal::NoSuchReplica(replica))?;
                 // Only a forced recovery quarantines a replica, and that is final (I10, I11).
                 if (marked.state == ReplicaState::Quarantined) != (state == ReplicaState::Quarantined) {
-                    return Err(Refusal::Unsafe(format!("{replica} cannot be marked so")));
+                    return Err(Refusal::Unsafe(format!(
+                        "{replica} cannot enter or leave quarantine in this way"
+                    )));
                 }
                 // Only passing the floor clears it, and an incomplete replica is not rewound again (I12).
                 if matches!(marked.state, ReplicaState::Incomplete { .. }) && state != ReplicaState::Up {
@@ -109,7 +111,7 @@ impl Database {
                     return Err(wrong_phase(self, "be recovered by force"));
                 };
                 if found != coordinator || !self.replicas.contains_key(&survivor) {
-                    return Err(wrong_phase(self, "be recovered so"));
+                    return Err(wrong_phase(self, "be recovered by this coordinator or from this replica"));
                 }
                 for replica in quarantined {
                     self.replicas.get_mut(&replica).ok_or(Refusal::NoSuchReplica(replica))?.state =

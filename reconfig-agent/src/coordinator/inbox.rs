@@ -3,7 +3,7 @@
 use crate::decide::{Failure, OrderKind, Reply, Trigger};
 use crate::map::ProposeError;
 use quorate_model::{
-    Applied, Change, DatabaseId, DiskState, Epoch, NodeId, Operation, OperationId, ReplicaId, ReplicaReport,
+    Applied, Change, DatabaseId, DiskState, Epoch, NodeId, OperationId, ReplicaId, ReplicaReport,
 };
 use std::collections::BTreeMap;
 

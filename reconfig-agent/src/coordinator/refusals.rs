@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_change_waits_until_the_record_or_the_time_is_another() {
+    fn a_refused_change_waits_for_a_new_version_or_the_pause() {
         let mut database = database();
         let change = |replica| Change::DropReplica { replica: ReplicaId(replica) };
         let mut refusals = Refusals::default();

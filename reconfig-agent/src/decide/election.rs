@@ -182,7 +182,7 @@ mod tests {
         }
     }
 
-    fn judge_among(
+    fn elect_among(
         database: &Database,
         fences: BTreeMap<ReplicaId, Fenced>,
         divergent: &[u64],
@@ -202,35 +202,35 @@ mod tests {
             (ReplicaId(2), fenced(position(1, 10), Standby)),
             (ReplicaId(4), fenced(position(2, 20), Standby)),
         ];
-        let Outcome::Elected(c) = judge_among(&d, fences.clone().into(), &[2], None) else { panic!() };
+        let Outcome::Elected(c) = elect_among(&d, fences.clone().into(), &[2], None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(1), [ReplicaId(4)], 1));
-        let Outcome::Elected(c) = judge_among(&d, fences.into(), &[], None) else { panic!() };
+        let Outcome::Elected(c) = elect_among(&d, fences.into(), &[], None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(1), [ReplicaId(2)], 1), "the record alone does not know");
     }
 
-    fn judge_with(database: &Database, fences: &[(u64, Fenced)], wish: Option<ReplicaId>) -> Outcome {
+    fn elect_with(database: &Database, fences: &[(u64, Fenced)], wish: Option<ReplicaId>) -> Outcome {
         let fences = fences.iter().map(|(r, f)| (ReplicaId(*r), f.clone())).collect();
-        judge_among(database, fences, &[], wish)
+        elect_among(database, fences, &[], wish)
     }
 
     use InstanceRole::{Primary, Standby};
 
     #[test]
     fn one_secondary_is_no_cover() {
-        let out = judge_with(&database(), &[(2, fenced(position(1, 10), Standby))], None);
+        let out = elect_with(&database(), &[(2, fenced(position(1, 10), Standby))], None);
         assert_eq!(out, Outcome::Uncovered { missing: vec![ReplicaId(1), ReplicaId(3)] });
     }
 
     #[test]
     fn a_promise_without_a_position_is_no_cover() {
         let fences = [(2, fenced(position(1, 10), Standby)), (1, fenced(None, InstanceRole::Unknown))];
-        assert!(matches!(judge_with(&database(), &fences, None), Outcome::Uncovered { .. }));
+        assert!(matches!(elect_with(&database(), &fences, None), Outcome::Uncovered { .. }));
     }
 
     #[test]
     fn the_most_advanced_wins_epoch_first() {
         let fences = [(2, fenced(position(1, 99), Standby)), (3, fenced(position(2, 10), Standby))];
-        let Outcome::Elected(c) = judge_with(&database(), &fences, None) else { panic!() };
+        let Outcome::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
         assert_eq!(c.primary, ReplicaId(3), "the mutant 'elect by LSN alone' would take r2");
     }
 
@@ -241,24 +241,24 @@ mod tests {
             (2, fenced(position(1, 10), Standby)),
             (3, fenced(position(1, 9), Standby)),
         ];
-        let Outcome::Elected(c) = judge_with(&database(), &fences, None) else { panic!() };
+        let Outcome::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(1), [ReplicaId(2), ReplicaId(3)], 1));
     }
 
     #[test]
     fn a_dead_primary_does_not_stay_a_voter() {
         let fences = [(2, fenced(position(1, 10), Standby)), (3, fenced(position(1, 10), Standby))];
-        let Outcome::Elected(c) = judge_with(&database(), &fences, None) else { panic!() };
+        let Outcome::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(2), [ReplicaId(3)], 1));
     }
 
     #[test]
     fn the_target_of_a_switchover_wins_among_equals_only() {
         let equal = [(2, fenced(position(1, 10), Standby)), (3, fenced(position(1, 10), Standby))];
-        let Outcome::Elected(c) = judge_with(&database(), &equal, Some(ReplicaId(3))) else { panic!() };
+        let Outcome::Elected(c) = elect_with(&database(), &equal, Some(ReplicaId(3))) else { panic!() };
         assert_eq!(c.primary, ReplicaId(3));
         let behind = [(2, fenced(position(1, 10), Standby)), (3, fenced(position(1, 9), Standby))];
-        let Outcome::Elected(c) = judge_with(&database(), &behind, Some(ReplicaId(3))) else { panic!() };
+        let Outcome::Elected(c) = elect_with(&database(), &behind, Some(ReplicaId(3))) else { panic!() };
         assert_eq!(c.primary, ReplicaId(2));
     }
 
@@ -267,10 +267,10 @@ mod tests {
         let mut d = database();
         d.current = Configuration::new(ReplicaId(1), [ReplicaId(2)], 1);
         let fences = [(2, fenced(position(1, 10), Standby)), (4, fenced(position(1, 10), Standby))];
-        let Outcome::Elected(c) = judge_with(&d, &fences, None) else { panic!() };
+        let Outcome::Elected(c) = elect_with(&d, &fences, None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(2), [ReplicaId(4)], 1));
         let more = [(2, fenced(position(1, 10), Standby)), (4, fenced(position(1, 11), Standby))];
-        let Outcome::Elected(c) = judge_with(&d, &more, None) else { panic!() };
+        let Outcome::Elected(c) = elect_with(&d, &more, None) else { panic!() };
         assert_eq!(c.primary, ReplicaId(2), "a learner's flush never counted");
     }
 
@@ -278,7 +278,7 @@ mod tests {
     fn alone_it_keeps_its_former_voters_as_placeholders() {
         let mut d = database();
         d.current = Configuration::new(ReplicaId(1), [ReplicaId(2)], 1);
-        let Outcome::Elected(c) = judge_with(&d, &[(2, fenced(position(1, 10), Standby))], None) else {
+        let Outcome::Elected(c) = elect_with(&d, &[(2, fenced(position(1, 10), Standby))], None) else {
             panic!()
         };
         assert_eq!(c, Configuration::new(ReplicaId(2), [ReplicaId(1)], 1));
@@ -290,7 +290,7 @@ mod tests {
         d.previous = vec![Configuration::new(ReplicaId(1), [ReplicaId(4)], 1)];
         let fences = [(2, fenced(position(1, 10), Standby)), (3, fenced(position(1, 10), Standby))];
         assert_eq!(
-            judge_with(&d, &fences, None),
+            elect_with(&d, &fences, None),
             Outcome::Uncovered { missing: vec![ReplicaId(1), ReplicaId(4)] }
         );
     }

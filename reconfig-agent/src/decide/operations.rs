@@ -47,15 +47,11 @@ pub fn give_up(view: &View<'_>, database: &Database) -> Option<Act> {
 
 fn overdue(view: &View<'_>, operation: &Operation) -> Option<String> {
     if operation.attempt > MAX_ATTEMPTS {
-        return Some(format!(
-            "{MAX_ATTEMPTS} coordinators did not finish it; it stood at: {}",
-            operation.step
-        ));
+        return Some(format!("{MAX_ATTEMPTS} coordinators did not finish it; last step: {}", operation.step));
     }
     let limit_ms = operation.kind.limit_ms();
-    (held_for(view, operation) > limit_ms).then(|| {
-        format!("not finished within {} minutes; it stood at: {}", limit_ms / 60_000, operation.step)
-    })
+    (held_for(view, operation) > limit_ms)
+        .then(|| format!("not finished within {} minutes; last step: {}", limit_ms / 60_000, operation.step))
 }
 
 fn failed(operation: &Operation, reason: impl Into<String>) -> Vec<Act> {
@@ -246,8 +242,8 @@ fn switchover(
         && attempt == operation.attempt
     {
         let because = match from == primary {
-            true => "the primary stayed: nobody else was as far".to_owned(),
-            false => format!("{primary} became the primary: the target was not as far"),
+            true => "the primary stayed: all other replicas were behind it".to_owned(),
+            false => format!("{primary} became the primary: the target was behind it"),
         };
         return Some(failed(operation, because));
     }

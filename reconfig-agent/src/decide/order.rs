@@ -162,7 +162,7 @@ pub enum Failure {
     Instance(String),
     #[error("{0}")]
     Unreachable(String),
-    #[error("{replica} goes by the record of epoch {by} already")]
+    #[error("{replica} already has the record of epoch {by}")]
     Overtaken { replica: ReplicaId, by: Epoch },
 }
 

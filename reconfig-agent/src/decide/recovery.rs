@@ -99,7 +99,7 @@ pub(super) fn recover(view: &View<'_>, database: &Database, progress: &Progress)
     let note = Note::Event {
         kind: EventKind::ForcedRecovery,
         reason: format!(
-            "by an operator's word: {survivor} goes on from {} of epoch {}; kept aside: {}",
+            "by an operator's order: {survivor} goes on from {} of epoch {}; quarantined: {}",
             position.lsn,
             position.epoch,
             if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
@@ -119,7 +119,7 @@ fn take_for_whole(database: &Database, operation: &Operation, survivor: ReplicaI
     let note = Note::Event {
         kind: EventKind::ForcedRecovery,
         reason: format!(
-            "by an operator's word: {survivor} is taken for whole, as no complete copy answers; it may lack what it had \
+            "by an operator's order: {survivor} is treated as complete, as no complete copy answers; it may lack what it had \
              acknowledged up to {} of epoch {}",
             floor.lsn, floor.epoch
         ),

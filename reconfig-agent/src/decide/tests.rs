@@ -101,7 +101,7 @@ fn a_rewind_that_fails_is_not_tried_again() {
 
 /// Two promotions may choose the same timeline, and pg_rewind would then find nothing to do.
 #[test]
-fn a_copy_on_a_timeline_of_an_unrecorded_promotion_is_flattened_without_a_try() {
+fn a_replica_on_an_unrecorded_timeline_is_rebuilt_without_a_rewind() {
     let mut world = World::new(4);
     let first = divergent_former_primary(&mut world);
     world.replicas.get_mut(&first).unwrap().position.timeline = Timeline(2);
@@ -239,7 +239,7 @@ fn a_voter_too_many_is_taken_out() {
 }
 
 #[test]
-fn a_change_whose_voters_are_lost_is_gone_back_on() {
+fn a_change_whose_voters_are_lost_is_abandoned() {
     let mut world = World::new(4);
     world.run_until("whole", World::is_whole);
     let d = world.db().clone();

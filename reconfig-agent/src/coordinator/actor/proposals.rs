@@ -38,7 +38,7 @@ impl Actor {
                 let map = self.watch.borrow().clone();
                 self.claims.retain(|id, _| map.operations.get(id).is_none_or(|o| !o.state.is_over()));
             }
-            Ok(other) => tracing::warn!(%operation, ?other, "a claim was answered oddly"),
+            Ok(other) => tracing::warn!(%operation, ?other, "unexpected result of a claim"),
             Err(error) => tracing::info!(%operation, %error, "an operation was not taken over"),
         }
     }
@@ -89,7 +89,7 @@ impl Actor {
             }
             Err(error) => {
                 self.proposing.remove(&id);
-                tracing::info!(database = %id, %error, "a proposal was not accepted; looking again");
+                tracing::info!(database = %id, %error, "a proposal was not accepted; deciding again");
                 if let (ProposeError::Refused(refusal), Proposal::Change(change, _)) = (error, proposal)
                     && !matches!(refusal, Refusal::Stale { .. })
                 {

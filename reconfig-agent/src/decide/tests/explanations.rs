@@ -18,7 +18,7 @@ fn row(explanation: &Explanation, node: u64) -> Row {
 }
 
 #[test]
-fn of_a_healthy_database_it_says_who_would_take_over() {
+fn names_the_successor_of_a_healthy_primary() {
     let mut world = World::new(4);
     assert!(world.commit());
     let said = ask(&mut world);
@@ -44,7 +44,7 @@ fn one_secondary_alone_is_no_cover_and_the_missing_are_named() {
 }
 
 #[test]
-fn who_is_behind_is_told_by_how_much() {
+fn shows_the_lag_of_a_replica() {
     let mut world = World::new(4);
     assert!(world.commit());
     let voter = world.db().replicas_on(NodeId(2)).next().unwrap();
@@ -74,7 +74,7 @@ fn a_divergent_copy_helps_to_cover() {
 }
 
 #[test]
-fn of_every_phase_of_a_failover_it_says_what_is_waited_for() {
+fn explains_what_each_phase_waits_for() {
     let mut world = World::new(4);
     assert!(world.commit());
     world.lose_node(1);
@@ -112,7 +112,7 @@ fn an_operation_under_way_is_named() {
 }
 
 #[test]
-fn who_has_discarded_log_does_not_count() {
+fn an_incomplete_replica_does_not_count() {
     let mut world = World::new(4);
     assert!(world.commit());
     let voter = world.db().replicas_on(NodeId(2)).next().unwrap();

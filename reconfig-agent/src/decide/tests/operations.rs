@@ -53,7 +53,7 @@ impl World {
 }
 
 #[test]
-fn switches_over_to_the_wished_node() {
+fn switches_over_to_the_requested_node() {
     let mut world = idle();
     assert!(world.commit());
     switching(&mut world);
@@ -185,7 +185,7 @@ fn the_clock_of_another_node_ends_no_operation() {
 
 /// A deposed leader notices late. Until then, both leaders would keep claiming the operation.
 #[test]
-fn two_that_take_themselves_for_the_leader_do_not_use_up_the_attempts() {
+fn competing_leaders_do_not_use_up_the_attempts() {
     let mut world = idle();
     let id = moving(&mut world);
     let mut other = (NodeId(2), world.claims.clone(), world.progress.clone());
@@ -242,7 +242,7 @@ fn a_cancelled_move_leaves_nothing_behind() {
 }
 
 #[test]
-fn what_cannot_be_cancelled_is_said() {
+fn a_refused_cancellation_gives_the_reason() {
     let mut world = idle();
     let cancel = |id| Command::CancelOperation { operation: id, attempt: None, because: None, now_ms: 0 };
     let id = switching(&mut world);
@@ -277,7 +277,7 @@ fn a_cancelled_create_drops_what_was_made() {
 
 /// An operation that exceeds its time limit is rolled back with a reason.
 #[test]
-fn an_operation_that_takes_too_long_is_taken_back() {
+fn an_overdue_operation_is_rolled_back() {
     let mut world = idle();
     let id = moving(&mut world);
     world.step();

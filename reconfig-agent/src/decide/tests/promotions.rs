@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_coordinator_that_finds_somebody_elses_election_starts_over() {
+fn a_new_coordinator_restarts_an_election() {
     let mut world = World::new(4);
     world.lose_node(1);
     let d = world.db().clone();
@@ -135,7 +135,7 @@ fn a_divergent_learner_that_does_not_run_is_not_waited_for() {
 
 /// Every replica followed a primary whose term ended before it was recorded.
 #[test]
-fn whoever_followed_a_reign_that_was_never_recorded_follows_the_next() {
+fn standbys_of_an_unrecorded_term_follow_the_next_primary() {
     let mut world = World::new(4);
     let (d, coordinator) = (world.db().clone(), world.me);
     world.apply(&d, Change::Elect { coordinator });
@@ -250,7 +250,7 @@ fn the_last_copy_that_counts_makes_no_room() {
 }
 
 #[test]
-fn the_history_of_a_primary_begins_after_whoever_was_to_be_primary_between() {
+fn a_history_entry_begins_after_intervening_candidates() {
     let mut world = World::new(4);
     let d = world.db().clone();
     let (first, coordinator) = (d.current.primary, world.me);
@@ -293,7 +293,7 @@ fn the_history_of_a_primary_begins_after_whoever_was_to_be_primary_between() {
 }
 
 #[test]
-fn whoever_fell_off_during_a_promotion_is_attached_again() {
+fn a_standby_that_detaches_during_a_promotion_is_attached_again() {
     let mut world = World::new(4);
     let (d, mut progress) = alone_among_the_divergent(&mut world);
     let voter = *d.current.voters.first().unwrap();

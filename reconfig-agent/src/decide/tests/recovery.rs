@@ -20,7 +20,7 @@ pub(super) fn force(world: &mut World, candidate: Option<NodeId>) -> Result<Appl
 }
 
 #[test]
-fn nobody_gives_up_what_is_not_lost() {
+fn a_healthy_database_refuses_a_forced_recovery() {
     let mut world = World::new(4);
     let refused = force(&mut world, None);
     assert!(matches!(refused, Err(Refusal::WrongPhase(_))), "{refused:?}");
