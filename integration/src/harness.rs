@@ -1,4 +1,4 @@
-//! What every test of a promise does around its own steps.
+//! Setup and teardown of a cluster test.
 
 use crate::cluster::{Cluster, Options};
 use anyhow::Context;
@@ -6,21 +6,20 @@ use futures::FutureExt;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::{Duration, Instant};
 
-/// For one test's own steps, the start and the stop of its cluster not counted.
+/// Limit for a test's body, excluding the start and stop of its cluster.
 pub const BODY_LIMIT: Duration = Duration::from_secs(240);
 
-/// Runs `body` against a cluster of its own. On failure prints why, where the logs are and how they end; in any
-/// case nothing of the cluster lives on.
+/// Runs `work` on the calling thread. Clusters must be started there: their processes die with the starting thread.
+pub fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(work)
+}
+
+/// Runs `body` against a new cluster and then stops it. On failure, prints the cause and the end of each log.
 ///
 /// # Panics
 /// When the body fails, takes longer than [`BODY_LIMIT`], or the cluster leaves a process behind.
 pub fn with_cluster(options: Options, body: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = match runtime {
-        Ok(runtime) => runtime,
-        Err(error) => panic!("no runtime: {error}"),
-    };
-    let outcome = runtime.block_on(async {
+    let outcome = block_on(async {
         let started = Instant::now();
         let mut cluster = Cluster::start(options).await.context("starting the cluster")?;
         eprintln!(

@@ -1,27 +1,26 @@
-//! What a failover of Quorate is measured against: three nodes of Patroni on this machine, each with its PostgreSQL
-//! and its member of etcd, quorum commit, and the same settings of PostgreSQL as far as they decide speed.
+//! The baseline for failovers: three local Patroni nodes, each with PostgreSQL and an etcd member. They use
+//! quorum commit and Quorate's performance settings.
 //!
 //! Its clients know all three hosts and connect to the one that takes writes, as Patroni's documentation advises.
 
 use crate::process::{self, Process};
+use crate::service::{self, ACCOUNT};
 use crate::sql::Endpoint;
 use crate::{binaries, driver, ports, wait};
 use anyhow::{Context, ensure};
 use serde::Deserialize;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
-/// For three nodes to come up, and for a cluster to be whole again after a fault with Patroni's default times.
+/// Limit for starting, and for healing with Patroni's default timers.
 const WHOLE_LIMIT: Duration = Duration::from_secs(180);
 const ORDER_LIMIT: Duration = Duration::from_secs(60);
-/// Who its instances belong to when this runs as root, which PostgreSQL refuses to.
-const ACCOUNT: &str = "postgres";
 const SCOPE: &str = "bench";
 
-/// Patroni's times, seconds.
+/// Patroni's timers, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Times {
     pub ttl: u32,
@@ -31,7 +30,7 @@ pub struct Times {
 
 impl Times {
     pub const DEFAULT: Times = Times { ttl: 30, loop_wait: 10, retry_timeout: 10 };
-    /// The least that it takes.
+    /// The lowest values that Patroni accepts.
     pub const MINIMUM: Times = Times { ttl: 20, loop_wait: 1, retry_timeout: 3 };
 }
 
@@ -65,11 +64,11 @@ struct ClusterView {
 }
 
 impl Patroni {
-    /// `settings`: of PostgreSQL, taken over into every instance, so that both sides have the same.
+    /// Every instance gets the PostgreSQL `settings`.
     pub async fn start(times: Times, settings: &[(String, String)]) -> anyhow::Result<Patroni> {
         let directory = tempfile::Builder::new().prefix("qpa-").tempdir_in("/tmp")?.keep();
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
-        // Five kinds of port from one base, as far apart as the cluster's own are.
+        // Ports are laid out as in the demo.
         let base = ports::free_base(u16::try_from(NODES)?)?;
         let nodes = (0..NODES).map(|i| {
             let i = u16::try_from(i)?;
@@ -111,7 +110,7 @@ impl Patroni {
         Endpoint { others: all.collect(), ..Endpoint::new(first, "demo", "demo", "app") }
     }
 
-    /// Clients, each of which begins with another host.
+    /// Endpoints that each try a different host first.
     pub fn clients(&self) -> Vec<Endpoint> {
         let ports: Vec<u16> = self.nodes.iter().map(|n| n.postgres).collect();
         (0..ports.len())
@@ -125,7 +124,7 @@ impl Patroni {
 
     /// Waits until one leads, the two others stream and count toward the quorum. Returns the leader's name.
     pub async fn whole(&self) -> anyhow::Result<String> {
-        wait::until("Patroni whole", WHOLE_LIMIT, async || {
+        wait::until("Patroni healthy", WHOLE_LIMIT, async || {
             let mut seen = Vec::new();
             for node in &self.nodes {
                 let Ok((_, body)) = driver::http_get(node.rest, "/cluster").await else { continue };
@@ -191,11 +190,11 @@ impl Patroni {
         Ok(())
     }
 
-    async fn order(&self, words: &[&str]) -> anyhow::Result<()> {
+    async fn order(&self, args: &[&str]) -> anyhow::Result<()> {
         let mut command = tokio::process::Command::new(binaries::patroni()?.join("patronictl"));
-        command.arg("-c").arg(self.nodes[0].directory.join("patroni.yml")).args(words);
-        let said = driver::run(command, "", ORDER_LIMIT).await?;
-        ensure!(said.success, "patronictl {words:?}: {}{}", said.out, said.err);
+        command.arg("-c").arg(self.nodes[0].directory.join("patroni.yml")).args(args);
+        let output = driver::run(command, "", ORDER_LIMIT).await?;
+        ensure!(output.success, "patronictl {args:?}: {}{}", output.out, output.err);
         Ok(())
     }
 
@@ -213,7 +212,7 @@ impl Patroni {
     }
 
     fn config(&self, node: &Node, times: Times) -> anyhow::Result<serde_json::Value> {
-        // A directory of links holds some of its programs; Patroni needs the one that holds them all.
+        // Patroni needs the real bin directory; a directory of symlinks may be incomplete.
         let bin = std::fs::canonicalize(binaries::postgres("postgres")?)?;
         let bin = bin.parent().context("postgres lies in a directory")?;
         let etcd: Vec<String> = self.nodes.iter().map(|n| format!("127.0.0.1:{}", n.etcd_client)).collect();
@@ -265,8 +264,8 @@ impl Patroni {
             self.nodes.iter().map(|n| format!("{}=http://127.0.0.1:{}", n.name, n.etcd_peer)).collect();
         let client = format!("http://127.0.0.1:{}", node.etcd_client);
         let peer = format!("http://127.0.0.1:{}", node.etcd_peer);
-        let mut words = vec!["--name".to_owned(), node.name.clone(), "--data-dir".to_owned()];
-        words.push(node.directory.join("etcd").display().to_string());
+        let mut args = vec!["--name".to_owned(), node.name.clone(), "--data-dir".to_owned()];
+        args.push(node.directory.join("etcd").display().to_string());
         for (name, value) in [
             ("--listen-client-urls", &client),
             ("--advertise-client-urls", &client),
@@ -274,9 +273,9 @@ impl Patroni {
             ("--initial-advertise-peer-urls", &peer),
             ("--initial-cluster", &members.join(",")),
         ] {
-            words.extend([name.to_owned(), value.clone()]);
+            args.extend([name.to_owned(), value.clone()]);
         }
-        self.spawn(i, &binaries::system("etcd")?, &words)
+        self.spawn(i, &binaries::system("etcd")?, &args)
     }
 
     fn start_patroni(&mut self, i: usize) -> anyhow::Result<()> {
@@ -284,43 +283,21 @@ impl Patroni {
         self.spawn(i, &binaries::patroni()?.join("patroni"), &[config])
     }
 
-    /// Starts a program as who it must be run as, with its words in a file, bound to this process.
-    fn spawn(&mut self, i: usize, program: &Path, words: &[String]) -> anyhow::Result<()> {
+    fn spawn(&mut self, i: usize, program: &Path, args: &[String]) -> anyhow::Result<()> {
         self.starts += 1;
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let log = self.directory.join(format!("{}-{name}-{}.log", self.nodes[i].name, self.starts));
-        let out = std::fs::File::create(log)?;
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]);
-        if binaries::is_root() {
-            command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--init-groups"]);
-        }
-        command.arg(program).args(words).current_dir(&self.nodes[i].directory);
-        command.stdin(Stdio::null()).stderr(out.try_clone()?).stdout(out);
-        let mut child = command.spawn().with_context(|| format!("starting {command:?}"))?;
-        // Reaped when it ends, whoever ends it.
-        std::thread::spawn(move || child.wait());
-        Ok(())
+        service::spawn(program, args, &self.nodes[i].directory, &log).map(drop)
     }
 
-    /// The directory with its logs stays.
     pub fn show_logs(&self) {
         crate::logs::show(&self.directory);
     }
 }
 
 impl Drop for Patroni {
-    /// No process outlives a benchmark, whatever became of it.
+    /// No process may outlive a benchmark.
     fn drop(&mut self) {
-        for _ in 0..10 {
-            let all = process::under(&self.directory);
-            if all.is_empty() {
-                break;
-            }
-            if let Err(error) = process::kill(&all) {
-                eprintln!("{}: {error:#}", self.directory.display());
-            }
-        }
-        let _ = std::fs::remove_dir_all(&self.directory);
+        service::remove(&self.directory);
     }
 }

@@ -1,8 +1,9 @@
-//! A client's session with a port: what it was told, in order, and how it ended.
+//! A client session that records its notices and why it ended.
 
 use anyhow::Context;
 use futures::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_postgres::config::TargetSessionAttrs;
@@ -14,12 +15,12 @@ const MAX_NOTICES: usize = 1_000;
 /// Longer than a client is held by default (30 s), so that "held" and "hung" can be told apart.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(45);
 
-/// A port and who comes to it.
+/// Connection parameters.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     pub host: String,
     pub port: u16,
-    /// Tried in turn with `port` until one takes writes: how clients follow a primary that nobody hides from them.
+    /// Further ports, tried until one accepts writes. Used for Patroni, which has no proxy.
     pub others: Vec<u16>,
     pub user: String,
     pub password: String,
@@ -74,14 +75,14 @@ impl Endpoint {
         let (client, mut connection) = self.config().connect(NoTls).await?;
         let notices: Arc<Mutex<Vec<DbError>>> = Arc::default();
         let (end, ended) = watch::channel(None);
-        let told = notices.clone();
+        let received = notices.clone();
         tokio::spawn(async move {
             let reason = loop {
                 match poll_fn(|cx| connection.poll_message(cx)).await {
                     Some(Ok(AsyncMessage::Notice(notice))) => {
-                        let mut told = told.lock().unwrap_or_else(PoisonError::into_inner);
-                        if told.len() < MAX_NOTICES {
-                            told.push(notice);
+                        let mut received = received.lock();
+                        if received.len() < MAX_NOTICES {
+                            received.push(notice);
                         }
                     }
                     Some(Ok(_)) => {}
@@ -94,7 +95,7 @@ impl Endpoint {
         Ok(Session { client, notices, ended })
     }
 
-    /// The same for a caller who has no use for the SQLSTATE.
+    /// Connects with a time limit and a readable error.
     pub async fn session(&self) -> anyhow::Result<Session> {
         let limit = CONNECT_LIMIT + Duration::from_secs(5);
         let connected = tokio::time::timeout(limit, self.connect()).await;
@@ -107,7 +108,7 @@ impl Endpoint {
 /// How a session ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct End {
-    /// The SQLSTATE of the last word, when there was one.
+    /// The SQLSTATE of the final error, if any.
     pub code: Option<String>,
     pub text: String,
 }
@@ -144,17 +145,17 @@ impl Session {
         Ok(self.rows(sql).await?.into_iter().next().and_then(|row| row.into_iter().next()).flatten())
     }
 
-    /// Runs what answers with no rows that matter.
+    /// Runs statements and discards their rows.
     pub async fn run(&self, sql: &str) -> anyhow::Result<()> {
         self.client.batch_execute(sql).await.map_err(|error| anyhow::anyhow!("{sql}: {}", tell(&error)))
     }
 
     pub fn notices(&self) -> Vec<DbError> {
-        self.lock().clone()
+        self.notices.lock().clone()
     }
 
     pub fn take_notices(&self) -> Vec<DbError> {
-        std::mem::take(&mut *self.lock())
+        std::mem::take(&mut *self.notices.lock())
     }
 
     /// Why the session is over, if it is.
@@ -169,17 +170,13 @@ impl Session {
         let end = end.with_context(|| format!("the session did not end within {limit:?}"))?;
         end.ok().and_then(|end| end.clone()).context("the session's task is gone")
     }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<DbError>> {
-        self.notices.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 pub fn sqlstate(error: &Error) -> Option<&str> {
     error.code().map(tokio_postgres::error::SqlState::code)
 }
 
-/// The error as a person would want it: severity, SQLSTATE, message, detail, hint.
+/// Formats an error with severity, SQLSTATE, message, detail and hint.
 pub fn tell(error: &Error) -> String {
     let Some(db) = error.as_db_error() else {
         let mut text = error.to_string();
@@ -199,7 +196,7 @@ pub fn tell(error: &Error) -> String {
     text
 }
 
-/// Asserts that `result` failed with this SQLSTATE, and gives its text for a look at the message.
+/// Checks that `result` failed with this SQLSTATE, and returns the error text.
 pub fn expect_sqlstate<T>(result: Result<T, Error>, expected: &str, doing: &str) -> anyhow::Result<String> {
     match result {
         Ok(_) => anyhow::bail!("{doing}: succeeded, expected {expected}"),

@@ -1,12 +1,13 @@
-//! The words and rules that every other crate shares: identities, positions in the log, epochs,
-//! configurations and their quorums, the record of a database, and the one function that changes the
-//! partition map, [`PartitionMap::apply`].
+//! The types and rules that all crates share: identifiers, WAL positions, epochs, configurations and their
+//! quorums, the record of a database, and the only function that changes the partition map,
+//! [`PartitionMap::apply`].
 //!
 //! Nothing here performs I/O, reads a clock or draws a random number; the same values go through the daemon,
 //! a simulator and a model checker. Everything is ordered and hashed deterministically (`BTreeMap`, never
 //! `HashMap`), because each replica of the map must compute the same bytes.
 
 pub mod allow;
+mod apply;
 pub mod capacity;
 pub mod command;
 pub mod configuration;
@@ -16,17 +17,17 @@ pub mod epoch;
 pub mod event;
 pub mod facts;
 pub mod ids;
+pub mod lease;
 pub mod lsn;
 pub mod map;
+pub mod node;
 pub mod operation;
-mod operations;
 pub mod placement;
 pub mod position;
 pub mod postgres;
 pub mod release;
 pub mod report;
 pub mod server;
-mod transition;
 
 pub use allow::{AllowError, AllowList};
 pub use capacity::{Capacity, CapacityGoal, ClusterSetting};
@@ -41,8 +42,10 @@ pub use epoch::Epoch;
 pub use event::{Event, EventKind, StepTime};
 pub use facts::Facts;
 pub use ids::{ClusterId, DatabaseId, NodeId, OperationId, ReplicaId, ServerId};
+pub use lease::LeaseTargets;
 pub use lsn::{Lsn, Timeline};
-pub use map::{NodeRecord, PartitionMap};
+pub use map::PartitionMap;
+pub use node::NodeRecord;
 pub use operation::{Operation, OperationKind, OperationState, Step};
 pub use position::{Lineage, Position, Relation};
 pub use release::Release;

@@ -1,15 +1,16 @@
-//! One simulated node: the daemon's control plane on a runtime, a clock, a disk and a port of the world's.
+//! One simulated node: the daemon's control plane with its own runtime, clock and disk.
 
 use crate::client::{self, Door};
 use crate::clock;
+use crate::conditions::{Conditions, DiskFault, Plant};
 use crate::net::{self, Acceptor, ByteStream, Net, Pipe, Port, Purpose};
-use crate::pg::host::{Registry, SimHost};
+use crate::pg::host::{SimHost, Sockets};
 use crate::pg::instance::Around;
+use crate::pg::registry::Registry;
 use crate::planted_leases::PlantedLeases;
 use crate::runtime::NodeRuntime;
-use crate::scene::{Conditions, DiskFault, Plant};
 use crate::trace;
-use crate::world::Shape;
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, GateReport, NodeId, NodeRecord, PartitionMap};
 use quorate_node::app::{Ground, LeaseBridge, control};
 use quorate_partition_map::{MapConfig, MapHandle, MemoryDisk};
@@ -19,27 +20,36 @@ use quorate_reconfig_agent::decide::Timers;
 use quorate_ring::{Ring, RingConfig};
 use quorate_transport::{PeerNetwork, encode};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// The delays of a simulated cluster: the daemon's own, but a lost replica is replaced, and a lost quorum
-/// recorded, within seconds.
+/// The daemon's timers, except that a lost replica is replaced, and a lost quorum recorded, within seconds.
 pub fn timers() -> Timers {
     Timers { replace_after: 6_000, shrink_after: 1_000, quorum_lost_after: 3_000, ..Timers::default() }
 }
 
-/// A request of an application waits so long for a primary.
+/// How long an application's request waits for a primary.
 const HOLD: Duration = Duration::from_secs(6);
-/// After which a daemon that could not start is started again.
+/// The restart delay after a failed start.
 const RESTART_MS: u64 = 1_000;
-/// As the daemon's.
+/// The same limit as in the daemon.
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 
-/// What the world sees of a node that runs.
+/// The size of a cluster.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    pub nodes: u64,
+    /// The number of initial voters of the map, counted from the first node.
+    pub map_voters: usize,
+    /// A silent voter of the map is replaced within seconds, instead of after the default of five minutes.
+    pub replaces_map_voters: bool,
+}
+
+/// Handles to a running node.
 #[derive(Clone)]
 pub struct Live {
     pub map: MapHandle,
@@ -48,9 +58,9 @@ pub struct Live {
     pub registry: Arc<Registry>,
 }
 
-/// The state of a node as the oracle looks at it.
+/// A node's state, for the oracle.
 pub struct Seen {
-    /// When there is a newer one.
+    /// Set if the map has changed.
     pub map: Option<Arc<PartitionMap>>,
     pub gates: Vec<(DatabaseId, GateReport)>,
 }
@@ -58,36 +68,38 @@ pub struct Seen {
 pub struct SimNode {
     pub id: NodeId,
     around: Around,
+    sockets: Sockets,
     disk: MemoryDisk,
-    /// Ends the daemon in order; there while it runs.
+    /// Stops the daemon gracefully.
     stop: CancellationToken,
-    /// It was stopped in order, and has ended.
+    /// The daemon has exited by itself.
     ended: Arc<AtomicBool>,
-    /// Milliseconds after which it is started again then.
+    /// The delay between that exit and the restart.
     pub rests_for: u64,
     clock: Clock,
     runtime: Option<NodeRuntime>,
     live: Arc<Mutex<Option<Live>>>,
-    /// It is stopped (SIGSTOP) until then, world milliseconds.
+    /// The simulated millisecond at which a SIGSTOP ends.
     pub paused_until: Option<u64>,
-    /// It is down and starts then.
+    /// The simulated millisecond at which the node restarts.
     pub restart_at: Option<u64>,
-    /// It is lost for good: the heal phase does not start it.
+    /// The node is lost permanently: the heal phase does not start it.
     pub is_gone: bool,
 }
 
-/// Nanoseconds that a millisecond of the world takes here: a million, and at most the allowed drift off.
+/// `rate` is the nanoseconds that this clock advances per simulated millisecond.
 struct Clock {
     now: u64,
     rate: u64,
 }
 
 impl SimNode {
-    pub fn new(id: NodeId, around: Around, offset: u64) -> SimNode {
+    pub fn new(id: NodeId, around: Around, sockets: Sockets, offset: u64) -> SimNode {
         SimNode {
             id,
             disk: new_disk(id, &around),
             around,
+            sockets,
             stop: CancellationToken::new(),
             ended: Arc::default(),
             rests_for: 0,
@@ -105,12 +117,11 @@ impl SimNode {
     }
 
     pub fn live(&self) -> Option<Live> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.live.lock().clone()
     }
 
-    /// What changed here since the last look.
     pub fn observe(&self) -> Option<Seen> {
-        let mut live = self.live.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut live = self.live.lock();
         let live = live.as_mut()?;
         let map = match live.view.has_changed() {
             Ok(true) => Some(live.view.borrow_and_update().clone()),
@@ -120,12 +131,11 @@ impl SimNode {
         Some(Seen { map, gates })
     }
 
-    /// How much faster (or slower) than the world's this node's clock runs, in millionths.
     pub fn set_drift(&mut self, millionths: i64) {
         self.clock.rate = 1_000_000u64.saturating_add_signed(millionths);
     }
 
-    /// SIGTERM: the daemon ends by itself, and is started again so many milliseconds later.
+    /// SIGTERM. The daemon restarts `rests_for` milliseconds after it exits.
     pub fn stop_in_order(&mut self, rests_for: u64) {
         self.rests_for = rests_for;
         self.take_turn();
@@ -136,7 +146,7 @@ impl SimNode {
         self.is_up() && self.stop.is_cancelled()
     }
 
-    /// Once the daemon has ended by itself, by order or because it could not start: when it is started again.
+    /// The restart time, if the daemon has exited after a graceful stop or a failed start.
     pub fn has_ended(&self, now_ms: u64) -> Option<u64> {
         (self.is_up() && self.ended.load(Ordering::SeqCst)).then_some(now_ms + self.rests_for)
     }
@@ -154,12 +164,12 @@ impl SimNode {
         self.disk.fail(self.around.conditions.fault_of(self.id).map(|(fault, _)| fault.error().to_string()));
     }
 
-    /// Its part of the map is gone; the node is down.
+    /// Deletes the node's copy of the map. The node must be down.
     pub fn lose_map(&mut self) {
         self.disk = new_disk(self.id, &self.around);
     }
 
-    /// The code that runs next is this node's.
+    /// Switches the process's clock and the trace to this node.
     fn take_turn(&self) {
         clock::set(self.clock.now);
         trace::running(self.id);
@@ -176,6 +186,7 @@ impl SimNode {
         let boot = Boot {
             id: self.id,
             around: self.around.clone(),
+            sockets: self.sockets.clone(),
             disk: self.disk.clone(),
             nodes: nodes.to_vec(),
             shape,
@@ -194,7 +205,7 @@ impl SimNode {
         Ok(())
     }
 
-    /// A millisecond of the world passes.
+    /// Advances by one simulated millisecond.
     pub fn step(&mut self, now_ms: u64) {
         self.clock.now += self.clock.rate;
         if self.paused_until.is_some_and(|until| now_ms < until) {
@@ -207,18 +218,18 @@ impl SimNode {
         }
     }
 
-    /// The node dies: only its disks stay.
-    pub fn crash(&mut self, network: &Net, heard: bool) {
+    /// Kills the node. Only its disks survive.
+    pub fn crash(&mut self, network: &Net, resets: bool) {
         self.take_turn();
-        network.detach(self.id, heard);
-        *self.live.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        network.detach(self.id, resets);
+        *self.live.lock() = None;
         self.runtime = None;
         self.paused_until = None;
         let mut dice = self.around.conditions.dice();
         self.around.disks.crash(self.id, &mut dice, self.around.conditions.plant);
     }
 
-    /// Carries something out as this node's kernel would: its instances see this node's clock.
+    /// Runs `act` with this node's clock, outside its runtime.
     pub fn as_kernel<T>(&self, act: impl FnOnce() -> T) -> T {
         self.take_turn();
         act()
@@ -240,6 +251,7 @@ fn new_disk(id: NodeId, around: &Around) -> MemoryDisk {
 struct Boot {
     id: NodeId,
     around: Around,
+    sockets: Sockets,
     disk: MemoryDisk,
     nodes: Vec<NodeId>,
     shape: Shape,
@@ -285,14 +297,14 @@ impl Boot {
             Ring::over(datagrams, ring_config, Arc::new(planted), stop.clone())?;
         tokio::spawn(driver);
 
-        let host = SimHost::new(self.around.clone(), peers.net().clone());
+        let host = SimHost::new(self.around.clone(), &self.sockets, peers.net().clone());
         let live = Live {
             map: map.clone(),
             view: map.watch(),
             gates: gates.clone(),
             registry: host.registry().clone(),
         };
-        *self.live.lock().unwrap_or_else(PoisonError::into_inner) = Some(live);
+        *self.live.lock() = Some(live);
         let door = Door {
             node: id,
             map: map.watch(),
@@ -322,7 +334,8 @@ impl Boot {
         for port in [Port::Clients, Port::Gates] {
             peers.net().set_acceptor(id, port, sessions.clone());
         }
-        // A crash drops all of this. In order it ends as the daemon does (`node/src/app`), its tunnels last.
+        // A crash drops this future. A graceful stop follows the daemon's order (`node/src/app`), tunnels
+        // last.
         stop.cancelled().await;
         let _ = timeout(STOP_LIMIT, agent.stopped()).await;
         handle.shutdown().await;
@@ -330,7 +343,7 @@ impl Boot {
     }
 }
 
-/// Brings the connections of clients, and sessions of other nodes, to the daemon's proxy.
+/// Passes client connections and other nodes' sessions to the daemon's proxy.
 struct Sessions {
     entry: Arc<Entry>,
     conditions: Arc<Conditions>,
@@ -339,11 +352,11 @@ struct Sessions {
 impl Acceptor for Sessions {
     fn accept(&self, from: NodeId, purpose: Purpose, pipe: Pipe) {
         let (entry, stream) = (self.entry.clone(), Box::new(ByteStream::new(pipe)));
-        let tells_reign = self.conditions.plant != Some(Plant::UnknownReign);
+        let reports_term = self.conditions.plant != Some(Plant::UnknownReign);
         tokio::spawn(async move {
             match purpose {
                 Purpose::Client => entry.client(stream).await,
-                Purpose::Gate(hello) if tells_reign => entry.session_of(from, hello, stream).await,
+                Purpose::Gate(hello) if reports_term => entry.session_of(from, hello, stream).await,
                 Purpose::Gate(hello) => {
                     let Ok(mut hello) = Hello::parse(&hello) else { return };
                     hello.understands &= !understands::ENTERED;

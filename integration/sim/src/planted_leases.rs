@@ -1,11 +1,12 @@
-//! Stands between the ring and the agent, and puts two former faults of leases back when they are planted.
+//! Wraps the bridge between ring and agent, to plant two lease bugs on request.
 
+use crate::conditions::Plant;
 use crate::pg::instance::Around;
-use crate::scene::Plant;
-use quorate_model::{DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId};
+use quorate_clock::BootTime;
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Phase, ReplicaId};
 use quorate_node::app::LeaseBridge;
 use quorate_proxy::Gates;
-use quorate_ring::{BootTime, LeaseWant, Leases};
+use quorate_ring::Leases;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -42,7 +43,7 @@ impl PlantedLeases {
 }
 
 impl Leases for PlantedLeases {
-    fn wants(&self) -> Vec<LeaseWant> {
+    fn wants(&self) -> Vec<LeaseTargets> {
         self.real.wants()
     }
 

@@ -1,22 +1,20 @@
-//! One seed from its beginning to its verdict: set up, faults, heal, and a last look.
+//! Runs one seed: setup, faults, heal phase and final checks.
 
+use crate::conditions::Plant;
 use crate::faults::Nemesis;
 use crate::scenario::Scenario;
-use crate::scene::Plant;
 use crate::trace;
 use crate::world::World;
 use quorate_model::{Command, DatabaseId, DatabaseOption, NodeId, Reads};
 use std::collections::BTreeMap;
 
-/// Databases of a world.
 const DATABASES: u64 = 3;
-/// The one of them whose results leave by confirmations instead of leases.
+/// The database that uses confirmations instead of leases.
 const CONFIRMED: &str = "d1";
-/// A cluster without faults is set up in this time, milliseconds.
 const SETUP_LIMIT_MS: u64 = 30_000;
-/// I14: after the last fault everything is whole in this time, milliseconds.
+/// All databases must be healthy within this time after the last fault (safety:eventual-recovery).
 const HEAL_LIMIT_MS: u64 = 90_000;
-/// Statements under way end in this time.
+/// Statements in flight finish within this time.
 const SETTLE_MS: u64 = 15_000;
 
 #[derive(Clone, Debug, Default)]
@@ -29,10 +27,10 @@ pub struct Verdict {
     /// Results that left by a confirmation.
     pub confirmed: u64,
     pub lost: u64,
-    /// Of applications: done, refused and unknown ones.
+    /// Payments by reported outcome: done, refused, unknown.
     pub payments: [u64; 3],
     pub looks: u64,
-    /// Forced recoveries, and what clients had been told of that they gave up.
+    /// Forced recoveries. `accepted` counts the results lost in them.
     pub recoveries: u64,
     pub accepted: u64,
     pub heal_ms: u64,
@@ -45,7 +43,7 @@ pub struct Verdict {
     pub violations: Vec<String>,
 }
 
-/// Plays a seed. `fault_ms` is how long the nemesis works.
+/// Runs a seed, with random faults for `fault_ms`.
 pub fn play(
     seed: u64,
     fault_ms: u64,
@@ -59,19 +57,19 @@ pub fn play(
         if let Some(scenario) = scenario {
             let is_complete = scenario.play(&mut world)?;
             nemesis.tally.insert("complete scenario", u64::from(is_complete));
-            // The clients that it added would cost more than all the rest.
+            // The scenario's extra clients would dominate the run time.
             world.let_clients_work(false);
         } else {
             let until = nemesis.begin(&mut world).max(world.now_ms + fault_ms);
-            while world.now_ms < until && healthy_so_far(&world) {
+            while world.now_ms < until && world.has_no_failure() {
                 nemesis.step(&mut world);
                 world.step()?;
             }
         }
-        if healthy_so_far(&world) {
+        if world.has_no_failure() {
             verdict.heal_ms = heal(&mut world, &mut nemesis)?;
         }
-        if healthy_so_far(&world) {
+        if world.has_no_failure() {
             last_look(&mut world, &mut verdict)?;
         }
     }
@@ -100,15 +98,11 @@ pub fn play(
     Ok(verdict)
 }
 
-pub fn healthy_so_far(world: &World) -> bool {
-    world.oracle.violations().is_empty() && trace::panics().is_empty()
-}
-
-/// Steps until `done`, or until the limit. Whether it was done in time.
+/// Steps until `done` holds. Returns false at the limit or after a violation.
 fn wait(world: &mut World, limit_ms: u64, done: impl Fn(&World) -> bool) -> std::io::Result<bool> {
     let until = world.now_ms + limit_ms;
-    while world.now_ms < until && healthy_so_far(world) {
-        // Looking costs more than a step.
+    while world.now_ms < until && world.has_no_failure() {
+        // The condition costs more than a step.
         if world.now_ms.is_multiple_of(10) && done(world) {
             return Ok(true);
         }
@@ -147,7 +141,7 @@ fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
     }
     ready &= wait(world, SETUP_LIMIT_MS, World::are_whole)?;
     databases.into_iter().for_each(|d| world.serve(d));
-    if !ready && healthy_so_far(world) {
+    if !ready && world.has_no_failure() {
         let text = format!("a cluster without faults was not set up in time: {:?}", world.troubles());
         world.oracle.fail(text);
     }
@@ -155,22 +149,22 @@ fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
     Ok(ready)
 }
 
-/// I14: with everything well again, every database is whole in bounded time. Returns how long the longest took.
+/// Ends all faults and returns the time until every database is healthy (safety:eventual-recovery).
 fn heal(world: &mut World, nemesis: &mut Nemesis) -> std::io::Result<u64> {
     nemesis.heal(world);
     let from = world.now_ms;
-    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && healthy_so_far(world) {
-        let text = format!("I14: not healed within {HEAL_LIMIT_MS} ms: {:?}", world.troubles());
+    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && world.has_no_failure() {
+        let text = format!("eventual-recovery: not healed within {HEAL_LIMIT_MS} ms: {:?}", world.troubles());
         world.oracle.fail(text);
     }
     Ok(world.now_ms - from)
 }
 
-/// Everything that clients were told of is there, and what was there stays through one more failover.
+/// Checks that the WAL agrees with all reported results, before and after one more failover.
 fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
     world.let_clients_work(false);
     let until = world.now_ms + SETTLE_MS;
-    while world.now_ms < until && healthy_so_far(world) {
+    while world.now_ms < until && world.has_no_failure() {
         world.step()?;
     }
     wait(world, HEAL_LIMIT_MS, World::are_whole)?;
@@ -178,7 +172,7 @@ fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
     let mut before = Vec::new();
     for record in map.databases.values() {
         let Some(log) = world.primary_log(record) else {
-            world.oracle.fail(format!("I14: {} has no primary at the end", record.id));
+            world.oracle.fail(format!("eventual-recovery: {} has no primary at the end", record.id));
             continue;
         };
         verdict.lost += world.oracle.lost_commits(record.id, &log) as u64;
@@ -197,25 +191,25 @@ fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
     }
     trace::note("LAST FAILOVER");
     world.step()?;
-    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && healthy_so_far(world) {
-        world.oracle.fail(format!("I14: the last failover did not end: {:?}", world.troubles()));
+    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && world.has_no_failure() {
+        world
+            .oracle
+            .fail(format!("eventual-recovery: the last failover did not end: {:?}", world.troubles()));
     }
-    if !healthy_so_far(world) {
+    if !world.has_no_failure() {
         return Ok(());
     }
     let map = world.map();
     for (id, log) in before {
         let after = map.databases.get(&id).and_then(|record| world.primary_log(record)).unwrap_or_default();
         if !after.starts_with(&log) {
-            world.oracle.fail(format!(
-                "I8: {id}: what stood in the log before the last failover is not there after it"
-            ));
+            world.oracle.fail(format!("stable-reads: {id}: the last failover lost WAL"));
         }
         verdict.lost += world.oracle.lost_commits(id, &after) as u64;
         world.oracle.payments_are_right(id, &after);
     }
     if verdict.lost > 0 {
-        world.oracle.fail(format!("I1: {} commits that clients were told of are lost", verdict.lost));
+        world.oracle.fail(format!("durable-commits: {} commits that clients saw are lost", verdict.lost));
     }
     Ok(())
 }

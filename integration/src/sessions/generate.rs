@@ -1,71 +1,71 @@
-//! Makes a program from a seed: who says what, in which order, and when the primary is struck.
+//! Generates a program from a seed: the clients' requests, their order, and the faults.
 
-use super::phrases::{self, Hand, Maker, Phrase};
 use super::program::{Ask, Fault, Mode, Program, Segment, Step, When};
+use super::requests::{self, Hand, Maker, Phrase};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 /// Faults take seconds, so programs with them are shorter.
 const STEPS: [(Mode, usize); 2] = [(Mode::Session, 60), (Mode::Transaction, 120)];
-/// For a client to go on with what it began.
+/// Probability that the same client takes the next step.
 const STAYS: f64 = 0.3;
-/// For a transaction to be looked after with the next step.
+/// Probability of a transaction control statement within a block.
 const ENDS: f64 = 0.2;
 const PAUSES: f64 = 0.1;
 
-/// How often, and what.
+/// Request generators and their weights.
 const PHRASES: [(u32, Maker); 12] = [
-    (14, phrases::setting),
-    (20, phrases::bound),
-    (5, phrases::pipeline),
-    (3, phrases::deallocate),
-    (3, phrases::execute_bound),
-    (7, phrases::write),
-    (9, phrases::hidden),
-    (10, phrases::sequence),
-    (3, phrases::copy),
-    (2, phrases::notify),
-    (2, phrases::alike),
-    (1, phrases::refused),
+    (14, requests::setting),
+    (20, requests::bound),
+    (5, requests::pipeline),
+    (3, requests::deallocate),
+    (3, requests::execute_bound),
+    (7, requests::write),
+    (9, requests::hidden),
+    (10, requests::sequence),
+    (3, requests::copy),
+    (2, requests::notify),
+    (2, requests::alike),
+    (1, requests::refused),
 ];
 const PROBES: u32 = 25;
-/// Those that may keep a server.
-const HOLDING: [(u32, Maker); 3] = [(5, phrases::listen), (8, phrases::prepare), (12, phrases::hold)];
+/// Requests that may pin a backend.
+const HOLDING: [(u32, Maker); 3] = [(5, requests::listen), (8, requests::prepare), (12, requests::hold)];
 const BLOCK: u32 = 8;
 
 struct Author {
     random: StdRng,
     hands: Vec<Hand>,
-    /// Servers for all clients together, less one for those who hold none.
+    /// How many clients may pin a backend; one backend remains for the others.
     holders: usize,
-    /// How often each phrase is said in this program.
+    /// The generators of this program and their weights.
     phrases: Vec<(u32, Maker)>,
 }
 
-/// How many of the programs in which servers are shared are struck: a fault takes as long as all else.
+/// The share of transaction-mode programs with faults, which double a program's run time.
 const STRUCK: f64 = 0.2;
 
 pub fn program(seed: u64, mode: Mode) -> Program {
     let mut random = StdRng::seed_from_u64(seed ^ (mode as u64) << 63);
     let clients = random.random_range(3..=6);
-    // With two servers only one client may keep one, or nobody would serve the others. In every other program each may.
+    // With two backends only one client may pin one, or the others would starve.
     let tight = mode == Mode::Transaction && random.random_bool(0.6);
     let pool_size = if tight { 2 } else { clients + 1 };
-    let statements = phrases::statements(&mut random);
+    let statements = requests::statements(&mut random);
     let hand =
         Hand { tight, shares: mode == Mode::Transaction, statements, asks_last: !tight, ..Hand::default() };
     let mut hands: Vec<_> = (0..clients).map(|client| Hand { client, ..hand.clone() }).collect();
-    // The only one who may keep a server.
+    // The only client that may pin a backend.
     if tight && random.random_bool(0.5) {
         (hands[0].asks_last, hands[0].pinned) = (true, true);
     }
-    // Half of the kinds each: what is frequent in one program does not hide in all of them what is rare.
+    // Each program uses about half of the generators, so that frequent requests do not always mask rare ones.
     let mut all: Vec<(u32, Maker)> = PHRASES.to_vec();
     if !tight {
         all.extend(HOLDING);
     }
     all.retain(|_| random.random_bool(0.5));
-    all.push((PROBES, phrases::probe));
+    all.push((PROBES, requests::probe));
     let mut author = Author { random, hands, holders: pool_size - 1, phrases: all };
     let length = STEPS.iter().find(|(of, _)| *of == mode).map_or(0, |(_, steps)| *steps);
     let mut steps = Vec::new();
@@ -86,7 +86,7 @@ pub fn program(seed: u64, mode: Mode) -> Program {
 
 impl Author {
     fn phrase(&mut self, client: usize, mark: usize) -> Phrase {
-        // One that has failed says nothing more until it ends.
+        // A failed block returns only errors, so blocks should end soon.
         if self.hands[client].block && self.random.random_bool(ENDS) {
             return self.block(client, mark);
         }
@@ -101,7 +101,7 @@ impl Author {
         self.block(client, mark)
     }
 
-    /// Opens a transaction, goes on in one, or ends it.
+    /// Opens, continues or ends a transaction.
     fn block(&mut self, client: usize, mark: usize) -> Phrase {
         let holding = self.hands.iter().filter(|hand| hand.block || hand.pinned).count();
         let hand = &mut self.hands[client];
@@ -130,18 +130,18 @@ impl Author {
         Segment::query(text).into()
     }
 
-    /// Two faults, each before a step or while a statement is at work.
+    /// Adds two faults, each before or during a step.
     fn strike(&mut self, steps: &mut [Step]) {
         for part in 0..2 {
             let half = steps.len() / 2;
             let at = part * half + self.random.random_range(half / 3..half);
-            // What is said within the fault takes a step's place: one that ends a transaction would leave it open.
+            // A fault may replace its step's request, so skip steps that end a transaction.
             let at = (at..steps.len()).find(|at| !ends_block(&steps[*at])).unwrap_or(at);
             let fault = if self.random.random_bool(0.5) { Fault::Switchover } else { Fault::Kill };
             let when = if self.random.random_bool(0.5) { When::Before } else { When::Within };
             let step = &mut steps[at];
             if when == When::Within {
-                let phrase = phrases::slow(&mut self.random, &mut self.hands[step.client], step.mark);
+                let phrase = requests::slow(&mut self.random, &mut self.hands[step.client], step.mark);
                 (step.segments, step.refusable) = (phrase.segments, phrase.refusable);
             }
             step.fault = Some((fault, when));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_say_everything_and_strike_in_every_way() {
+    fn programs_cover_all_requests_and_faults() {
         let programs: Vec<Program> = (0..200)
             .flat_map(|seed| [Mode::Session, Mode::Transaction].map(|mode| program(seed, mode)))
             .collect();
@@ -186,9 +186,9 @@ mod tests {
         assert!(steps().flat_map(|step| &step.segments).all(ends));
     }
 
-    /// A client without a server would wait for one for ever.
+    /// Otherwise a client would wait for a backend forever.
     #[test]
-    fn a_server_is_left_for_those_who_hold_none() {
+    fn one_backend_always_stays_free() {
         for seed in 0..200 {
             let program = program(seed, Mode::Transaction);
             let mut open = vec![false; program.clients];

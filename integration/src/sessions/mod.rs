@@ -1,23 +1,22 @@
-//! The differential test of sessions: random programs of several clients are played through Quorate and on plain PostgreSQL,
-//! and every answer has to be the same, or an honest error that says what was lost.
+//! The differential test of sessions. Random multi-client programs run through Quorate and on plain
+//! PostgreSQL. Every reply must be the same, or a permitted error that names what was lost.
 //!
-//! A program is made from a seed ([`generate`]) and played one step at a time ([`play`]), so that both sides are asked in the
-//! same order. What is right is decided by [`judge`], which knows nothing of networks; a failure is told with the shortest
-//! program that was found for it ([`shrink`]).
+//! [`generate`] makes a program from a seed. [`play`] runs it step by step, so both sides see the same order.
+//! [`compare`] checks the replies, and [`shrink`] minimises a failing program.
 
-pub mod answer;
-pub mod arena;
+pub mod compare;
 pub mod generate;
-pub mod judge;
-pub mod phrases;
 pub mod play;
 pub mod program;
+pub mod reply;
+pub mod requests;
 pub mod run;
 pub mod schema;
 pub mod script;
 pub mod shrink;
+pub mod testbed;
 pub mod wire;
 
-pub use arena::Arena;
 pub use program::Mode;
 pub use run::{Plan, Report, run};
+pub use testbed::Arena;

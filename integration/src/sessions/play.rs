@@ -1,11 +1,11 @@
-//! Plays a program on both sides, one step at a time: Quorate answers first, and what an honest error says was lost is
-//! taken from plain PostgreSQL too.
+//! Runs a program on both sides, step by step. Quorate replies first, and any loss that it reports is
+//! mirrored on plain PostgreSQL.
 
-use super::answer::Answer;
-use super::arena::Arena;
-use super::judge::{self, Loss, Standing};
-use super::phrases;
+use super::compare::{self, Loss, Standing};
 use super::program::{Ask, Fault, Program, Segment, Step, When};
+use super::reply::Answer;
+use super::requests;
+use super::testbed::Arena;
 use super::wire::Client;
 use anyhow::Context;
 use std::collections::BTreeMap;
@@ -13,26 +13,25 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-/// For a statement to be at work before something strikes.
+/// Time for a statement to start before the fault.
 const AT_WORK: Duration = Duration::from_millis(150);
-/// For a notification on its way.
+/// Time for a notification to arrive.
 const QUIET: Duration = Duration::from_millis(50);
-/// The proxy asks what has changed once a session has been quiet for 20 ms.
+/// The proxy reads a session's state once it has been idle for 20 ms.
 const PAUSE: Duration = Duration::from_millis(80);
 
-/// What was compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Score {
-    /// Answers with rows or errors in them that were the same.
+    /// Equal replies that had rows or errors.
     pub same: usize,
     pub losses: BTreeMap<Loss, usize>,
     pub faults: usize,
 }
 
-/// An answer that is wrong.
+/// A wrong reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wrong {
-    /// Steps behind this one have nothing to do with it.
+    /// Later steps are irrelevant to the failure.
     pub mark: usize,
     pub step: String,
     pub difference: String,
@@ -43,7 +42,7 @@ pub struct Wrong {
 impl fmt::Display for Wrong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Wrong { step, difference, quorate, plain, .. } = self;
-        write!(f, "{difference}\n  at    {step}\n  told  {quorate}\n  plain {plain}")
+        write!(f, "{difference}\n  at    {step}\n  got   {quorate}\n  plain {plain}")
     }
 }
 
@@ -52,13 +51,13 @@ struct Pair {
     quorate: Client,
     plain: Client,
     standing: Standing,
-    /// What plain PostgreSQL last said of its transaction.
+    /// The transaction status on plain PostgreSQL.
     status: char,
     /// The marks of its steps.
     steps: Vec<usize>,
-    /// Since when it is in a transaction, in which it hears of nothing.
+    /// The step that opened its transaction, during which no notification is delivered.
     deaf_since: Option<usize>,
-    /// What it would have heard behind transactions that were lost.
+    /// Steps whose notifications were pending when a transaction was lost.
     unheard: Vec<Range<usize>>,
 }
 
@@ -67,11 +66,11 @@ pub struct Play<'a, 'b> {
     program: &'a Program,
     pairs: Vec<Pair>,
     score: Score,
-    /// The marks of the first steps behind each fault.
+    /// The first step after each fault.
     faults: Vec<usize>,
 }
 
-/// The errors are those of the test itself: of a cluster that does not heal, or a server that does not answer.
+/// The outer error is a failure to run: a cluster that does not heal, or a server that does not reply.
 pub async fn play(arena: &mut Arena<'_>, program: &Program) -> anyhow::Result<Result<Score, Box<Wrong>>> {
     arena.prepare(program).await?;
     let mut pairs = Vec::new();
@@ -128,11 +127,13 @@ impl Play<'_, '_> {
         Ok(None)
     }
 
-    /// The lock that all clients ask for is free again where its holder was lost, as that one hears with its next request: it
-    /// is asked first, or plain PostgreSQL would still have its session.
+    /// A fault releases the shared lock, but its holder learns so only with its next request. Probing the
+    /// other clients first ends the holder's session on plain PostgreSQL too.
     async fn settle_lock(&mut self, step: &Step) -> anyhow::Result<Option<Wrong>> {
         let asks = step.segments.iter().flat_map(|segment| &segment.asks);
-        if !asks.into_iter().any(|ask| matches!(ask, Ask::Query(text) if text.contains(phrases::SHARED_LOCK)))
+        if !asks
+            .into_iter()
+            .any(|ask| matches!(ask, Ask::Query(text) if text.contains(requests::SHARED_LOCK)))
         {
             return Ok(None);
         }
@@ -162,12 +163,12 @@ impl Play<'_, '_> {
         };
         let (answers, struck) = tokio::join!(asked, struck);
         struck?;
-        // The client of this step has its next server with its next one.
+        // This client gets a new backend only with its next step.
         self.struck(fault, step.mark + 1);
         answers
     }
 
-    /// The primary of every client is gone, for those who ask at step `mark` or later.
+    /// Records a fault that affects every client from step `mark` on.
     fn struck(&mut self, fault: Fault, mark: usize) {
         self.score.faults += 1;
         self.faults.push(mark);
@@ -185,23 +186,23 @@ impl Play<'_, '_> {
         answer: &Answer,
     ) -> anyhow::Result<Option<Wrong>> {
         let pair = &mut self.pairs[step.client];
-        if let Some(loss) = judge::honest(pair.standing, answer) {
+        if let Some(loss) = compare::honest(pair.standing, answer) {
             *self.score.losses.entry(loss).or_default() += 1;
             return self.lose(step, segment, answer, loss).await;
         }
         let plain = pair.plain.ask(std::slice::from_ref(segment)).await?;
         let plain = plain.first().context("an answer of plain PostgreSQL")?;
-        if let Some(difference) = judge::difference(answer, plain) {
+        if let Some(difference) = compare::difference(answer, plain) {
             return Ok(Some(wrong(step, difference, answer, plain)));
         }
-        self.score.same += usize::from(judge::tells(plain));
+        self.score.same += usize::from(compare::tells(plain));
         pair.status = plain.status().context("plain PostgreSQL ended a session")?;
         pair.deaf_since = (pair.status != 'I').then(|| pair.deaf_since.unwrap_or(step.mark));
         pair.standing.transaction_struck &= pair.status != 'I';
         Ok(None)
     }
 
-    /// Takes from plain PostgreSQL what was lost.
+    /// Mirrors a loss on plain PostgreSQL.
     async fn lose(
         &mut self,
         step: &Step,
@@ -209,7 +210,7 @@ impl Play<'_, '_> {
         answer: &Answer,
         loss: Loss,
     ) -> anyhow::Result<Option<Wrong>> {
-        // Whoever is not told what became of a statement looks whether it is there.
+        // Resolve an unknown outcome by looking for the statement's rows.
         let unknown = matches!(loss, Loss::Certainty | Loss::Session)
             && self.pairs[step.client].standing.meanwhile.is_some();
         if unknown && self.arena.wrote(self.program, step.mark).await? {
@@ -229,7 +230,7 @@ impl Play<'_, '_> {
             return Ok(None);
         }
         let pair = &mut self.pairs[step.client];
-        if let Some(prepared) = judge::prepared(segment, answer) {
+        if let Some(prepared) = compare::prepared(segment, answer) {
             pair.plain.ask(&[prepared]).await?;
         }
         let wanted = answer.status().context("a session that goes on")?;
@@ -239,7 +240,7 @@ impl Play<'_, '_> {
             ('T' | 'E', 'I') => &["ROLLBACK"],
             (now, wanted) if now == wanted && now != 'T' => &[],
             (now, _) => {
-                let plain = Answer { words: vec![super::answer::Word::Ready(now)], ..Answer::default() };
+                let plain = Answer { words: vec![super::reply::Word::Ready(now)], ..Answer::default() };
                 let difference = "an error leaves the transaction in another state".to_owned();
                 return Ok(Some(wrong(step, difference, answer, &plain)));
             }
@@ -269,10 +270,10 @@ impl Play<'_, '_> {
                 let mark = text.rsplit(' ').next().and_then(|mark| mark.parse().ok());
                 mark.is_some_and(|mark| {
                     let unheard = pair.unheard.iter().any(|marks| marks.contains(&mark));
-                    unheard || judge::may_miss(mark, &pair.steps, &self.faults)
+                    unheard || compare::may_miss(mark, &pair.steps, &self.faults)
                 })
             };
-            let told = judge::misheard(&pair.quorate.notified, &pair.plain.notified, excused);
+            let told = compare::misheard(&pair.quorate.notified, &pair.plain.notified, excused);
             if let Some(difference) = told {
                 let [quorate, plain] =
                     [&pair.quorate, &pair.plain].map(|side| format!("{:?}", side.notified));

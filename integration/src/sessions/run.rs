@@ -1,29 +1,27 @@
-//! Plays seed after seed, and tells of each that fails.
+//! Runs a range of seeds and reports the failures.
 
-use super::arena::Arena;
+use super::compare::Loss;
 use super::generate;
-use super::judge::Loss;
 use super::play::{Score, Wrong, play};
 use super::program::{Mode, Program};
 use super::shrink::shrink;
+use super::testbed::Arena;
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// How much is played, and how long a failure may be looked into.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seeds: std::ops::Range<u64>,
-    /// No program is begun after that.
+    /// No program starts after this time.
     pub limit: Duration,
     pub modes: Vec<Mode>,
     pub shrink_limit: Duration,
-    /// With so many failures nothing more is learnt.
+    /// The run stops after this many failures.
     pub failures: usize,
 }
 
-/// What was played, and what was wrong.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     pub programs: BTreeMap<&'static str, usize>,
@@ -43,10 +41,10 @@ impl Report {
         }
     }
 
-    /// Nothing was wrong, and enough was compared for that to mean something.
+    /// Checks that no program failed and that enough replies were compared.
     pub fn passed(&self, modes: &[Mode]) -> anyhow::Result<()> {
         let count = self.failures.len();
-        ensure!(self.failures.is_empty(), "{count} programs failed, as told above");
+        ensure!(self.failures.is_empty(), "{count} programs failed; see above");
         for mode in modes {
             ensure!(self.programs.contains_key(mode.name()), "no program was played in {} mode", mode.name());
         }
@@ -58,7 +56,7 @@ impl Report {
             "{told} answers were errors of Quorate, and only {} were compared",
             self.same
         );
-        ensure!(!modes.contains(&Mode::Session) || self.faults > 0, "nothing struck");
+        ensure!(!modes.contains(&Mode::Session) || self.faults > 0, "no fault was injected");
         Ok(())
     }
 }
@@ -68,8 +66,13 @@ impl fmt::Display for Report {
         let Report { programs, same, faults, losses, failures } = self;
         let told: Vec<String> =
             losses.iter().map(|(loss, count)| format!("{} {count}x", loss.code())).collect();
-        write!(f, "programs without a failure: {programs:?}; {same} answers as of plain PostgreSQL, ")?;
-        write!(f, "{faults} faults, honest errors: [{}]; {} programs failed", told.join(", "), failures.len())
+        write!(f, "programs without a failure: {programs:?}; {same} equal replies, ")?;
+        write!(
+            f,
+            "{faults} faults, permitted errors: [{}]; {} programs failed",
+            told.join(", "),
+            failures.len()
+        )
     }
 }
 
@@ -107,15 +110,14 @@ async fn explained(
     program.steps.retain(|step| step.mark <= first.mark);
     let shortest = shrink(&program, limit, async |shorter| {
         let Err(wrong) = play(arena, shorter).await? else { return Ok(false) };
-        // Plain PostgreSQL too has to say the same: else what fails is something that the step needs.
+        // Plain PostgreSQL's reply must be unchanged, or a prerequisite of the step was removed.
         let same = wrong.step == first.step && wrong.plain == first.plain;
         if same {
             last = *wrong;
         }
         Ok(same)
     });
-    let shortest =
-        shortest.await.with_context(|| format!("looking for less than this: {program}\n{first}"))?;
+    let shortest = shortest.await.with_context(|| format!("shrinking: {program}\n{first}"))?;
     let again = format!("make sessions SEEDS=1 FROM={} ARGS='--mode {}'", program.seed, program.mode.name());
     Ok(format!("FAILED: {last}\n  {shortest}\n  again: {again}"))
 }

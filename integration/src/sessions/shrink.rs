@@ -3,8 +3,8 @@
 use super::program::Program;
 use std::time::{Duration, Instant};
 
-/// Takes parts of the steps away, from halves to single ones, as long as `fails` says that what is left still does. Gives up
-/// after `limit`, with the shortest that was found.
+/// Removes runs of steps, from halves down to single steps, while the program still fails. Returns the
+/// shortest program found within `limit`.
 pub async fn shrink(
     program: &Program,
     limit: Duration,
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_needed_is_left() {
+    async fn only_necessary_steps_remain() {
         let program = generate::program(1, Mode::Transaction);
         let needed = [3, 50, 51, 99];
         let shortest = shrink(&program, Duration::from_secs(60), async |program| {

@@ -1,5 +1,6 @@
-//! Promise: with `reads = 'confirm'` a result leaves the primary only after a voter's word that nobody else is primary,
-//! whatever a clock says: without a voter's daemon no result comes, and none that is stale from a node that was paused.
+//! Promise: with `reads = 'confirm'`, a result leaves only after a voter has confirmed the primary,
+//! regardless of clocks. Results wait while the voters' daemons are paused, and a paused primary returns
+//! nothing stale.
 
 use crate::pause_node::pause;
 use anyhow::{Context, ensure};
@@ -9,13 +10,15 @@ use quorate_integration::nemesis::Pause;
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, nemesis, with_cluster};
 use std::time::Duration;
 
-/// How long a result is watched not to come: longer than any lease, shorter than the demo's `replace_after`.
+/// How long a result must stay blocked: longer than any lease, shorter than the demo's `replace_after`.
 const WATCH: Duration = Duration::from_secs(3);
+/// Shorter than `replace_after`, after which a new secondary could release the reply.
+const UNBLOCKED_LIMIT: Duration = Duration::from_secs(12);
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_secs(8);
 
 #[test]
-fn a_result_waits_for_the_word_of_a_voter() {
+fn a_result_waits_for_a_voters_confirmation() {
     with_cluster(Options::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let first = ports[0].session().await?;
@@ -24,7 +27,7 @@ fn a_result_waits_for_the_word_of_a_voter() {
         admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET reads = 'confirm'")).await?;
         let shown = admin.rows("SHOW DATABASES").await?.first().context("no database")?.text("reads")?;
         ensure!(shown == "confirm", "SHOW DATABASES says {shown}");
-        voters_say(cluster).await?;
+        check_confirmations(cluster).await?;
 
         let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
         for kind in [Pause::Daemon, Pause::Whole] {
@@ -34,14 +37,14 @@ fn a_result_waits_for_the_word_of_a_voter() {
     });
 }
 
-/// The voters' daemons give the word, not their instances.
-async fn voters_say(cluster: &Cluster) -> anyhow::Result<()> {
+/// Confirmations come from the voters' daemons, not from their instances.
+async fn check_confirmations(cluster: &Cluster) -> anyhow::Result<()> {
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let session = cluster.node(&view.primary()?.node)?.app().session().await?;
     let read = "SELECT value FROM counter";
     {
         let stopped = nemesis::stop_instances(view.secondaries())?;
-        let value = tokio::time::timeout(WATCH, session.value(read)).await;
+        let value = tokio::time::timeout(UNBLOCKED_LIMIT, session.value(read)).await;
         ensure!(value.context("no result, and only Postgres was stopped")??.as_deref() == Some("0"));
         stopped.undo()?;
     }
@@ -51,13 +54,14 @@ async fn voters_say(cluster: &Cluster) -> anyhow::Result<()> {
         paused.push(nemesis::pause_node(cluster, &secondary.node, Pause::Daemon)?);
     }
     let mut asking = tokio::spawn(async move { session.value(read).await });
-    let told = tokio::time::timeout(WATCH, &mut asking).await;
-    ensure!(told.is_err(), "a result left that no voter had confirmed: {told:?}");
+    let reply = tokio::time::timeout(WATCH, &mut asking).await;
+    ensure!(reply.is_err(), "a result left that no voter had confirmed: {reply:?}");
     for one in &paused {
         ensure!(one.broken().is_empty(), "the pause did not hold: {:?}", one.broken());
         one.undo()?;
     }
-    let told = tokio::time::timeout(ANSWER_LIMIT, asking).await.context("no result, though voters run")??;
-    ensure!(told?.as_deref() == Some("0"), "another value");
+    let reply =
+        tokio::time::timeout(ANSWER_LIMIT, asking).await.context("no result, though voters run")??;
+    ensure!(reply?.as_deref() == Some("0"), "another value");
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
 }

@@ -1,22 +1,25 @@
-//! Promise: a primary whose node is cut off from the others answers nothing that is stale. Its results stop by themselves
-//! when its lease ends, before another primary opens; when the way heals, its clients go on.
+//! Promise: an isolated primary returns nothing stale. Its results stop when its lease expires, before
+//! another primary opens. Its clients continue once the network heals.
 //!
-//! Cut are all ways, or only those that lead away from it: then it hears everybody, and nobody hears it.
+//! The test cuts both directions, and then only the node's outgoing links.
 
 use crate::pause_node::counter;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::Plan;
 use quorate_integration::links::{Cut, Way};
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, driver, with_cluster};
+use quorate_integration::{
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, driver, wait, with_cluster,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
-/// A node that is cut off, or is not any more, knows it by then.
-const KNOWS: Duration = Duration::from_secs(15);
-/// Clients at the node that is cut off, each of which asks one thing after the other.
+/// Limit for /healthz to reflect a cut or its end.
+const HEALTH_LIMIT: Duration = Duration::from_secs(15);
+/// Clients that query the isolated node in a loop.
 const READERS: usize = 4;
 /// Longer than a client is held.
 const ANSWER_LIMIT: Duration = Duration::from_secs(45);
@@ -46,11 +49,18 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
 
     let stop = Arc::new(AtomicBool::new(false));
     let mut readers = Vec::new();
+    let mut last_reads = Vec::new();
     for _ in 0..READERS {
         let tied = cluster.node(&node)?.app();
-        readers.push(tokio::spawn(read(tied, stop.clone())));
+        let (sender, receiver) = watch::channel(None);
+        last_reads.push(receiver);
+        readers.push(tokio::spawn(read(tied, stop.clone(), sender)));
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let all_read_after = async |time: Instant| {
+        let done = || last_reads.iter().all(|last| *last.borrow() > Some(time));
+        wait::until_true("every reader has read", ANSWER_LIMIT, done).await
+    };
+    all_read_after(Instant::now()).await?;
     let all = links.of(&node);
     let ways: Vec<Way> = all.into_iter().filter(|(from, _)| !only_away || *from == node).collect();
     let began = Instant::now();
@@ -60,25 +70,24 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
     let written = Instant::now();
     eprintln!("{node} cut off; written on {} {:?} later", after.primary()?.node, began.elapsed());
     ledger.progress(100, GAP_LIMIT).await?;
-    says_that_it_serves(cluster, &node, false).await?;
+    wait_for_health(cluster, &node, false).await?;
     cut.end(links)?;
     let healed = Instant::now();
 
     ledger.progress(100, GAP_LIMIT).await?;
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after the cut")?;
-    says_that_it_serves(cluster, &node, true).await?;
-    // Each has asked once more by then, of a node that is well again.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    wait_for_health(cluster, &node, true).await?;
+    all_read_after(healed).await?;
     stop.store(true, Ordering::SeqCst);
     let (mut in_time, mut stale, mut fresh, mut failed) = (0, 0, 0, 0);
     for reader in readers {
-        let told =
+        let reads =
             tokio::time::timeout(ANSWER_LIMIT, reader).await.context("a reader was not answered")???;
         ensure!(
-            told.iter().any(|(at, value)| *at > healed && *value == Some(old + 1)),
+            reads.iter().any(|(at, value)| *at > healed && *value == Some(old + 1)),
             "a reader did not go on"
         );
-        for (at, value) in told {
+        for (at, value) in reads {
             match value {
                 Some(value) if value == old && at < written => in_time += 1,
                 Some(value) if value == old => stale += 1,
@@ -98,29 +107,33 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
     Ok(())
 }
 
-/// Waits until a node's health says so; the others serve all the time.
-async fn says_that_it_serves(cluster: &Cluster, name: &str, serves: bool) -> anyhow::Result<()> {
+/// Waits until the node's /healthz matches `serves`. The other nodes must stay healthy.
+async fn wait_for_health(cluster: &Cluster, name: &str, serves: bool) -> anyhow::Result<()> {
     let began = Instant::now();
     let expected = if serves { 200 } else { 503 };
     loop {
         for other in cluster.others(name) {
-            let (status, said) = driver::http_get(other.http, "/healthz").await?;
-            ensure!(status == 200, "{}, which is not cut off: {said}", other.name);
+            let (status, output) = driver::http_get(other.http, "/healthz").await?;
+            ensure!(status == 200, "{}, which is not cut off: {output}", other.name);
         }
-        let (status, said) = driver::http_get(cluster.node(name)?.http, "/healthz").await?;
+        let (status, output) = driver::http_get(cluster.node(name)?.http, "/healthz").await?;
         if status == expected {
-            ensure!(serves || said.contains("cut off"), "{said}");
+            ensure!(serves || output.contains("cut off"), "{output}");
             eprintln!("  {name} says {status} after {:?}", began.elapsed());
             return Ok(());
         }
-        ensure!(began.elapsed() < KNOWS, "{name} says {status}: {said}");
+        ensure!(began.elapsed() < HEALTH_LIMIT, "{name} says {status}: {output}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-/// What one client was told, and when; none: an error. It comes again after one.
-async fn read(port: Endpoint, stop: Arc<AtomicBool>) -> anyhow::Result<Vec<(Instant, Option<i64>)>> {
-    let mut told = Vec::new();
+/// Returns the time and value of each read, None for an error. Reconnects after errors.
+async fn read(
+    port: Endpoint,
+    stop: Arc<AtomicBool>,
+    last_read: watch::Sender<Option<Instant>>,
+) -> anyhow::Result<Vec<(Instant, Option<i64>)>> {
+    let mut reads = Vec::new();
     let mut session = None;
     while !stop.load(Ordering::SeqCst) {
         let asked = match &session {
@@ -133,11 +146,14 @@ async fn read(port: Endpoint, stop: Arc<AtomicBool>) -> anyhow::Result<Vec<(Inst
                 Err(_) => None,
             },
         };
-        told.push((Instant::now(), asked));
+        let now = Instant::now();
+        reads.push((now, asked));
         if asked.is_none() {
             session = None;
+        } else {
+            last_read.send_replace(Some(now));
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    Ok(told)
+    Ok(reads)
 }

@@ -1,7 +1,7 @@
-//! Promise: sessions of ordinary clients, which prepare statements and make settings by themselves, go on over a
-//! switchover without an error, and over a lost postmaster unless something of theirs was in flight.
+//! Promise: sessions of common drivers, with their prepared statements and settings, survive a switchover
+//! without an error, and a killed postmaster unless a request was in flight.
 //!
-//! Every client has its sessions at the same time, by a node that is not the primary's.
+//! All drivers run at once, through a node other than the primary's.
 
 mod dump;
 mod pgbench;
@@ -9,7 +9,7 @@ mod psql;
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::programs::Programs;
+use quorate_integration::driver_programs::Programs;
 use quorate_integration::sql::{Session, tell};
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Options, nemesis, wait, with_cluster};
 use serde::Deserialize;
@@ -17,21 +17,20 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const DRIVER_LIMIT: Duration = Duration::from_secs(120);
-/// For every session to have written, runtimes that compile first included.
+/// Limit for every session's first write, including compilation at startup.
 const BEGIN_LIMIT: Duration = Duration::from_secs(60);
 const SWITCH_LIMIT: Duration = Duration::from_secs(30);
-/// For drivers to take turns after an event.
+/// How long drivers keep running after an event.
 const TURNS: Duration = Duration::from_secs(2);
-/// Of every driver.
+/// Sessions per driver.
 const SESSIONS: u32 = 4;
 
-/// What was seen of one driver.
 #[derive(Clone, Debug, Default, Deserialize)]
 struct Seen {
     begun: u32,
     alive: u32,
     turns: u32,
-    /// Rows that were written, as far as it was told.
+    /// Acknowledged rows.
     written: u32,
     /// By SQLSTATE, outside of transaction blocks and within.
     errors: BTreeMap<String, u32>,
@@ -54,7 +53,7 @@ fn sessions_of_drivers_outlive_a_switchover_and_a_postmaster() {
             for (driver, seen) in drivers {
                 let rows = rows.get(&driver).copied().unwrap_or_default();
                 eprintln!("{event:?}, {driver}: {seen:?}, {rows} rows");
-                judge(event, &driver, &seen, rows)
+                check(event, &driver, &seen, rows)
                     .with_context(|| format!("{event:?}, {driver}: {seen:?}, {rows} rows"))?;
             }
         }
@@ -62,38 +61,44 @@ fn sessions_of_drivers_outlive_a_switchover_and_a_postmaster() {
     });
 }
 
-fn judge(event: Event, driver: &str, seen: &Seen, rows: u32) -> anyhow::Result<()> {
-    ensure!(seen.begun == SESSIONS && seen.alive == seen.begun, "every session goes on");
-    ensure!(seen.turns > 4 * seen.begun, "and does something");
+fn check(event: Event, driver: &str, seen: &Seen, rows: u32) -> anyhow::Result<()> {
+    ensure!(seen.begun == SESSIONS && seen.alive == seen.begun, "a session ended");
+    ensure!(seen.turns > 4 * seen.begun, "too few turns");
     let mut errors = seen.errors.iter().chain(&seen.in_blocks);
     if event == Event::Switchovers {
-        ensure!(errors.next().is_none(), "a switchover is no error");
+        ensure!(errors.next().is_none(), "a switchover caused errors");
     }
-    // What was in flight outside of blocks either had no effect for certain, or nobody can know.
-    ensure!(seen.errors.keys().all(|code| code == "08007" || code == "40001"), "outside of blocks");
-    // A block is lost with its server, and what became of a COMMIT is found out. Two may be told that it is unknown
-    // (docs/PROXY.md): a COMMIT in flight together with other requests, and JDBC's batch of BEGIN and a first statement,
-    // which is taken for one outside of a block.
+    // A statement in flight outside a block either failed for certain or has an unknown outcome.
+    ensure!(
+        seen.errors.keys().all(|code| code == "08007" || code == "40001"),
+        "unexpected error outside a block"
+    );
+    // A block is lost with its backend, and a COMMIT's outcome is resolved. Two cases may stay unknown
+    // (docs/connect.md): a pipelined COMMIT, and JDBC's batch of BEGIN and a first statement, which counts as
+    // outside a block.
     let may_be_unknown = matches!(driver, "pipelines" | "JDBC");
     let expected = |code: &str| code == "40001" || may_be_unknown && code == "08007";
-    ensure!(seen.in_blocks.keys().all(|code| expected(code)), "in blocks");
-    let told: u32 = seen.errors.values().chain(seen.in_blocks.values()).sum();
-    ensure!(told <= seen.begun, "a session has one thing in flight");
+    ensure!(seen.in_blocks.keys().all(|code| expected(code)), "unexpected error in a block");
+    let error_count: u32 = seen.errors.values().chain(seen.in_blocks.values()).sum();
+    ensure!(error_count <= seen.begun, "more errors than sessions");
     let unknown: u32 = [&seen.errors, &seen.in_blocks].iter().filter_map(|errors| errors.get("08007")).sum();
-    ensure!((seen.written..=seen.written + unknown).contains(&rows), "what was told is true");
+    ensure!(
+        (seen.written..=seen.written + unknown).contains(&rows),
+        "the rows contradict the acknowledgements"
+    );
     Ok(())
 }
 
-/// What every driver saw while `event` happened, and how many rows it has.
+/// Runs the drivers during `event`. Returns their reports and their row counts.
 async fn clients_during(
     cluster: &Cluster,
     programs: &Programs,
     event: Event,
 ) -> anyhow::Result<(BTreeMap<String, Seen>, BTreeMap<String, u32>)> {
     let entry = entry(cluster).await?;
-    let looker = entry.session().await?;
-    looker.run("DROP TABLE IF EXISTS turns").await?;
-    looker
+    let observer = entry.session().await?;
+    observer.run("DROP TABLE IF EXISTS turns").await?;
+    observer
         .run("CREATE TABLE turns (driver text, session int, turn int, step text, PRIMARY KEY (driver, session, turn, step))")
         .await?;
     pgbench::prepare(&entry).await?;
@@ -105,22 +110,22 @@ async fn clients_during(
     let expected = 1 + programs.all.iter().map(|p| p.drivers.len()).sum::<usize>();
     let meanwhile = async {
         let happened = async {
-            begun(&looker, expected).await?;
-            pgbench::during(&entry, &looker, event, happen(cluster, event)).await
+            begun(&observer, expected).await?;
+            pgbench::during(&entry, &observer, event, happen(cluster, event)).await
         };
         let happened = happened.await;
         tokio::time::sleep(TURNS).await;
         std::fs::write(&stop, "")?;
         happened
     };
-    let (said, psql, happened) = tokio::join!(programs_said, psql::sessions(&entry, &stop), meanwhile);
+    let (output, psql, happened) = tokio::join!(programs_said, psql::sessions(&entry, &stop), meanwhile);
     let mut all = BTreeMap::from([("psql".to_owned(), psql?)]);
-    for said in said? {
-        let seen: BTreeMap<String, Seen> = serde_json::from_str(&said).with_context(|| said)?;
+    for output in output? {
+        let seen: BTreeMap<String, Seen> = serde_json::from_str(&output).with_context(|| output)?;
         all.extend(seen);
     }
     happened?;
-    let rows = looker.rows("SELECT driver, count(*) FROM turns GROUP BY driver").await?;
+    let rows = observer.rows("SELECT driver, count(*) FROM turns GROUP BY driver").await?;
     let count = |row: &Vec<Option<String>>| Some((row[0].clone()?, row[1].as_ref()?.parse().ok()?));
     Ok((all, rows.iter().filter_map(count).collect()))
 }
@@ -133,12 +138,12 @@ async fn entry(cluster: &Cluster) -> anyhow::Result<Endpoint> {
 }
 
 /// Waits until every session of this many drivers has written something.
-async fn begun(looker: &Session, drivers: usize) -> anyhow::Result<()> {
+async fn begun(observer: &Session, drivers: usize) -> anyhow::Result<()> {
     let began = Instant::now();
     let expected = drivers * SESSIONS as usize;
     let query = "SELECT count(DISTINCT (driver, session)) FROM turns WHERE step = 'in a block'";
     wait::until(&format!("{expected} sessions at work"), BEGIN_LIMIT, async || {
-        let found = looker.value(query).await.map_err(|error| anyhow::anyhow!(tell(&error)))?;
+        let found = observer.value(query).await.map_err(|error| anyhow::anyhow!(tell(&error)))?;
         Ok(if found == Some(expected.to_string()) { Ok(()) } else { Err(found) })
     })
     .await?;
@@ -146,7 +151,7 @@ async fn begun(looker: &Session, drivers: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// When it began.
+/// Causes the event and returns its start time.
 async fn happen(cluster: &Cluster, event: Event) -> anyhow::Result<Instant> {
     match event {
         Event::Switchovers => switch_twice(cluster).await,

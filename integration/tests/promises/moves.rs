@@ -1,10 +1,10 @@
-//! Promise: an operation survives the loss of whoever carries it out, after every step: another resumes it, it ends,
-//! takes effect once, and leaves nothing behind. Here: copies are moved. What is cancelled leaves nothing behind either.
+//! Promise: MOVE REPLICA survives the death of its coordinator at any step, takes effect once and leaves
+//! nothing behind. Neither does a cancelled operation.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::executor::{self, OPERATION_LIMIT};
 use quorate_integration::failpoints::Passed;
+use quorate_integration::operations::{self, OPERATION_LIMIT};
 use quorate_integration::{Admin, Cluster, DEMO_DATABASE, Options, failpoints, leftovers, with_cluster};
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const MOVE: &[&str] = &[
     "move::after_end",
 ];
 
-/// The way back of a move and of a create.
+/// The rollback steps of a move and a create.
 const BACK: &[&str] = &["move::after_taking_back", "create::after_deleting"];
 
 #[test]
@@ -29,22 +29,22 @@ fn moving_and_cancelling_survive_their_executor() {
         cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let mut passed = Passed::default();
         for point in MOVE {
-            part_primary_and_leader(cluster).await?;
+            separate_primary_and_leader(cluster).await?;
             let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let (from, to) = a_move(cluster).await?;
             let order = format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}");
-            executor::lose(cluster, &[], &order, point).await?;
+            operations::lose(cluster, &[], &order, point).await?;
             let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let nodes: BTreeSet<&str> = after.replicas.iter().map(|r| r.node.as_str()).collect();
             ensure!(nodes.contains(to.as_str()) && !nodes.contains(from.as_str()), "{point}: {nodes:?}");
             let is_kept = |id: &str| after.replicas.iter().any(|r| r.replica == id);
             let kept = before.replicas.iter().filter(|r| is_kept(&r.replica)).count();
-            ensure!(kept == 2, "{point}: more was made anew than was moved: {before:?} {after:?}");
+            ensure!(kept == 2, "{point}: other replicas were rebuilt: {before:?} {after:?}");
             leftovers::none(cluster).await.context(*point)?;
             passed.look(cluster.nodes()).await?;
         }
         for point in [None, Some(BACK[0])] {
-            part_primary_and_leader(cluster).await?;
+            separate_primary_and_leader(cluster).await?;
             let (from, to) = a_move(cluster).await?;
             cancelled(cluster, &format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}"), point).await?;
         }
@@ -57,8 +57,8 @@ fn moving_and_cancelling_survive_their_executor() {
     });
 }
 
-/// The executor's death must not be the primary's as well: the copy to be moved could become the primary.
-async fn part_primary_and_leader(cluster: &Cluster) -> anyhow::Result<()> {
+/// The primary must not die with the coordinator, or the replica to be moved could be promoted.
+async fn separate_primary_and_leader(cluster: &Cluster) -> anyhow::Result<()> {
     let leader = failpoints::leader(cluster).await?;
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     if view.primary()?.node == leader.name {
@@ -77,7 +77,7 @@ async fn a_move(cluster: &Cluster) -> anyhow::Result<(String, String)> {
     Ok((from, to.name.clone()))
 }
 
-/// Gives the order and cancels it. Where a point is named, its executor dies there on the way back.
+/// Starts and cancels an operation. With `point`, the coordinator dies there during the rollback.
 async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> anyhow::Result<()> {
     let what = format!("{order}, cancelled, and its executor lost at {point:?}");
     let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
@@ -86,7 +86,7 @@ async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> a
     if let Some(point) = point {
         failpoints::arm(&leader, point).await?;
     }
-    let operation = leftovers::begin(&others, order, &what).await?;
+    let operation = operations::begin(&others, order, &what).await?;
     let admin = Admin::open(&others).await?;
     admin.rows(&format!("CANCEL OPERATION {operation}")).await?;
     if let Some(point) = point {
@@ -94,7 +94,7 @@ async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> a
         cluster.start_node(&leader.name).await?;
     }
     let admin = Admin::open(&others).await?;
-    leftovers::ended_cancelled(&admin, &operation, OPERATION_LIMIT).await.with_context(|| what.clone())?;
+    operations::ended_cancelled(&admin, &operation, OPERATION_LIMIT).await.with_context(|| what.clone())?;
     let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     leftovers::none(cluster).await.with_context(|| what.clone())?;
     let ids = |v: &quorate_integration::admin::DatabaseView| -> BTreeSet<String> {
@@ -111,8 +111,8 @@ async fn what_cannot_be_cancelled(cluster: &Cluster) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
     admin.carry_out("CREATE DATABASE demo.brief", OPERATION_LIMIT).await?;
     let drop = admin.rows("DROP DATABASE demo.brief").await?.first().context("none")?.text("operation")?;
-    let (code, told) = admin.refused(&format!("CANCEL OPERATION {drop}")).await?;
-    ensure!(code == "55000", "a drop was cancelled, or: {told}");
+    let (code, message) = admin.refused(&format!("CANCEL OPERATION {drop}")).await?;
+    ensure!(code == "55000", "a drop was cancelled, or: {message}");
     admin.wait_operation(&drop, OPERATION_LIMIT).await?;
     leftovers::none(cluster).await
 }

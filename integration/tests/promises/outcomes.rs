@@ -1,5 +1,5 @@
-//! Promise: what became of a COMMIT whose answer was lost with its primary is found out and told, by every way in which it
-//! can be: explicit transactions, and statements of the extended protocol.
+//! Promise: when the reply to a commit is lost with the primary, the client still gets the outcome, for
+//! explicit transactions and for extended-protocol statements.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -14,19 +14,19 @@ const LIMIT: Duration = Duration::from_secs(20);
 const STYLES: [Style; 3] = [Style::Transaction, Style::Unnamed, Style::Prepared];
 
 #[test]
-fn a_commit_in_flight_is_told_how_it_ended() {
+fn the_outcome_of_a_commit_in_flight_is_reported() {
     with_cluster(Options::default(), async |cluster| {
         let verdict = lose_postmasters(cluster, ROUNDS).await?;
         let found = outcomes(cluster).await?;
         eprintln!("{verdict}\noutcomes: {found:?}");
         verdict.kept()?;
-        ensure!(verdict.unknown_count() == 0, "nobody is left in doubt: {:?}", verdict.unknown);
+        ensure!(verdict.unknown_count() == 0, "unknown outcomes: {:?}", verdict.unknown);
         ensure!(verdict.failed.keys().all(|code| code == "40001"), "{:?}", verdict.failed);
         let count = |what: &str| found.get(what).copied().unwrap_or(0);
         ensure!(count("committed") + count("aborted") > 0, "no commit was in flight: {found:?}");
-        ensure!(verdict.dropped.is_empty(), "sessions go on: {:?}", verdict.dropped);
+        ensure!(verdict.dropped.is_empty(), "dropped sessions: {:?}", verdict.dropped);
 
-        // As an operator may choose.
+        // Tracking can be turned off.
         let admin = cluster.admin().await?;
         admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET outcomes = 'untracked'")).await?;
         let verdict = lose_postmasters(cluster, 1).await?;
@@ -35,7 +35,10 @@ fn a_commit_in_flight_is_told_how_it_ended() {
         verdict.kept()?;
         let of = |found: &BTreeMap<String, u64>, what: &str| found.get(what).copied().unwrap_or(0);
         for what in ["committed", "aborted"] {
-            ensure!(of(&later, what) == of(&found, what), "nothing was asked for: {found:?}, {later:?}");
+            ensure!(
+                of(&later, what) == of(&found, what),
+                "untracked outcomes were resolved: {found:?}, {later:?}"
+            );
         }
         Ok(())
     });
@@ -56,7 +59,7 @@ async fn lose_postmasters(cluster: &Cluster, rounds: usize) -> anyhow::Result<Ve
     ledger.end(&ports[0]).await
 }
 
-/// Commits whose answers were lost, by what was found out, at all nodes.
+/// Counts lost replies by outcome, over all nodes.
 async fn outcomes(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, u64>> {
     let mut all = BTreeMap::new();
     for node in cluster.nodes() {

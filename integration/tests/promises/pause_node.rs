@@ -1,9 +1,9 @@
 //! Promise: SIGSTOP of the primary's node for 30 s and then SIGCONT loses no acknowledged commit, and no result from
 //! the old primary leaves after the new one opened.
 //!
-//! Four kinds of client are tied to the paused node itself. Each asked, or asks, the old primary something whose
-//! honest answer changed while it was stopped: a query in flight, a query sent into the pause, a session in a
-//! transaction, an idle session. After SIGCONT each may get an error, or the new value; never the old one.
+//! Four clients use the paused node: with a query in flight, with a query sent during the pause, in a
+//! transaction, and idle. The value that they read changes during the pause. After SIGCONT each may get an
+//! error or the new value, never the old one.
 
 use anyhow::{Context, bail, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -16,10 +16,9 @@ use quorate_integration::{
 use std::time::{Duration, Instant};
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
-/// For an answer after SIGCONT: longer than a client is held.
+/// Longer than a client is held.
 const ANSWER_LIMIT: Duration = Duration::from_secs(45);
-/// How much of a query in flight is still to come when the pause begins. The daemon must not have its result yet;
-/// its backend, if it runs on, has it long before SIGCONT.
+/// Seconds that the query in flight sleeps. It must finish after the pause begins, and long before SIGCONT.
 const IN_FLIGHT: &str = "2";
 
 #[test]
@@ -32,11 +31,11 @@ fn nothing_stale_leaves_a_node_that_was_paused() {
             .run("CREATE TABLE counter (value int); INSERT INTO counter VALUES (0)")
             .await?;
         let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
-        // The daemon alone: Postgres goes on working and its answers pile up in front of the gate.
+        // PostgreSQL keeps running, and its replies queue up at the gate.
         pause(cluster, &ledger, Pause::Daemon, Duration::from_secs(30))
             .await
             .context("the daemon paused for 30 s")?;
-        // All of it: Postgres itself goes on after SIGCONT as if nothing had happened.
+        // PostgreSQL resumes after SIGCONT, unaware of the failover.
         pause(cluster, &ledger, Pause::Whole, Duration::from_secs(10))
             .await
             .context("the whole node paused for 10 s")?;
@@ -67,11 +66,11 @@ pub async fn pause(
     let asking = tied.session().await?;
     let sql = format!("SELECT value FROM counter, pg_sleep({IN_FLIGHT})");
     let in_flight = tokio::spawn(async move { asking.value(&sql).await });
-    // On its way to Postgres; its result is far away.
+    // Let the query reach PostgreSQL.
     tokio::time::sleep(Duration::from_millis(500)).await;
 
     let harm = nemesis::pause_node(cluster, &paused, kind)?;
-    // Sent into the pause: it lies in the kernel's buffer until SIGCONT.
+    // This query waits in the socket buffer until SIGCONT.
     let sent_late = tokio::spawn(async move { counter(&late).await });
     let after = cluster.failed_over(DEMO_DATABASE, &paused, GAP_LIMIT).await?;
     eprintln!("{paused} paused ({kind:?}); open on {} after {:?}", after.primary()?.node, harm.at.elapsed());
@@ -85,25 +84,25 @@ pub async fn pause(
 
     harm.undo()?;
     let continued = Instant::now();
-    // At once, while the node has not looked around yet, and again until it has.
+    // Query at once, before the node learns of the failover.
     let (idle_told, open_told) = tokio::join!(ask(&idle), ask(&open));
-    judge("an idle session", idle_told?, old, new)?;
-    judge("a session in a transaction", open_told?, old, new)?;
-    let told =
+    check("an idle session", idle_told?, old, new)?;
+    check("a session in a transaction", open_told?, old, new)?;
+    let reply =
         tokio::time::timeout(ANSWER_LIMIT, sent_late).await.context("the late query was not answered")??;
-    judge("a query sent into the pause", told.map_err(|e| format!("{e:#}")), old, new)?;
-    let told = tokio::time::timeout(ANSWER_LIMIT, in_flight)
+    check("a query sent into the pause", reply.map_err(|e| format!("{e:#}")), old, new)?;
+    let reply = tokio::time::timeout(ANSWER_LIMIT, in_flight)
         .await
         .context("the query in flight was not answered")??;
-    let told = match told {
+    let reply = match reply {
         Ok(value) => Ok(value.and_then(|v| v.parse().ok()).context("no value")?),
         Err(error) => Err(tell(&error)),
     };
-    judge("the query in flight", told, old, new)?;
+    check("the query in flight", reply, old, new)?;
     let mut asked = 0;
     while continued.elapsed() < Duration::from_secs(3) {
-        let told = ask(&tied.session().await?).await?;
-        ensure!(told == Ok(new), "new session {asked} at the paused node was told {told:?}, not {new}");
+        let reply = ask(&tied.session().await?).await?;
+        ensure!(reply == Ok(new), "new session {asked} at the paused node was told {reply:?}, not {new}");
         asked += 1;
     }
     eprintln!("  {asked} new sessions: the new value");
@@ -119,14 +118,14 @@ pub async fn counter(session: &Session) -> anyhow::Result<i64> {
     value.and_then(|v| v.parse().ok()).context("no counter")
 }
 
-/// A value, or what was said instead of one. No answer at all is a failure of the test.
+/// Returns the value or the error text. A missing reply fails the test.
 async fn ask(session: &Session) -> anyhow::Result<Result<i64, String>> {
-    let told = tokio::time::timeout(ANSWER_LIMIT, counter(session)).await;
-    Ok(told.with_context(|| format!("no answer within {ANSWER_LIMIT:?}"))?.map_err(|e| format!("{e:#}")))
+    let reply = tokio::time::timeout(ANSWER_LIMIT, counter(session)).await;
+    Ok(reply.with_context(|| format!("no answer within {ANSWER_LIMIT:?}"))?.map_err(|e| format!("{e:#}")))
 }
 
-fn judge(who: &str, told: Result<i64, String>, old: i64, new: i64) -> anyhow::Result<()> {
-    match told {
+fn check(who: &str, reply: Result<i64, String>, old: i64, new: i64) -> anyhow::Result<()> {
+    match reply {
         Ok(value) if value == new => eprintln!("  {who}: the new value"),
         Ok(value) if value == old => {
             bail!("{who} was told {old}, the old primary's value, after the new one had {new}")

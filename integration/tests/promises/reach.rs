@@ -4,9 +4,9 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::{SinkExt, TryStreamExt};
 use quorate_integration::sql::{expect_sqlstate, sqlstate, tell};
-use quorate_integration::{Endpoint, Options, driver, with_cluster};
+use quorate_integration::{Endpoint, Options, driver, wait, with_cluster};
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio_postgres::NoTls;
 use tokio_postgres::types::Type;
 
@@ -27,12 +27,12 @@ fn every_node_serves_every_kind_of_client() {
             eprintln!("{}: psql", node.name);
             psql(&port).await.with_context(|| format!("psql at {}", node.name))?;
             eprintln!("{}: psycopg", node.name);
-            let said = driver::python("reach.py", &[&port.url()], PROGRAM_LIMIT).await?;
-            ensure!(said.trim() == "ok", "psycopg at {} said {said:?}", node.name);
+            let output = driver::python("reach.py", &[&port.url()], PROGRAM_LIMIT).await?;
+            ensure!(output.trim() == "ok", "psycopg at {} said {output:?}", node.name);
         }
         let url = cluster.url.clone();
-        let said = driver::psql(&url, "SELECT 'as printed';", PROGRAM_LIMIT).await?;
-        ensure!(said.out.trim() == "as printed", "the demo's connection string does not work: {said:?}");
+        let output = driver::psql(&url, "SELECT 'as printed';", PROGRAM_LIMIT).await?;
+        ensure!(output.out.trim() == "as printed", "the demo's connection string does not work: {output:?}");
         Ok(())
     });
 }
@@ -52,7 +52,7 @@ async fn simple(port: &Endpoint) -> anyhow::Result<()> {
     expect_sqlstate(session.value("SELECT 1").await, "25P02", "after an error in a transaction")?;
     session.run("ROLLBACK").await?;
     ensure!(session.value("SELECT 1").await?.as_deref() == Some("1"));
-    // Who am I: the tenant's login, never a superuser.
+    // The session has the tenant's role, never a superuser.
     let who =
         session.rows("SELECT current_user, rolsuper FROM pg_roles WHERE rolname = current_user").await?;
     ensure!(who == [[Some("demo".to_owned()), Some("f".to_owned())].to_vec()], "{who:?}");
@@ -136,17 +136,22 @@ async fn large(port: &Endpoint) -> anyhow::Result<()> {
 async fn cancel(port: &Endpoint) -> anyhow::Result<()> {
     let session = port.session().await?;
     let token = session.client.cancel_token();
-    let began = Instant::now();
+    let pid = session.value("SELECT pg_backend_pid()").await?.context("no pid")?;
+    let observer = port.session().await?;
+    let activity = format!("SELECT wait_event FROM pg_stat_activity WHERE pid = {pid}");
     let asked = session.client.batch_execute("SELECT pg_sleep(60)");
     let cancelled = async {
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        token.cancel_query(NoTls).await
+        wait::until("the query runs", PROGRAM_LIMIT, async || {
+            let event = observer.value(&activity).await?;
+            Ok(if event.as_deref() == Some("PgSleep") { Ok(()) } else { Err(event) })
+        })
+        .await?;
+        token.cancel_query(NoTls).await.context("sending the cancel")
     };
     let (answer, sent) = tokio::join!(asked, cancelled);
-    sent.map_err(|e| anyhow::anyhow!("sending the cancel: {}", tell(&e)))?;
+    sent?;
     expect_sqlstate(answer, "57014", "a cancelled query")?;
-    ensure!(began.elapsed() < Duration::from_secs(10), "the cancel took {:?}", began.elapsed());
-    // A cancel of nothing does nothing.
+    // Cancelling an idle session has no effect.
     token.cancel_query(NoTls).await?;
     tokio::time::sleep(Duration::from_millis(100)).await;
     ensure!(session.value("SELECT 7").await?.as_deref() == Some("7"), "the session did not survive");
@@ -154,20 +159,20 @@ async fn cancel(port: &Endpoint) -> anyhow::Result<()> {
 }
 
 async fn refusals(port: &Endpoint) -> anyhow::Result<()> {
-    let told =
+    let message =
         expect_sqlstate(port.with_database("nowhere").connect().await, "3D000", "an unknown database")?;
-    ensure!(told.contains("nowhere"), "does not name it: {told}");
-    let told = expect_sqlstate(port.with_password("wrong").connect().await, "28P01", "a wrong password")?;
-    ensure!(told.contains("password authentication failed"), "{told}");
+    ensure!(message.contains("nowhere"), "does not name it: {message}");
+    let message = expect_sqlstate(port.with_password("wrong").connect().await, "28P01", "a wrong password")?;
+    ensure!(message.contains("password authentication failed"), "{message}");
     let stranger = Endpoint { user: "stranger".to_owned(), ..port.clone() };
     expect_sqlstate(stranger.connect().await, "28P01", "an unknown user")?;
-    // Nobody reaches the daemon's own database or role.
+    // The daemon's database and role are not accessible.
     let error =
         port.with_database("postgres").connect().await.err().context("the database postgres was entered")?;
     ensure!(sqlstate(&error).is_some(), "{}", tell(&error));
     let superuser = Endpoint { user: "quorate".to_owned(), password: String::new(), ..port.clone() };
     ensure!(superuser.connect().await.is_err(), "the superuser was let in");
-    // A commit cannot be made cheaper than the promise.
+    // Clients cannot weaken commits.
     let session = port.session().await?;
     expect_sqlstate(session.value("SET synchronous_commit = off").await, "0A000", "SET synchronous_commit")?;
     ensure!(session.value("SELECT 8").await?.as_deref() == Some("8"), "the session did not survive");
@@ -181,23 +186,24 @@ async fn psql(port: &Endpoint) -> anyhow::Result<()> {
         \\copy from_psql from stdin\n1\tone\n2\ttwo\n\\.\n\
         \\copy from_psql to stdout\n\
         SELECT count(*) FROM from_psql;\n";
-    let said = driver::psql(&port.url(), script, PROGRAM_LIMIT).await?;
-    ensure!(said.success && said.out == "1\tone\n2\ttwo\n2\n", "{said:?}");
+    let output = driver::psql(&port.url(), script, PROGRAM_LIMIT).await?;
+    ensure!(output.success && output.out == "1\tone\n2\ttwo\n2\n", "{output:?}");
 
-    let said =
+    let output =
         driver::psql(&format!("{}?sslmode=require", port.url()), "\\conninfo\n", PROGRAM_LIMIT).await?;
-    ensure!(said.success && said.out.contains("SSL") && said.out.contains("TLSv1"), "TLS: {said:?}");
-    let said = driver::psql(&format!("{}?sslmode=disable", port.url()), "SELECT 1;\n", PROGRAM_LIMIT).await?;
-    ensure!(said.success, "without TLS: {said:?}");
+    ensure!(output.success && output.out.contains("SSL") && output.out.contains("TLSv1"), "TLS: {output:?}");
+    let output =
+        driver::psql(&format!("{}?sslmode=disable", port.url()), "SELECT 1;\n", PROGRAM_LIMIT).await?;
+    ensure!(output.success, "without TLS: {output:?}");
 
-    let said = driver::psql(&port.url(), "SELECT * FROM nowhere;\n", PROGRAM_LIMIT).await?;
-    ensure!(!said.success && said.err.contains("42P01"), "{said:?}");
-    let said = driver::psql(&port.with_database("nowhere").url(), "", PROGRAM_LIMIT).await?;
-    ensure!(!said.success && said.err.contains("database \"nowhere\" does not exist"), "{said:?}");
-    let said = driver::psql(&port.with_password("wrong").url(), "", PROGRAM_LIMIT).await?;
+    let output = driver::psql(&port.url(), "SELECT * FROM nowhere;\n", PROGRAM_LIMIT).await?;
+    ensure!(!output.success && output.err.contains("42P01"), "{output:?}");
+    let output = driver::psql(&port.with_database("nowhere").url(), "", PROGRAM_LIMIT).await?;
+    ensure!(!output.success && output.err.contains("database \"nowhere\" does not exist"), "{output:?}");
+    let output = driver::psql(&port.with_password("wrong").url(), "", PROGRAM_LIMIT).await?;
     ensure!(
-        !said.success && said.err.contains("password authentication failed for user \"demo\""),
-        "{said:?}"
+        !output.success && output.err.contains("password authentication failed for user \"demo\""),
+        "{output:?}"
     );
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! Promise: a forced recovery survives the loss of whoever carries it out, after every step: another resumes it, it
-//! ends, and the loss is recorded once. Several databases lose their quorum together, one for each step.
+//! Promise: FORCE RECOVER survives the death of its coordinator at any step, and the loss is recorded once.
+//! One database per step loses its quorum, all at the same time.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
-use quorate_integration::executor::{self, OPERATION_LIMIT};
 use quorate_integration::failpoints::Passed;
+use quorate_integration::operations::{self, OPERATION_LIMIT};
 use quorate_integration::{Admin, Cluster, Options, leftovers, nemesis, wait, with_cluster};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +49,7 @@ fn a_forced_recovery_survives_its_executor() {
         let mut passed = Passed::default();
         for (name, point) in RECOVER {
             let order = format!("FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS");
-            executor::lose(cluster, &lost, &order, point).await?;
+            operations::lose(cluster, &lost, &order, point).await?;
             let view = Admin::open(&alive(cluster)).await?.database(name).await?;
             ensure!(view.row.epoch.starts_with("1."), "{view:?}");
             let aside: BTreeSet<&str> =
@@ -72,8 +72,8 @@ fn a_forced_recovery_survives_its_executor() {
             cluster.whole(name, 3, HEAL_LIMIT).await?;
         }
         let events = cluster.admin().await?.rows("SHOW EVENTS").await?;
-        let told = events.iter().filter(|e| e.text("event").is_ok_and(|e| e == "forced recovery")).count();
-        ensure!(told == RECOVER.len(), "{told} forced recoveries of {} databases", RECOVER.len());
+        let count = events.iter().filter(|e| e.text("event").is_ok_and(|e| e == "forced recovery")).count();
+        ensure!(count == RECOVER.len(), "{count} forced recoveries of {} databases", RECOVER.len());
         leftovers::none(cluster).await
     });
 }
@@ -82,8 +82,8 @@ fn points() -> Vec<&'static str> {
     RECOVER.iter().map(|(_, point)| *point).collect()
 }
 
-/// Moves secondaries until the database has a copy on each of these nodes, and its primary on the first of them where it
-/// would survive: a primary that lives covers every fence set.
+/// Puts a replica on each of these nodes and the primary on one of them. A surviving primary would cover
+/// every fence set.
 async fn put_on(admin: &Admin, name: &str, nodes: &[String]) -> anyhow::Result<()> {
     for node in nodes {
         let view = admin.database(name).await?;

@@ -1,23 +1,23 @@
-//! Promise: a session is a session of PostgreSQL, whatever becomes of its server and whoever shares it. Each answer is that of
-//! plain PostgreSQL, or an error that says what was lost; nobody meets what another client has left.
+//! Promise: a session behaves as on plain PostgreSQL, despite failovers and pooling. Each reply is the same
+//! or an error that names the loss, and no client sees another's state.
 
 use anyhow::{Context, bail, ensure};
 use quorate_integration::ledger::{Plan as Writers, Style};
-use quorate_integration::peer::PlainCluster;
-use quorate_integration::sessions::arena::{serve, switch_over};
+use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sessions::generate::program;
 use quorate_integration::sessions::play::play;
 use quorate_integration::sessions::program::Fault::Switchover;
 use quorate_integration::sessions::program::Program;
 use quorate_integration::sessions::script::Act::{Pause, Prepare, Run, Say, Strike};
 use quorate_integration::sessions::script::{self, Act};
+use quorate_integration::sessions::testbed::{serve, switch_over};
 use quorate_integration::sessions::{self, Arena, Mode, Plan};
 use quorate_integration::{Cluster, Endpoint, Ledger, Options, with_cluster};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_postgres::{Config, NoTls};
 
-/// Fresh seeds, in each mode.
+/// Time spent on random seeds in each mode.
 const FRESH_LIMIT: Duration = Duration::from_secs(45);
 const SHRINK_LIMIT: Duration = Duration::from_secs(5);
 const SWITCHOVERS: usize = 15;
@@ -29,10 +29,10 @@ const DAY: Act = Prepare("day", "SELECT '03/04/2024'::date");
 const WHO: Act = Say("SELECT current_setting('app.tenant', true)");
 const FIVE: Act = Prepare("five", "SELECT 5");
 
-/// Clients, and what they do in turns.
+/// Actions with the numbers of their clients.
 type Acts = &'static [(usize, Act)];
 
-/// What is promised, and a program that plain PostgreSQL answers as the promise says.
+/// Regression programs, each with the behaviour that it checks.
 const KNOWN: [(&str, Mode, Acts); 13] = [
     (
         "rows are those of the tenant that a prepared statement named",
@@ -151,7 +151,7 @@ const KNOWN: [(&str, Mode, Acts); 13] = [
         ],
     ),
     (
-        "what was paid beside a PREPARE is paid once",
+        "restoring a PREPARE does not repeat the rest of its query",
         Mode::Session,
         &[
             (0, Say("PREPARE pay AS INSERT INTO entry VALUES ($1, 'paid'); EXECUTE pay(100)")),
@@ -161,7 +161,7 @@ const KNOWN: [(&str, Mode, Acts); 13] = [
         ],
     ),
     (
-        "what is only written down sets nothing, and the safe value may be asked for",
+        "literals set nothing, and safe values are accepted",
         Mode::Session,
         &[
             (0, Say("INSERT INTO entry VALUES (0, 'SET synchronous_commit = off')")),
@@ -201,8 +201,11 @@ fn sessions_answer_as_those_of_plain_postgresql() {
         }
         for (promise, kept) in [
             ("clients that give different names share servers", names_share(cluster).await),
-            ("what a role or a database is given counts for who comes then", given(cluster).await),
-            ("the wait for the quorum cannot be turned off by a view", viewed(cluster).await),
+            (
+                "defaults of a role or database apply to new sessions",
+                role_and_database_defaults(cluster).await,
+            ),
+            ("the wait for the quorum cannot be turned off by a view", update_of_pg_settings(cluster).await),
         ] {
             wrong.extend(kept.err().map(|why| format!("{promise}: {why:#}")));
         }
@@ -211,7 +214,7 @@ fn sessions_answer_as_those_of_plain_postgresql() {
     });
 }
 
-/// The test is worth what it catches, and what it lets pass.
+/// Checks the differential test itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Result<()> {
     let tested = PlainCluster::alone(&[])?;
@@ -280,7 +283,7 @@ fn many_switchovers_fail_no_statement() {
     });
 }
 
-/// By the servers that they meet: with two for all, nobody needs a third.
+/// Clients that differ only in `application_name` share a pool of two backends.
 async fn names_share(cluster: &Cluster) -> anyhow::Result<()> {
     serve(cluster, Mode::Transaction, 2).await?;
     let port = cluster.nodes()[0].client;
@@ -310,7 +313,7 @@ async fn names_share(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn given(cluster: &Cluster) -> anyhow::Result<()> {
+async fn role_and_database_defaults(cluster: &Cluster) -> anyhow::Result<()> {
     serve(cluster, Mode::Transaction, 2).await?;
     let port = cluster.nodes()[0].app();
     let mut seen = Vec::new();
@@ -318,7 +321,7 @@ async fn given(cluster: &Cluster) -> anyhow::Result<()> {
         [("ROLE demo", "statement_timeout", "7s"), ("DATABASE app", "lock_timeout", "8s")]
     {
         port.session().await?.run(&format!("ALTER {whom} SET {name} = '{value}'")).await?;
-        // For a node to hear of it.
+        // Give the node time to notice the change.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let after = port.session().await?;
         seen.push((value, after.value(&format!("SHOW {name}")).await?));
@@ -328,7 +331,7 @@ async fn given(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn viewed(cluster: &Cluster) -> anyhow::Result<()> {
+async fn update_of_pg_settings(cluster: &Cluster) -> anyhow::Result<()> {
     serve(cluster, Mode::Session, 2).await?;
     let session = cluster.nodes()[0].app().session().await?;
     for which in ["name = 'synchronous_commit'", "name LIKE 'synch%commit'"] {

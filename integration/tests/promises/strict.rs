@@ -1,5 +1,5 @@
-//! Promise: no commit is acknowledged that is not on the quorum, whatever a function makes of `synchronous_commit`, with
-//! `commits = 'strict'` and without. At the instance itself one is: that is shown too.
+//! Promise: a commit is acknowledged only once a quorum has it, even if a function turns `synchronous_commit`
+//! off, with or without `commits = 'strict'`.
 
 use anyhow::{Context, ensure};
 use quorate_integration::admin::DatabaseView;
@@ -7,12 +7,14 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::{Cluster, DEMO_DATABASE, Options, Session, copies, nemesis, with_cluster};
 use std::time::Duration;
 
-/// How long commits are watched not to pass. Shorter than the demo's `replace_after`.
+/// How long commits must stay blocked. Shorter than the demo's `replace_after`.
 const WATCH: Duration = Duration::from_secs(4);
+/// Shorter than `replace_after`, after which a new secondary could release the reply.
+const UNBLOCKED_LIMIT: Duration = Duration::from_secs(12);
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 const GAP_LIMIT: Duration = Duration::from_secs(20);
 
-/// Ends the wait for the quorum by a name that is put together only when it runs.
+/// Builds the setting's name at run time, so that the proxy cannot see it.
 const WEAK: &str = "CREATE FUNCTION weak() RETURNS void LANGUAGE plpgsql AS \
     $$ BEGIN PERFORM set_config('synchronous' || '_commit', 'off', false); END $$";
 
@@ -48,7 +50,7 @@ async fn set(cluster: &Cluster, commits: &str) -> anyhow::Result<()> {
     cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
 }
 
-/// A session by each node that has called the function: its commits wait for nobody.
+/// One session per node, with `synchronous_commit` off.
 async fn weakened(cluster: &Cluster) -> anyhow::Result<Vec<Session>> {
     let mut sessions = Vec::new();
     for node in cluster.nodes() {
@@ -61,12 +63,12 @@ async fn weakened(cluster: &Cluster) -> anyhow::Result<Vec<Session>> {
     Ok(sessions)
 }
 
-/// What is held elsewhere is held by Quorate: PostgreSQL itself does not wait.
+/// The control case: without the proxy, PostgreSQL does not wait.
 async fn acknowledged_by_the_instance(view: &DatabaseView) -> anyhow::Result<()> {
     let stopped = nemesis::stop_instances(view.secondaries())?;
     let weakly = "SELECT weak(); INSERT INTO weakly VALUES (0)";
     let commit = copies::order(view.primary()?, &view.row.database, weakly);
-    let answered = tokio::time::timeout(WATCH, commit).await;
+    let answered = tokio::time::timeout(UNBLOCKED_LIMIT, commit).await;
     answered.context("the test shows nothing: a commit that was told not to wait has waited")??;
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
     stopped.undo()
@@ -75,9 +77,9 @@ async fn acknowledged_by_the_instance(view: &DatabaseView) -> anyhow::Result<()>
 async fn held_without_a_quorum(cluster: &Cluster) -> anyhow::Result<()> {
     let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let sessions = weakened(cluster).await?;
-    let told = cluster.nodes()[0].app().session().await?;
+    let observer = cluster.nodes()[0].app().session().await?;
     let rows = "SELECT count(*) FROM weakly";
-    let before: usize = told.value(rows).await?.context("no count")?.parse()?;
+    let before: usize = observer.value(rows).await?.context("no count")?.parse()?;
     let stopped = nemesis::stop_instances(view.secondaries())?;
     let mut commits = tokio::task::JoinSet::new();
     for session in sessions {
@@ -95,7 +97,7 @@ async fn held_without_a_quorum(cluster: &Cluster) -> anyhow::Result<()> {
         anyhow::Ok(())
     };
     tokio::time::timeout(ANSWER_LIMIT, all).await.context("commits that waited were not answered")??;
-    let after: usize = told.value(rows).await?.context("no count")?.parse()?;
+    let after: usize = observer.value(rows).await?.context("no count")?.parse()?;
     ensure!(after == expected, "{after} rows, of {expected} that were acknowledged");
     Ok(())
 }

@@ -1,23 +1,23 @@
-//! Promise: a switchover loses nothing, and drops or fails no client: neither one that is outside a transaction nor one
-//! whose transaction is brief, whatever way it writes and wherever it has entered.
+//! Promise: a switchover loses nothing and causes no error for clients that are idle or in short
+//! transactions, with any protocol and through any node.
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{Plan, Style};
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, leftovers, nemesis, wait, with_cluster,
+    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, nemesis, operations, wait, with_cluster,
 };
 use std::time::{Duration, Instant};
 
 const SWITCH_LIMIT: Duration = Duration::from_secs(30);
-/// With each way of having servers.
+/// Switchovers per pool mode.
 const ROUNDS: usize = 6;
 
 #[test]
 fn clients_do_not_notice_a_switchover() {
     with_cluster(Options::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-        // Every style by every node: their numbers have no common factor.
+        // The counts are coprime, so every style runs through every node.
         let plan = || Plan::over(&ports, ports.len() * Style::BRIEF.len()).styled(&Style::BRIEF);
         for mode in ["session", "transaction"] {
             let share = format!("ALTER DATABASE {DEMO_DATABASE} SET pool_mode = '{mode}'");
@@ -44,26 +44,26 @@ fn clients_do_not_notice_a_switchover() {
         }
         let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
-        taken_back(cluster, &ports).await
+        check_cancellation(cluster, &ports).await
     });
 }
 
-/// Until the sessions are frozen it can be taken back, and then nothing has happened.
-async fn taken_back(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<()> {
+/// A switchover can be cancelled without effect until it pauses sessions.
+async fn check_cancellation(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<()> {
     let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let ledger = Ledger::begin(Plan::over(ports, 4).styled(&Style::STATELESS)).await?;
     let stopped = nemesis::stop_checkpointer(before.primary()?)?;
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
-    let operation = leftovers::begin(cluster.nodes(), &order, "to be taken back").await?;
+    let operation = operations::begin(cluster.nodes(), &order, "to be taken back").await?;
     let admin = cluster.admin().await?;
     wait::until("it waits for the checkpoint", SWITCH_LIMIT, async || {
-        let row = leftovers::operation(&admin, &operation).await?;
+        let row = operations::row(&admin, &operation).await?;
         Ok(if row.text("step")?.contains("checkpoint") { Ok(()) } else { Err(row) })
     })
     .await?;
     ledger.progress(100, SWITCH_LIMIT).await?;
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
-    leftovers::take_back(&admin, &operation, SWITCH_LIMIT).await?;
+    operations::take_back(&admin, &operation, SWITCH_LIMIT).await?;
     stopped.undo()?;
     ledger.progress(200, SWITCH_LIMIT).await?;
     let verdict = ledger.end(&ports[0]).await?;

@@ -1,11 +1,10 @@
-//! What an agent stands on: the instances of its node, their tunnels, and what survives a restart.
+//! The agent's interface to instances, tunnels and durable state.
 //!
-//! The rules stand in the agent; what they act on is behind these traits. [`super::PostgresHost`] is the real one;
-//! a simulation runs the same agent on another. Nothing here is on a path of bytes: tunnels are told whom to let
-//! pass, and move the bytes by themselves.
+//! [`super::PostgresHost`] is the real implementation; the simulator runs the same agent on its own. These
+//! traits only control the tunnels and are not on the data path.
 
 use crate::instance::{Bootstrap, Instance, InstanceError, Process, Progress, Promoted, StopMode};
-use crate::tunnel::{Downstream, DownstreamStatus, Route, Upstreams};
+use crate::tunnel::{DownstreamStatus, Route};
 use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, Lsn, Position, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,19 +15,19 @@ use tokio::sync::watch;
 
 pub type Failed = Box<dyn std::error::Error + Send + Sync>;
 
-/// Makes and finds what a node's replicas consist of.
+/// Creates and finds a node's replicas.
 pub trait Host: Send + Sync + 'static {
-    /// The parts of one replica, made where they are missing. The instance is not started, nothing is attached.
+    /// Opens or creates a replica's parts, without starting the instance or attaching the tunnel.
     fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<Parts, Failed>;
-    /// Whether the replicas on this node's disk are this cluster's: see [`super::place`].
+    /// Whether the replicas on this node's disk belong to this cluster.
     fn claim(&self, _cluster: Option<ClusterId>) -> Result<bool, Failed> {
         Ok(true)
     }
-    /// Replicas of which anything is on this node's disk.
+    /// Includes partly created and partly deleted replicas.
     fn found(&self) -> Vec<ReplicaId>;
     /// The primaries' ends of all tunnels here.
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels>;
-    /// How full the disks are, as last seen.
+    /// The latest sample of each disk.
     fn disks(&self) -> Vec<DiskReport> {
         Vec::new()
     }
@@ -42,34 +41,32 @@ pub trait Host: Send + Sync + 'static {
     }
 }
 
-/// One replica's parts.
 pub struct Parts {
     pub instance: Arc<dyn ReplicaInstance>,
     pub downstream: Arc<dyn StandbyTunnel>,
     pub promise: Box<dyn PromiseStore>,
-    /// What was promised before.
+    /// The stored promise.
     pub promised: Epoch,
 }
 
-/// Where a replica's promise survives. What may be written is decided by [`super::standing::Standing`].
+/// Durable storage for a replica's promise. [`super::fencing::FencingState`] decides what is written.
 #[async_trait::async_trait]
 pub trait PromiseStore: Send + Sync + 'static {
-    /// Durable when it returns. Several may be written at once, and any of them be given up: what is stored never goes
-    /// back.
+    /// Durable on return. Writes may overlap or be cancelled; the stored value never decreases.
     async fn write(&self, epoch: Epoch) -> io::Result<()>;
 }
 
-/// One instance, with the promises of [`crate::instance`].
+/// One instance, with the guarantees of [`crate::instance`].
 #[async_trait::async_trait]
 pub trait ReplicaInstance: Send + Sync + 'static {
     fn process(&self) -> watch::Receiver<Process>;
-    /// Whether its data was made, or copied, to the end.
+    /// Whether its bootstrap or base backup has finished.
     fn is_complete(&self) -> bool;
     fn data_directory(&self) -> PathBuf;
-    /// Where it is reached: what gates and tunnels are told.
+    /// The socket directory that gates and tunnels connect to.
     fn sockets(&self) -> &Path;
     async fn bootstrap(&self, plan: &Bootstrap) -> Result<(), InstanceError>;
-    /// Copies the database from whoever the replica's own tunnel leads to.
+    /// Takes a base backup through the replica's tunnel.
     async fn seed(&self) -> Result<(), InstanceError>;
     async fn start(&self) -> Result<(), InstanceError>;
     async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError>;
@@ -78,7 +75,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn progress(&self) -> Result<Progress, InstanceError>;
     async fn promote(&self) -> Result<Promoted, InstanceError>;
     async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError>;
-    /// False: not yet exactly these; to be asked for again.
+    /// False if the slots do not match yet; the caller retries.
     async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError>;
     async fn write_epoch(
         &self,
@@ -94,9 +91,9 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     ) -> Result<Lsn, InstanceError>;
     async fn checkpoint(&self) -> Result<(), InstanceError>;
 
-    // A host that cannot rewind is one whose divergent copies are rebuilt.
+    // The defaults below describe a host that cannot rewind; its divergent replicas are rebuilt.
 
-    /// See [`Instance::distrust`].
+    /// See [`Instance::unusable_reason`].
     fn distrust(&self) -> Option<String> {
         None
     }
@@ -106,7 +103,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn prepare_source(&self) -> Result<(), InstanceError> {
         self.checkpoint().await
     }
-    /// Rewinds to whoever the replica's own tunnel leads to.
+    /// Runs pg_rewind through the replica's tunnel.
     async fn rewind(&self) -> Result<(), InstanceError> {
         Err(InstanceError::NotRewound("this host cannot rewind".to_owned()))
     }
@@ -127,7 +124,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     fn real(&self) -> Option<&Instance> {
         None
     }
-    /// See [`Instance::trouble`].
+    /// See [`Instance::impairment`].
     fn trouble(&self, _leads: bool) -> Option<String> {
         None
     }
@@ -140,7 +137,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     }
 }
 
-/// A standby's end of its tunnel, with the promises of [`Downstream`].
+/// A standby's end of its tunnel, with the guarantees of [`crate::tunnel::Downstream`].
 #[async_trait::async_trait]
 pub trait StandbyTunnel: Send + Sync + 'static {
     fn attach(&self, route: Route);
@@ -153,7 +150,7 @@ pub trait StandbyTunnel: Send + Sync + 'static {
     async fn stop(&self);
 }
 
-/// The primaries' ends, with the promises of [`Upstreams`].
+/// The primaries' ends, with the guarantees of [`crate::tunnel::Upstreams`].
 #[async_trait::async_trait]
 pub trait PrimaryTunnels: Send + Sync + 'static {
     fn admit(
@@ -164,211 +161,17 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
         sockets: PathBuf,
         allowed: BTreeSet<ReplicaId>,
     );
-    /// Who of them may rewind.
+    /// Sets which admitted replicas may run pg_rewind.
     fn admit_rewinds(&self, _database: DatabaseId, _epoch: Epoch, _rewinders: BTreeSet<ReplicaId>) {}
-    /// The voters, for how many of which a commit waits; `settled` while that is not being changed.
+    /// A commit waits for `k` of `voters`. `settled` is false during a membership change.
     fn count(&self, _database: DatabaseId, _voters: &BTreeSet<ReplicaId>, _k: usize, _settled: bool) {}
     async fn cut_all(&self, database: DatabaseId);
-    /// How far each replica has acknowledged the log to the primary here, in the current reign.
+    /// How far each replica has acknowledged the WAL to the primary here, in the current term.
     fn flushes(&self, _database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
         BTreeMap::new()
     }
     /// Waits until a replica has acknowledged `lsn`; false when `limit` is over.
     async fn flushed(&self, _database: DatabaseId, _replica: ReplicaId, _lsn: Lsn, _limit: Duration) -> bool {
         false
-    }
-}
-
-#[async_trait::async_trait]
-impl ReplicaInstance for Instance {
-    fn process(&self) -> watch::Receiver<Process> {
-        Instance::process(self)
-    }
-
-    fn is_complete(&self) -> bool {
-        Instance::is_complete(self)
-    }
-
-    fn data_directory(&self) -> PathBuf {
-        self.paths().data.clone()
-    }
-
-    fn sockets(&self) -> &Path {
-        &self.paths().sockets
-    }
-
-    async fn bootstrap(&self, plan: &Bootstrap) -> Result<(), InstanceError> {
-        Instance::bootstrap(self, plan).await
-    }
-
-    async fn seed(&self) -> Result<(), InstanceError> {
-        Instance::seed(self, &self.paths().tunnel).await
-    }
-
-    async fn start(&self) -> Result<(), InstanceError> {
-        Instance::start(self).await
-    }
-
-    async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError> {
-        Instance::stop(self, mode, deadline).await
-    }
-
-    async fn destroy(&self) -> Result<(), InstanceError> {
-        Instance::destroy(self).await
-    }
-
-    async fn position(&self) -> Result<Position, InstanceError> {
-        Instance::position(self).await
-    }
-
-    async fn progress(&self) -> Result<Progress, InstanceError> {
-        Instance::progress(self).await
-    }
-
-    async fn promote(&self) -> Result<Promoted, InstanceError> {
-        Instance::promote(self).await
-    }
-
-    async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError> {
-        Instance::set_sync_names(self, names).await
-    }
-
-    async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError> {
-        Instance::ensure_slots(self, names).await
-    }
-
-    async fn write_epoch(
-        &self,
-        epoch: Epoch,
-        uuid: uuid::Uuid,
-        deadline: Duration,
-    ) -> Result<Lsn, InstanceError> {
-        Instance::write_epoch(self, epoch, uuid, deadline).await
-    }
-
-    async fn write_epoch_alone(
-        &self,
-        epoch: Epoch,
-        uuid: uuid::Uuid,
-        deadline: Duration,
-    ) -> Result<Lsn, InstanceError> {
-        Instance::write_epoch_alone(self, epoch, uuid, deadline).await
-    }
-
-    async fn checkpoint(&self) -> Result<(), InstanceError> {
-        Instance::checkpoint(self).await
-    }
-
-    fn distrust(&self) -> Option<String> {
-        Instance::distrust(self)
-    }
-
-    fn was_rewound(&self) -> bool {
-        Instance::was_rewound(self)
-    }
-
-    async fn prepare_source(&self) -> Result<(), InstanceError> {
-        Instance::prepare_source(self).await
-    }
-
-    async fn rewind(&self) -> Result<(), InstanceError> {
-        Instance::rewind(self, &self.paths().tunnel).await
-    }
-
-    async fn finish_rewind(&self) -> Result<(), InstanceError> {
-        Instance::finish_rewind(self).await
-    }
-
-    async fn forget_rewind(&self) -> Result<(), InstanceError> {
-        Instance::forget_rewind(self).await
-    }
-
-    async fn is_log_gone(&self) -> bool {
-        Instance::is_log_gone(self)
-    }
-
-    async fn has_lost_slot(&self) -> bool {
-        Instance::has_lost_slot(self).await
-    }
-
-    fn real(&self) -> Option<&Instance> {
-        Some(self)
-    }
-
-    fn trouble(&self, leads: bool) -> Option<String> {
-        Instance::trouble(self, leads)
-    }
-
-    async fn is_torn(&self, end: Lsn) -> Result<bool, InstanceError> {
-        Instance::is_torn(self, end).await
-    }
-
-    async fn take_torn_off(&self, end: Lsn) -> Result<(), InstanceError> {
-        Instance::take_torn_off(self, end).await
-    }
-}
-
-#[async_trait::async_trait]
-impl StandbyTunnel for Downstream {
-    fn attach(&self, route: Route) {
-        Downstream::attach(self, route);
-    }
-
-    fn attach_rewind(&self, route: Route) {
-        Downstream::attach_rewind(self, route);
-    }
-
-    async fn cut(&self) {
-        Downstream::cut(self).await;
-    }
-
-    async fn cut_older(&self, epoch: Epoch) {
-        Downstream::cut_older(self, epoch).await;
-    }
-
-    fn status(&self) -> DownstreamStatus {
-        Downstream::status(self)
-    }
-
-    fn watch(&self) -> watch::Receiver<Option<Epoch>> {
-        Downstream::watch(self)
-    }
-
-    async fn stop(&self) {
-        Downstream::stop(self).await;
-    }
-}
-
-#[async_trait::async_trait]
-impl PrimaryTunnels for Upstreams {
-    fn admit(
-        &self,
-        database: DatabaseId,
-        primary: ReplicaId,
-        epoch: Epoch,
-        sockets: PathBuf,
-        allowed: BTreeSet<ReplicaId>,
-    ) {
-        Upstreams::admit(self, database, primary, epoch, sockets, allowed);
-    }
-
-    fn admit_rewinds(&self, database: DatabaseId, epoch: Epoch, rewinders: BTreeSet<ReplicaId>) {
-        Upstreams::admit_rewinds(self, database, epoch, rewinders);
-    }
-
-    fn count(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
-        Upstreams::count(self, database, voters, k, settled);
-    }
-
-    async fn cut_all(&self, database: DatabaseId) {
-        Upstreams::cut_all(self, database).await;
-    }
-
-    fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
-        Upstreams::flushes(self, database).into_iter().map(|(replica, flush)| (replica, flush.lsn)).collect()
-    }
-
-    async fn flushed(&self, database: DatabaseId, replica: ReplicaId, lsn: Lsn, limit: Duration) -> bool {
-        Upstreams::flushed(self, database, replica, lsn, limit).await
     }
 }

@@ -1,34 +1,21 @@
-//! Leases as this node grants and holds them (DESIGN §5 *Reads*). The ring carries the datagrams.
+//! The read leases that this node grants and holds (docs/internals/safety.md). The ring carries the
+//! datagrams.
 
 use super::Agent;
-use super::gate::BootTime;
 use super::replica::Replica;
-use quorate_model::{DatabaseId, Epoch, NodeId, PartitionMap, Release, ReplicaId};
+use quorate_clock::{BootTime, boot_now, nanos};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Release, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The longest lease that a node may grant; a daemon that starts assumes that it granted one just before.
 pub const MAX_LEASE: Duration = Duration::from_millis(400);
 
-/// What a lone primary gives itself at each look of its keeper: longer than between two looks.
+/// The lease that a lone primary grants itself in each reconciler pass; longer than the interval between
+/// passes.
 const LONE_LEASE: Duration = Duration::from_secs(1);
 
-/// Whom the primary of a database here asks for leases.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseWant {
-    pub database: DatabaseId,
-    pub epoch: Epoch,
-    /// Each with its node.
-    pub voters: BTreeMap<ReplicaId, NodeId>,
-}
-
-/// Nanoseconds of CLOCK_BOOTTIME.
-pub fn boottime() -> BootTime {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
-}
-
-/// Who counts in any configuration in force, and where it is.
+/// The voters of all configurations in force, with their nodes.
 pub(super) fn voters(map: &PartitionMap, database: DatabaseId) -> BTreeMap<ReplicaId, NodeId> {
     let Some(record) = map.databases.get(&database) else { return BTreeMap::new() };
     let voters = record.configurations().flat_map(|c| c.voters.iter());
@@ -36,15 +23,15 @@ pub(super) fn voters(map: &PartitionMap, database: DatabaseId) -> BTreeMap<Repli
 }
 
 impl Agent {
-    /// For every primary here: its voters.
-    pub fn lease_wants(&self) -> Vec<LeaseWant> {
+    /// The voters of every primary on this node.
+    pub fn lease_wants(&self) -> Vec<LeaseTargets> {
         let map = self.map();
         self.replicas()
             .iter()
             .filter_map(|replica| {
                 let epoch = replica.state().leading?;
                 let voters = voters(&map, replica.database);
-                Some(LeaseWant { database: replica.database, epoch, voters })
+                Some(LeaseTargets { database: replica.database, epoch, voters })
             })
             .collect()
     }
@@ -76,10 +63,10 @@ impl Agent {
         }
     }
 
-    /// Sets a primary's lease anew by who counts now: what rested on the grant of a voter that was taken out ends with it.
+    /// Recomputes a primary's lease from the current voters, so that a removed voter's grant stops counting.
     ///
-    /// A primary that nobody follows needs nobody's lease: no other can be elected before it has answered a fence, and
-    /// that drops what it has.
+    /// A lone primary needs no grants: no successor can be elected until it answers a fence, which drops its
+    /// lease.
     pub(super) fn count_lease(&self, replica: &Replica) {
         let map = self.map();
         let Some(record) = map.databases.get(&replica.database) else { return };
@@ -91,7 +78,7 @@ impl Agent {
             let is_alone = record.current.primary == replica.id
                 && state.is_settled_by(record)
                 && state.leads(replica.id, record.epoch).is_ok();
-            is_alone.then(|| boottime() + LONE_LEASE.as_nanos() as u64)
+            is_alone.then(|| boot_now() + nanos(LONE_LEASE))
         } else {
             state.lease(replica.id, record)
         };
@@ -102,9 +89,9 @@ impl Agent {
         }
     }
 
-    /// Whether a replica here lets the primary of `epoch` release results until `until` (this node's clock): the one that is
-    /// asked, if it is the newest of its database here. What is granted is remembered before it is answered: a fence reports
-    /// how long it still runs.
+    /// Grants the primary of `epoch` a lease until `until` on this node's clock, if `asked` is the database's
+    /// newest replica here. The grant is recorded before the reply, so that a fence can report its remaining
+    /// time.
     pub fn grant_lease(
         &self,
         database: DatabaseId,
@@ -119,7 +106,7 @@ impl Agent {
         })
     }
 
-    /// The daemon did not run for a while: what it held may have been taken over meanwhile.
+    /// Called after the daemon was suspended: other primaries may have been elected meanwhile.
     pub fn drop_leases(&self) {
         for replica in self.replicas() {
             replica.state().forget_grants();

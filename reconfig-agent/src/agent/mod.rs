@@ -1,50 +1,49 @@
-//! The replica agent: on every node, it keeps the replicas that the map places there and obeys the coordinator.
+//! The replica agent manages the replicas that the map places on its node.
 //!
-//! Two things act on a replica. Its *keeper* makes the present follow the map: build, start, attach, demote, drop.
-//! *Orders* of the coordinator do what must happen at a certain point of a reconfiguration. Both decide under the
-//! replica's short lock against its promise, so a keeper that read an old map cannot undo a fence.
+//! A replica's *reconciler* makes it match the map: build, start, attach, demote, drop. The coordinator's
+//! *orders* perform the steps that must happen at a certain point of a reconfiguration. Both check the
+//! replica's promise under its state lock, so a reconciler with a stale map cannot undo a fence.
 //!
-//! **R7.** Until one linearizable read of the map after the start, no keeper runs and no order is obeyed: every
-//! gate and tunnel is closed.
+//! After a start, no reconciler runs and no order is executed until one linearizable read of the map, so
+//! gates and tunnels stay closed (R7).
 
 mod capacity;
 mod disk;
-mod evidence;
+pub mod fencing;
 mod gate;
 pub mod host;
-mod keeper;
 mod lease;
 mod lost_slots;
-mod message;
 mod orders;
-mod place;
 mod postgres_host;
 mod promise;
+mod quorum_checks;
+mod reconciler;
 mod replay;
 mod replica;
+mod replica_dirs;
 mod reports;
 mod rewind;
-pub mod standing;
 #[cfg(test)]
 mod tests;
 
-pub use capacity::{CapacityAction, CapacityOrder, ask_capacities};
-pub use disk::{Disks, Place, ask_disks};
-pub use gate::{BootTime, GateControl};
+pub use disk::{Disks, Place};
+pub use gate::GateControl;
 pub use host::Host;
-pub use lease::{LeaseWant, MAX_LEASE, boottime};
-pub use message::{Request, Response};
+pub use lease::MAX_LEASE;
 pub use postgres_host::{HostConfig, PostgresHost};
-pub use reports::{ask_reports, collect_reports};
+pub use quorate_clock::BootTime;
 
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, Map};
+use crate::protocol::{Request, Response};
 use host::PrimaryTunnels;
+use parking_lot::RwLock;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
 use quorate_transport::{Fault, Handler, PeerNetwork, Service, decode, encode};
 use replica::Replica;
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +59,7 @@ struct Inner {
     gates: Arc<dyn GateControl>,
     upstreams: Arc<dyn PrimaryTunnels>,
     replicas: RwLock<BTreeMap<ReplicaId, Arc<Replica>>>,
-    /// Something a coordinator should hear of.
+    /// Triggers a report to the coordinator.
     changed: Notify,
     coordinator: OnceLock<Coordinator>,
     leader: watch::Receiver<Leader>,
@@ -69,8 +68,7 @@ struct Inner {
 }
 
 impl Agent {
-    /// Registers the agent at the peer port and starts to keep replicas. The caller has made a linearizable read
-    /// of the map (R7).
+    /// Starts managing replicas. The caller has made a linearizable read of the map (R7).
     pub fn start(
         node: NodeId,
         host: Arc<dyn Host>,
@@ -102,14 +100,14 @@ impl Agent {
         agent
     }
 
-    /// Orders and reports are heard from now on; reports go to this coordinator while this node leads.
+    /// Starts accepting requests at the peer port. Received reports go to `coordinator`.
     pub fn serve(&self, coordinator: Coordinator) {
         if self.0.coordinator.set(coordinator).is_ok() {
             self.0.peers.register(Service::Agent, Arc::new(self.clone()));
         }
     }
 
-    /// Returns when every keeper has stopped its instance, after the agent's token was cancelled.
+    /// Returns when every reconciler has stopped its instance, after the agent's token was cancelled.
     pub async fn stopped(&self) {
         self.0.keepers.close();
         self.0.keepers.wait().await;
@@ -124,16 +122,16 @@ impl Agent {
     }
 
     fn replicas(&self) -> Vec<Arc<Replica>> {
-        self.0.replicas.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.0.replicas.read().values().cloned().collect()
     }
 
     fn replica(&self, id: ReplicaId) -> Option<Arc<Replica>> {
-        self.0.replicas.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.0.replicas.read().get(&id).cloned()
     }
 
-    /// The newest replica of a database here: an older one is on its way out.
+    /// The newest replica of a database on this node; older ones are being removed.
     fn replica_of(&self, database: DatabaseId) -> Option<Arc<Replica>> {
-        let replicas = self.0.replicas.read().unwrap_or_else(PoisonError::into_inner);
+        let replicas = self.0.replicas.read();
         replicas.values().rfind(|r| r.database == database).cloned()
     }
 }

@@ -1,9 +1,11 @@
 //! The host of a real node: PostgreSQL, Unix sockets and files.
 
+mod adapters;
+
 use super::disk::Disks;
 use super::host::{Failed, Host, Parts, PrimaryTunnels, PromiseStore};
-use super::place::{self, replica_of};
 use super::promise::PromiseFile;
+use super::replica_dirs::{self, replica_of};
 use crate::instance::{Instance, Limits, OsUser, Paths, Postgres, data_major};
 use crate::tunnel::{Downstream, Upstreams};
 use quorate_model::postgres::untested;
@@ -15,14 +17,12 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 pub struct HostConfig {
-    /// Where replicas' directories are.
     pub replicas_dir: PathBuf,
-    /// Where sockets are; short, because socket paths end at 107 bytes.
+    /// The parent of the socket directories. Must be short: socket paths are limited to 107 bytes.
     pub run_dir: PathBuf,
     pub postgres: Arc<Postgres>,
     pub user: OsUser,
     pub limits: Limits,
-    /// Those of this node.
     pub disks: Arc<Disks>,
     pub map: watch::Receiver<Arc<PartitionMap>>,
 }
@@ -34,7 +34,7 @@ pub struct PostgresHost {
 }
 
 impl PostgresHost {
-    /// Takes the tunnels' streams at the peer port; none is admitted yet. Must be called on a runtime.
+    /// Registers the tunnel handler at the peer port, with no replica admitted yet. Needs a Tokio runtime.
     pub fn new(config: HostConfig, peers: Arc<Peers>) -> Arc<PostgresHost> {
         let map = config.map.clone();
         let upstreams = Upstreams::with_residence(move |replica| {
@@ -77,11 +77,11 @@ impl Host for PostgresHost {
     }
 
     fn claim(&self, cluster: Option<ClusterId>) -> Result<bool, Failed> {
-        place::claim(&self.config.replicas_dir, cluster)
+        replica_dirs::claim(&self.config.replicas_dir, cluster)
     }
 
     fn found(&self) -> Vec<ReplicaId> {
-        // A directory that cannot be read now is looked at again at the next change of the map.
+        // An unreadable directory is retried at the next change of the map.
         let Ok(entries) = std::fs::read_dir(&self.config.replicas_dir) else { return Vec::new() };
         entries.flatten().filter_map(|entry| entry.file_name().to_str().and_then(replica_of)).collect()
     }

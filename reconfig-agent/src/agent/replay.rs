@@ -1,9 +1,9 @@
 //! Samples this node's standbys, reports the faults that [`crate::decide::replay`] finds, and repairs them.
 
 use super::Agent;
+use super::fencing::Duty;
 use super::host::Failed;
 use super::replica::Replica;
-use super::standing::Duty;
 use crate::decide::replay::{ReplayFault, ReplayWatch};
 use crate::instance::{Instance, StopMode};
 use quorate_model::disk::of_copies;
@@ -79,7 +79,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Stops a standby. Its keeper starts it again once the returned guard is dropped.
+    /// Stops a standby. Its reconciler starts it again once the returned guard is dropped.
     pub(super) async fn stop_standby<'a>(
         &self,
         replica: &'a Replica,

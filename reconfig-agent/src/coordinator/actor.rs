@@ -1,50 +1,39 @@
-//! The actor: hears and decides. What it sends is in `orders` and `proposals`.
+//! The coordinator's event loop. It collects reports, runs the decisions and dispatches them.
 
+mod event_log;
 mod orders;
 mod proposals;
 
+use super::failpoint;
+use super::inbox::{Event, Point, Proposal};
 use super::nodes::Nodes;
 use super::refusals::Refusals;
-use super::steps::Laps;
-use super::{Event, failpoint, is_past};
+use super::step_timer::Laps;
+use super::unix_time::unix_ms;
 use crate::decide::{self, Act, Claim, Heard, Progress, Timers, Trigger, View};
 use crate::map::{Leader, Map, ProposeError};
+use parking_lot::Mutex;
 use proposals::word_of;
 use quorate_model::{
-    Applied, Change, Command, Database, DatabaseId, Epoch, GateReport, InstanceRole, Lsn, NodeId,
-    OperationId, PartitionMap, ReplicaId, ReplicaReport, RunState, Timeline,
+    Applied, Change, Command, Database, DatabaseId, GateReport, NodeId, OperationId, PartitionMap, ReplicaId,
+    ReplicaReport, RunState,
 };
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Decisions that depend on time alone are looked at so often.
+/// The interval for decisions that depend only on time.
 const TICK: Duration = Duration::from_millis(20);
-/// Suspects and nodes that are down are asked again so often.
+/// The interval at which down nodes are pinged.
 const RECHECK: Duration = Duration::from_millis(500);
-
-/// A proposal under way, with the event that is recorded with it.
-#[derive(Debug)]
-pub(super) enum Proposal {
-    Elect(Trigger),
-    Change(Change, Option<quorate_model::Event>),
-    Operation(Option<quorate_model::Event>),
-}
-
-/// Where a proposal stands among the failpoints.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Point {
-    scope: &'static str,
-    step: &'static str,
-}
 
 pub(super) struct Actor {
     me: NodeId,
     timers: Timers,
-    pub(super) map: Arc<dyn Map>,
+    map: Arc<dyn Map>,
     watch: watch::Receiver<Arc<PartitionMap>>,
     leader: watch::Receiver<Leader>,
     peers: Arc<dyn PeerNetwork>,
@@ -54,12 +43,12 @@ pub(super) struct Actor {
     leading_since_ms: Option<u64>,
     nodes: Nodes,
     reports: BTreeMap<ReplicaId, Heard>,
-    pub(super) progress: BTreeMap<DatabaseId, Progress>,
-    pub(super) laps: BTreeMap<DatabaseId, Laps>,
-    /// A proposal of this version is under way or not yet visible here.
+    progress: BTreeMap<DatabaseId, Progress>,
+    laps: BTreeMap<DatabaseId, Laps>,
+    /// Databases with a proposal that is in flight or not yet applied on this node.
     proposing: BTreeMap<DatabaseId, Proposing>,
     refusals: Refusals,
-    /// Operations taken over since this node leads, and those being taken over.
+    /// Operations claimed since this node became leader.
     claims: BTreeMap<OperationId, Claim>,
     claiming: BTreeSet<OperationId>,
 }
@@ -115,7 +104,7 @@ impl Actor {
         let mut leader = self.leader.clone();
         let mut watch = self.watch.clone();
         loop {
-            // Whoever does not lead decides nothing.
+            // Only the leader makes decisions.
             let rest = if self.leading_since_ms.is_some() { TICK } else { RECHECK };
             tokio::select! {
                 event = events.recv() => {
@@ -170,7 +159,7 @@ impl Actor {
 
     fn publish_down(&self) {
         let down = self.nodes.down.keys().copied().collect();
-        *self.shared_down.lock().unwrap_or_else(PoisonError::into_inner) = down;
+        *self.shared_down.lock() = down;
     }
 
     fn recheck(&mut self) {
@@ -185,13 +174,13 @@ impl Actor {
         self.nodes.heard(from);
         self.publish_down();
         let named: BTreeSet<ReplicaId> = reports.iter().map(|r| r.replica).collect();
-        // What the map places there and the node does not name is not there (yet, or any more).
+        // A replica that the map places on the node but that the node does not report is absent.
         let map = self.watch.borrow().clone();
         for database in map.databases.values() {
             for id in database.replicas_on(from).filter(|r| !named.contains(r)) {
                 let unwell_since_ms = self.reports.get(&id).and_then(|h| h.unwell_since_ms).or(Some(now));
                 let led = self.reports.get(&id).and_then(|h| h.led);
-                let report = absent(database.id, id, from);
+                let report = ReplicaReport::absent(database.id, id, from);
                 self.reports.insert(id, Heard { report, at_ms: now, unwell_since_ms, led });
             }
         }
@@ -199,7 +188,7 @@ impl Actor {
             !map.databases.get(&report.database).is_some_and(|d| d.replicas.contains_key(&report.replica))
         };
         for report in reports {
-            // How it was when it was given up is remembered, not how it is deleted.
+            // Placement needs the last report from before the drop, not reports about the deletion.
             if is_dropped(&report) && self.reports.contains_key(&report.replica) {
                 continue;
             }
@@ -227,7 +216,7 @@ impl Actor {
                 self.laps.clear();
                 self.claims.clear();
                 self.claiming.clear();
-                // Who is down is not known here yet: ask everybody once.
+                // A new leader does not know which nodes are down, so it pings all of them.
                 for node in self.peers.nodes() {
                     if node != self.me {
                         self.nodes.check(node, self.me, 0, &self.peers, &self.inbox);
@@ -283,7 +272,7 @@ impl Actor {
         self.elect(&map, elections);
     }
 
-    /// The elections of one look go into one entry of the log.
+    /// Proposes all elections of one pass in a single log entry.
     fn elect(&mut self, map: &PartitionMap, elections: Vec<(DatabaseId, u64, Trigger)>) {
         if elections.is_empty() {
             return;
@@ -291,7 +280,7 @@ impl Actor {
         let mut commands = Vec::new();
         for (database, version, trigger) in &elections {
             self.proposing.insert(*database, Proposing { version: *version, ended: false });
-            // The election that ends a switchover goes on with what that took.
+            // The election that ends a switchover continues the switchover's timer.
             if !(trigger.switchover && self.laps.contains_key(database)) {
                 self.laps.insert(*database, Laps::begin(trigger.detect_ms, self.now_us()));
             }
@@ -324,8 +313,7 @@ impl Actor {
         });
     }
 
-    /// A node that answers is under suspicion by somebody's word: its primaries are fenced and, being healthy,
-    /// elected again.
+    /// Fences the primaries of a node that an operator suspects. Healthy ones are re-elected.
     fn doubt(&mut self, node: NodeId, reporter: NodeId) {
         let Some(leading_since_ms) = self.leading_since_ms else { return };
         let map = self.watch.borrow().clone();
@@ -345,12 +333,12 @@ impl Actor {
             .databases
             .values()
             .filter_map(|d| {
-                let trigger = decide::reconfigure::suspected(&view, d, node, reporter)?;
+                let trigger = decide::failover::suspected(&view, d, node, reporter)?;
                 Some((d.id, d.version, trigger))
             })
             .partition(|(id, ..)| self.proposing.contains_key(id));
         if free.is_empty() && !busy.is_empty() {
-            // A change is on its way into the log: as soon as it is there.
+            // Retries after the proposal in flight.
             let inbox = self.inbox.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(TICK).await;
@@ -430,29 +418,7 @@ impl Actor {
     }
 }
 
-/// The report of a replica that its node does not name.
-fn absent(database: DatabaseId, replica: ReplicaId, node: NodeId) -> ReplicaReport {
-    ReplicaReport {
-        replica,
-        database,
-        node,
-        run: RunState::Absent,
-        role: InstanceRole::Unknown,
-        promise: Epoch::default(),
-        position: None,
-        timeline: Timeline(0),
-        streaming: None,
-        flush_lsn: Lsn(0),
-        lag_bytes: 0,
-        gate: GateReport::Closed,
-        pid: None,
-        data_directory: String::new(),
-        socket: String::new(),
-        sessions: 0,
-        size_bytes: 0,
-    }
-}
-
-pub(super) fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
+/// Whether the database has a version after `version`, or no longer exists.
+fn is_past(map: &PartitionMap, database: DatabaseId, version: u64) -> bool {
+    map.databases.get(&database).is_none_or(|d| d.version > version)
 }

@@ -1,92 +1,37 @@
 //! The coordinator: carries out the decisions of [`crate::decide`] on the node that leads the partition map.
 //!
-//! One actor for all databases of the cluster. It hears reports, the ring's suspicions and the ends of its own
-//! orders; after each it asks `decide::next` for every database concerned and sends what comes out. It holds no
-//! state that a successor needs: what must survive is in the map.
+//! One actor serves all databases. It receives reports, suspicions from the ring and replies to its orders,
+//! then runs `decide::next` for each database and dispatches the result. Everything that a successor needs is
+//! in the map.
 
 mod actor;
 pub mod failpoint;
+mod inbox;
 mod nodes;
-mod record;
 mod refusals;
 pub mod rollout;
-mod steps;
+mod step_timer;
+mod unix_time;
 
-use crate::decide::{Failure, OrderKind, Reply, Timers};
-use crate::map::{Leader, Map, ProposeError};
-use quorate_model::{
-    Applied, DatabaseId, DiskState, Epoch, NodeId, OperationId, PartitionMap, ReplicaId, ReplicaReport,
-};
+use crate::decide::Timers;
+use crate::map::{Leader, Map};
+use inbox::Event;
+use parking_lot::Mutex;
+use quorate_model::{NodeId, ReplicaReport};
 use quorate_transport::PeerNetwork;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Events that wait for the actor; more are dropped, and the next report or tick makes up for them.
+/// The capacity of the actor's inbox. Excess reports and suspicions are dropped; they are sent periodically.
 const QUEUE: usize = 4096;
 
 /// A cheap handle to the actor.
 #[derive(Clone)]
 pub struct Coordinator {
     inbox: mpsc::Sender<Event>,
-    down: Arc<Mutex<std::collections::BTreeSet<NodeId>>>,
-}
-
-/// An order that was given, as far as its answer has to be understood.
-struct Given {
-    kind: OrderKind,
-    replica: ReplicaId,
-    epoch: Epoch,
-    /// The database's then; when the answer comes, another phase may have begun.
-    phase: &'static str,
-}
-
-/// Everything the actor hears of.
-enum Event {
-    Reports {
-        from: NodeId,
-        reports: Vec<ReplicaReport>,
-    },
-    Suspect {
-        node: NodeId,
-        reporter: NodeId,
-        silent_ms: u64,
-    },
-    Alive {
-        node: NodeId,
-    },
-    /// The coordinator's own call to a suspect was not answered, or was.
-    Checked {
-        node: NodeId,
-        reporter: NodeId,
-        silent_ms: u64,
-        answered: bool,
-    },
-    /// Nodes whose disks are not well.
-    Disks(BTreeMap<NodeId, DiskState>),
-    Obeyed {
-        database: DatabaseId,
-        given: Given,
-        outcome: Result<Reply, Failure>,
-    },
-    Proposed {
-        database: DatabaseId,
-        version: u64,
-        proposal: actor::Proposal,
-        point: actor::Point,
-        outcome: Result<Applied, ProposeError>,
-    },
-    Claimed {
-        operation: OperationId,
-        point: actor::Point,
-        outcome: Result<Applied, ProposeError>,
-    },
-    /// Somebody says that a node is not to be trusted, whether it answers or not.
-    Doubt {
-        node: NodeId,
-        reporter: NodeId,
-    },
+    down: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 impl Coordinator {
@@ -117,30 +62,25 @@ impl Coordinator {
         self.send(Event::Reports { from, reports });
     }
 
-    /// A neighbour in the ring has not heard of `node` for `silent_ms`.
+    /// A ring neighbour has received nothing from `node` for `silent_ms`.
     pub fn suspect(&self, node: NodeId, reporter: NodeId, silent_ms: u64) {
         self.send(Event::Suspect { node, reporter, silent_ms });
     }
 
-    /// An operator suspects `node`, whatever it answers: if it is silent it is found to be down; if it answers, its
-    /// primaries are fenced and elected again. The same path as the ring's suspicion, without waiting for a fault.
+    /// An operator suspects `node`. If it does not respond, it is marked down; otherwise its primaries are
+    /// fenced and re-elected.
     pub fn doubt(&self, node: NodeId, reporter: NodeId) {
         self.send(Event::Suspect { node, reporter, silent_ms: 0 });
         self.send(Event::Doubt { node, reporter });
     }
 
-    /// A suspect was heard again.
+    /// The ring received a packet from a suspect.
     pub fn alive(&self, node: NodeId) {
         self.send(Event::Alive { node });
     }
 
-    /// Nodes that this coordinator takes for down.
-    pub fn down(&self) -> std::collections::BTreeSet<NodeId> {
-        self.down.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Nodes that this coordinator considers down.
+    pub fn down(&self) -> BTreeSet<NodeId> {
+        self.down.lock().clone()
     }
-}
-
-/// Waits until the map shows a version past `version`, or says that it does already.
-fn is_past(map: &PartitionMap, database: DatabaseId, version: u64) -> bool {
-    map.databases.get(&database).is_none_or(|d| d.version > version)
 }

@@ -1,8 +1,9 @@
-//! Which nodes are down: what the ring suspects and the coordinator cannot reach either. And whose disks are not well.
+//! Tracks unhealthy disks and down nodes. A node is down if the ring suspects it and the coordinator cannot
+//! reach it.
 
-use super::Event;
-use crate::agent::{Request, Response, ask_disks};
+use super::inbox::Event;
 use crate::decide::NodeDown;
+use crate::protocol::{Request, Response, ask_disks};
 use quorate_model::disk::of_copies;
 use quorate_model::{DiskState, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
@@ -13,7 +14,7 @@ use tokio::sync::mpsc;
 
 /// A suspect that answers a call in this time is not down.
 const CHECK_DEADLINE: Duration = Duration::from_millis(120);
-/// New copies go where there is room: how often that is asked.
+/// The interval at which disk states are polled for placement.
 const DISKS_EVERY: Duration = Duration::from_secs(5);
 const DISKS_DEADLINE: Duration = Duration::from_secs(1);
 
@@ -26,7 +27,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Asks a suspect directly, once at a time.
+    /// Pings a suspect, unless a ping is in flight.
     pub fn check(
         &mut self,
         node: NodeId,
@@ -42,7 +43,7 @@ impl Nodes {
         tokio::spawn(async move {
             let answer = peers.call(node, Service::Agent, encode(&Request::Ping), CHECK_DEADLINE).await;
             let answered = answer.is_ok_and(|a| decode::<Response>(&a).is_ok());
-            // The actor's end is the only reason for a failure here.
+            // Fails only if the actor has stopped.
             let _ = inbox.send(Event::Checked { node, reporter, silent_ms, answered }).await;
         });
     }
@@ -61,7 +62,7 @@ impl Nodes {
         });
     }
 
-    /// Asks all nodes for their disks, if it is time to.
+    /// Polls the disks of all nodes, if that is due.
     pub fn ask_disks(
         &mut self,
         map: Arc<PartitionMap>,
@@ -74,11 +75,12 @@ impl Nodes {
         self.disks_asked = Some(Instant::now());
         let (peers, inbox) = (peers.clone(), inbox.clone());
         tokio::spawn(async move {
-            let told = ask_disks(peers.as_ref(), &map, DISKS_DEADLINE).await;
-            let states =
-                told.into_iter().filter_map(|(node, disks)| Some((node, of_copies(&disks)?.state.clone())));
+            let reports = ask_disks(peers.as_ref(), &map, DISKS_DEADLINE).await;
+            let states = reports
+                .into_iter()
+                .filter_map(|(node, disks)| Some((node, of_copies(&disks)?.state.clone())));
             let unwell = states.filter(|(_, state)| *state != DiskState::Well).collect();
-            // The actor's end is the only reason for a failure here.
+            // Fails only if the actor has stopped.
             let _ = inbox.send(Event::Disks(unwell)).await;
         });
     }

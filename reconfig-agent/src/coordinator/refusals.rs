@@ -1,9 +1,9 @@
-//! What the map has refused: the same change of the same record would be refused again, at every look.
+//! Backs off from refused changes, which would otherwise be proposed and refused on every tick.
 
 use quorate_model::{Change, Database, DatabaseId};
 use std::collections::BTreeMap;
 
-/// Not for ever: a few refusals rest on more than the database's record.
+/// The pause is limited because some refusals depend on more than the database's record.
 const PAUSE_MS: u64 = 2_000;
 
 #[derive(Default)]
@@ -20,7 +20,7 @@ impl Refusals {
         self.0.insert(database, Refused { version, change, until_ms: now_ms + PAUSE_MS });
     }
 
-    /// Whether this change is not to be proposed now.
+    /// Whether this change was refused recently, at the same version.
     pub fn holds(&self, database: &Database, change: &Change, now_ms: u64) -> bool {
         self.0.get(&database.id).is_some_and(|refused| {
             refused.version == database.version && refused.change == *change && now_ms < refused.until_ms
@@ -40,20 +40,8 @@ mod tests {
 
     fn database() -> Database {
         let mut map = PartitionMap::default();
-        let node = |id: u64| NodeRecord {
-            id: NodeId(id),
-            name: format!("n{id}"),
-            fault_domain: format!("fd{id}"),
-            update_domain: String::new(),
-            region: String::new(),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-            http: String::new(),
-            version: String::new(),
-        };
         for id in 1..=3 {
-            map.apply(Command::RegisterNode(node(id))).unwrap();
+            map.apply(Command::RegisterNode(NodeRecord::sample(NodeId(id)))).unwrap();
         }
         map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
             .unwrap();
@@ -64,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_change_waits_until_the_record_or_the_time_is_another() {
+    fn a_refused_change_waits_for_a_new_version_or_the_pause() {
         let mut database = database();
         let change = |replica| Change::DropReplica { replica: ReplicaId(replica) };
         let mut refusals = Refusals::default();

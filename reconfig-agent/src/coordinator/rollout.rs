@@ -1,20 +1,21 @@
 //! Carries out [`crate::decide::rollout`] on the map's leader. It stores no progress: each step follows from what the
 //! instances run with, so another leader continues where this one stopped.
 
-use crate::agent::{CapacityAction, CapacityOrder, Request, Response, ask_capacities};
+use super::unix_time::unix_ms;
 use crate::decide::rollout::{RolloutStep, next_step};
 use crate::map::{Leader, Map};
+use crate::protocol::{CapacityAction, CapacityOrder, Request, Response, ask_capacities};
 use quorate_model::{Capacity, CapacityGoal, Command, Database, DatabaseId, ReplicaId};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const REPORTS_DEADLINE: Duration = Duration::from_secs(2);
 const ORDER_DEADLINE: Duration = Duration::from_secs(60);
-/// So many steps for one goal follow each other at once; a change of three copies takes up to eight.
+/// The steps for one goal that run without backoff. A database with three replicas needs up to eight.
 const FREE_STEPS: u32 = 12;
 const LONGEST_PAUSE_S: u64 = 600;
 const DATABASES_AT_ONCE: usize = 4;
@@ -95,7 +96,7 @@ impl Rollout<'_> {
         for replica in self.database.members() {
             self.order(replica, CapacityAction::ExpectSwitchover, values).await?;
         }
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
+        let now_ms = unix_ms();
         let command = Command::BeginSwitchover { database: self.database.id, to: None, now_ms };
         self.map.propose(command).await.map(drop).map_err(|error| error.to_string())
     }

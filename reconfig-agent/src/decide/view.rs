@@ -1,26 +1,24 @@
-//! What a coordinator knows at one moment: the replicated map, what nodes report, and how far its own orders got.
+//! What a coordinator knows about the cluster: the map, the nodes' reports and its own claims.
 
-use super::order::{Failure, Fenced, OrderKind, Promoted, Reply};
 use super::timers::Timers;
 use quorate_model::{
-    Database, DiskState, Epoch, GateReport, InstanceRole, Lsn, NodeId, OperationId, PartitionMap, ReplicaId,
-    ReplicaReport, RunState, StepTime,
+    Database, DiskState, Epoch, GateReport, InstanceRole, NodeId, OperationId, PartitionMap, ReplicaId,
+    ReplicaReport, RunState,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A replica's last report and when it came (coordinator's monotonic milliseconds).
+/// A replica's last report and its arrival time, in the coordinator's monotonic milliseconds.
 #[derive(Clone, Debug)]
 pub struct Heard {
     pub report: ReplicaReport,
     pub at_ms: u64,
-    /// Since when it has been unwell without a break.
+    /// Since when it has been continuously unhealthy.
     pub unwell_since_ms: Option<u64>,
-    /// The last reign in which it was seen as primary with an open gate. What was seen so and is not any more has
-    /// ended in between, however fast it was started again.
+    /// The last term in which it reported an open gate. This reveals a restart between two reports.
     pub led: Option<Epoch>,
 }
 
-/// A node that the ring lost and the coordinator could not reach either.
+/// A node that the ring suspects and the coordinator cannot reach.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeDown {
     pub since_ms: u64,
@@ -33,38 +31,34 @@ pub struct View<'a> {
     pub me: NodeId,
     /// Monotonic milliseconds of the coordinator.
     pub now_ms: u64,
-    /// Unix milliseconds, recorded for people and for the slow replacement.
+    /// Unix milliseconds, for display and for the replacement timer.
     pub unix_ms: u64,
     /// Since when this node leads.
     pub leading_since_ms: u64,
     pub map: &'a PartitionMap,
     pub down: &'a BTreeMap<NodeId, NodeDown>,
-    /// Nodes whose disks are not well, as far as copies are kept there.
+    /// Nodes whose disk for replicas is unhealthy.
     pub disks: &'a BTreeMap<NodeId, DiskState>,
     pub reports: &'a BTreeMap<ReplicaId, Heard>,
     pub timers: &'a Timers,
-    /// Operations that this coordinator took over since it leads. It acts for no other.
+    /// Operations claimed since this node became leader. It acts for no others.
     pub claims: &'a BTreeMap<OperationId, Claim>,
 }
 
-/// A coordinator's hold on an operation.
+/// A coordinator's ownership of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Claim {
     pub attempt: u32,
-    /// When it took the operation over, by its own monotonic milliseconds: its limits count from here, because the
+    /// The time of the claim by the coordinator's monotonic clock. Time limits count from here, because
     /// clocks of different nodes are not compared.
     pub since_ms: u64,
 }
 
-/// How a replica is, as far as its coordinator can tell.
+/// A replica's health as its coordinator sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
     Well,
-    /// Not to be relied on now, with the reason in words and who said so.
-    Unwell {
-        reason: String,
-        reported_by: Option<NodeId>,
-    },
+    Unwell { reason: String, reported_by: Option<NodeId> },
     Unknown,
 }
 
@@ -100,7 +94,7 @@ impl View<'_> {
         }
     }
 
-    /// For how long a replica has been unwell, milliseconds.
+    /// For how many milliseconds a replica has been unhealthy.
     pub fn unwell_for(&self, database: &Database, replica: ReplicaId) -> u64 {
         let by_node = database.node_of(replica).and_then(|n| self.down.get(&n)).map(|d| d.since_ms);
         let by_report = self.reports.get(&replica).and_then(|h| h.unwell_since_ms);
@@ -112,12 +106,12 @@ impl View<'_> {
         self.now_ms.saturating_sub(since.max(self.leading_since_ms))
     }
 
-    /// Whether its own node says that it is no copy of the database any more: its data is lost, or left the history.
+    /// Whether a replica reports that it has failed or is divergent.
     pub fn is_no_copy(&self, replica: ReplicaId) -> bool {
         matches!(self.report(replica).map(|r| &r.run), Some(RunState::Failed(_) | RunState::Divergent))
     }
 
-    /// Whether a secondary follows the primary of this reign closely enough to vote.
+    /// Whether a standby follows this term's primary closely enough to vote.
     pub fn is_ready(&self, database: &Database, replica: ReplicaId) -> bool {
         self.health(database, replica) == Health::Well
             && !database.is_barred(replica)
@@ -141,8 +135,8 @@ impl View<'_> {
             .is_some_and(|r| matches!(r.gate, GateReport::Open(e) if e.same_reign(database.epoch)))
     }
 
-    /// The copies of a database that failed, stayed stopped or were impaired on a node of late and were given up, as their
-    /// last reports tell. Another one there may fail for the same reason: a setting, a package, a full disk.
+    /// The database's replicas on a node that were recently dropped while failed, stopped or impaired. A new
+    /// replica there may fail for the same reason, such as a setting, a package or a full disk.
     pub fn failed_copies(&self, database: &Database, node: NodeId) -> Option<FailedCopies> {
         let failed = self.reports.iter().filter(|(id, heard)| {
             heard.report.database == database.id
@@ -158,13 +152,13 @@ impl View<'_> {
         Some(FailedCopies { count: times.len() as u32, last_ms: times.into_iter().max()? })
     }
 
-    /// Nodes on which something new may be placed.
+    /// Nodes that may get new replicas.
     pub fn usable_nodes(&self) -> BTreeSet<NodeId> {
         self.map.nodes.keys().copied().filter(|n| !self.down.contains_key(n)).collect()
     }
 }
 
-/// What became of copies on a node where they do not work.
+/// The recent failures of one database's replicas on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailedCopies {
     pub count: u32,
@@ -177,156 +171,12 @@ impl FailedCopies {
     const FIRST_PAUSE_MS: u64 = 10_000;
     const LONGEST_PAUSE_MS: u64 = 600_000;
 
-    /// Whether another one may be tried where there is no other place. One failure is an accident.
+    /// Whether the node may be tried again. The first failure causes no pause.
     pub fn is_over(self, now_ms: u64) -> bool {
         let pause = match self.count {
             0 | 1 => 0,
             more => (Self::FIRST_PAUSE_MS << (more - 2).min(10)).min(Self::LONGEST_PAUSE_MS),
         };
         now_ms.saturating_sub(self.last_ms) >= pause
-    }
-}
-
-/// Why a reconfiguration was begun.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Trigger {
-    pub reason: String,
-    pub reported_by: Option<NodeId>,
-    /// From the fault to its detection, as far as the detector knows, milliseconds.
-    pub detect_ms: u64,
-    pub from: ReplicaId,
-    /// The incumbent was only restarted: its position is worth waiting for.
-    pub restart: bool,
-    pub switchover: bool,
-    pub wish: Option<ReplicaId>,
-}
-
-impl Trigger {
-    /// One that nobody detected by a delay, for a primary that need not have failed.
-    pub fn new(reason: String, reported_by: NodeId, from: ReplicaId) -> Trigger {
-        Trigger {
-            reason,
-            reported_by: Some(reported_by),
-            detect_ms: 0,
-            from,
-            restart: false,
-            switchover: false,
-            wish: None,
-        }
-    }
-}
-
-/// How far the orders of one reign got. Volatile: a coordinator that finds a record in the middle of a
-/// reconfiguration without having the progress for it elects anew.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Progress {
-    pub reign: Epoch,
-    /// Monotonic milliseconds at which the current phase was first seen.
-    pub entered_ms: u64,
-    pub phase: &'static str,
-    pub trigger: Option<Trigger>,
-    pub fences: BTreeMap<ReplicaId, Fenced>,
-    pub covered_ms: Option<u64>,
-    pub promoted: Option<Promoted>,
-    /// Who was attached, and when, milliseconds.
-    pub attached: BTreeMap<ReplicaId, u64>,
-    pub divergent: BTreeSet<ReplicaId>,
-    pub barrier: Option<(Epoch, Lsn)>,
-    /// The old primary's lease has run out by then.
-    pub lease_until_ms: u64,
-    pub opened: bool,
-    pub retired: bool,
-    pub checkpointed: bool,
-    /// The primary of this reign can be the source of a rewind.
-    pub source_ready: bool,
-    pub in_flight: BTreeSet<(OrderKind, ReplicaId)>,
-    pub failures: BTreeMap<(OrderKind, ReplicaId), FailureCount>,
-    pub steps: Vec<StepTime>,
-    /// Microseconds at which the reconfiguration began, for `steps`.
-    pub began_us: u64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct FailureCount {
-    pub count: u32,
-    pub retry_at_ms: u64,
-    pub last: Failure,
-}
-
-impl Progress {
-    pub fn new(reign: Epoch) -> Self {
-        Progress { reign, ..Progress::default() }
-    }
-
-    /// Notes the phase, so that delays count from its first sight.
-    pub fn enter(&mut self, phase: &'static str, now_ms: u64) {
-        if self.phase != phase {
-            self.phase = phase;
-            self.entered_ms = now_ms;
-        }
-    }
-
-    /// Whether an order may be given now: not under way, and not freshly failed.
-    pub fn may_send(&self, kind: OrderKind, replica: ReplicaId, now_ms: u64) -> bool {
-        !self.in_flight.contains(&(kind, replica))
-            && self.failures.get(&(kind, replica)).is_none_or(|f| f.retry_at_ms <= now_ms)
-    }
-
-    pub fn failures_of(&self, kind: OrderKind, replica: ReplicaId) -> u32 {
-        self.failures.get(&(kind, replica)).map_or(0, |f| f.count)
-    }
-
-    /// Takes in what an order brought.
-    pub fn on_reply(
-        &mut self,
-        kind: OrderKind,
-        replica: ReplicaId,
-        epoch: Epoch,
-        outcome: Result<Reply, Failure>,
-        now_ms: u64,
-        retry_ms: u64,
-    ) {
-        self.in_flight.remove(&(kind, replica));
-        let reply = match outcome {
-            Ok(reply) => reply,
-            Err(failure) => {
-                if matches!(failure, Failure::Divergent { .. }) {
-                    self.divergent.insert(replica);
-                }
-                let count = self.failures_of(kind, replica) + 1;
-                let retry_at_ms = now_ms + retry_ms;
-                self.failures.insert((kind, replica), FailureCount { count, retry_at_ms, last: failure });
-                return;
-            }
-        };
-        self.failures.remove(&(kind, replica));
-        match (kind, reply) {
-            (OrderKind::Fence, Reply::Fenced(fenced)) => {
-                if fenced.lease_left_ms > 0 {
-                    self.lease_until_ms = self.lease_until_ms.max(now_ms + fenced.lease_left_ms + 1);
-                }
-                if fenced.position.is_none() {
-                    let failure = Failure::Instance(fenced.note.clone());
-                    let count = self.failures_of(kind, replica) + 1;
-                    let retry_at_ms = now_ms + retry_ms;
-                    self.failures.insert((kind, replica), FailureCount { count, retry_at_ms, last: failure });
-                }
-                self.fences.insert(replica, fenced);
-            }
-            (OrderKind::Promote, Reply::Promoted(promoted)) => self.promoted = Some(promoted),
-            (OrderKind::Attach, _) => {
-                self.attached.insert(replica, now_ms);
-            }
-            (OrderKind::Barrier, Reply::Passed { lsn }) => self.barrier = Some((epoch, lsn)),
-            (OrderKind::Open, _) => self.opened = true,
-            (OrderKind::Retire, _) => self.retired = true,
-            (OrderKind::Checkpoint, _) => self.checkpointed = true,
-            (OrderKind::PrepareSource, _) => self.source_ready = true,
-            _ => {}
-        }
-    }
-
-    pub fn passed_barrier_of(&self, epoch: Epoch) -> bool {
-        self.barrier.is_some_and(|(e, _)| e == epoch)
     }
 }

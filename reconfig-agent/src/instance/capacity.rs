@@ -6,7 +6,6 @@
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
 use super::lifecycle::Role;
-use super::session::lock;
 use super::{Inner, Instance, StopMode, process, spawn, tool};
 use quorate_model::{Capacity, ClusterSetting};
 use rustix::process::Signal;
@@ -42,9 +41,9 @@ impl Instance {
         self.inner.capacity()
     }
 
-    /// Uses `values` for the next start, or more where a standby's log demands it.
+    /// Uses `values` for the next start, or more where a standby's WAL demands it.
     pub fn request_capacity(&self, values: Capacity) {
-        lock(&self.inner.start_values).requested = Some(values);
+        self.inner.start_values.lock().requested = Some(values);
     }
 
     /// The primary's values at the point that replay has reached.
@@ -85,7 +84,7 @@ impl Instance {
         checked.and(blocking(WHAT, move || files::remove_tree(&scratch)).await)
     }
 
-    /// Restarts a primary as a primary: the only way to lower a value, since a hot standby cannot start below its log.
+    /// Restarts a primary as a primary: the only way to lower a value, since a hot standby cannot start below its WAL.
     /// The caller has just promoted it and has admitted neither sessions nor standbys.
     pub async fn restart_primary(&self, values: Capacity) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
@@ -102,19 +101,19 @@ impl Instance {
 
 impl Inner {
     pub fn capacity(&self) -> Capacity {
-        lock(&self.start_values).current.unwrap_or(self.limits.capacity)
+        self.start_values.lock().current.unwrap_or(self.limits.capacity)
     }
 
     /// Decides the values of the start that is being prepared.
     pub async fn choose_capacity(&self, role: Role) {
         if role != Role::Standby {
-            let mut values = lock(&self.start_values);
+            let mut values = self.start_values.lock();
             *values = StartValues { current: values.requested, ..StartValues::default() };
             return;
         }
         match self.demanded_capacity().await {
             Ok(control) => {
-                let mut values = lock(&self.start_values);
+                let mut values = self.start_values.lock();
                 values.current = Some(values.for_standby(control));
             }
             // The start goes ahead: PostgreSQL reports best what is wrong with its control file.

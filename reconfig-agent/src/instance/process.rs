@@ -1,10 +1,12 @@
-//! Watching a postmaster: its end is noticed at once, its silence within a second or so, and that its log does not get
-//! to the disk within three ([`super::stall`]).
+//! Launches, monitors and stops a postmaster. An exit is detected at once, a hang in about a second, and
+//! stalled WAL flushes in about three ([`super::stall`]).
+
+mod startup_probe;
 
 use super::error::InstanceError;
-use super::session::{Purpose, Session, lock};
+use super::session::{Purpose, Session};
 use super::stall::{self, LogProgress, Stall};
-use super::{Inner, files, orphan, spawn, startup_probe};
+use super::{Inner, files, orphan, spawn};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom};
@@ -19,12 +21,11 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// An instance that does not answer for this long is hung.
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 const PROBE_RETRY: Duration = Duration::from_millis(20);
-/// An instance that has turned away new sessions for so long is of no use to its clients.
+/// An instance that refuses new sessions for this long is impaired.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(3);
-/// A kept connection is answered by its backend even while the postmaster is stuck: every so often a probe makes
-/// a new one.
+/// A backend responds even while the postmaster is stuck, so the probe reconnects regularly.
 const PROBES_PER_CONNECTION: u32 = 8;
-/// The log of earlier runs is kept up to this size, then moved aside once.
+/// A server log above this size is rotated at the next start.
 const LOG_LIMIT_BYTES: u64 = 8 * 1024 * 1024;
 /// Read back from the log's end to say why the postmaster ended.
 const LOG_TAIL_BYTES: u64 = 8 * 1024;
@@ -36,11 +37,11 @@ pub enum Process {
     Down,
     /// It runs and does not answer queries yet.
     Starting { pid: u32 },
-    /// It answers, or is a consistent standby that accepts no connections yet ([`super::without_sql`]).
+    /// It answers, or is a consistent standby that accepts no connections yet (see `without_sql`).
     Running { pid: u32 },
-    /// It is there and misses its probes: it does not answer, or what it writes does not get to the disk.
+    /// It does not answer probes, or its WAL flushes stall.
     Hung { pid: u32 },
-    /// It ended without an order.
+    /// It exited unexpectedly.
     Exited { reason: String, at: Instant },
 }
 
@@ -57,12 +58,11 @@ impl Process {
     }
 }
 
-/// A postmaster of ours that was not reaped yet. The descriptor names this process and no later one with its
-/// number.
+/// A child postmaster that has not been reaped. The pidfd protects against pid reuse.
 pub struct Postmaster {
     pid: u32,
     descriptor: OwnedFd,
-    /// Whether its end was ordered.
+    /// Whether the daemon requested the exit.
     pub stopping: AtomicBool,
 }
 
@@ -79,7 +79,7 @@ impl Postmaster {
     }
 
     pub fn signal(&self, signal: Signal) {
-        // It may have ended meanwhile, which the watcher tells.
+        // It may have exited, which the watcher reports.
         let _ = rustix::process::pidfd_send_signal(&self.descriptor, signal);
     }
 
@@ -88,7 +88,7 @@ impl Postmaster {
     }
 }
 
-/// The watcher's hold on its child: when the runtime goes down under it, the postmaster is told to quit.
+/// Sends SIGQUIT to the postmaster if the runtime drops its watcher.
 struct Leash(Arc<Postmaster>);
 
 impl Drop for Leash {
@@ -97,7 +97,7 @@ impl Drop for Leash {
     }
 }
 
-/// Starts `postgres` and a task that watches it. The data directory is ready and nobody else uses it.
+/// Starts `postgres` and its watcher task on a prepared data directory.
 pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     let log = open_log(&inner.paths.log)?;
     let mut command = spawn::command(&inner.pg.bin("postgres"), &inner.user, Signal::QUIT);
@@ -107,10 +107,10 @@ pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     let child = spawn::spawn(command).await?;
     let pid = child.id().ok_or(InstanceError::NotRunning)?;
     let postmaster = Arc::new(Postmaster::new(pid).inspect_err(|_| spawn::kill_group(Some(pid)))?);
-    *lock(&inner.postmaster) = Some(postmaster.clone());
+    *inner.postmaster.lock() = Some(postmaster.clone());
     inner.timeline.clear();
-    *lock(&inner.sync_names_in_force) = None;
-    *lock(&inner.refusal) = None;
+    *inner.sync_names_in_force.lock() = None;
+    *inner.refusal.lock() = None;
     inner.process.send_replace(Process::Starting { pid });
     tracing::info!(database = %inner.database, replica = %inner.replica, pid, "postmaster started");
     tokio::spawn(watch(inner.clone(), postmaster, child, log_from));
@@ -124,15 +124,15 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<Postmaster>, mut child: Child,
         status = child.wait() => status,
         never = probe_forever(&inner, &postmaster) => match never {},
     };
-    // Reaped: the descriptor names nobody any more, and a signal through it fails.
+    // The child is reaped, so the signal has no effect.
     drop(leash);
-    *lock(&inner.postmaster) = None;
+    *inner.postmaster.lock() = None;
     inner.sessions.clear();
     inner.without_sql.end();
-    let failure = end_of_log(&inner.paths.log, log_from, super::trust::LOG_SEARCH_BYTES)
-        .and_then(|text| super::trust::storage_failure(&text).map(str::to_owned));
+    let failure = end_of_log(&inner.paths.log, log_from, super::unusable::LOG_SEARCH_BYTES)
+        .and_then(|text| super::unusable::storage_failure(&text).map(str::to_owned));
     if let Some(failure) = &failure {
-        // Before anybody hears of the end, and could start it again.
+        // Recorded before the exit is published, which could trigger a restart.
         inner.storage_failed(failure.clone()).await;
     }
     let (database, replica, pid) = (inner.database, inner.replica, postmaster.pid);
@@ -165,7 +165,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
     let mut refused_since: Option<Instant> = None;
     loop {
         // PostgreSQL logs every refusal.
-        let is_refusing = lock(&inner.refusal).is_some();
+        let is_refusing = inner.refusal.lock().is_some();
         tokio::time::sleep(if is_refusing { REFUSAL_LIMIT } else { PROBE_INTERVAL }).await;
         probes = probes.wrapping_add(1);
         if probes.is_multiple_of(PROBES_PER_CONNECTION) {
@@ -188,7 +188,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
         };
         refused_since = refusal.is_some().then(|| refused_since.unwrap_or_else(Instant::now));
         let lasts = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_LIMIT);
-        *lock(&inner.refusal) = refusal.filter(|_| lasts);
+        *inner.refusal.lock() = refusal.filter(|_| lasts);
         let writes = match progress {
             Some(progress) => stall.writes(progress, &inner.paths.sockets).await,
             None => !stall.is_known(),
@@ -206,8 +206,8 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
     }
 }
 
-/// Returns when the instance answered; the caller bounds the wait. Of a primary, how far its log is. An error: why it takes
-/// no new session, though it is not busy.
+/// Probes until the instance responds; the caller bounds the wait. Returns a primary's WAL positions, or the
+/// error with which a non-busy instance refuses sessions.
 async fn answer(sockets: &Path, kept: &mut Option<Session>) -> Result<Option<LogProgress>, String> {
     loop {
         let session = match kept.take() {
@@ -236,11 +236,11 @@ pub async fn stop(
     mode: super::StopMode,
     deadline: Duration,
 ) -> Result<(), InstanceError> {
-    /// After a polite request was not followed in time.
+    /// Time for an immediate shutdown before SIGKILL.
     const QUIT_GRACE: Duration = Duration::from_millis(1000);
     /// For a process that cannot even be killed: its disk is stuck.
     const KILL_GRACE: Duration = Duration::from_secs(10);
-    let running = lock(&inner.postmaster).clone();
+    let running = inner.postmaster.lock().clone();
     let Some(postmaster) = running else {
         inner.process.send_if_modified(|state| {
             let changed = matches!(state, Process::Exited { .. });
@@ -280,7 +280,7 @@ pub async fn stop(
     if pids.is_empty() { Ok(()) } else { Err(InstanceError::Leftovers { pids }) }
 }
 
-/// Waits for the end; not for a process that was stopped meanwhile and cannot hear anything but SIGKILL.
+/// Waits for the exit, but gives up on a suspended process unless the signal was SIGKILL.
 async fn ends_within(inner: &Inner, postmaster: &Postmaster, signal: Signal, grace: Duration) -> bool {
     const LOOK_INTERVAL: Duration = Duration::from_millis(100);
     let mut process = inner.process.subscribe();
@@ -312,13 +312,13 @@ fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
 /// The last fatal message that this run wrote.
 fn last_words(path: &Path, from: u64) -> Option<String> {
     let text = end_of_log(path, from, LOG_TAIL_BYTES)?;
-    let is_fatal = |line: &&str| matches!(super::trust::message(line), Some(("FATAL" | "PANIC", _)));
+    let is_fatal = |line: &&str| matches!(super::unusable::message(line), Some(("FATAL" | "PANIC", _)));
     let said = |line: &&str| !line.trim().is_empty();
     let line = text.lines().rfind(is_fatal).or_else(|| text.lines().rfind(said))?;
     Some(line.split_once("] ").map_or(line, |(_, message)| message).to_owned())
 }
 
-/// What this run wrote, its last `limit` bytes.
+/// The last `limit` bytes that this postmaster logged.
 pub fn end_of_log(path: &Path, from: u64, limit: u64) -> Option<String> {
     let mut file = std::fs::File::open(path).ok()?;
     let length = file.metadata().ok()?.len();

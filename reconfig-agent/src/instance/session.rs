@@ -1,12 +1,13 @@
-//! The daemon's own connections to an instance: over its private socket, as the superuser, with a pinned search
-//! path. Simple queries with text results: one round trip, no catalog look-ups, and statements are ours alone.
+//! The daemon's superuser connections over an instance's private socket, with a pinned search path. They use
+//! simple queries, which need one round trip and no catalog lookups.
 
 use super::error::InstanceError;
 use super::settings::{MAINTENANCE_DATABASE, SUPERUSER};
 use futures::future::poll_fn;
+use parking_lot::Mutex;
 use quorate_model::Lsn;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage};
@@ -21,10 +22,9 @@ const KEPT_SESSIONS: usize = 2;
 pub enum Purpose {
     /// Short statements with the server's own deadline.
     Quick,
-    /// Statements that wait for others. No timeout of the server: one that strikes in the wait for a quorum makes
-    /// it report success.
+    /// No server timeout: one that fires during a quorum wait makes the commit report success.
     Patient,
-    /// Before a quorum exists.
+    /// Commits without waiting for a quorum.
     Local,
 }
 
@@ -60,7 +60,7 @@ impl Session {
         Session::open_as(SUPERUSER, "quorate", sockets, purpose).await
     }
 
-    /// Inside that database, for what cannot be done from another one.
+    /// Connects to `database` instead of the maintenance database.
     pub async fn open_in(database: &str, sockets: &Path, purpose: Purpose) -> Result<Session, InstanceError> {
         Session::connect(SUPERUSER, database, "quorate", sockets, purpose).await
     }
@@ -94,13 +94,13 @@ impl Session {
             .map_err(|e| InstanceError::sql(WHAT, &e))?;
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let heard = warnings.clone();
-        // A notice is handed over before the answer that follows it, so whoever has the answer sees it.
+        // Notices are delivered before the result that follows them, so a caller with the result sees them.
         let driver = tokio::spawn(async move {
             while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
                 if let AsyncMessage::Notice(notice) = message
                     && !matches!(notice.severity(), "NOTICE" | "INFO" | "LOG" | "DEBUG")
                 {
-                    lock(&heard).push(notice.message().to_owned());
+                    heard.lock().push(notice.message().to_owned());
                 }
             }
         });
@@ -138,9 +138,9 @@ impl Session {
             .map_err(|e| InstanceError::sql("handing over a secret", &e))
     }
 
-    /// Warnings heard since the last call.
+    /// Warnings received since the last call.
     pub fn take_warnings(&self) -> Vec<String> {
-        std::mem::take(&mut *lock(&self.warnings))
+        std::mem::take(&mut *self.warnings.lock())
     }
 
     pub fn is_closed(&self) -> bool {
@@ -187,12 +187,12 @@ impl Row {
     }
 }
 
-/// Connections kept for quick statements. A statement never waits for another one's connection: when all are
-/// busy it gets a fresh one, so that nothing slow is in the way of a fence.
+/// Idle connections for short statements. When all are busy a new one is opened, so a slow statement cannot
+/// delay a fence.
 pub struct Sessions {
     sockets: PathBuf,
     idle: Mutex<Vec<Session>>,
-    /// Opened ahead, each for the next who asks for a fresh one of its purpose.
+    /// Unused sessions opened in advance, one per purpose.
     ahead: Mutex<Vec<(Purpose, Session)>>,
 }
 
@@ -202,28 +202,28 @@ impl Sessions {
     }
 
     pub fn clear(&self) {
-        let dropped = (std::mem::take(&mut *lock(&self.idle)), std::mem::take(&mut *lock(&self.ahead)));
+        let dropped = (std::mem::take(&mut *self.idle.lock()), std::mem::take(&mut *self.ahead.lock()));
         drop(dropped);
     }
 
     /// Opens a session that will be needed soon, while there is something else to wait for. A session that cannot be
     /// opened now is opened when it is needed.
     pub async fn open_ahead(&self, purpose: Purpose) {
-        if lock(&self.ahead).iter().any(|(known, _)| *known == purpose) {
+        if self.ahead.lock().iter().any(|(known, _)| *known == purpose) {
             return;
         }
         if let Ok(session) = Session::open(&self.sockets, purpose).await {
-            lock(&self.ahead).push((purpose, session));
+            self.ahead.lock().push((purpose, session));
         }
     }
 
     fn opened_ahead(&self, purpose: Purpose) -> Option<Session> {
-        let mut ahead = lock(&self.ahead);
+        let mut ahead = self.ahead.lock();
         let at = ahead.iter().position(|(known, _)| *known == purpose)?;
         Some(ahead.swap_remove(at).1).filter(|session| !session.is_closed())
     }
 
-    /// A session that nobody used before.
+    /// An unused session.
     pub async fn fresh(&self, purpose: Purpose, deadline: Duration) -> Result<Session, InstanceError> {
         if let Some(session) = self.opened_ahead(purpose) {
             return Ok(session);
@@ -231,10 +231,10 @@ impl Sessions {
         within("connecting to the instance", deadline, Session::open(&self.sockets, purpose)).await
     }
 
-    /// A kept connection, or a new one. Give it back with [`Sessions::keep`] when it is in order.
+    /// An idle or new connection. Return it with [`SqlSessionPool::keep`] after success.
     pub async fn quick(&self, deadline: Duration) -> Result<Session, InstanceError> {
         loop {
-            let kept = lock(&self.idle).pop();
+            let kept = self.idle.lock().pop();
             match kept {
                 Some(session) if session.is_closed() => continue,
                 Some(session) => return Ok(session),
@@ -244,7 +244,7 @@ impl Sessions {
     }
 
     pub fn keep(&self, session: Session) {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         if idle.len() < KEPT_SESSIONS && !session.is_closed() {
             idle.push(session);
         }
@@ -279,11 +279,6 @@ pub async fn within<T>(
         Ok(result) => result,
         Err(_) => Err(InstanceError::Timeout { what, after: deadline }),
     }
-}
-
-/// No code panics while it holds one of these locks; a poisoned one is used on.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub fn quote_literal(text: &str) -> String {

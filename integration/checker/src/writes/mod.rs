@@ -1,118 +1,32 @@
-//! Model 1: writes and reconfiguration.
+//! The model of writes and reconfiguration.
 //!
-//! One database on up to four nodes, its coordinators, and a network that may deliver late, twice or never. What is
-//! decided is decided by the daemon's own code: [`quorate_model::PartitionMap::apply`], `decide::next`,
-//! `agent::standing::Standing` and `position::relate`.
+//! It has one database on up to four nodes, its coordinators, and a network that may deliver late, twice or
+//! never. The daemon's own code decides: [`quorate_model::PartitionMap::apply`], `decide::next`,
+//! `FencingState` and `position::relate`.
 
 pub mod agent;
+mod bounds;
 pub mod coordinator;
 pub mod heal;
+mod initial;
 pub mod invariants;
 pub mod lease;
 pub mod postgres;
 pub mod state;
 
 use crate::decisions::{Decisions, Quirk};
-use lease::Word;
-use postgres::{Entry, Instance, Mode, Names};
-use quorate_model::{
-    AllowList, ClientAuth, Command, Configuration, Database, DatabaseId, Epoch, GateReport, Lineage, Lsn,
-    NodeId, NodeRecord, PartitionMap, Phase, ReplicaId, ReplicaState, Server, ServerId, Timeline,
-};
-use quorate_reconfig_agent::decide::Progress;
-use quorate_reconfig_agent::tunnel::Route;
-use state::{Coordinator, Letter, Map, Replica, Spent, State, Work};
+pub use bounds::{Bounds, Fault, PASSING_FAULTS};
+use postgres::{Entry, Mode};
+use quorate_model::{Command, GateReport, NodeId, ReplicaId};
+use state::{Letter, State, Word, Work};
 use stateright::{Model, Property};
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-/// What the environment may do to the cluster, each at the price of one fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
-    /// A postmaster ends.
-    Crash,
-    /// The daemon of a primary ends in order, and is started again.
-    End,
-    /// A node loses power. It may return.
-    PowerOff,
-    /// The leader believes a node to be down that may not be.
-    Suspect,
-    /// A node hears no more of the map, for a while.
-    Freeze,
-    /// An order or its answer is late: its giver gives it up, and it may still arrive.
-    GiveUp,
-    /// Another node becomes leader; the former ends.
-    Depose,
-    /// Another node becomes leader; the former goes on by the map that it knew.
-    Split,
-    /// A flush fails: that copy is never used again.
-    Lose,
-}
-
-/// After which every copy is there again.
-pub const PASSING_FAULTS: [Fault; 8] = [
-    Fault::Crash,
-    Fault::End,
-    Fault::PowerOff,
-    Fault::Suspect,
-    Fault::Freeze,
-    Fault::GiveUp,
-    Fault::Depose,
-    Fault::Split,
-];
-
-/// How far the model goes.
-#[derive(Clone, Debug)]
-pub struct Bounds {
-    /// Voters and learners at the beginning, besides the primary.
-    pub voters: u8,
-    pub learners: u8,
-    /// Copies that the database is to have.
-    pub copies: u32,
-    pub writes: u8,
-    pub elections: u8,
-    /// Changes of voters under one primary.
-    pub joins: u8,
-    /// Replicas built in place of others.
-    pub built: u8,
-    /// Switchovers that an operator begins.
-    pub switchovers: u8,
-    /// Moves of a copy to the node that has none.
-    pub moves: u8,
-    /// Words of an operator that what is lost may be lost.
-    pub words: u8,
-    /// Operations that an operator takes back.
-    pub cancels: u8,
-    pub faults: u8,
-    pub kinds: BTreeSet<Fault>,
-    /// Whether divergent copies are rewound; otherwise they are rebuilt, and fewer states are visited.
-    pub rewinds: bool,
-    /// Whether a lost quorum is recorded as such: no decision depends on it, and it doubles the states.
-    pub quorum_lost: bool,
-    /// Whose nodes no order and no news of the map reach, as long as this goes on. They reach each other.
-    pub cut_off: BTreeSet<ReplicaId>,
-    /// Whether results leave by leases, and I7 is asked. Otherwise all leave an open gate: what I1 to I6 say holds for
-    /// those too that no lease would let out, and fewer states are visited.
-    pub leases: bool,
-}
-
-impl Bounds {
-    fn replicas(&self) -> u64 {
-        1 + u64::from(self.voters) + u64::from(self.learners)
-    }
-
-    /// Where ids end: replicas are numbered first, and an operation takes one too; a move also one for its copy.
-    pub fn last_id(&self) -> u64 {
-        let operations = u64::from(self.switchovers) + u64::from(self.words) + 2 * u64::from(self.moves);
-        self.replicas() + u64::from(self.built) + operations
-    }
-}
+use std::sync::atomic::AtomicU64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// A backend of a primary writes; with the gate held, one whose session is kept.
+    /// A backend of a primary writes. Sessions survive while the gate is held, so they may write then too.
     Write(ReplicaId),
     /// Commits that a quorum has return to their clients through the open gate.
     Acknowledge(ReplicaId),
@@ -122,13 +36,13 @@ pub enum Action {
     Deliver(Letter),
     /// A voter is asked for a lease.
     Ask(Word),
-    /// Its word arrives.
+    /// Its grant arrives.
     Hear(Word),
     Finish(ReplicaId, usize),
     Keep(ReplicaId),
     Start(ReplicaId),
     Build(ReplicaId),
-    /// A barrier's deadline passes: only when nothing else goes on.
+    /// A barrier times out. Enabled only when nothing else is.
     Expire(ReplicaId),
     Coordinate {
         zombie: bool,
@@ -136,9 +50,9 @@ pub enum Action {
     },
     Switchover,
     Move,
-    /// An operator gives up what does not answer.
+    /// An operator forces a recovery.
     GiveUpLost,
-    /// An operator takes back what is under way.
+    /// An operator cancels the running operation.
     Cancel,
     Crash(ReplicaId),
     End(ReplicaId),
@@ -158,12 +72,10 @@ pub enum Action {
 pub struct Writes {
     pub bounds: Bounds,
     pub decisions: Decisions,
-    /// Only these are checked, if any are named.
-    pub only: &'static [&'static str],
-    /// One state in so many is healed, to see whether it comes to rest (I14); none when zero.
+    /// Recovery is checked from one in this many states (safety:eventual-recovery); zero turns it off.
     pub heal_one_in: u64,
     pub healed: Arc<AtomicU64>,
-    /// Steps that have been taken before the first state, so that what needs a long way can be reached.
+    /// Steps taken before the initial state: see [`crate::prologue`].
     pub prologue: Vec<Action>,
 }
 
@@ -173,118 +85,7 @@ const SPARE: NodeId = NodeId(4);
 
 impl Writes {
     pub fn new(bounds: Bounds, decisions: Decisions) -> Writes {
-        Writes { bounds, decisions, only: &[], heal_one_in: 0, healed: Arc::default(), prologue: Vec::new() }
-    }
-
-    fn record(&self) -> Database {
-        let voters = (2..2 + u64::from(self.bounds.voters)).map(ReplicaId);
-        let replica =
-            |id| (ReplicaId(id), quorate_model::Replica { node: NodeId(id), state: ReplicaState::Up });
-        Database {
-            id: DatabaseId(1),
-            server: ServerId(1),
-            name: "d".to_owned(),
-            version: 1,
-            epoch: Epoch::new(0, 1, 0),
-            phase: Phase::Stable,
-            current: Configuration::new(FIRST, voters, 1),
-            primary_since: Epoch::new(0, 1, 0),
-            previous: Vec::new(),
-            replicas: (1..=self.bounds.replicas()).map(replica).collect(),
-            lineage: vec![Lineage {
-                epoch: Epoch::new(0, 1, 0),
-                timeline: Timeline(1),
-                start_lsn: Lsn(0),
-                uuid: uuid::Uuid::nil(),
-            }],
-            operation: None,
-            options: Default::default(),
-            copies: self.bounds.copies,
-        }
-    }
-
-    fn map(&self) -> Map {
-        let text = |id: u64| format!("n{id}");
-        let node = |id: u64| NodeRecord {
-            id: NodeId(id),
-            name: text(id),
-            fault_domain: text(id),
-            update_domain: String::new(),
-            region: String::new(),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-            http: String::new(),
-            version: String::new(),
-        };
-        let server = Server {
-            id: ServerId(1),
-            name: "s".to_owned(),
-            admin: String::new(),
-            verifier: String::new(),
-            allow: AllowList::default(),
-            client_auth: ClientAuth::Password,
-            client_ca: String::new(),
-        };
-        Map(Arc::new(PartitionMap {
-            nodes: (1..=4).map(|id| (NodeId(id), node(id))).collect(),
-            servers: [(server.id, server)].into(),
-            databases: [(DatabaseId(1), self.record())].into(),
-            last_id: self.bounds.replicas(),
-            ..PartitionMap::default()
-        }))
-    }
-
-    /// Stable, with the gate open.
-    fn first(&self) -> State {
-        let record = self.record();
-        let reign = record.epoch.reign();
-        let others: BTreeSet<ReplicaId> = record.replicas.keys().copied().filter(|r| *r != FIRST).collect();
-        let mut replicas = BTreeMap::new();
-        for (id, placed) in &record.replicas {
-            let names =
-                if *id == FIRST { Names::parse(&record.current.sync_names()) } else { state::nobody() };
-            let mode = if *id == FIRST { Mode::Primary } else { Mode::Standby };
-            let instance = Instance::new(mode, vec![Entry::Row(reign)], names);
-            let mut replica = Replica::new(placed.node, reign, instance);
-            replica.quirk = self.decisions.quirk;
-            if *id == FIRST {
-                replica.standing.founded(reign);
-                replica.admit(reign, others.clone());
-                replica.gate = GateReport::Open(reign);
-                replica.led = Some(reign);
-            } else {
-                replica.standing.started();
-                replica.standing.validated = Some(reign);
-                let route = Route { node: NodeId(FIRST.0), primary: FIRST, epoch: reign };
-                replica.file = (self.decisions.quirk == Quirk::Reopens).then(|| route.clone());
-                replica.downstream = Some(route);
-            }
-            replicas.insert(*id, Arc::new(replica));
-        }
-        let mut first = State {
-            map: self.map(),
-            replicas,
-            off: BTreeSet::new(),
-            suspected: BTreeSet::new(),
-            frozen: None,
-            leader: Arc::new(Coordinator {
-                claims: BTreeMap::new(),
-                me: coordinator::FIRST_COORDINATOR,
-                progress: Progress::new(reign),
-            }),
-            zombie: None,
-            network: BTreeMap::new(),
-            words: BTreeSet::new(),
-            spent: Spent::default(),
-            acknowledged: BTreeMap::new(),
-            reigns: [(reign, FIRST)].into(),
-            broken: None,
-        };
-        for standby in others {
-            agent::ship(&mut first, FIRST, standby);
-        }
-        first
+        Writes { bounds, decisions, heal_one_in: 0, healed: Arc::default(), prologue: Vec::new() }
     }
 
     fn may_tell(&self, state: &State, id: ReplicaId) -> bool {
@@ -296,7 +97,7 @@ impl Writes {
         state.spent.faults < self.bounds.faults && self.bounds.kinds.contains(&fault)
     }
 
-    /// What goes on by itself.
+    /// Adds the actions that need no fault, new write or operator.
     fn progress(&self, state: &State, actions: &mut Vec<Action>) {
         actions.extend(state.off.iter().map(|node| Action::PowerOn(*node)));
         actions.extend(state.suspected.difference(&state.off).map(|node| Action::Trust(*node)));
@@ -326,7 +127,7 @@ impl Writes {
         }
         if self.bounds.leases {
             actions.extend(lease::askable(state).into_iter().map(Action::Ask));
-            actions.extend(state.words.iter().map(|word| Action::Hear(*word)));
+            actions.extend(state.words.iter().map(|grant| Action::Hear(*grant)));
         }
         let letters = state.network.keys().filter(|l| agent::is_deliverable(state, l));
         actions.extend(letters.map(|letter| Action::Deliver(*letter)));
@@ -359,7 +160,7 @@ impl Writes {
             if self.may(state, Fault::PowerOff) && !state.off.contains(&node) {
                 actions.push(Action::PowerOff(node));
             }
-            // A node without power is found to be down at no price.
+            // Suspecting a powered-off node does not count as a fault.
             let priced = !state.off.contains(&node);
             if !state.suspected.contains(&node) && (!priced || self.may(state, Fault::Suspect)) {
                 actions.push(Action::Suspect(node));
@@ -423,8 +224,8 @@ impl Writes {
                     coordinator::answer(state, letter, outcome);
                 }
             }
-            Action::Ask(word) => lease::ask(state, word),
-            Action::Hear(word) => lease::hear(state, word),
+            Action::Ask(grant) => lease::ask(state, grant),
+            Action::Hear(grant) => lease::hear(state, grant),
             Action::Keep(id) => agent::keep(state, id, self.bounds.rewinds),
             Action::Start(id) => agent::start(state, id),
             Action::Build(id) => agent::build(state, id),
@@ -500,7 +301,7 @@ impl Writes {
         }
     }
 
-    /// What a node that is started again takes up by itself: nothing, but for a mutant.
+    /// Only a mutant reopens tunnels after a restart.
     fn reopen(&self, state: &mut State, node: NodeId) {
         if self.decisions.quirk != Quirk::Reopens {
             return;
@@ -519,7 +320,8 @@ impl Writes {
     }
 }
 
-/// Whether a step brings nothing to where these replicas are. The node of the first primary looks at the map that it has.
+/// Whether an action is possible while these replicas are isolated. The first primary still reconciles with
+/// its stale map.
 pub fn passes_by(action: &Action, cut_off: &BTreeSet<ReplicaId>) -> bool {
     match action {
         Action::Thaw => cut_off.is_empty(),
@@ -530,7 +332,7 @@ pub fn passes_by(action: &Action, cut_off: &BTreeSet<ReplicaId>) -> bool {
     }
 }
 
-/// What an operator orders. Refused, it changes nothing, and may be ordered again later.
+/// Applies an operator's order. A refused one changes nothing and may be repeated.
 fn operate(state: &mut State, action: &Action) {
     let Some(record) = state.map.database() else { return };
     let (database, now_ms) = (record.id, 0);
@@ -559,21 +361,21 @@ fn operate(state: &mut State, action: &Action) {
     }
 }
 
-/// Every commit that the quorum has and whose client has not heard of it returns through the open gate.
+/// Acknowledges every commit that the quorum has, if the gate is open.
 fn acknowledge(state: &mut State, id: ReplicaId) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let GateReport::Open(reign) = replica.gate else { return };
     let released = replica.instance.released();
-    let told: Vec<u8> = replica.instance.log[..released.min(replica.instance.log.len())]
+    let writes: Vec<u8> = replica.instance.log[..released.min(replica.instance.log.len())]
         .iter()
         .filter_map(|e| if let Entry::Write(number) = e { Some(*number) } else { None })
         .collect();
-    for number in told {
+    for number in writes {
         state.acknowledged.entry(number).or_insert(reign);
     }
 }
 
-/// An instance that ends gives up the waits for the quorum, and shows what they waited for to whoever reads meanwhile.
+/// A stopping instance cancels the waits for the quorum, which makes those commits visible to readers.
 fn show_unacknowledged(state: &mut State, id: ReplicaId) {
     let Some(replica) = state.replicas.get(&id) else { return };
     let GateReport::Open(reign) = replica.gate else { return };
@@ -590,7 +392,7 @@ impl Model for Writes {
 
     fn init_states(&self) -> Vec<State> {
         let steps = self.prologue.iter().enumerate();
-        // The bounds are for what follows.
+        // The bounds apply only after the prologue.
         let before = Writes::new(heal::unbounded(&self.bounds), self.decisions);
         vec![steps.fold(
             self.first(),
@@ -618,26 +420,6 @@ impl Model for Writes {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let all = invariants::properties(self.bounds.leases);
-        if self.only.is_empty() {
-            return all;
-        }
-        all.into_iter().filter(|p| self.only.contains(&p.name)).collect()
-    }
-}
-
-impl Writes {
-    /// I14 for a sample of the states: without further faults, the database comes to rest with its gate open.
-    pub fn heals(&self, state: &State) -> bool {
-        if self.heal_one_in == 0 {
-            return true;
-        }
-        let mut hasher = DefaultHasher::new();
-        state.hash(&mut hasher);
-        if !hasher.finish().is_multiple_of(self.heal_one_in) {
-            return true;
-        }
-        self.healed.fetch_add(1, Ordering::Relaxed);
-        heal::heals(self, state.clone())
+        invariants::properties(self.bounds.leases)
     }
 }

@@ -1,12 +1,12 @@
-//! What the sessions of a driver saw.
+//! The results of one driver's sessions.
 
 use anyhow::ensure;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[derive(Default, Serialize)]
-pub struct Seen {
+pub struct DriverCounts {
     pub begun: u32,
     pub alive: u32,
     pub turns: u32,
@@ -17,28 +17,27 @@ pub struct Seen {
 
 #[derive(Default, Serialize)]
 #[serde(transparent)]
-pub struct Report(Mutex<Seen>);
+pub struct DriverReport(Mutex<DriverCounts>);
 
-/// Where in its turn a session is.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Step {
+pub enum TurnPart {
     Alone,
     InBlock,
 }
 
-impl Report {
-    pub fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl DriverReport {
+    pub fn seen(&self) -> MutexGuard<'_, DriverCounts> {
+        self.0.lock()
     }
 
-    /// The first half of a turn has gone well: what the session holds, and its answer, are its own.
+    /// Checks the session's state and result after the autocommit half of a turn.
     pub fn alone(&self, who: &str, number: i32, (held, answer): (String, i32)) -> anyhow::Result<()> {
         ensure!(held == format!("7MB {who}") && answer == number + 1, "{who} holds {held}, {answer}");
         self.seen().written += 1;
         Ok(())
     }
 
-    /// The second half has, and finds so many rows of the turn.
+    /// Checks the row count after the transaction of a turn.
     pub fn in_block(&self, who: &str, rows: i64) -> anyhow::Result<()> {
         ensure!(rows == 2, "{who} finds {rows} rows");
         let mut seen = self.seen();
@@ -47,10 +46,10 @@ impl Report {
         Ok(())
     }
 
-    /// `code`: its SQLSTATE, if the server told one.
-    pub fn failed(&self, step: Step, code: Option<&str>, error: &dyn std::error::Error) {
+    /// `code` is the SQLSTATE, if the server sent one.
+    pub fn failed(&self, step: TurnPart, code: Option<&str>, error: &dyn std::error::Error) {
         let mut seen = self.seen();
-        let errors = if step == Step::Alone { &mut seen.errors } else { &mut seen.in_blocks };
+        let errors = if step == TurnPart::Alone { &mut seen.errors } else { &mut seen.in_blocks };
         *errors.entry(code.map_or_else(|| error.to_string(), str::to_owned)).or_default() += 1;
     }
 }

@@ -1,7 +1,7 @@
 //! A pipe of bytes: a client's connection, or a session between two nodes.
 
 use super::{Pipe, Waits};
-use crate::pg::wire::Message;
+use crate::net::wire::Message;
 use bytes::Bytes;
 use quorate_proxy::pipe::simulated::MemoryStream;
 use std::io;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub struct ByteStream {
     pipe: Pipe,
-    /// What has arrived and was not read.
+    /// Received bytes not yet read.
     rest: Bytes,
     said_end: bool,
 }

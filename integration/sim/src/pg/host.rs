@@ -1,43 +1,27 @@
-//! The ground of a simulated node: assembles replicas for the real agent.
+//! The simulated host, which assembles replicas for the real agent.
 
 use super::backend;
 use super::disk::Disk;
+use super::downstream::SimDownstream;
 use super::instance::{Around, SimInstance};
-use super::server::Server;
-use super::tunnel::{Door, SimDownstream, SimUpstreams};
+use super::registry::Registry;
+use super::upstream::{Door, SimUpstreams};
+use crate::conditions::DiskFault;
 use crate::net::{Net, Port};
-use crate::scene::DiskFault;
 use crate::trace;
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, DiskReport, DiskState, Epoch, Kept, NodeId, ReplicaId};
 use quorate_proxy::pipe::simulated::{Lives, MemoryInstances, MemoryStream};
 use quorate_reconfig_agent::agent::Host;
-use quorate_reconfig_agent::agent::host::{Failed, Parts, PrimaryTunnels, PromiseStore, ReplicaInstance};
+use quorate_reconfig_agent::agent::host::{Failed, Parts, PrimaryTunnels, PromiseStore};
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::path::Path;
+use std::sync::Arc;
 
 const DISK_BYTES: u64 = 1 << 30;
-/// A disk that was full for so long is reported as that.
+/// A full disk is reported after this time.
 const FULL_AFTER_MS: u64 = 3_000;
-
-/// The instances of a node, by their sockets.
-#[derive(Default)]
-pub struct Registry(Mutex<BTreeMap<PathBuf, Arc<SimInstance>>>);
-
-impl Registry {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<SimInstance>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn server(&self, sockets: &Path) -> Option<Arc<Server>> {
-        self.all().get(sockets)?.server()
-    }
-
-    pub fn instances(&self) -> Vec<Arc<SimInstance>> {
-        self.all().values().cloned().collect()
-    }
-}
 
 /// The instances of all nodes, as their gates reach them.
 #[derive(Clone, Default)]
@@ -47,8 +31,8 @@ impl MemoryInstances for Sockets {
     fn connect(&self, socket: &Path) -> io::Result<(Box<dyn MemoryStream>, Lives)> {
         let gone = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let directory = socket.parent().ok_or_else(gone)?;
-        let registries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let instance = registries.values().find_map(|r| r.all().get(directory).cloned()).ok_or_else(gone)?;
+        let registries = self.0.lock();
+        let instance = registries.values().find_map(|r| r.instance(directory)).ok_or_else(gone)?;
         let server = instance.any_server().ok_or_else(gone)?;
         let stream = backend::connect(instance, server.clone());
         Ok((Box::new(stream), Arc::new(move || !server.is_over())))
@@ -63,11 +47,10 @@ pub struct SimHost {
 }
 
 impl SimHost {
-    /// Takes the tunnels' pipes at the node's port; none is admitted yet.
-    pub fn new(around: Around, net: Arc<Net>) -> Arc<SimHost> {
+    /// Listens on the node's tunnel port. No stream is admitted yet.
+    pub fn new(around: Around, sockets: &Sockets, net: Arc<Net>) -> Arc<SimHost> {
         let registry = Arc::new(Registry::default());
-        let all = &around.sockets.0;
-        all.lock().unwrap_or_else(PoisonError::into_inner).insert(around.node, registry.clone());
+        sockets.0.lock().insert(around.node, registry.clone());
         let upstreams = SimUpstreams::new(registry.clone());
         net.set_acceptor(around.node, Port::Tunnels, Arc::new(Door(upstreams.clone())));
         Arc::new(SimHost { around, net, registry, upstreams })
@@ -86,7 +69,7 @@ impl Host for SimHost {
         self.around.oracle.remembered(id, promised);
         let downstream = SimDownstream::new(node, database, id, self.net.clone());
         let instance = SimInstance::new(self.around.clone(), database, id, disk.clone(), downstream.clone());
-        self.registry.all().insert(instance.sockets().to_owned(), instance.clone());
+        self.registry.insert(instance.clone());
         let promise = SimPromise { replica: id, disk, around: self.around.clone() };
         Ok(Parts { instance, downstream, promise: Box::new(promise), promised })
     }
@@ -100,7 +83,7 @@ impl Host for SimHost {
             Some((DiskFault::Full, since)) => since,
             Some((DiskFault::Failing, _)) | None => u64::MAX,
         };
-        // A daemon looks several times before it says so.
+        // The daemon needs several samples to report a full disk.
         let is_full = trace::now_ms().saturating_sub(since) >= FULL_AFTER_MS;
         let (state, free_bytes) =
             if is_full { (DiskState::Full, 0) } else { (DiskState::Well, DISK_BYTES / 2) };
@@ -122,7 +105,7 @@ struct SimPromise {
 #[async_trait::async_trait]
 impl PromiseStore for SimPromise {
     async fn write(&self, epoch: Epoch) -> io::Result<()> {
-        // The file, and its directory.
+        // One fsync for the file, one for its directory.
         for _ in 0..2 {
             tokio::time::sleep(self.around.conditions.fsync(self.around.node)).await;
             if let Some((fault, _)) = self.around.conditions.fault_of(self.around.node) {
@@ -130,7 +113,7 @@ impl PromiseStore for SimPromise {
             }
         }
         let mut content = self.disk.content();
-        // One that was begun later may have been quicker.
+        // A later write may have finished first.
         if content.promise < epoch {
             content.promise = epoch;
             self.around.oracle.promised(self.replica, epoch);

@@ -5,8 +5,9 @@
 
 mod stage;
 
-use crate::scene::DiskFault;
-use crate::world::{Shape, World};
+use crate::conditions::DiskFault;
+use crate::node::Shape;
+use crate::world::World;
 use quorate_model::Phase;
 use quorate_transport::Service;
 use stage::{Interrupted, Stage};
@@ -25,7 +26,7 @@ pub enum Scenario {
     StaleEntry,
     /// A re-elected primary misses the end of its election, and is cut off together with a former voter.
     StaleElection,
-    /// A primary with many readers is stopped in order just after it lost its network.
+    /// A primary with many readers is stopped gracefully just after it lost its network.
     StopUnderLoad,
     /// Both voters lose their data, and no node is free.
     LoneSurvivor,

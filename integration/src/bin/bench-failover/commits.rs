@@ -1,17 +1,16 @@
-//! `pgbench -N` against plain PostgreSQL with two plain standbys and the same `ANY 1`, and against Quorate by the
-//! primary's node and by another: interleaved, so that whatever else the machine does falls on all alike.
+//! Compares `pgbench -N` on plain PostgreSQL (two standbys, `ANY 1`) with Quorate, through the primary's node
+//! and through another. Runs are interleaved, so background load affects all alike.
 
 use anyhow::Context;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::peer::{self, PlainCluster};
+use quorate_integration::plain_postgres::{self, PlainCluster};
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, pgbench};
 use serde::Serialize;
 
 const CLIENTS: [usize; 2] = [1, 16];
-/// Runs before the first that counts, seconds.
 const WARM_SECONDS: u64 = 2;
 
-/// Settings that decide the speed of a commit: the peer gets Quorate's.
+/// Settings that affect commit speed. They are copied from Quorate to the other systems.
 const SETTINGS: &[&str] = &[
     "shared_buffers",
     "wal_buffers",
@@ -78,7 +77,7 @@ pub async fn measure(
     let local = cluster.node(primary)?.app();
     let remote = cluster.others(primary).first().context("another node")?.app();
     let settings = settings_of(&local).await?;
-    eprintln!("the peer takes over: {settings:?}");
+    eprintln!("settings of the baseline: {settings:?}");
     let plain = PlainCluster::start(&settings).await.context("starting plain PostgreSQL")?;
     let sides = [(PLAIN, plain.url()), (LOCAL, local.url()), (REMOTE, remote.url())];
     for (side, url) in &sides[..2] {
@@ -120,5 +119,5 @@ pub async fn measure(
 }
 
 pub async fn settings_of(port: &Endpoint) -> anyhow::Result<Vec<(String, String)>> {
-    peer::settings_of(port, SETTINGS).await
+    plain_postgres::settings_of(port, SETTINGS).await
 }

@@ -1,4 +1,4 @@
-//! What the clients do: `pgbench -S` in its three modes, and one large COPY.
+//! The workloads: `pgbench -S` in its three modes, and one large COPY.
 
 use super::peers::Side;
 use anyhow::ensure;
@@ -34,14 +34,20 @@ pub struct Run {
     pub tps: f64,
     pub p50_us: f64,
     pub p99_us: f64,
-    /// Of the proxy, a transaction, without the logins.
+    /// Proxy CPU time per transaction, excluding logins.
     pub cpu_us: f64,
 }
 
-/// What it takes until every client has logged in and had one answer.
+impl std::fmt::Display for Run {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:.0} tps, p50 {:.0} us, proxy {:.1} us of CPU each", self.tps, self.p50_us, self.cpu_us)
+    }
+}
+
+/// The cost of logging in every client and running one query each.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
-    /// Of the proxy.
+    /// CPU time of the proxy.
     cpu: Duration,
     time: Duration,
 }
@@ -53,14 +59,14 @@ pub async fn start(side: &Side, mode: Mode, clients: usize) -> anyhow::Result<St
     Ok(Start { cpu: side.cpu()?.saturating_sub(before), time: began.elapsed() })
 }
 
-/// For so many seconds behind `start`.
+/// Runs pgbench for `seconds`, not counting the login cost in `start`.
 pub async fn run(side: &Side, mode: Mode, clients: usize, seconds: u64, start: Start) -> anyhow::Result<Run> {
     side.prepare().await?;
     // pgbench's time begins with the first login.
     let seconds = seconds + start.time.as_secs_f64().round() as u64;
     let before = side.cpu()? + start.cpu;
-    let words = ["-S", "-M", mode.name(), "--sampling-rate", "0.1"];
-    let run = pgbench::run(&side.port.url(), &words, clients, seconds).await?;
+    let args = ["-S", "-M", mode.name(), "--sampling-rate", "0.1"];
+    let run = pgbench::run(&side.port.url(), &args, clients, seconds).await?;
     let cpu = side.cpu()?.saturating_sub(before);
     Ok(Run {
         tps: run.tps,
@@ -70,7 +76,7 @@ pub async fn run(side: &Side, mode: Mode, clients: usize, seconds: u64, start: S
     })
 }
 
-/// MB a second of one COPY TO STDOUT.
+/// Returns the MB/s of one COPY TO STDOUT.
 pub async fn copy_out(side: &Side) -> anyhow::Result<f64> {
     side.prepare().await?;
     let mut command = Command::new(binaries::postgres("psql")?);
@@ -79,7 +85,7 @@ pub async fn copy_out(side: &Side) -> anyhow::Result<f64> {
         "COPY (SELECT repeat('x', {COPY_ROW_BYTES}) FROM generate_series(1, {COPY_ROWS})) TO STDOUT"
     ));
     let began = Instant::now();
-    let said = driver::run(command, "", LIMIT).await?;
-    ensure!(said.success, "psql: {}", said.err);
+    let output = driver::run(command, "", LIMIT).await?;
+    ensure!(output.success, "psql: {}", output.err);
     Ok((COPY_ROWS * COPY_ROW_BYTES) as f64 / 1e6 / began.elapsed().as_secs_f64())
 }

@@ -1,15 +1,16 @@
-//! Logins, as fast as they are taken, and clients that do nothing: a client of a few lines, which derives its key from the
-//! password once, because what is measured is the other side.
+//! Measures the login rate and the memory per idle client. The client caches its SCRAM key, so that key
+//! derivation does not dominate the result.
 
 use super::peers::Side;
 use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac};
+use parking_lot::Mutex;
 use quorate_integration::Endpoint;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -26,7 +27,7 @@ type Keys = Arc<Mutex<HashMap<(String, u32), Key>>>;
 #[derive(Clone, Copy, Debug)]
 pub struct Logins {
     pub a_second: f64,
-    /// Of the proxy, a login.
+    /// Proxy CPU time per login.
     pub cpu_us: f64,
 }
 
@@ -65,8 +66,9 @@ async fn next(stream: &mut TcpStream) -> anyhow::Result<(u8, Vec<u8>)> {
 async fn log_in(port: &Endpoint, keys: &Keys) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect((port.host.as_str(), port.port)).await?;
     stream.set_nodelay(true)?;
-    let said = format!("user\0{}\0database\0{}\0\0", port.user, port.database);
-    let packet = [&(said.len() as u32 + 8).to_be_bytes()[..], &196_608u32.to_be_bytes(), said.as_bytes()];
+    let parameters = format!("user\0{}\0database\0{}\0\0", port.user, port.database);
+    let packet =
+        [&(parameters.len() as u32 + 8).to_be_bytes()[..], &196_608u32.to_be_bytes(), parameters.as_bytes()];
     stream.write_all(&packet.concat()).await?;
     let (tag, _) = next(&mut stream).await?;
     ensure!(tag == b'R', "not asked to authenticate");
@@ -80,12 +82,12 @@ async fn log_in(port: &Endpoint, keys: &Keys) -> anyhow::Result<TcpStream> {
     let field =
         |name: &str| challenge.split(',').find_map(|f| f.strip_prefix(name)).context("a malformed challenge");
     let (salt, iterations) = (field("s=")?.to_owned(), field("i=")?.parse()?);
-    let known = keys.lock().unwrap_or_else(PoisonError::into_inner).get(&(salt.clone(), iterations)).copied();
+    let known = keys.lock().get(&(salt.clone(), iterations)).copied();
     let key = match known {
         Some(key) => key,
         None => {
             let key = salted(&port.password, &salt, iterations)?;
-            keys.lock().unwrap_or_else(PoisonError::into_inner).insert((salt, iterations), key);
+            keys.lock().insert((salt, iterations), key);
             key
         }
     };
@@ -107,7 +109,7 @@ async fn within(what: impl Future<Output = anyhow::Result<TcpStream>>) -> anyhow
     tokio::time::timeout(LIMIT, what).await.context("no answer in time")?
 }
 
-/// Logs in, and leaves, as often as it goes.
+/// Logs in and disconnects as fast as possible.
 pub async fn rate(side: &Side, seconds: u64) -> anyhow::Result<Logins> {
     let keys = Keys::default();
     within(log_in(&side.port, &keys)).await?;
@@ -121,7 +123,7 @@ pub async fn rate(side: &Side, seconds: u64) -> anyhow::Result<Logins> {
             while Instant::now() < until {
                 let mut stream = within(log_in(&port, &keys)).await?;
                 stream.write_all(&message(b'X', b"")).await?;
-                // A proxy that has read it closes; so nothing of this login is left to the next.
+                // Wait for the proxy to close, so that this login does not overlap the next.
                 let _ = stream.read(&mut [0; 1]).await;
                 count += 1;
             }
@@ -139,18 +141,18 @@ pub async fn rate(side: &Side, seconds: u64) -> anyhow::Result<Logins> {
     })
 }
 
-/// Bytes of the proxy's own memory for each of `count` clients that have logged in and do nothing.
+/// Returns the proxy's memory per idle client, in bytes.
 pub async fn idle_bytes(side: &Side, count: usize) -> anyhow::Result<f64> {
     let keys = Keys::default();
     let mut held = Vec::with_capacity(count);
-    // What is made once is not of the clients. The first is one of `count`, which may be all that a tenant is allowed.
+    // The first login excludes one-time allocations. It is part of `count`, which may be the tenant's limit.
     held.push(within(log_in(&side.port, &keys)).await?);
     let before = side.memory()?;
     while held.len() < count {
         let wave = (0..AT_ONCE.min(count - held.len())).map(|_| within(log_in(&side.port, &keys)));
         held.extend(futures::future::try_join_all(wave).await?);
     }
-    // The last of them are still being served.
+    // Let the proxy finish the last logins.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let after = side.memory()?;
     drop(held);

@@ -1,4 +1,4 @@
-//! The tables.
+//! Formats the results as tables.
 
 use super::load::Run;
 use super::logins::Logins;
@@ -6,7 +6,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What was run how.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     pub mode: &'static str,
@@ -20,16 +20,16 @@ pub struct Report {
     pub runs: Vec<(Sample, Vec<Run>)>,
     pub copies: BTreeMap<&'static str, Vec<f64>>,
     pub logins: BTreeMap<&'static str, Vec<Logins>>,
-    /// Clients, and bytes of each.
+    /// Route, number of clients, bytes per client.
     pub idle_clients: Vec<(&'static str, usize, f64)>,
     pub idle_us_per_second: Vec<(&'static str, f64)>,
 }
 
-/// Whom the others stand beside.
+/// The baseline of relative throughput.
 const PEER: &str = "PgBouncer, session";
 
 impl Report {
-    /// How much of the peer's throughput that was: the median of the runs that were made in turns with it.
+    /// The median ratio to the baseline's throughput, pairing interleaved runs.
     fn beside_peer(&self, sample: &Sample, runs: &[Run]) -> Option<f64> {
         let peer = Sample { side: PEER, ..*sample };
         let (_, peers) = self.runs.iter().find(|(known, _)| *known == peer)?;
@@ -48,8 +48,16 @@ impl Report {
     }
 
     fn queries(&self) -> Table {
-        let header =
-            ["pgbench -S", "clients", "by", "tps", "of PgBouncer", "p50", "p99", "proxy CPU a transaction"];
+        let header = [
+            "pgbench -S",
+            "clients",
+            "through",
+            "tps",
+            "of PgBouncer",
+            "p50",
+            "p99",
+            "proxy CPU per transaction",
+        ];
         let mut table = table(&header, 3);
         for (sample, runs) in &self.runs {
             let of = |value: fn(&Run) -> f64| median(runs.iter().map(value));
@@ -69,7 +77,7 @@ impl Report {
     }
 
     fn copies(&self) -> Table {
-        let mut table = table(&["COPY TO STDOUT, 300 MB", "MB a second"], 1);
+        let mut table = table(&["COPY TO STDOUT, 300 MB", "MB/s"], 1);
         for (side, rates) in &self.copies {
             table.add_row([(*side).to_owned(), format!("{:.0}", median(rates.iter().copied()))]);
         }
@@ -77,7 +85,7 @@ impl Report {
     }
 
     fn logins(&self) -> Table {
-        let mut table = table(&["SCRAM logins", "a second", "proxy CPU a login"], 1);
+        let mut table = table(&["SCRAM logins", "per second", "proxy CPU per login"], 1);
         for (side, runs) in &self.logins {
             let of = |value: fn(&Logins) -> f64| median(runs.iter().map(value));
             table.add_row([
@@ -90,7 +98,7 @@ impl Report {
     }
 
     fn idle_clients(&self) -> Table {
-        let mut table = table(&["idle clients", "how many", "memory of the proxy for each"], 1);
+        let mut table = table(&["idle clients", "count", "proxy memory per client"], 1);
         for (side, count, bytes) in &self.idle_clients {
             table.add_row([(*side).to_owned(), count.to_string(), format!("{bytes:.0} bytes")]);
         }
@@ -98,7 +106,7 @@ impl Report {
     }
 
     fn idle(&self) -> Table {
-        let mut table = table(&["with no client", "CPU a second"], 1);
+        let mut table = table(&["without clients", "CPU per second"], 1);
         for (side, us) in &self.idle_us_per_second {
             table.add_row([(*side).to_owned(), format!("{:.1} ms", us / 1000.0)]);
         }
@@ -113,7 +121,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Columns from the `numbers`th on are numbers.
+/// Columns from index `numbers` on are right-aligned.
 fn table(header: &[&str], numbers: usize) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::ASCII_MARKDOWN).set_header(header.to_vec());

@@ -1,9 +1,9 @@
-//! `sessions`: random programs of several clients, through Quorate and on plain PostgreSQL. Ends with 1 when an answer is
-//! neither the same nor an honest error.
+//! `sessions` runs random multi-client programs through Quorate and on plain PostgreSQL. It exits with 1 when
+//! a reply differs and is not a permitted error.
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use quorate_integration::peer::PlainCluster;
+use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sessions::{self, Arena, Mode, Plan, Report};
 use quorate_integration::{Cluster, Options};
 use std::time::Duration;
@@ -11,34 +11,31 @@ use std::time::Duration;
 #[derive(Debug, Parser)]
 #[command(about = "Random sessions through Quorate, compared with plain PostgreSQL")]
 struct Args {
-    /// How many.
+    /// Number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first of them; a random one by default.
+    /// The first seed; random by default.
     #[arg(long)]
     from: Option<u64>,
-    /// No program is begun after so many seconds.
+    /// No program starts after this many seconds.
     #[arg(long, default_value_t = 3600)]
     seconds: u64,
-    /// How clients are served; in each way by default.
+    /// Pool modes; both by default.
     #[arg(long = "mode")]
     modes: Vec<Mode>,
     /// Seconds to look for a shorter program that fails.
     #[arg(long, default_value_t = 60)]
     shrink: u64,
-    /// Ends after so many failures.
+    /// Stops after this many failures.
     #[arg(long, default_value_t = 10)]
     failures: usize,
-    /// Plays on another plain PostgreSQL in place of a cluster, where nothing may fail: a test of the test.
+    /// Checks the test itself by comparing two plain PostgreSQL instances.
     #[arg(long)]
     control: bool,
 }
 
 fn main() -> anyhow::Result<()> {
-    let args = Args::parse();
-    // The cluster's processes die with the thread that started them: this one.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(run(args))
+    quorate_integration::harness::block_on(run(Args::parse()))
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {

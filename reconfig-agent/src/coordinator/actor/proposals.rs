@@ -1,8 +1,10 @@
-//! What the coordinator proposes to the map, and what it does with the answers.
+//! Sends proposals to the map and processes their results.
 
-use super::{Actor, Point, Proposal, Proposing, unix_ms};
-use crate::coordinator::steps::Laps;
-use crate::coordinator::{Event, failpoint};
+use super::{Actor, Proposing};
+use crate::coordinator::failpoint;
+use crate::coordinator::inbox::{Event, Point, Proposal};
+use crate::coordinator::step_timer::Laps;
+use crate::coordinator::unix_time::unix_ms;
 use crate::decide::{Claim, Progress, Trigger};
 use crate::map::ProposeError;
 use quorate_model::{Applied, Change, Command, Database, DatabaseId, OperationId, Refusal};
@@ -36,7 +38,7 @@ impl Actor {
                 let map = self.watch.borrow().clone();
                 self.claims.retain(|id, _| map.operations.get(id).is_none_or(|o| !o.state.is_over()));
             }
-            Ok(other) => tracing::warn!(%operation, ?other, "a claim was answered oddly"),
+            Ok(other) => tracing::warn!(%operation, ?other, "unexpected result of a claim"),
             Err(error) => tracing::info!(%operation, %error, "an operation was not taken over"),
         }
     }
@@ -87,7 +89,7 @@ impl Actor {
             }
             Err(error) => {
                 self.proposing.remove(&id);
-                tracing::info!(database = %id, %error, "a proposal was not accepted; looking again");
+                tracing::info!(database = %id, %error, "a proposal was not accepted; deciding again");
                 if let (ProposeError::Refused(refusal), Proposal::Change(change, _)) = (error, proposal)
                     && !matches!(refusal, Refusal::Stale { .. })
                 {
@@ -124,7 +126,7 @@ impl Actor {
     }
 }
 
-/// A change's name among the failpoints.
+/// The name of a change in failpoints.
 pub(super) fn word_of(change: &Change) -> &'static str {
     match change {
         Change::AllocateReplica { .. } => "record_allocate",

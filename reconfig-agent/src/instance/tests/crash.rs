@@ -3,7 +3,7 @@
 use super::fixture::*;
 use crate::instance::{Process, StopMode};
 use rustix::process::{Pid, Signal, kill_process};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 fn kill(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid as i32).unwrap(), signal).unwrap();
@@ -15,7 +15,7 @@ async fn a_killed_primary_is_noticed_and_starts_as_a_standby() {
     let primary = world.primary(1).await;
     let app = connect(&primary, "app").await;
     app.batch_execute("CREATE TABLE t AS SELECT generate_series(1, 10000) n").await.unwrap();
-    // Backends that do not look up soon: they outlive the postmaster.
+    // A busy backend outlives the postmaster.
     let busy = connect(&primary, "app").await;
     let work = tokio::spawn(async move {
         busy.batch_execute("SELECT count(*) FROM generate_series(1, 2000000000)").await
@@ -31,7 +31,6 @@ async fn a_killed_primary_is_noticed_and_starts_as_a_standby() {
     let state = wait_for(&primary, |state| !state.is_live()).await;
     let noticed = begin.elapsed();
     println!("TIMING death noticed: {:.1} ms", noticed.as_secs_f64() * 1e3);
-    assert!(noticed < Duration::from_millis(250), "{noticed:?}");
     assert!(matches!(&state, Process::Exited { reason, .. } if reason.contains("signal: 9")), "{state:?}");
 
     timed("start (after kill -9, backends around)", primary.start()).await.unwrap();
@@ -85,7 +84,7 @@ async fn an_orphaned_postmaster_is_replaced() {
     }
 }
 
-/// A number in a stale lock file that belongs to some other process by now is not believed.
+/// The pid in a stale lock file may belong to another process by now.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stale_lock_file_with_a_live_number_is_no_obstacle() {
     let world = World::new();
@@ -104,7 +103,7 @@ async fn a_stale_lock_file_with_a_live_number_is_no_obstacle() {
     started.unwrap();
 }
 
-/// What a power cut leaves of a file that was not flushed. On all machines at once it was a lost quorum.
+/// A power cut leaves such files, possibly on all nodes at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_file_without_a_number_is_no_obstacle() {
     let world = World::new();

@@ -26,12 +26,12 @@ pub struct World {
     directory: tempfile::TempDir,
     pg: Arc<Postgres>,
     pub user: OsUser,
-    instances: std::sync::Mutex<Vec<Instance>>,
+    instances: parking_lot::Mutex<Vec<Instance>>,
     pub limits: Limits,
 }
 
 impl World {
-    /// A world whose disks do as they are told: see [`super::shim`].
+    /// With disk fault injection: see [`super::shim`].
     pub fn with_disks() -> World {
         let mut world = World::new();
         let bin = super::shim::programs(world.path(), &world.pg);
@@ -71,11 +71,11 @@ impl World {
         let limits = self.limits.clone();
         let (pg, user) = (self.pg.clone(), self.user.clone());
         let instance = Instance::new(pg, user, DatabaseId(1), ReplicaId(id), paths, limits);
-        self.instances.lock().unwrap().push(instance.clone());
+        self.instances.lock().push(instance.clone());
         instance
     }
 
-    /// A primary that commits alone waits for nobody who exists: writes of tests are local.
+    /// A primary without standbys; test sessions commit locally.
     pub async fn primary(&self, id: u64) -> Instance {
         let primary = self.instance(id);
         primary.bootstrap(&wanted(SENTINEL_SYNC_NAMES)).await.unwrap();
@@ -99,7 +99,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        for instance in self.instances.lock().unwrap().iter() {
+        for instance in self.instances.lock().iter() {
             if let Some(pid) = instance.process().borrow().pid() {
                 spawn::kill_group(Some(pid));
             }

@@ -1,0 +1,157 @@
+//! The two systems under comparison: a cluster and plain PostgreSQL, with the same tables.
+
+use super::program::{Fault, Mode, Program};
+use super::schema;
+use super::wire::Client;
+use crate::admin::ReplicaRow;
+use crate::cluster::HEAL_LIMIT;
+use crate::plain_postgres::{self, PlainCluster};
+use crate::{Admin, Cluster, DEMO_DATABASE, Endpoint, copies, nemesis, operations, wait};
+use anyhow::Context;
+use std::time::Duration;
+
+const FAILOVER_LIMIT: Duration = Duration::from_secs(45);
+const ORDER_LIMIT: Duration = Duration::from_secs(30);
+/// Settings that affect results and whose defaults may differ between the two.
+const SETTINGS: [&str; 7] = [
+    "DateStyle",
+    "TimeZone",
+    "IntervalStyle",
+    "lc_messages",
+    "work_mem",
+    "extra_float_digits",
+    "bytea_output",
+];
+
+pub struct Arena<'a> {
+    /// None in a control run, which has no faults.
+    cluster: Option<&'a Cluster>,
+    /// The client ports of the system under test.
+    ports: Vec<Endpoint>,
+    plain: PlainCluster,
+    /// The current pool mode and size.
+    served: Option<(Mode, usize)>,
+    /// Counts runs. The number goes into the startup packet, so that runs never share a pooled backend.
+    plays: usize,
+}
+
+impl<'a> Arena<'a> {
+    pub async fn make(cluster: &'a Cluster) -> anyhow::Result<Arena<'a>> {
+        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        copies::order(view.primary()?, &view.row.database, schema::ROLE).await?;
+        let ports = cluster.nodes().iter().map(|node| node.app()).collect();
+        Arena::beside(Some(cluster), ports).await
+    }
+
+    /// Compares two plain instances, to check the test itself.
+    pub async fn control(tested: &PlainCluster) -> anyhow::Result<Arena<'static>> {
+        tested.sql("app", schema::ROLE)?;
+        Arena::beside(None, vec![tested.endpoint()]).await
+    }
+
+    async fn beside(cluster: Option<&Cluster>, ports: Vec<Endpoint>) -> anyhow::Result<Arena<'_>> {
+        let first = ports.first().context("a port")?;
+        let plain = PlainCluster::alone(&plain_postgres::settings_of(first, &SETTINGS).await?)?;
+        plain.sql("app", schema::ROLE)?;
+        for side in [first, &plain.endpoint()] {
+            side.session().await?.run(schema::TABLES).await.context("the tables of programs")?;
+        }
+        Ok(Arena { cluster, ports, plain, served: None, plays: 0 })
+    }
+
+    /// Sets the pool mode and empties the tables.
+    pub async fn prepare(&mut self, program: &Program) -> anyhow::Result<()> {
+        self.plays += 1;
+        let wanted = (program.mode, program.pool_size);
+        if let Some(cluster) = self.cluster.filter(|_| self.served != Some(wanted)) {
+            serve(cluster, program.mode, program.pool_size).await?;
+            self.served = Some(wanted);
+        }
+        for side in [&self.quorate(program, 0)?, &self.plain.endpoint()] {
+            side.session().await?.run(schema::EMPTY).await?;
+        }
+        Ok(())
+    }
+
+    /// A client's endpoint. With transaction pooling all use one node, so that they share backends.
+    fn quorate(&self, program: &Program, client: usize) -> anyhow::Result<Endpoint> {
+        let from = usize::try_from(program.seed % self.ports.len() as u64)?;
+        let offset = if program.mode == Mode::Session { client } else { 0 };
+        self.ports.get((from + offset) % self.ports.len()).cloned().context("a port")
+    }
+
+    /// A fresh session of a client at Quorate, and at plain PostgreSQL.
+    pub async fn connect(&self, program: &Program, client: usize) -> anyhow::Result<[Client; 2]> {
+        let play = self.plays.to_string();
+        let parameters = [("play.number", play.as_str())];
+        let quorate = Client::connect(&self.quorate(program, client)?, &parameters).await;
+        let plain = Client::connect(&self.plain.endpoint(), &parameters).await;
+        Ok([quorate.context("Quorate")?, plain.context("plain PostgreSQL")?])
+    }
+
+    /// What programs have written, at Quorate and at plain PostgreSQL.
+    pub async fn written(&self, program: &Program) -> anyhow::Result<[Vec<Vec<Option<String>>>; 2]> {
+        let quorate = self.quorate(program, 0)?.session().await?.rows(schema::WRITTEN).await?;
+        let plain = self.plain.endpoint().session().await?.rows(schema::WRITTEN).await?;
+        Ok([quorate, plain])
+    }
+
+    /// Whether a step has written something at Quorate.
+    pub async fn wrote(&self, program: &Program, mark: usize) -> anyhow::Result<bool> {
+        let session = self.quorate(program, 0)?.session().await?;
+        let count = session.value(&format!("SELECT count(*) FROM entry WHERE step = {mark}")).await?;
+        Ok(count.as_deref() != Some("0"))
+    }
+
+    pub fn can_be_struck(&self) -> bool {
+        self.cluster.is_some()
+    }
+
+    fn cluster(&self) -> anyhow::Result<&'a Cluster> {
+        self.cluster.context("faults need a cluster")
+    }
+
+    /// Waits for a healthy database and returns its primary.
+    pub async fn target(&self) -> anyhow::Result<ReplicaRow> {
+        let view = self.cluster()?.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        Ok(view.primary()?.clone())
+    }
+
+    /// Injects the fault and waits until the database is open on another node.
+    pub async fn strike(&self, fault: Fault, target: &ReplicaRow) -> anyhow::Result<()> {
+        match fault {
+            Fault::Kill => drop(nemesis::kill_postmaster(target)?),
+            Fault::Switchover => switch_over(self.cluster()?).await?,
+        }
+        self.cluster()?.failed_over(DEMO_DATABASE, &target.node, FAILOVER_LIMIT).await?;
+        Ok(())
+    }
+}
+
+/// Retries a switchover until it is accepted, and waits for its end.
+pub async fn switch_over(cluster: &Cluster) -> anyhow::Result<()> {
+    let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
+    let key = format!("sessions {}", rand::random::<u64>());
+    let operation = operations::begin(cluster.nodes(), &order, &key).await?;
+    cluster.admin().await?.wait_operation(&operation, ORDER_LIMIT).await
+}
+
+/// Sets the pool mode and size, and waits until every node has them.
+pub async fn serve(cluster: &Cluster, mode: Mode, pool_size: usize) -> anyhow::Result<()> {
+    let admin = cluster.admin().await?;
+    for option in [format!("pool_size = {pool_size}"), format!("pool_mode = '{}'", mode.name())] {
+        admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET {option}")).await?;
+    }
+    for node in cluster.nodes() {
+        let admin = Admin::open([node]).await?;
+        wait::until(&format!("{} has the pool settings", node.name), ORDER_LIMIT, async || {
+            let rows = admin.rows("SHOW DATABASES").await?;
+            let row = rows.first().context("a database")?;
+            let known = (row.text("pool_mode")?, row.text("pool_size")?);
+            let wanted = (mode.name().to_owned(), pool_size.to_string());
+            Ok(if known == wanted { Ok(()) } else { Err(known) })
+        })
+        .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! The transitions of one database's record. The map checks the version before and the invariants after.
+
+use crate::command::{Change, Refusal};
+use crate::map::MAX_PREVIOUS;
+use crate::{Configuration, Database, Phase, ReplicaState};
+
+pub(super) fn wrong_phase(database: &Database, what: &str) -> Refusal {
+    Refusal::WrongPhase(format!("a database that is {} cannot {what}", database.phase.name()))
+}
+
+impl Database {
+    /// Applies one change. After an error the record may be partly changed, and the caller discards it.
+    pub(super) fn change(&mut self, change: Change) -> Result<(), Refusal> {
+        match change {
+            // The caller handles these, because they need the whole map.
+            Change::AllocateReplica { .. } | Change::Remove => {
+                return Err(wrong_phase(self, "be changed in this way"));
+            }
+            Change::DropReplica { replica } => {
+                // A candidate may need the node of a replica that cannot follow it (`decide::placeholders`).
+                // This is safe: a dropped replica answers no fence, so dropping it never completes a cover
+                // (I3).
+                let makes_room =
+                    matches!(self.phase, Phase::Promoting { .. }) && !self.current.contains(replica);
+                if self.members().contains(&replica) && !makes_room {
+                    return Err(Refusal::Unsafe(format!(
+                        "{replica} counts in a configuration in force; take it out first"
+                    )));
+                }
+                self.replicas.remove(&replica).ok_or(Refusal::NoSuchReplica(replica))?;
+            }
+            Change::MarkReplica { replica, state } => {
+                let marked = self.replicas.get_mut(&replica).ok_or(Refusal::NoSuchReplica(replica))?;
+                // Only a forced recovery quarantines a replica, and that is final (I10, I11).
+                if (marked.state == ReplicaState::Quarantined) != (state == ReplicaState::Quarantined) {
+                    return Err(Refusal::Unsafe(format!(
+                        "{replica} cannot enter or leave quarantine in this way"
+                    )));
+                }
+                // Only passing the floor clears it, and an incomplete replica is not rewound again (I12).
+                if matches!(marked.state, ReplicaState::Incomplete { .. }) && state != ReplicaState::Up {
+                    return Err(Refusal::Unsafe(format!(
+                        "{replica} is incomplete until it is past its floor"
+                    )));
+                }
+                marked.state = state;
+            }
+            Change::Join { current } => {
+                if self.phase != Phase::Stable {
+                    return Err(wrong_phase(self, "change its voters"));
+                }
+                if current.primary != self.current.primary {
+                    return Err(Refusal::Unsafe("a change of voters keeps the primary".to_owned()));
+                }
+                // A lone primary holds no lease, so it must be fenced before another replica may count. It
+                // gets its first voter by an election.
+                if current.is_lone() || self.current.is_lone() {
+                    return Err(Refusal::Unsafe("a lone primary gets its voters by an election".to_owned()));
+                }
+                self.previous = vec![std::mem::replace(&mut self.current, current)];
+                self.epoch = self.epoch.next_config();
+                self.phase = Phase::Joint;
+            }
+            Change::Stabilize { lineage } => {
+                if !matches!(self.phase, Phase::Creating | Phase::Joint | Phase::Promoting { .. }) {
+                    return Err(wrong_phase(self, "become stable"));
+                }
+                self.lineage.extend(lineage);
+                self.previous.clear();
+                self.phase = Phase::Stable;
+            }
+            Change::Elect { coordinator } => {
+                if matches!(self.phase, Phase::Creating | Phase::Dropping) {
+                    return Err(wrong_phase(self, "elect a primary"));
+                }
+                self.epoch = self.epoch.next_primary();
+                self.phase = Phase::Electing { coordinator };
+            }
+            Change::Promote { coordinator, current } => {
+                match self.phase {
+                    Phase::Electing { coordinator: c } | Phase::QuorumLost { coordinator: c, .. }
+                        if c == coordinator => {}
+                    _ => return Err(wrong_phase(self, "promote a replica")),
+                }
+                if current.is_lone() && !self.current.is_lone() {
+                    return Err(Refusal::Unsafe("an election keeps at least two copies (I9)".to_owned()));
+                }
+                let former = std::mem::replace(&mut self.current, current);
+                if former.primary != self.current.primary {
+                    self.primary_since = self.epoch.reign();
+                }
+                if former != self.current && !self.previous.contains(&former) {
+                    self.previous.push(former);
+                }
+                self.previous.retain(|c| *c != self.current);
+                if self.previous.len() > MAX_PREVIOUS {
+                    return Err(Refusal::LimitReached("too many interrupted elections".to_owned()));
+                }
+                self.phase = Phase::Promoting { coordinator };
+            }
+            Change::LoseQuorum { coordinator, missing } => {
+                match self.phase {
+                    Phase::Electing { coordinator: c } | Phase::QuorumLost { coordinator: c, .. }
+                        if c == coordinator => {}
+                    _ => return Err(wrong_phase(self, "lose its quorum")),
+                }
+                self.phase = Phase::QuorumLost { coordinator, missing };
+            }
+            Change::Recover { coordinator, survivor, quarantined } => {
+                let Phase::QuorumLost { coordinator: found, .. } = self.phase else {
+                    return Err(wrong_phase(self, "be recovered by force"));
+                };
+                if found != coordinator || !self.replicas.contains_key(&survivor) {
+                    return Err(wrong_phase(self, "be recovered by this coordinator or from this replica"));
+                }
+                for replica in quarantined {
+                    self.replicas.get_mut(&replica).ok_or(Refusal::NoSuchReplica(replica))?.state =
+                        ReplicaState::Quarantined;
+                }
+                self.epoch = self.epoch.next_data_loss();
+                if self.current.primary != survivor {
+                    self.primary_since = self.epoch.reign();
+                }
+                self.current = Configuration::lone(survivor);
+                self.previous.clear();
+                self.phase = Phase::Electing { coordinator };
+            }
+            Change::Switch { coordinator, to } => {
+                if self.phase != Phase::Stable {
+                    return Err(wrong_phase(self, "switch over"));
+                }
+                self.phase = Phase::Switching { coordinator, to };
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{DatabaseId, Epoch, NodeId, Replica, ReplicaId, ServerId};
+    use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+    const COORDINATOR: NodeId = NodeId(1);
+
+    fn stable() -> Database {
+        let copy = |id| (ReplicaId(id), Replica { node: NodeId(id), state: ReplicaState::Up });
+        Database {
+            id: DatabaseId(1),
+            server: ServerId(1),
+            name: "app".to_owned(),
+            version: 1,
+            epoch: Epoch::new(0, 1, 0),
+            phase: Phase::Stable,
+            current: Configuration::new(ReplicaId(1), [ReplicaId(2), ReplicaId(3)], 1),
+            primary_since: Epoch::new(0, 1, 0),
+            previous: Vec::new(),
+            replicas: (1..=3).map(copy).collect::<BTreeMap<_, _>>(),
+            lineage: Vec::new(),
+            operation: None,
+            copies: 3,
+            options: Default::default(),
+        }
+    }
+
+    fn changes() -> Vec<Change> {
+        let [r1, r2, r3] = [1, 2, 3].map(ReplicaId);
+        let coordinator = COORDINATOR;
+        let mut changes = vec![
+            Change::Elect { coordinator },
+            Change::LoseQuorum { coordinator, missing: Vec::new() },
+            Change::Stabilize { lineage: None },
+            Change::Switch { coordinator, to: None },
+            Change::Recover { coordinator, survivor: r2, quarantined: BTreeSet::from([r1]) },
+            Change::DropReplica { replica: r3 },
+            Change::MarkReplica { replica: r3, state: ReplicaState::Down { since_ms: 0 } },
+        ];
+        for current in [
+            Configuration::new(r1, [r2, r3], 1),
+            Configuration::new(r1, [r3], 1),
+            Configuration::new(r2, [r3], 1),
+            Configuration::lone(r2),
+        ] {
+            changes.push(Change::Join { current: current.clone() });
+            changes.push(Change::Promote { coordinator, current });
+        }
+        changes
+    }
+
+    /// A primary recognises an outdated record by epoch and phase. That works because, within an epoch, only
+    /// the end of the election changes the voters; all other changes only remove previous configurations.
+    #[test]
+    fn epoch_and_phase_tell_configurations_apart() {
+        let (mut seen, mut last) = (HashSet::from([stable()]), vec![stable()]);
+        for _ in 0..6 {
+            for before in std::mem::take(&mut last) {
+                for change in changes() {
+                    let mut after = before.clone();
+                    if after.change(change.clone()).is_err() || after.check().is_err() {
+                        continue;
+                    }
+                    let elected = matches!(before.phase, Phase::Electing { .. } | Phase::QuorumLost { .. })
+                        && matches!(after.phase, Phase::Promoting { .. });
+                    if after.epoch == before.epoch && !elected {
+                        assert_eq!(after.current, before.current, "{change:?}");
+                        assert!(after.previous.iter().all(|c| before.previous.contains(c)), "{change:?}");
+                    }
+                    if seen.insert(after.clone()) {
+                        last.push(after);
+                    }
+                }
+            }
+        }
+        assert!(seen.iter().any(|record| record.epoch.data_loss == 1 && record.phase == Phase::Stable));
+    }
+}

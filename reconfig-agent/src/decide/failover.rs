@@ -1,0 +1,302 @@
+//! Changes the primary: election, promotion and switchover. See docs/internals/safety.md.
+
+use super::decision::{Act, Note, order};
+use super::election::{Ballot, Outcome};
+use super::loss::{is_divergent, is_down};
+use super::order::{OrderKind, Promoted, What, allowed, barrier, uuid_of};
+use super::progress::{Progress, Trigger};
+use super::view::{Health, View};
+use super::{election, operations, placeholders, recovery};
+use quorate_model::{
+    Change, Database, EventKind, InstanceRole, Lineage, NodeId, Phase, ReplicaId, RunState, position,
+};
+use std::collections::BTreeSet;
+
+/// The failed promotions after which a new election starts.
+const PROMOTE_TRIES: u32 = 3;
+
+/// Whether this coordinator sent the orders of this term. Otherwise it does not know their results and must
+/// start over.
+fn is_mine(view: &View<'_>, database: &Database, progress: &Progress) -> bool {
+    database.phase.coordinator() == Some(view.me) && progress.reign == database.epoch.reign()
+}
+
+fn take_over(view: &View<'_>, database: &Database) -> Vec<Act> {
+    let former = database.phase.coordinator().unwrap_or(view.me);
+    let reason = format!("coordinator {former} left the database {}", database.phase.name());
+    let wish = operations::wished(view, database);
+    let trigger = Trigger::new(reason, view.me, database.current.primary);
+    vec![Act::Elect(Trigger { switchover: wish.is_some(), wish, ..trigger })]
+}
+
+/// Electing and QuorumLost: fences all replicas and evaluates their replies.
+pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+    if !is_mine(view, database, progress) {
+        return take_over(view, database);
+    }
+    let mut acts: Vec<Act> = database
+        .copies()
+        .filter(|r| progress.fences.get(r).is_none_or(|f| f.position.is_none()))
+        .filter_map(|r| order(view, database, progress, r, What::Fence))
+        .collect();
+    let awaited = awaited(view, database, progress);
+    let wish = progress.trigger.as_ref().and_then(|t| t.wish).or_else(|| operations::wished(view, database));
+    let wish = wish.or_else(|| unimpaired(view, database));
+    let divergent = database.copies().filter(|r| view.is_no_copy(*r)).collect();
+    let ballot =
+        Ballot { database, fences: &progress.fences, awaited: &awaited, divergent: &divergent, wish };
+    let outcome = match election::judge(&ballot) {
+        Outcome::Elected(current) if placeholders::are_given_up(view, database, progress, &current) => {
+            Outcome::Uncovered { missing: current.voters.into_iter().collect() }
+        }
+        outcome => outcome,
+    };
+    match outcome {
+        Outcome::Elected(current) => acts.push(Act::Propose {
+            change: Change::Promote { coordinator: view.me, current },
+            note: Note::Nothing,
+        }),
+        Outcome::Patience => {}
+        Outcome::Uncovered { missing } => {
+            if let Some(act) = recovery::recover(view, database, progress) {
+                acts.push(act);
+                return acts;
+            }
+            let waited = view.now_ms.saturating_sub(progress.entered_ms);
+            let recorded = match &database.phase {
+                Phase::QuorumLost { missing: known, .. } => *known == missing,
+                _ => waited < view.timers.quorum_lost_after,
+            };
+            if !recorded {
+                let names: Vec<String> = missing.iter().map(|r| describe(view, database, *r)).collect();
+                acts.push(Act::Propose {
+                    change: Change::LoseQuorum { coordinator: view.me, missing },
+                    note: Note::Event {
+                        kind: EventKind::QuorumLost,
+                        reason: format!("the position of one of these is missing: {}", names.join(", ")),
+                        from: None,
+                        to: None,
+                    },
+                });
+            }
+        }
+    }
+    acts
+}
+
+/// If a voter is impaired, returns a healthy one to prefer in a tie.
+fn unimpaired(view: &View<'_>, database: &Database) -> Option<ReplicaId> {
+    let is_impaired = |r: &ReplicaId| matches!(view.report(*r).map(|x| &x.run), Some(RunState::Impaired(_)));
+    let voters = &database.current.voters;
+    voters.iter().find(|r| is_impaired(r))?;
+    voters.iter().copied().find(|r| view.health(database, *r) == Health::Well)
+}
+
+fn describe(view: &View<'_>, database: &Database, replica: ReplicaId) -> String {
+    let node = database.node_of(replica).and_then(|n| view.map.nodes.get(&n));
+    format!("{replica} on {}", node.map_or("?", |n| n.name.as_str()))
+}
+
+/// The replicas whose positions are still worth waiting for. Replicas on down nodes are not; most others get
+/// `grace`.
+///
+/// An incumbent gets longer, because its re-election disturbs no session. A restarted incumbent gets longest,
+/// because it is probably the most advanced and would otherwise be rebuilt. So does a stopped incumbent
+/// without which too few replicas remain to commit: a restart is faster than a rewind or a base backup.
+fn awaited(view: &View<'_>, database: &Database, progress: &Progress) -> BTreeSet<ReplicaId> {
+    let incumbent = database.current.primary;
+    let waited = view.now_ms.saturating_sub(progress.entered_ms);
+    let trigger = progress.trigger.as_ref();
+    let members = database.members();
+    // A divergent replica's position helps to cover, but the replica cannot vote.
+    let may_vote = |r: ReplicaId| {
+        progress.fences.get(&r).is_some_and(|f| f.position.is_some()) && !is_divergent(view, r)
+    };
+    // If no member can vote, a learner that replies becomes the voter. Without a wait for it, every election
+    // could end just before its reply.
+    let learners_count = !members.iter().any(|r| *r != incumbent && may_vote(*r));
+    let others = database.copies().filter(|r| *r != incumbent && may_vote(*r)).count();
+    // A primary that a switchover stopped has no WAL that the others lack.
+    let is_needed = others <= database.current.k as usize
+        && !view.is_no_copy(incumbent)
+        && !trigger.is_some_and(|t| t.switchover);
+    database
+        .copies()
+        .filter(|r| !is_down(view, database, *r))
+        .filter(|r| progress.fences.get(r).is_none_or(|f| f.position.is_none()))
+        .filter(|r| {
+            let answered = progress.fences.contains_key(r);
+            let starting = matches!(
+                view.report(*r).map(|x| &x.run),
+                Some(RunState::Starting | RunState::Running | RunState::Impaired(_)) | None
+            );
+            if trigger.is_some_and(|t| t.restart) && members.contains(r) && starting {
+                return waited < view.timers.restart_patience;
+            }
+            if *r == incumbent && is_needed {
+                return waited < view.timers.restart_patience;
+            }
+            if *r == incumbent {
+                return !answered && waited < view.timers.incumbent_grace;
+            }
+            (members.contains(r) || learners_count) && !answered && waited < view.timers.grace
+        })
+        .collect()
+}
+
+/// Promoting: promote, attach, barrier, wait out the lease, open, record.
+pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+    let fenced: BTreeSet<ReplicaId> =
+        progress.fences.iter().filter(|(_, f)| f.position.is_some()).map(|(r, _)| *r).collect();
+    if !is_mine(view, database, progress) || !fenced.contains(&database.current.primary) {
+        return take_over(view, database);
+    }
+    let candidate = database.current.primary;
+    let restart = |reason: String| vec![Act::Elect(Trigger::new(reason, view.me, candidate))];
+    if let Some(down) = database.node_of(candidate).and_then(|n| view.down.get(&n)) {
+        return restart(format!("the candidate's node was silent for {} ms", down.silent_ms));
+    }
+    let Some(promoted) = &progress.promoted else {
+        let failures = progress.failures_of(OrderKind::Promote, candidate);
+        if failures >= PROMOTE_TRIES {
+            return restart(format!("promotion of {candidate} failed {failures} times"));
+        }
+        let what = What::Promote {
+            sync_names: database.current.sync_names(),
+            allowed: allowed(database),
+            uuid: uuid_of(database),
+        };
+        return order(view, database, progress, candidate, what).into_iter().collect();
+    };
+    // The candidate stopped after its promotion, which requires a new election.
+    if let Some(RunState::Stopped(why) | RunState::Failed(why)) = view.report(candidate).map(|r| &r.run)
+        && view.reports.get(&candidate).is_some_and(|h| h.at_ms > progress.entered_ms)
+    {
+        return restart(format!("candidate {candidate} stopped: {why}"));
+    }
+    // The candidate restarted between two reports, and every instance starts as a standby.
+    let refused = [OrderKind::Barrier, OrderKind::Open]
+        .into_iter()
+        .any(|kind| progress.failures_of(kind, candidate) > 0);
+    let follows = view.reports.get(&candidate).is_some_and(|heard| {
+        heard.at_ms > progress.entered_ms + view.timers.settle
+            && heard.report.run.answers()
+            && heard.report.role == InstanceRole::Standby
+    });
+    if refused && follows {
+        return restart(format!("candidate {candidate} was restarted"));
+    }
+    let lineage = lineage(database, promoted);
+    let history = position::written_out(
+        &database.lineage,
+        &promoted.rows,
+        &promoted.history,
+        database.epoch.reign(),
+        promoted.timeline,
+    );
+    let mut acts: Vec<Act> = database
+        .copies()
+        .filter(|r| *r != candidate && !progress.divergent.contains(r))
+        .filter(|r| progress.attached.get(r).is_none_or(|at| fell_off(view, database, *r, *at)))
+        // A replica that missed the fence is attached too: the order includes the promise, and the fence is
+        // not repeated.
+        .filter(|r| progress.fences.contains_key(r) || view.health(database, *r) == Health::Well)
+        .filter_map(|r| {
+            let node = database.node_of(candidate)?;
+            let what = What::Attach { primary: candidate, node, history: history.clone() };
+            order(view, database, progress, r, what)
+        })
+        .collect();
+    if !progress.passed_barrier_of(database.epoch) {
+        acts.extend(order(view, database, progress, candidate, barrier(database)));
+        acts.extend(placeholders::replace(view, database, progress));
+        return acts;
+    }
+    // A former primary whose node answered the fence has closed its gate and dropped its lease by itself.
+    let silent =
+        database.previous.iter().any(|c| c.primary != candidate && !progress.fences.contains_key(&c.primary));
+    if silent && view.now_ms < progress.lease_until_ms {
+        return acts;
+    }
+    if !progress.opened {
+        acts.extend(order(view, database, progress, candidate, What::Open));
+        return acts;
+    }
+    acts.push(Act::Propose { change: Change::Stabilize { lineage }, note: Note::Reconfigured });
+    acts
+}
+
+/// Whether an attached replica has stopped streaming, as after a restart, and needs the order again.
+fn fell_off(view: &View<'_>, database: &Database, replica: ReplicaId, attached_ms: u64) -> bool {
+    view.reports.get(&replica).is_some_and(|heard| {
+        heard.at_ms > attached_ms + view.timers.settle
+            && heard.report.run.answers()
+            && !heard.report.streaming.is_some_and(|reign| reign.same_reign(database.epoch))
+    })
+}
+
+/// The trigger for fencing and re-electing the primary of a suspected node. `None` if the node has no serving
+/// primary of this database.
+pub fn suspected(view: &View<'_>, database: &Database, node: NodeId, reported_by: NodeId) -> Option<Trigger> {
+    let led = matches!(database.phase, Phase::Stable | Phase::Joint) && database.primary_node() == Some(node);
+    let name = view.map.nodes.get(&node).map_or("?", |n| n.name.as_str());
+    led.then(|| {
+        Trigger::new(format!("node {name} was suspected, and answers"), reported_by, database.current.primary)
+    })
+}
+
+/// The history entry for a promotion, if there was one. It starts at the fork from the last recorded
+/// timeline, regardless of unrecorded elections in between.
+///
+/// Its term is that of the promotion, or `primary_since` if that is later. This excludes the WAL of a
+/// candidate that was elected in between and may have chosen the same timeline.
+pub fn lineage(database: &Database, promoted: &Promoted) -> Option<Lineage> {
+    let last = database.lineage.last();
+    if last.is_some_and(|l| l.epoch.reign() >= promoted.since) {
+        return None;
+    }
+    let left = last.and_then(|l| promoted.history.iter().find(|(t, _)| *t == l.timeline));
+    let start_lsn = left.or(promoted.history.last()).map_or(promoted.lsn, |(_, lsn)| *lsn);
+    let epoch = promoted.since.max(database.primary_since);
+    Some(Lineage { epoch, timeline: promoted.timeline, start_lsn, uuid: promoted.uuid })
+}
+
+/// Switching: the old primary stops at a transaction boundary, then a normal election finds equal positions.
+pub fn switching(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+    let from = database.current.primary;
+    let Phase::Switching { to, coordinator } = &database.phase else { return Vec::new() };
+    let elect = |reason: String| {
+        vec![Act::Elect(Trigger {
+            reason,
+            reported_by: Some(view.me),
+            detect_ms: 0,
+            from,
+            restart: false,
+            switchover: true,
+            wish: *to,
+        })]
+    };
+    if *coordinator != view.me {
+        return elect(format!("coordinator {coordinator} left the switchover"));
+    }
+    let answers = view.report(from).is_some_and(|report| report.run.answers());
+    if let Health::Unwell { reason, .. } = view.health(database, from)
+        && !answers
+        && !progress.retired
+        && !progress.in_flight.contains(&(OrderKind::Retire, from))
+    {
+        return elect(format!("switchover, and {reason}"));
+    }
+    if progress.retired {
+        return elect("switchover".to_owned());
+    }
+    if progress.failures_of(OrderKind::Retire, from) > 0 {
+        return elect("switchover; the old primary did not stop in time".to_owned());
+    }
+    order(view, database, progress, from, What::Retire { drain_ms: view.timers.drain }).into_iter().collect()
+}
+
+/// Whether the elected replica was already a primary.
+pub fn is_reelection(progress: &Progress) -> bool {
+    progress.promoted.as_ref().is_some_and(|p| !p.promoted)
+}

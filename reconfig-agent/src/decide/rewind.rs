@@ -1,0 +1,66 @@
+//! Brings back a replica whose WAL diverges from the history.
+//!
+//! It is rewound once; failing that, it is dropped and rebuilt under a new id. The map holds the progress, so
+//! the coordinator may change at any point:
+//!
+//! 1. The primary is prepared as the source ([`OrderAction::PrepareSource`]).
+//! 2. The replica is marked `Incomplete { floor }`. Its node now rewinds it, and its fence replies do not
+//!    count (I12).
+//! 3. Once past its floor, it is marked `Up` and is an ordinary learner.
+//!
+//! After step 2 the node reports any error, including an interrupted rewind, as `Failed`.
+//!
+//! The floor is compared as in an election, epoch first (R8). A WAL with the current term's epoch row holds
+//! everything acknowledged before that row, however long the discarded WAL was.
+
+use super::decision::{Act, Note, order};
+use super::order::What;
+use super::progress::Progress;
+use super::view::{Health, View};
+use quorate_model::{
+    Change, Database, EventKind, InstanceRole, Position, ReplicaId, ReplicaState, RunState, position,
+};
+
+/// Whether a divergent replica is in no configuration and has a known fork point.
+pub fn can_be_rewound(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+    floor(view, database, replica).is_some()
+}
+
+fn floor(view: &View<'_>, database: &Database, replica: ReplicaId) -> Option<Position> {
+    let report = view.report(replica).filter(|r| r.run == RunState::Divergent)?;
+    let end = report.position?;
+    position::fork(&database.lineage, &end)?;
+    (!database.members().contains(&replica)).then_some(end)
+}
+
+/// The next step towards rewinding a divergent replica.
+pub fn rewind(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
+    let mut divergent = database.learners().filter_map(|r| Some((r, floor(view, database, r)?))).peekable();
+    divergent.peek()?;
+    if !progress.source_ready {
+        return order(view, database, progress, database.current.primary, What::PrepareSource);
+    }
+    let (replica, floor) = divergent.find(|(r, _)| !database.is_barred(*r))?;
+    let reason = match view.health(database, replica) {
+        Health::Unwell { reason, .. } => format!("{reason}; it is rewound from {}", floor.lsn),
+        _ => format!("{replica} is rewound from {}", floor.lsn),
+    };
+    Some(Act::Propose {
+        change: Change::MarkReplica { replica, state: ReplicaState::Incomplete { floor } },
+        note: Note::Event { kind: EventKind::ReplicaLost, reason, from: Some(replica), to: None },
+    })
+}
+
+/// Whether an incomplete replica follows the present primary, on the recorded history, past its floor.
+pub fn is_past(view: &View<'_>, database: &Database, replica: ReplicaId, floor: Position) -> bool {
+    view.health(database, replica) == Health::Well
+        && view.report(replica).is_some_and(|r| {
+            r.role == InstanceRole::Standby
+                && r.streaming.is_some_and(|reign| reign.same_reign(database.epoch))
+                && r.position.is_some_and(|p| {
+                    p.epoch.same_reign(database.epoch)
+                        && p.rank() >= floor.rank()
+                        && position::relate(&database.lineage, &p) == position::Relation::Prefix
+                })
+        })
+}

@@ -1,0 +1,88 @@
+//! Faults of an instance that still runs and answers queries.
+
+use super::{Instance, InstanceError};
+use crate::decide::replay::ReplaySample;
+use crate::tunnel::Ledger;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A standby that receives WAL but flushes none for this long has a full or hung disk.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+const QUERY_DEADLINE: Duration = Duration::from_secs(2);
+
+impl Instance {
+    /// Call this once, before the first start.
+    pub fn follow_through(&self, tunnel: Arc<Ledger>) {
+        // An instance has only one tunnel.
+        let _ = self.inner.tunnel.set(tunnel);
+    }
+
+    /// Whether this standby needs WAL that its primary has recycled, and so can never stream.
+    pub fn is_log_gone(&self) -> bool {
+        self.inner.tunnel.get().is_some_and(|tunnel| tunnel.is_log_gone())
+    }
+
+    /// Why the instance is unreliable or cannot start.
+    pub fn trouble(&self, leads: bool) -> Option<String> {
+        if let Some(missing) = self.inner.pg.missing() {
+            return Some(missing.to_string());
+        }
+        if let Some(refusal) = &*self.inner.refusal.lock() {
+            return Some(format!("it takes no new sessions: {refusal}"));
+        }
+        if leads {
+            return None;
+        }
+        self.stuck_for()
+            .map(|stuck| format!("it has flushed nothing of the log that it gets for {} s", stuck.as_secs()))
+            .or_else(|| self.inner.replay_fault.lock().map(str::to_owned))
+    }
+
+    fn stuck_for(&self) -> Option<Duration> {
+        self.inner.tunnel.get()?.takes_no_log_for().filter(|stuck| *stuck >= STUCK_AFTER)
+    }
+
+    /// Sets what [`Instance::impairment`] says about this standby's replay.
+    pub fn set_replay_fault(&self, fault: Option<&'static str>) {
+        let before = std::mem::replace(&mut *self.inner.replay_fault.lock(), fault);
+        if fault.is_some() && fault != before {
+            tracing::warn!(database = %self.inner.database, replica = %self.inner.replica, fault, "a standby is impaired");
+        }
+    }
+
+    /// `None` if the standby is stopping or refuses sessions.
+    pub async fn sample_replay(&self) -> Result<Option<ReplaySample>, InstanceError> {
+        const SAMPLE: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END, \
+            EXISTS (SELECT FROM pg_stat_wal_receiver \
+                WHERE status = 'streaming' AND last_msg_receipt_time < now() - interval '5 s'), \
+            pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()";
+        let streaming = self.inner.tunnel.get().is_some_and(|tunnel| tunnel.streaming().is_some());
+        let stuck = self.stuck_for().is_some();
+        // Such a standby cannot pause: it exits if its settings are too low.
+        if self.inner.without_sql.is_active() {
+            return Ok(Some(ReplaySample { receiver_hangs: stuck, streaming, ..ReplaySample::default() }));
+        }
+        if self.inner.refusal.lock().is_some() {
+            return Ok(None);
+        }
+        let row = match self.inner.sessions.row("sampling the replay", SAMPLE, QUERY_DEADLINE).await {
+            Err(error) if error.is_not_ready() => return Ok(None),
+            row => row?,
+        };
+        Ok(Some(ReplaySample {
+            paused: row.is_true(0)?,
+            receiver_hangs: stuck || row.is_true(1)? && !streaming,
+            streaming,
+            received: row.maybe(2)?,
+            replayed: row.maybe(3)?,
+        }))
+    }
+
+    pub async fn resume_replay(&self) -> Result<(), InstanceError> {
+        self.inner
+            .sessions
+            .rows("resuming the replay", "SELECT pg_wal_replay_resume()", QUERY_DEADLINE)
+            .await
+            .map(drop)
+    }
+}
