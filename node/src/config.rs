@@ -1,4 +1,4 @@
-//! The configuration of a node: one TOML file, checked once, all faults reported together.
+//! A node's configuration file. The doc comments of the fields become docs/reference/configuration.md.
 
 use quorate_model::ClusterSetting;
 use serde::{Deserialize, Serialize};
@@ -9,25 +9,27 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Number of this node, 1 or more, never reused for another machine.
+    /// The node's number, 1 or more. Never reuse it for another machine.
     pub id: u64,
     pub name: String,
-    /// What fails together with this node: a rack, a power feed. Replicas of a database are kept apart by it.
+    /// Names what fails together with this node, such as a rack. A database's replicas are placed in
+    /// different fault domains.
     pub fault_domain: String,
-    /// What is upgraded together with this node.
+    /// Names the nodes that are upgraded together. Only shown in `SHOW NODES`.
     pub update_domain: String,
     #[serde(default = "default_region")]
     pub region: String,
-    /// Replicas and the node's copy of the partition map. Absolute.
+    /// Absolute path of the directory for replicas and the partition map.
     pub data_dir: PathBuf,
-    /// Sockets; short, because their paths end at 107 bytes. Absolute.
+    /// Absolute path of the directory for Unix sockets. Keep it short: socket paths are limited to 107 bytes.
     pub run_dir: PathBuf,
-    /// Holds ca.pem, node.pem and node.key, from the cluster's authority.
+    /// Absolute path of the directory with `ca.pem`, `node.pem` and `node.key`, issued by the cluster's CA.
     pub tls_dir: PathBuf,
-    /// 64 hexadecimal digits that all nodes share: they authenticate the ring's datagrams.
+    /// Absolute path of a file with 64 hexadecimal digits, equal on all nodes. The key authenticates the
+    /// ring's datagrams.
     pub cluster_key_file: PathBuf,
-    /// Directory of PostgreSQL's programs; found by itself when absent. New databases get this major only; existing ones
-    /// of another major still use the installation that is found for it.
+    /// Directory of PostgreSQL's programs; detected if unset. If set, new databases use only this major.
+    /// Existing databases of other majors still use detected installations.
     #[serde(default)]
     pub pg_bin: Option<PathBuf>,
     pub listen: Listen,
@@ -43,13 +45,13 @@ pub struct Config {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
-    /// Applications.
+    /// For applications.
     pub client: SocketAddr,
-    /// Operators.
+    /// For admin statements.
     pub admin: SocketAddr,
-    /// Other nodes (TCP); the ring uses the same address with UDP.
+    /// For other nodes, over both TCP and UDP.
     pub peer: SocketAddr,
-    /// Metrics and health.
+    /// For `/healthz` and `/metrics`, without authentication.
     pub http: SocketAddr,
 }
 
@@ -57,7 +59,7 @@ pub struct Listen {
 #[serde(deny_unknown_fields)]
 pub struct Admin {
     pub user: String,
-    /// A file that only the daemon's user can read, with the admin port's password.
+    /// Absolute path of the file with the password. Only its owner may have access (mode 600).
     pub password_file: PathBuf,
 }
 
@@ -72,22 +74,22 @@ pub struct Peer {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timings {
-    /// How long a client is held while no primary is open, seconds.
+    /// Seconds that a client waits for an open primary before it gets an error. At most 600.
     pub hold_s: u64,
-    /// A replica that is lost for so long is built anew elsewhere, seconds.
+    /// Seconds until a lost replica is rebuilt on another node. Must be longer than `shrink_after_ms`.
     pub replace_after_s: u64,
-    /// A voter that is unwell for so long is taken out of the configuration, milliseconds.
+    /// Milliseconds until an unhealthy voter is removed from its database's configuration.
     pub shrink_after_ms: u64,
-    /// A neighbour that is silent for so long is suspected, milliseconds.
+    /// Milliseconds of silence until a ring neighbour is suspected. At least 100.
     pub suspect_after_ms: u64,
-    /// How long results may leave without a renewed grant of the voters, milliseconds; at most 400.
+    /// Milliseconds that a primary may return results without renewing its lease. 100 to 400.
     pub lease_ms: u64,
-    /// How long a switchover waits for open transactions, milliseconds.
+    /// Milliseconds that a switchover waits for open transactions.
     pub drain_ms: u64,
-    /// A server connection that clients share is closed when it is older and no client uses it, seconds.
+    /// Age in seconds at which an unused pooled server connection is closed.
     pub server_lifetime_s: u64,
-    /// How long the relay of a session that works alone looks for the next message before it sleeps, microseconds: round
-    /// trips are shorter by two wake-ups, for time of a processor that is idle otherwise. 0: it sleeps at once.
+    /// Microseconds that a lone active session polls for the next message before it sleeps. This spends idle
+    /// CPU time to save two wake-ups per round trip. At most 1000; 0 disables it.
     pub busy_poll_us: u64,
 }
 
@@ -113,12 +115,11 @@ pub struct Limits {
     pub max_sessions: u32,
     /// Client sessions of one logical server on this node.
     pub max_sessions_per_server: u32,
-    /// Sessions of one logical server that may begin in a second on this node.
+    /// New sessions per second of one logical server on this node.
     pub max_logins_per_second_per_server: u32,
-    /// Server connections that the clients of databases in transaction mode share, of all databases on this node.
+    /// Pooled server connections on this node, over all databases in transaction mode.
     pub max_pooled_connections: u32,
-    /// Connections of one instance. This and the next four belong to the cluster: the largest value in any node's file
-    /// counts until `ALTER CLUSTER` sets one.
+    /// Connections of one instance.
     pub max_connections: Option<u32>,
     pub max_prepared_transactions: Option<u32>,
     pub max_wal_senders: Option<u32>,
@@ -126,7 +127,7 @@ pub struct Limits {
     pub max_locks_per_transaction: Option<u32>,
     /// Shared buffers of one instance, MiB.
     pub shared_buffers_mib: u32,
-    /// Threads that relay sessions; 0 means one for two processors.
+    /// Threads that relay sessions; 0 means one per two processors.
     pub workers: usize,
 }
 
@@ -170,7 +171,7 @@ fn default_region() -> String {
     "local".to_owned()
 }
 
-/// Everything that is wrong with a configuration.
+/// All errors in a configuration file.
 #[derive(Debug, thiserror::Error)]
 #[error("the configuration {path} cannot be used:\n  - {}", faults.join("\n  - "))]
 pub struct BadConfig {
@@ -190,7 +191,7 @@ impl Config {
         Err(BadConfig { path: path.display().to_string(), faults })
     }
 
-    /// All faults that can be told from the values alone.
+    /// Validates the values, without accessing files or the network.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         let mut require = |ok: bool, fault: &str| {
@@ -278,7 +279,7 @@ mod tests {
     "#;
 
     #[test]
-    fn takes_a_good_one() {
+    fn accepts_a_valid_file() {
         let config: Config = toml::from_str(GOOD).unwrap();
         assert_eq!(config.faults(), Vec::<String>::new());
         assert_eq!(config.timings.hold_s, 30);
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_it_does_not_know() {
+    fn rejects_unknown_keys() {
         assert!(toml::from_str::<Config>(&(GOOD.to_owned() + "\nlisten_port = 3\n")).is_err());
     }
 }

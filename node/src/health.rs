@@ -1,11 +1,10 @@
-//! Whether this node serves its clients: what `/healthz` says, so that a balancer in front of the nodes sends nobody to one
-//! that could only hold them.
+//! Readiness for `/healthz`, so that a load balancer avoids nodes that could only make clients wait.
 //!
-//! Asked is the majority that keeps the partition map. Where that is lost to all, no failover can be decided, but every
-//! primary goes on with its secondaries: a node that is not alone then keeps saying that it is well, or a balancer would
-//! end with the map what works without it.
+//! A node is ready while it can confirm the partition map or reach a majority of nodes. The second condition
+//! covers a map that is unavailable everywhere: failovers stop, but primaries still work, so the balancer
+//! must not drop every node.
 //!
-//! A disk that is full or fails ends no service either: what is on it goes on elsewhere, or waits for room. It is a warning.
+//! A full or failing disk is only a warning: its replicas are replaced elsewhere or wait for space.
 
 use crate::admin::AdminContext;
 use quorate_model::{DiskReport, DiskState, Kept};
@@ -19,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 const EVERY: Duration = Duration::from_secs(1);
 /// How long one confirmation may take.
 const ONE: Duration = Duration::from_secs(2);
-/// Without a confirmation for so long: longer than the map's leader takes to be replaced.
+/// Must exceed the time that the map needs to elect a leader.
 const TOO_LONG: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,12 +26,12 @@ pub enum Standing {
     /// The map has not been read yet.
     Starting,
     Serving,
-    /// Too few of the others answer: they do not hear this node, or it does not hear them. For so long.
+    /// No majority is reachable. Holds the time since the map was last confirmed.
     CutOff(Duration),
 }
 
 impl Standing {
-    /// Why it does not serve. `map_fault`: why its copy of the map does not work.
+    /// Why the node is not ready. `map_fault` is the error of the local map store, if any.
     pub fn reason(self, map_fault: Option<&str>) -> Option<String> {
         match self {
             Standing::Serving => None,
@@ -48,7 +47,7 @@ impl Standing {
     }
 }
 
-/// What an operator should see to although the node serves.
+/// Problems that need an operator but do not affect readiness.
 pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
     let map = map_fault.map(|fault| {
         format!("this node's copy of the partition map does not work: {fault}; hint: it is opened again by itself, as soon as its disk can be written")
@@ -68,7 +67,7 @@ pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
     disks.chain(map).collect()
 }
 
-/// Of a node whose map has not been confirmed for so long, and which so many of all `nodes` answer, itself among them.
+/// `answering` and `nodes` both include this node.
 fn judge(unconfirmed: Duration, answering: usize, nodes: usize) -> Standing {
     if unconfirmed >= TOO_LONG && 2 * answering <= nodes {
         return Standing::CutOff(unconfirmed);
@@ -76,7 +75,7 @@ fn judge(unconfirmed: Duration, answering: usize, nodes: usize) -> Standing {
     Standing::Serving
 }
 
-/// Keeps `standing` true until `stop`, beginning with a node that has just read the map.
+/// Updates the readiness until `stop`. Call it just after the map was read.
 pub async fn follow(
     context: Arc<dyn AdminContext>,
     standing: watch::Sender<Standing>,
@@ -102,7 +101,7 @@ pub async fn follow(
         let former = standing.send_replace(now);
         match (former, now) {
             (Standing::Serving, Standing::CutOff(_)) => {
-                tracing::warn!("this node is cut off: it says that it does not serve");
+                tracing::warn!("this node is cut off: /healthz reports it as unavailable");
             }
             (Standing::CutOff(_), Standing::Serving) => tracing::info!("this node is not cut off any more"),
             _ => {}
@@ -127,29 +126,29 @@ mod tests {
             free_bytes: 12_000_000,
             state,
         };
-        let told = warnings(&[disk(DiskState::Well), disk(DiskState::Full)], None);
-        let [told] = told.as_slice() else { panic!("{told:?}") };
+        let reported = warnings(&[disk(DiskState::Well), disk(DiskState::Full)], None);
+        let [reported] = reported.as_slice() else { panic!("{reported:?}") };
         assert!(
-            told.starts_with("the disk of /data is full: 12 MB of 300 MB free; hint: make room"),
-            "{told}"
+            reported.starts_with("the disk of /data is full: 12 MB of 300 MB free; hint: make room"),
+            "{reported}"
         );
-        let told = warnings(&[disk(DiskState::Well)], Some("no space left"));
-        assert!(told.len() == 1 && told[0].contains("no space left"), "{told:?}");
+        let reported = warnings(&[disk(DiskState::Well)], Some("no space left"));
+        assert!(reported.len() == 1 && reported[0].contains("no space left"), "{reported:?}");
         assert!(Standing::Starting.reason(Some("no space left")).unwrap().contains("no space left"));
     }
 
     #[test]
-    fn a_node_that_the_map_confirms_serves_whoever_answers() {
+    fn a_confirmed_map_is_sufficient() {
         assert_eq!(of(4, 1), Standing::Serving);
     }
 
     #[test]
-    fn one_that_no_majority_answers_is_cut_off() {
+    fn a_node_without_a_majority_is_cut_off() {
         assert_eq!(of(5, 2), Standing::CutOff(Duration::from_secs(5)));
     }
 
     #[test]
-    fn a_map_that_is_lost_to_all_ends_nobodys_service() {
+    fn a_reachable_majority_is_sufficient() {
         assert_eq!(of(60, 3), Standing::Serving);
     }
 }

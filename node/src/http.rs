@@ -1,5 +1,4 @@
-//! The http port: is this node well, and its metrics. Read-only and without secrets, as it asks nobody who is
-//! asking.
+//! The HTTP port: health and metrics. It has no authentication, so it is read-only and shows no secrets.
 
 mod limits;
 
@@ -22,7 +21,7 @@ const MAX_CONNECTIONS: usize = 128;
 /// How long a connection may stay open without completing a request.
 const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
-/// What the port tells of. It answers from the first moment of the daemon's start.
+/// The state behind the endpoints, available from the beginning of startup.
 #[derive(Clone)]
 pub struct Health {
     pub node: String,

@@ -1,16 +1,18 @@
-//! The node as a library: what the binary `quorate` is wired from. The simulation starts [`app::control`] too.
+//! The library behind the `quorate` binary. The simulator also uses [`app::control`].
 
-// They panic when nobody can take what they print: a full disk would end tasks of the daemon.
+// The print macros panic on a write error, so a full disk would kill the daemon's tasks.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod admin;
 pub mod app;
+pub mod cli;
 pub mod config;
 pub mod demo;
 pub mod exclusive;
 pub mod health;
 pub mod http;
 pub mod metrics;
+mod pid_file;
 pub mod telemetry;
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

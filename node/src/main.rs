@@ -1,38 +1,18 @@
-//! `quorate`: one program, two commands. What they do stands in `app` and `demo`.
+//! The `quorate` binary: parses the command line and runs `app` or `demo`.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
+use quorate_node::cli::{Cli, CliCommand};
 use quorate_node::exclusive::ExclusiveUse;
 use quorate_node::{app, config, demo, telemetry};
 use rustix::process::{Resource, Rlimit};
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Replicated PostgreSQL databases on a handful of machines.
-#[derive(Parser)]
-#[command(name = "quorate", version, arg_required_else_help = true)]
-struct Cli {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Run this machine's node until SIGTERM.
-    Node {
-        /// The node's configuration, TOML.
-        #[arg(long)]
-        config: PathBuf,
-    },
-    /// A whole cluster on this machine, with a database to try.
-    Demo(demo::Options),
-}
-
-/// sysexits' EX_CONFIG: starting it again will not help.
+/// EX_CONFIG of sysexits: a restart will not help.
 const BAD_CONFIG: u8 = 78;
 
 fn main() -> ExitCode {
@@ -40,13 +20,13 @@ fn main() -> ExitCode {
     telemetry::init();
     allow_descriptors();
     let outcome = match cli.command {
-        Command::Node { config } => match config::Config::load(&config) {
+        CliCommand::Node { config } => match config::Config::load(&config) {
             Ok(config) => ExclusiveUse::acquire(&config)
                 .and_then(|_held| on(tokio::runtime::Builder::new_multi_thread(), app::run(config))),
             Err(error) => return fail(&error.into(), BAD_CONFIG),
         },
-        // One thread: the nodes' death signal belongs to the thread that started them, and this one lives longest.
-        Command::Demo(options) => on(tokio::runtime::Builder::new_current_thread(), demo::run(options)),
+        // Single-threaded: the parent-death signal fires when the thread that spawned a node exits.
+        CliCommand::Demo(options) => on(tokio::runtime::Builder::new_current_thread(), demo::run(options)),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -54,7 +34,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// As many descriptors as this process may have: each client is one.
+/// Raises the descriptor limit to its maximum, because each client needs a descriptor.
 fn allow_descriptors() {
     let limit = rustix::process::getrlimit(Resource::Nofile);
     let wanted = Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -70,12 +50,12 @@ fn on(
     runtime.enable_all().build()?.block_on(work)
 }
 
-/// `error: …`, and on a line of its own the hint that a message may end with.
+/// Prints the error, with a trailing hint on its own line.
 fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
-    let told = format!("{error:#}");
-    match told.split_once("; hint: ") {
+    let text = format!("{error:#}");
+    match text.split_once("; hint: ") {
         Some((message, hint)) => telemetry::tell(&format!("error: {message}\nhint: {hint}")),
-        None => telemetry::tell(&format!("error: {told}")),
+        None => telemetry::tell(&format!("error: {text}")),
     }
     ExitCode::from(code)
 }

@@ -1,8 +1,7 @@
-//! Every metric that the daemon's wiring records, by name, and the recorder that /metrics shows. Names are an
-//! interface: dashboards and alerts read them. Other crates name their own in a `metric` module of theirs.
+//! The Prometheus recorder, and the metrics derived from the partition map and the disks. Dashboards depend
+//! on their names.
 //!
-//! What concerns the cluster is read off the partition map, so that it is counted once: by the node that holds
-//! the new primary for a reconfiguration, by every node for what it carries itself.
+//! Only the new primary's node counts a reconfiguration, so a sum over nodes counts it once.
 
 use crate::admin::AdminContext;
 use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
@@ -14,57 +13,54 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Histogram of a reconfiguration's steps; label `phase`: detect, fence, promote, …, and `total`.
+/// Duration of each step of a reconfiguration. `phase` is a step of `SHOW EVENTS`, or total.
 pub const FAILOVER_SECONDS: &str = "quorate_failover_seconds";
-/// Reconfigurations whose new primary is on this node; label `kind`: failover, re-election, switchover.
+/// Reconfigurations whose new primary is on this node, by `kind`: failover, re-election, switchover.
 pub const RECONFIGURATIONS: &str = "quorate_reconfigurations_total";
-/// 1; labels `node`, `version`.
+/// Always 1. The labels give this node's name and version.
 pub const NODE_INFO: &str = "quorate_node_info";
-/// Replicas on this node by the map; label `role`: primary, secondary, learner.
+/// Replicas that the map places on this node, by `role`: primary, secondary, learner.
 pub const REPLICAS: &str = "quorate_replicas";
-/// Databases of the cluster; label `phase`.
+/// Databases of the cluster, by `phase` as in `SHOW DATABASES`.
 pub const DATABASES: &str = "quorate_databases";
 /// Operations of the cluster that have not ended.
 pub const OPERATIONS_RUNNING: &str = "quorate_operations_running";
-/// Nodes of the cluster as this node's ring sees them; label `state`.
+/// Nodes of the cluster as this node sees them, by `state`: alive, suspect, down.
 pub const NODES: &str = "quorate_nodes";
-/// Replicas on this node by what they say of themselves; label `state` as in SHOW REPLICAS: running, impaired, failed, …
+/// Replicas on this node, by the `state` that they report, as in `SHOW REPLICAS`.
 pub const REPLICA_STATES: &str = "quorate_replica_states";
-/// Room that PostgreSQL may still use, 0 while the disk fails; label `directory`: one that this node has on that disk.
+/// Space available to PostgreSQL on the disk of `directory`; 0 while the disk is failing.
 pub const DISK_FREE: &str = "quorate_disk_free_bytes";
-/// Label as above.
+/// Size of the disk of `directory`.
 pub const DISK_TOTAL: &str = "quorate_disk_total_bytes";
 /// 1 while this node's copy of the partition map cannot be written, else 0.
 pub const MAP_FAILED: &str = "quorate_map_failed";
 
-/// Bounds of failover phases, in seconds: DESIGN's targets are 0.2, 0.5, 0.7 and 1.
+/// In seconds. The buckets include the failover targets 0.2, 0.5, 0.7 and 1.
 const FAILOVER_BUCKETS: &[f64] =
     &[0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 0.7, 1.0, 1.5, 2.0, 5.0, 10.0, 30.0];
 
 /// How often gauges are set.
 const OBSERVE: Duration = Duration::from_secs(5);
 
-/// Reconfigurations that are told apart by their phases.
+/// Events whose steps are recorded.
 const TIMED: [EventKind; 3] = [EventKind::Failover, EventKind::Reelection, EventKind::Switchover];
 
-/// Installs the recorder; once a process.
+/// Installs the recorder. Call it once per process.
 pub fn install() -> Result<PrometheusHandle, BuildError> {
     let handle = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Full(FAILOVER_SECONDS.to_owned()), FAILOVER_BUCKETS)?
         .install_recorder()?;
     describe_histogram!(FAILOVER_SECONDS, Unit::Seconds, "how long each phase of a reconfiguration took");
     describe_counter!(RECONFIGURATIONS, "reconfigurations whose new primary is on this node");
-    describe_counter!(
-        LOST_ANSWERS,
-        "statements whose answers were lost with their primary, by what was found out"
-    );
+    describe_counter!(LOST_ANSWERS, "statements whose answers were lost with their primary, by outcome");
     describe_gauge!(NODE_INFO, "this node and its version");
     describe_gauge!(REPLICAS, "replicas on this node, by role");
     describe_gauge!(DATABASES, "databases of the cluster, by phase");
     describe_gauge!(OPERATIONS_RUNNING, "operations of the cluster that have not ended");
     describe_gauge!(NODES, "nodes of the cluster, by state");
     describe_gauge!(REPLICA_STATES, "replicas on this node, by state");
-    describe_gauge!(DISK_FREE, Unit::Bytes, "free room of each disk that this node uses");
+    describe_gauge!(DISK_FREE, Unit::Bytes, "free space of each disk that this node uses");
     describe_gauge!(DISK_TOTAL, Unit::Bytes, "size of each disk that this node uses");
     describe_gauge!(MAP_FAILED, "whether this node's copy of the partition map cannot be written");
     Ok(handle)
@@ -95,7 +91,7 @@ pub async fn follow(context: Arc<dyn AdminContext>, stop: CancellationToken) {
     }
 }
 
-/// Shows the disks until `stop`, also of a node that does not get further than that.
+/// Updates the disk gauges until `stop`. Needs no map, so it also works while startup is stuck.
 pub async fn follow_disks(disks: Arc<Disks>, stop: CancellationToken) {
     let mut observing = tokio::time::interval(OBSERVE);
     while stop.run_until_cancelled(observing.tick()).await.is_some() {

@@ -1,8 +1,6 @@
-//! Logging: one compact line an event to stderr. `QUORATE_LOG` takes tracing's filter syntax. Metrics: the
-//! recorder behind /metrics.
+//! Sets up logging to stderr and the metrics recorder. `QUORATE_LOG` takes tracing's filter syntax.
 //!
-//! Where the disk that takes the log is full, lines are lost and the daemon goes on. The macros that print panic there, so
-//! nothing in a daemon uses them.
+//! If the log's disk is full, lines are lost and the daemon continues.
 
 use crate::metrics;
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -13,32 +11,32 @@ use tracing_subscriber::EnvFilter;
 /// The environment variable that filters the log.
 const FILTER_VARIABLE: &str = "QUORATE_LOG";
 
-/// Changes of state at INFO; libraries speak only when something is odd.
+/// State changes are logged at INFO; libraries log only problems.
 const DEFAULT_FILTER: &str =
     "info,openraft=error,foca=warn,rustls=warn,pgwire=warn,hyper=warn,tokio_postgres=warn";
 
-/// How often the recorder drains its histograms, which grow until somebody does.
+/// Histograms grow until they are drained.
 const UPKEEP: Duration = Duration::from_secs(5);
 
 pub fn init() {
     let filter = EnvFilter::try_from_env(FILTER_VARIABLE).unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));
-    // Fails only when somebody has done it before, which is as good.
+    // Fails only if a subscriber is already installed.
     let _ = tracing_subscriber::fmt()
         .compact()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr)
-        // It would be told of a line that could not be written by `eprintln!`.
+        // Write errors would be reported with `eprintln!`, which panics.
         .log_internal_errors(false)
         .try_init();
 }
 
-/// A line to a person, on stderr. What cannot be written is lost.
+/// Writes a line to stderr and ignores write errors.
 pub fn tell(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
-/// Installs the metrics recorder, once a process, on the runtime that will keep it small.
+/// Installs the metrics recorder and spawns its upkeep task. Call it once per process.
 pub fn init_metrics() -> anyhow::Result<PrometheusHandle> {
     let handle = metrics::install()?;
     let kept = handle.clone();
@@ -58,12 +56,12 @@ mod tests {
     use std::fs::OpenOptions;
     use std::process::Command;
 
-    /// Set for the process that this test starts: itself, with a full disk behind stderr.
+    /// Set in the child process, which runs the same test with stderr on /dev/full.
     const INSIDE: &str = "QUORATE_TEST_FULL_STDERR";
 
-    /// Every event panicked, and with it the task that had logged it: no failover was decided any more.
+    /// A panic while logging would kill the calling task, such as the coordinator.
     #[test]
-    fn a_full_disk_behind_the_log_stops_nobody() {
+    fn logging_to_a_full_disk_does_not_panic() {
         if std::env::var_os(INSIDE).is_some() {
             init();
             tracing::error!("nobody reads this");
@@ -71,14 +69,14 @@ mod tests {
             return;
         }
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let name = "telemetry::tests::a_full_disk_behind_the_log_stops_nobody";
+        let name = "telemetry::tests::logging_to_a_full_disk_does_not_panic";
         let inside = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", name, "--nocapture"])
             .env(INSIDE, "1")
             .stderr(full)
             .output()
             .unwrap();
-        let told = String::from_utf8_lossy(&inside.stdout);
-        assert!(inside.status.success() && told.contains("1 passed"), "{told}");
+        let reported = String::from_utf8_lossy(&inside.stdout);
+        assert!(inside.status.success() && reported.contains("1 passed"), "{reported}");
     }
 }

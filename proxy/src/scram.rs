@@ -25,10 +25,10 @@ type Key = [u8; 32];
 /// What a password is checked against. It does not give the password away.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier {
-    iterations: u32,
-    salt: Vec<u8>,
-    stored_key: Key,
-    server_key: Key,
+    pub iterations: u32,
+    pub salt: Vec<u8>,
+    pub stored_key: Key,
+    pub server_key: Key,
     /// No password matches.
     mock: bool,
 }

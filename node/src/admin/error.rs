@@ -1,9 +1,8 @@
-//! What the admin port says when it does not do as told: an SQLSTATE that PostgreSQL would use, one sentence, and
-//! where possible what to do instead.
+//! Errors of the admin port: the SQLSTATE that PostgreSQL would use, a message and, where possible, a hint.
 
-use super::context::ProposeError;
 use pgwire::error::{ErrorInfo, PgWireError};
 use quorate_model::Refusal;
+use quorate_partition_map::MapError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdminError {
@@ -21,6 +20,12 @@ impl AdminError {
 
     pub fn syntax(message: impl Into<String>, position: usize) -> Self {
         AdminError::new("42601", message).with_position(position)
+    }
+
+    pub fn not_sql(position: usize) -> Self {
+        AdminError::new("0A000", "this is the admin port: it accepts admin statements, not SQL")
+            .with_position(position)
+            .with_hint("SHOW HELP lists the statements. SQL goes to the client port of any node.")
     }
 
     pub fn with_hint(mut self, hint: impl Into<String>) -> Self {
@@ -59,13 +64,13 @@ impl From<Refusal> for AdminError {
             Refusal::AlreadyExists(_) => ("42710", None),
             Refusal::InvalidName(_) => ("42602", None),
             Refusal::ServerNotEmpty(_) => ("2BP01", None),
-            Refusal::Stale { .. } => ("40001", Some("Give the order again.".to_owned())),
+            Refusal::Stale { .. } => ("40001", Some("Repeat the statement.".to_owned())),
             Refusal::WrongPhase(_) => ("55000", None),
-            Refusal::Busy(id) => ("55006", Some(format!("WAIT OPERATION {id} tells when it ends."))),
+            Refusal::Busy(id) => ("55006", Some(format!("WAIT OPERATION {id} waits until it ends."))),
             Refusal::Superseded { .. } => ("40001", None),
             Refusal::NotCancellable { .. } => ("55000", None),
             Refusal::KeyTaken { operation, .. } => {
-                ("42710", Some(format!("SHOW OPERATIONS tells what {operation} is; take another key.")))
+                ("42710", Some(format!("SHOW OPERATIONS describes {operation}; use another key.")))
             }
             Refusal::Unsafe(_) => ("55000", None),
             Refusal::LimitReached(_) => ("53400", None),
@@ -74,21 +79,21 @@ impl From<Refusal> for AdminError {
     }
 }
 
-impl From<ProposeError> for AdminError {
-    fn from(error: ProposeError) -> Self {
+impl From<MapError> for AdminError {
+    fn from(error: MapError) -> Self {
         match error {
-            ProposeError::Refused(refusal) => refusal.into(),
-            ProposeError::NoLeader => AdminError::new(
+            MapError::Refused(refusal) => refusal.into(),
+            MapError::NoLeader => AdminError::new(
                 "57P03",
                 "the nodes have no leader now, so nothing can be changed",
             )
-            .with_hint("More than half of the map's voters must run and reach each other; SHOW NODES tells which do."),
-            ProposeError::Unknown => AdminError::new(
+            .with_hint("More than half of the map's voters must run and reach each other; SHOW NODES shows which do."),
+            MapError::Timeout(_) => AdminError::new(
                 "08007",
-                "no answer came in time; the order may or may not have been carried out",
+                "no answer came in time; the statement may or may not have been carried out",
             )
-            .with_hint("SHOW OPERATIONS and SHOW DATABASES tell."),
-            ProposeError::Unavailable(reason) => AdminError::new("57P03", reason),
+            .with_hint("SHOW OPERATIONS and SHOW DATABASES show the outcome."),
+            other => AdminError::new("57P03", other.to_string()),
         }
     }
 }

@@ -1,22 +1,25 @@
-//! The admin port: operators' orders over PostgreSQL's protocol, so that psql and every driver can give them.
+//! The admin port: operator statements over PostgreSQL's protocol, usable from psql and any driver.
 //!
-//! Orders are proposals to the partition map; this port decides nothing itself and works the same on every node.
-//! Nothing is answered before the operator has proved who he is. It never sees or keeps a tenant's password
-//! longer than it takes to make a verifier from it.
+//! A statement passes through `server` (accept), `session` (login, protocol), `parser` and its own file in
+//! `statements`. Changes are proposals to the partition map, so the port behaves the same on every node. A
+//! tenant's password is only used to derive a verifier and is never stored.
 
-mod answer;
 pub mod auth;
-pub mod clock;
 pub mod context;
 mod error;
+mod identity;
 mod language;
-mod order;
-mod orders;
+mod parser;
+mod result;
 pub mod server;
 mod session;
+mod statement;
+mod statements;
+mod timestamp;
 
 pub use auth::Operator;
 pub use context::AdminContext;
+pub use error::AdminError;
 pub use server::AdminServer;
 
 #[cfg(test)]

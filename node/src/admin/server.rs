@@ -1,4 +1,4 @@
-//! The admin port's listener: how many connections there may be, and how long one may stay unknown.
+//! The admin port's listener, with its connection limit and login timeout.
 
 use super::auth::Operator;
 use super::context::AdminContext;
@@ -14,18 +14,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-/// The one database of the admin port.
-pub const DATABASE: &str = "quorate";
-/// The PostgreSQL whose manners the admin port has. Old enough that no client of today warns about a newer server.
-pub const SERVER_VERSION: &str = concat!("15.0 (Quorate ", env!("CARGO_PKG_VERSION"), ")");
-pub const SERVER_VERSION_NUM: &str = "150000";
 /// Connections served at a time.
 pub const MAX_CONNECTIONS: usize = 64;
-/// Connections beyond those that are told so at a time; more are dropped unheard.
+/// Excess connections that receive an error at a time. Further ones are closed silently.
 pub const MAX_REFUSALS: usize = 16;
-/// How long a client has to prove who it is.
 pub const LOGIN_LIMIT: Duration = Duration::from_secs(10);
-/// Silence after which the network is asked whether the client is still there.
+/// Idle time before the first TCP keepalive.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
 /// Between a failed accept and the next.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -40,7 +34,7 @@ pub struct AdminServer {
 }
 
 impl AdminServer {
-    /// With `tls`, clients that ask for it get it; nobody has to.
+    /// With `tls`, TLS is offered but not required.
     pub fn new(context: Arc<dyn AdminContext>, operator: Operator, tls: Option<Arc<ClientTls>>) -> Arc<Self> {
         Arc::new(AdminServer {
             context,
@@ -52,7 +46,7 @@ impl AdminServer {
         })
     }
 
-    /// Serves until `stop`; connections end with it.
+    /// Serves until `stop`, which also closes all connections.
     pub async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
         loop {
             let accepted = tokio::select! {
@@ -91,18 +85,18 @@ impl AdminServer {
         tokio::select! {
             () = stop.cancelled() => {}
             () = unknown_for_too_long(proved) => {}
-            // Errors here are the network's; the client has gone.
+            // An error here means that the connection is lost.
             _ = process_socket(stream, self.tls.as_ref().map(acceptor), handlers) => {}
         }
     }
 }
 
-/// With the certificate of now: it may have been renewed.
+/// Built per connection, because the certificate may have been renewed.
 fn acceptor(tls: &Arc<ClientTls>) -> TlsAcceptor {
     TlsAcceptor::from(tls.config())
 }
 
-/// Ends when the login limit has passed without a login; never after one.
+/// Completes only if the client has not logged in within the limit.
 async fn unknown_for_too_long(mut proved: watch::Receiver<bool>) {
     let in_time = matches!(tokio::time::timeout(LOGIN_LIMIT, proved.wait_for(|p| *p)).await, Ok(Ok(_)));
     if in_time {

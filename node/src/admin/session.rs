@@ -1,13 +1,12 @@
-//! One connection to the admin port: startup, then orders by the simple or the extended protocol. This is the
-//! only place of the daemon's wiring that knows pgwire's handler traits.
+//! One admin connection, as pgwire handlers: login, then the simple or the extended query protocol.
 
-use super::answer::{Answer, fields};
 use super::auth::Operator;
 use super::context::AdminContext;
 use super::error::AdminError;
-use super::language;
-use super::order::{NOTICE_QUEUE, Notice, Order, Session};
-use super::server::{DATABASE, SERVER_VERSION};
+use super::identity::{DATABASE, SERVER_VERSION};
+use super::parser;
+use super::result::{Answer, fields};
+use super::statement::{NOTICE_QUEUE, Notice, Order, Session};
 use async_trait::async_trait;
 use futures::{Sink, SinkExt};
 use pgwire::api::auth::sasl::SASLAuthStartupHandler;
@@ -31,21 +30,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Longest that one order may take: waits for operations that rebuild large databases are given again after it.
+/// Statement timeout. A WAIT OPERATION that exceeds it can be repeated.
 pub const ORDER_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 /// Handlers of one connection.
 #[derive(Clone)]
 pub struct Handlers {
     startup: Arc<Gatekeeper>,
-    orders: Arc<Orders>,
+    statements: Arc<Orders>,
     cancel: Arc<DefaultCancelHandler>,
     errors: Arc<Errors>,
 }
 
 impl Handlers {
-    /// `authenticated` becomes true when the client has proved who it is. A connection that is `full` is told so
-    /// and ends.
+    /// `authenticated` becomes true after the login. With `full`, the client is rejected with 53300.
     pub fn new(
         context: Arc<dyn AdminContext>,
         operator: Arc<Operator>,
@@ -61,7 +59,7 @@ impl Handlers {
             .with_connection_manager(connections.clone());
         Handlers {
             startup: Arc::new(Gatekeeper { sasl, full, authenticated }),
-            orders: Arc::new(Orders { context }),
+            statements: Arc::new(Orders { context }),
             cancel: Arc::new(DefaultCancelHandler::new(connections)),
             errors: Arc::new(Errors),
         }
@@ -70,11 +68,11 @@ impl Handlers {
 
 impl PgWireServerHandlers for Handlers {
     fn simple_query_handler(&self) -> Arc<impl SimpleQueryHandler> {
-        self.orders.clone()
+        self.statements.clone()
     }
 
     fn extended_query_handler(&self) -> Arc<impl ExtendedQueryHandler> {
-        self.orders.clone()
+        self.statements.clone()
     }
 
     fn startup_handler(&self) -> Arc<impl StartupHandler> {
@@ -99,7 +97,7 @@ struct Gatekeeper {
 impl Gatekeeper {
     fn admit(&self, startup: &Startup) -> Result<(), AdminError> {
         if self.full {
-            return Err(AdminError::new("53300", "the admin port has as many connections as it takes")
+            return Err(AdminError::new("53300", "the admin port has too many connections")
                 .with_hint("Close some, or ask another node."));
         }
         let user = startup.parameters.get(METADATA_USER).map_or("", String::as_str);
@@ -133,7 +131,7 @@ impl StartupHandler for Gatekeeper {
     }
 }
 
-/// Puts failures of authentication into PostgreSQL's words, and logs them.
+/// Logs authentication failures and gives them PostgreSQL's message.
 struct Errors;
 
 impl ErrorHandler for Errors {
@@ -144,21 +142,20 @@ impl ErrorHandler for Errors {
         if let PgWireError::InvalidPassword(_) = error {
             let user = client.metadata().get(METADATA_USER).map_or("", String::as_str);
             tracing::warn!(user, from = %client.socket_addr(), "admin login failed");
-            let told =
+            let failure =
                 AdminError::new("28P01", format!("password authentication failed for user \"{user}\""));
-            *error = PgWireError::UserError(Box::new(told.into_info("FATAL")));
+            *error = PgWireError::UserError(Box::new(failure.into_info("FATAL")));
         }
     }
 }
 
-/// Reads orders and carries them out.
 struct Orders {
     context: Arc<dyn AdminContext>,
 }
 
 impl Orders {
-    /// Runs one order; its notices are sent as they come.
-    async fn run<C>(&self, client: &mut C, order: &dyn Order) -> PgWireResult<Answer>
+    /// Runs one statement and sends its notices as they arrive.
+    async fn run<C>(&self, client: &mut C, statement: &dyn Order) -> PgWireResult<Answer>
     where
         C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
@@ -166,7 +163,7 @@ impl Orders {
         let user = client.metadata().get(METADATA_USER).cloned().unwrap_or_default();
         let (notices, mut waiting) = mpsc::channel(NOTICE_QUEUE);
         let session = Session { context: self.context.clone(), user, notices };
-        let running = tokio::time::timeout(ORDER_LIMIT, order.run(&session));
+        let running = tokio::time::timeout(ORDER_LIMIT, statement.run(&session));
         tokio::pin!(running);
         let result = loop {
             tokio::select! {
@@ -180,8 +177,8 @@ impl Orders {
         }
         match result {
             Ok(answer) => Ok(answer?),
-            Err(_) => Err(AdminError::new("57014", "the order took longer than the admin port allows")
-                .with_hint("SHOW OPERATIONS tells what is still under way.")
+            Err(_) => Err(AdminError::new("57014", "the statement took longer than the admin port allows")
+                .with_hint("SHOW OPERATIONS shows what is still running.")
                 .into()),
         }
     }
@@ -205,15 +202,15 @@ impl SimpleQueryHandler for Orders {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let orders = language::parse(query)?;
-        if orders.is_empty() {
+        let statements = parser::parse(query)?;
+        if statements.is_empty() {
             return Ok(vec![Response::EmptyQuery]);
         }
-        let mut responses = Vec::with_capacity(orders.len());
-        for order in orders {
-            match self.run(client, order.as_ref()).await {
+        let mut responses = Vec::with_capacity(statements.len());
+        for statement in statements {
+            match self.run(client, statement.as_ref()).await {
                 Ok(answer) => responses.push(answer.into_response(&Format::UnifiedText)?),
-                // What was answered before it is still sent, as PostgreSQL does.
+                // Earlier results are still sent, as in PostgreSQL.
                 Err(PgWireError::UserError(info)) => {
                     responses.push(Response::Error(info));
                     break;
@@ -246,8 +243,8 @@ impl ExtendedQueryHandler for Orders {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let order = portal.statement.statement.clone();
-        self.run(client, order.as_ref()).await?.into_response(&portal.result_column_format)
+        let statement = portal.statement.statement.clone();
+        self.run(client, statement.as_ref()).await?.into_response(&portal.result_column_format)
     }
 }
 
@@ -268,25 +265,25 @@ impl QueryParser for Reader {
         C: ClientInfo + Unpin + Send + Sync,
     {
         if !types.is_empty() {
-            return Err(AdminError::new("0A000", "orders of the admin port take no parameters").into());
+            return Err(AdminError::new("0A000", "statements of the admin port take no parameters").into());
         }
-        let mut orders = language::parse(sql)?;
-        if orders.len() > 1 {
-            let message = "a prepared statement holds one order";
+        let mut statements = parser::parse(sql)?;
+        if statements.len() > 1 {
+            let message = "a prepared statement holds one statement";
             return Err(AdminError::new("42601", message).into());
         }
-        Ok(orders.pop())
+        Ok(statements.pop())
     }
 
-    fn get_parameter_types(&self, _order: &Arc<dyn Order>) -> PgWireResult<Vec<Type>> {
+    fn get_parameter_types(&self, _statement: &Arc<dyn Order>) -> PgWireResult<Vec<Type>> {
         Ok(Vec::new())
     }
 
     fn get_result_schema(
         &self,
-        order: &Arc<dyn Order>,
+        statement: &Arc<dyn Order>,
         format: Option<&Format>,
     ) -> PgWireResult<Vec<FieldInfo>> {
-        Ok(fields(order.columns(), format.unwrap_or(&Format::UnifiedText)))
+        Ok(fields(statement.columns(), format.unwrap_or(&Format::UnifiedText)))
     }
 }

@@ -1,4 +1,4 @@
-//! Small adapters between crates that do not know each other.
+//! Adapters between crates that do not depend on each other.
 
 use quorate_model::{
     Applied, Command, Commits, DatabaseId, Epoch, GateReport, LeaseTargets, Lsn, NodeId, PartitionMap, Reads,
@@ -31,7 +31,7 @@ impl Map for MapBridge {
     }
 }
 
-/// Follows the map's leadership in the agents' words.
+/// Converts the map's leadership updates to the agent's type.
 pub fn leader(map: &MapHandle) -> watch::Receiver<Leader> {
     let mut leadership = map.leadership();
     let first = to_leader(&leadership.borrow());
@@ -105,7 +105,7 @@ impl GateControl for GateBridge {
     }
 }
 
-/// What the replica agent knows of voters, for the gates.
+/// The agent's quorum checks, for the gates.
 pub struct EvidenceBridge(pub Agent);
 
 #[async_trait::async_trait]

@@ -1,9 +1,7 @@
-//! The control plane of a node: map, ring, coordinator, agent and gates, joined.
+//! Starts a node's control plane: map, ring, coordinator, agent and gates. It uses no sockets, files or
+//! PostgreSQL directly, so the simulator runs the same code.
 //!
-//! Nothing here knows a socket, a file or PostgreSQL, so the simulation starts the same.
-//!
-//! Order matters for safety (R7): one linearizable read of the map first, and only then the agent that opens tunnels
-//! and gates.
+//! The agent, which opens tunnels and gates, starts only after a linearizable read of the map (R7).
 
 use super::bridges::{self, EvidenceBridge, GateBridge, LeaseBridge, MapBridge};
 use quorate_model::{Command, NodeRecord};
@@ -22,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// Pause between attempts to reach the map at the start.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
 
-/// What a node's control plane stands on.
+/// The real or simulated services that the control plane runs on.
 pub struct Ground {
     pub record: NodeRecord,
     pub timers: Timers,
@@ -30,7 +28,7 @@ pub struct Ground {
     pub peers: Arc<dyn PeerNetwork>,
     pub ring: Ring,
     pub ring_events: tokio::sync::mpsc::Receiver<RingEvent>,
-    /// The one that the ring was started with; empty until the agent runs.
+    /// The bridge that the ring was started with; empty until the agent runs.
     pub leases: Arc<LeaseBridge>,
     pub gates: Arc<Gates>,
     pub host: Arc<dyn Host>,
@@ -40,7 +38,7 @@ pub struct Ground {
 pub async fn start(ground: Ground, stop: CancellationToken) -> anyhow::Result<Agent> {
     let Ground { record, timers, map, peers, ring, ring_events, leases, gates, host } = ground;
     let node = record.id;
-    // R7: nothing of what this node did before counts until it has seen a map that is not older than now.
+    // State from before the restart is not trusted until the map is current (R7).
     wait_for_map(&map, &stop).await?;
     tracing::info!(%node, "the partition map is current");
     register(&map, record, &stop).await?;
@@ -105,7 +103,7 @@ async fn relay_suspicions(mut events: tokio::sync::mpsc::Receiver<RingEvent>, co
     }
 }
 
-/// A broken connection makes the ring ask at once.
+/// A broken connection makes the ring probe that node immediately.
 async fn doubt_lost(peers: Arc<dyn PeerNetwork>, ring: Ring, stop: CancellationToken) {
     let mut lost = peers.on_lost();
     loop {

@@ -1,4 +1,4 @@
-//! Which disks this node lives on.
+//! Finds the disks that this node uses.
 
 use crate::config::Config;
 use quorate_model::Kept;
@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// One place a disk, told by the first directory on it that the configuration names.
+/// One entry per disk, named by the first configured directory on it.
 pub fn places(config: &Config) -> Vec<Place> {
     let data = &config.data_dir;
     let mut uses = vec![
@@ -19,7 +19,7 @@ pub fn places(config: &Config) -> Vec<Place> {
     by_disk(uses, device)
 }
 
-/// A part of the data directory is told by that, unless it is on a disk of its own.
+/// The subdirectory if it is on a separate disk, otherwise the data directory.
 fn part_of(data: &Path, name: &str) -> PathBuf {
     let part = data.join(name);
     if device(&part) == device(data) { data.to_owned() } else { part }
@@ -37,12 +37,12 @@ fn by_disk(uses: Vec<(Kept, PathBuf)>, device: impl Fn(&Path) -> Option<u64>) ->
     disks.into_iter().map(|(_, place)| place).collect()
 }
 
-/// The file system of a path, or that on which it would be made.
+/// The file system of a path, or of its nearest existing ancestor.
 fn device(path: &Path) -> Option<u64> {
     path.ancestors().find_map(|there| fs::metadata(there).ok()).map(|found| found.dev())
 }
 
-/// Where the file is that stderr goes to, if it goes to one.
+/// The log's directory, if stderr is a regular file.
 fn log_directory() -> Option<PathBuf> {
     const STDERR: &str = "/proc/self/fd/2";
     let file =
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_on_one_disk_is_told_once() {
+    fn directories_are_grouped_by_disk() {
         let uses =
             [(Kept::Copies, "/data"), (Kept::Map, "/map"), (Kept::Sockets, "/data/run"), (Kept::Log, "/x")];
         let uses = uses.map(|(kept, directory)| (kept, PathBuf::from(directory))).to_vec();
@@ -64,13 +64,13 @@ mod tests {
             path if path.starts_with("/map") => Some(2),
             _ => None,
         };
-        let told: Vec<_> =
+        let reported: Vec<_> =
             by_disk(uses, device).into_iter().map(|place| (place.directory, place.keeps)).collect();
         let expected = [
             ("/data", vec![Kept::Copies, Kept::Sockets]),
             ("/map", vec![Kept::Map]),
             ("/x", vec![Kept::Log]),
         ];
-        assert_eq!(told, expected.map(|(directory, keeps)| (PathBuf::from(directory), keeps)));
+        assert_eq!(reported, expected.map(|(directory, keeps)| (PathBuf::from(directory), keeps)));
     }
 }

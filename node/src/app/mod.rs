@@ -1,21 +1,19 @@
-//! Wiring: what is started in which order, and how it ends.
-//!
-//! What stands on sockets, files and PostgreSQL is made here; what stands on that, and on nothing of this machine,
-//! is [`control`], which a simulation starts as well.
+//! Startup and shutdown of a node. This module creates the parts that use sockets, files and PostgreSQL, and
+//! passes them to [`control`].
 
+mod admin_service;
 mod bridges;
 pub mod control;
 mod disks;
 mod facts;
 mod majors;
-mod operator;
 mod run;
 mod settings;
 mod streams;
 
+pub use admin_service::Operator;
 pub use bridges::LeaseBridge;
 pub use control::Ground;
-pub use operator::Operator;
 pub use run::run;
 use streams::Streams;
 

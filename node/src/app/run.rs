@@ -1,14 +1,14 @@
-//! A node from its configuration to its end.
+//! `quorate node`: opens the ports, starts the node and waits for a signal.
 
 use super::{Plan, disks, start};
-use crate::admin::{AdminServer, Operator as AdminOperator};
+use crate::admin::{AdminServer, Operator};
 use crate::config::Config;
 use crate::health::{self, Standing};
 use crate::http::{self, Health};
 use crate::telemetry;
 use anyhow::Context;
 use quorate_model::{Capacity, NodeId, NodeRecord};
-use quorate_proxy::ClientTls;
+use quorate_proxy::{ClientTls, scram};
 use quorate_reconfig_agent::agent::Disks;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::Timers;
@@ -38,13 +38,15 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     tokio::spawn(crate::metrics::follow_disks(disks.clone(), stop.clone()));
     let admin = bind(config.listen.admin, "admin").await?;
     let password = read_secret(&config.admin.password_file)?;
-    let verifier = quorate_proxy::scram::verifier(&password).parse().map_err(anyhow::Error::msg)?;
-    let operator = AdminOperator { user: config.admin.user.clone(), verifier };
+    let verifier =
+        scram::Verifier::parse(&scram::verifier(&password)).context("not a SCRAM-SHA-256 verifier")?;
+    let operator = Operator { user: config.admin.user.clone(), verifier };
 
-    // For people and scripts: a full disk keeps no node from its start.
-    if let Err(error) = std::fs::write(config.data_dir.join("pid"), crate::demo::pid_line(std::process::id()))
+    // The pid file is informational, so a full disk must not prevent startup.
+    if let Err(error) =
+        std::fs::write(config.data_dir.join("pid"), crate::pid_file::pid_line(std::process::id()))
     {
-        tracing::warn!(%error, "the daemon's process id could not be written down");
+        tracing::warn!(%error, "the pid file could not be written");
     }
     let app = start(plan(&config, disks)?, stop.clone()).await?;
     let server = AdminServer::new(app.operator.clone(), operator, Some(client_tls(&config.tls_dir)?));
@@ -74,7 +76,7 @@ async fn bind(address: std::net::SocketAddr, what: &str) -> anyhow::Result<TcpLi
     TcpListener::bind(address).await.with_context(|| format!("the {what} port {address} cannot be opened"))
 }
 
-/// Reads a password file that nobody else may read.
+/// Reads a password file, which only its owner may have access to.
 fn read_secret(path: &Path) -> anyhow::Result<String> {
     let shown = path.display();
     let mode = std::fs::metadata(path).with_context(|| format!("{shown}"))?.permissions().mode();
@@ -85,7 +87,7 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
     Ok(password.to_owned())
 }
 
-/// Clients are offered TLS with the node's certificate; it need not know who they are.
+/// Clients are offered TLS with the node's certificate.
 fn client_tls(directory: &Path) -> anyhow::Result<Arc<ClientTls>> {
     Ok(ClientTls::load(&directory.join("node.pem"), &directory.join("node.key"))?)
 }

@@ -1,8 +1,7 @@
-//! The threads of what flows between nodes: the log and its acknowledgements, and sessions that enter elsewhere.
+//! A separate runtime for streams between nodes: WAL, acknowledgements and forwarded sessions.
 //!
-//! They are on the path of commits, and nothing else is carried out there: no call, no order, nothing that might block. And
-//! where there is one of them it is woken alone: workers that share a runtime wake each other for each message, to look for
-//! more (tokio, `runtime/scheduler/multi_thread/worker.rs`).
+//! They are on the commit path, so no RPC or blocking work runs here. With one thread it also saves wake-ups:
+//! Tokio's workers wake each other on each message to look for work.
 
 use std::io;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -27,7 +26,7 @@ impl Streams {
 impl Drop for Streams {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
-            // What is dropped in a task must not wait.
+            // Dropping a runtime blocks, which is not allowed inside a task.
             runtime.shutdown_background();
         }
     }

@@ -20,7 +20,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// For what is deleted to stay so.
+/// How long deletion is retried while files keep appearing.
 const REMOVE_LIMIT: Duration = Duration::from_secs(10);
 
 const MARK: &str = "quorate-demo";
@@ -30,11 +30,11 @@ const LONGEST_RUN_DIR: usize = 60;
 pub struct Layout {
     pub directory: PathBuf,
     pub nodes: Vec<Config>,
-    /// Held as long as this demo runs: another one would take its nodes for left ones.
+    /// Held while the demo runs. A second demo would otherwise stop these nodes as leftovers.
     _lock: File,
 }
 
-/// Where the demo lives when nobody says.
+/// The directory used without `--dir`.
 pub fn default_directory() -> anyhow::Result<PathBuf> {
     if rustix::process::geteuid().is_root() {
         return Ok(PathBuf::from("/var/lib/quorate/demo"));
@@ -59,7 +59,7 @@ impl Layout {
         builder.recursive(true).mode(0o755).create(directory)?;
         let lock = take(&mark)?;
         if fresh && used {
-            super::nodes::kill_former(directory)?;
+            super::leftovers::kill_former(directory)?;
             for entry in fs::read_dir(directory)? {
                 let path = entry?.path();
                 if path != mark {
@@ -67,7 +67,7 @@ impl Layout {
                 }
             }
         }
-        // The instances' user passes through.
+        // The instances' user must be able to traverse it.
         fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
         let authority_dir = directory.join("authority");
         let authority = if authority_dir.join("ca.key").exists() {
@@ -101,7 +101,7 @@ impl Layout {
                 fs::write(&path, toml::to_string_pretty(config)?)?;
             }
         }
-        // What an operator changed in a file counts.
+        // Reload the files, which an operator may have edited.
         let nodes = nodes
             .iter()
             .map(|c| Config::load(&directory.join(&c.name).join("node.toml")))
@@ -122,7 +122,7 @@ impl Layout {
         self.directory.join("demo.json")
     }
 
-    /// Says where nothing is any more, or not yet: for whoever waits for it, it is written when all is ready.
+    /// Scripts treat the existence of demo.json as readiness.
     pub fn forget_json(&self) -> anyhow::Result<()> {
         match fs::remove_file(self.json()) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
@@ -142,7 +142,7 @@ impl Layout {
         format!("postgresql://admin:admin@{}/quorate", self.nodes[0].listen.admin)
     }
 
-    /// A port in use is told before anything starts.
+    /// Reports a port conflict before any node starts.
     pub fn check_ports(&self) -> anyhow::Result<()> {
         for config in &self.nodes {
             let l = &config.listen;
@@ -186,7 +186,7 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
     }
 }
 
-/// Beside the data when that is short enough, else under /tmp by a number made from the path.
+/// Beside the data if that path is short enough, otherwise under /tmp with a hash of the path.
 fn run_dir(home: &Path) -> PathBuf {
     let beside = home.join("run");
     if beside.as_os_str().len() <= LONGEST_RUN_DIR {
@@ -201,7 +201,7 @@ fn run_dir(home: &Path) -> PathBuf {
     PathBuf::from(format!("/tmp/quorate-{hash:016x}"))
 }
 
-/// Marks the directory as a demo's, and takes it for this one.
+/// Creates and locks the marker file.
 fn take(mark: &Path) -> anyhow::Result<File> {
     let mut file = fs::OpenOptions::new().create(true).truncate(false).write(true).open(mark)?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {

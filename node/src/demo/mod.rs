@@ -1,6 +1,7 @@
 //! `quorate demo`: a cluster on one machine, ready to be tried and broken.
 
 mod layout;
+mod leftovers;
 mod nodes;
 mod setup;
 
@@ -9,22 +10,21 @@ use anyhow::Context;
 use clap::Args;
 use layout::Layout;
 use nodes::Nodes;
-pub use nodes::pid_line;
 use quorate_reconfig_agent::instance::OsUser;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A cluster that is not ready after this is given up.
 const START_LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
 pub struct Options {
-    /// How many nodes.
+    /// Number of nodes, 3 to 9.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(3..=9))]
     nodes: u16,
-    /// Where everything is kept. Started again on the same directory, the demo resumes with its data.
+    /// Directory for all files; a demo that exists there is resumed. Default: ~/.local/share/quorate/demo (or
+    /// under XDG_DATA_HOME); for root, /var/lib/quorate/demo.
     #[arg(long)]
     dir: Option<PathBuf>,
     /// The client port of the first node; admin ports are 100, peer ports 200, http ports 300 above.
@@ -42,7 +42,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         Some(given) => std::path::absolute(given)?,
         None => layout::default_directory()?,
     };
-    // Before anything is made or deleted there.
+    // Check before creating or deleting anything.
     if let Some(there) = directory.ancestors().find(|ancestor| ancestor.is_dir()) {
         OsUser::for_instances()?.check_reaches(there)?;
     }
@@ -51,7 +51,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     layout.forget_json()?;
-    nodes::end_former(&layout, &progress).await?;
+    leftovers::end_former(&layout.directory, &progress).await?;
     layout.check_ports()?;
     progress(&format!("starting {} nodes in {}", options.nodes, directory.display()));
     let mut nodes = Nodes::start(&layout)?;
@@ -82,7 +82,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         }
     }
     progress("the database is open");
-    // Whoever started it may have gone.
+    // The reader of stdout may have exited.
     let _ = writeln!(std::io::stdout(), "{}\nready", setup::welcome(&layout, &nodes));
     loop {
         tokio::select! {
@@ -100,7 +100,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let forgotten = layout.forget_json();
     nodes.stop().await;
     // Nodes that were started again by hand belong to the demo as well.
-    nodes::end_former(&layout, &progress).await?;
+    leftovers::end_former(&layout.directory, &progress).await?;
     progress("stopped; the data stays");
     forgotten
 }

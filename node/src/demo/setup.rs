@@ -1,29 +1,13 @@
-//! The demo's logical server and database, and the page that greets.
+//! Creates the demo's logical server and database, and formats the welcome text.
 
 use super::layout::Layout;
 use super::nodes::Nodes;
 use anyhow::Context;
 use comfy_table::{Table, presets};
-use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 const PAUSE: Duration = Duration::from_millis(200);
-const HTTP_LIMIT: Duration = Duration::from_secs(2);
-
-/// Whether a node's /healthz answers 200.
-pub async fn is_healthy(address: SocketAddr) -> bool {
-    let ask = async {
-        let mut stream = TcpStream::connect(address).await.ok()?;
-        stream.write_all(b"GET /healthz HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
-        let mut answer = Vec::new();
-        stream.take(4096).read_to_end(&mut answer).await.ok()?;
-        answer.starts_with(b"HTTP/1.0 200").then_some(())
-    };
-    matches!(tokio::time::timeout(HTTP_LIMIT, ask).await, Ok(Some(())))
-}
 
 async fn connect(url: &str) -> anyhow::Result<Client> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
@@ -35,8 +19,8 @@ async fn connect(url: &str) -> anyhow::Result<Client> {
     Ok(client)
 }
 
-async fn rows(client: &Client, order: &str) -> anyhow::Result<Vec<SimpleQueryRow>> {
-    let messages = client.simple_query(order).await.with_context(|| order.to_owned())?;
+async fn rows(client: &Client, statement: &str) -> anyhow::Result<Vec<SimpleQueryRow>> {
+    let messages = client.simple_query(statement).await.with_context(|| statement.to_owned())?;
     Ok(messages
         .into_iter()
         .filter_map(|m| match m {
@@ -55,7 +39,7 @@ pub async fn bring_up(layout: &Layout, progress: &impl Fn(&str)) -> anyhow::Resu
             |r: &SimpleQueryRow| r.get("server") == Some("demo") && r.get("database") == Some("app");
         anyhow::Ok(all.into_iter().find(is_ours))
     };
-    // An operator may have dropped it, and made others.
+    // An operator may have dropped it and created others.
     if app().await?.is_none() {
         progress("creating the database demo.app");
         match admin.simple_query("CREATE SERVER demo ADMIN demo PASSWORD 'demo'").await {
@@ -86,7 +70,7 @@ pub async fn bring_up(layout: &Layout, progress: &impl Fn(&str)) -> anyhow::Resu
     Ok(())
 }
 
-/// An operator may have changed the password, or what clients show, or from where they come (class 28).
+/// SQLSTATE class 28: an operator may have changed the password, `client_auth` or `allow`.
 fn is_not_admitted(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<tokio_postgres::Error>().and_then(tokio_postgres::Error::code);
     code.is_some_and(|code| code.code().starts_with("28"))

@@ -1,5 +1,5 @@
-//! Splits an order into words. Only what the admin language needs: names, numbers, quoted texts, a few symbols,
-//! and both kinds of SQL comment. Positions are characters from 1, as PostgreSQL reports them.
+//! Splits a query into names, numbers, strings and symbols, skipping SQL comments. Positions count characters
+//! from 1, as in PostgreSQL.
 
 use crate::admin::error::AdminError;
 
@@ -23,14 +23,14 @@ pub struct Lexeme {
     pub token: Token,
     /// Characters from the start of the query, the first being 1.
     pub at: usize,
-    /// As it was written, for messages. Empty for texts, which may be passwords.
+    /// The source text, for error messages. Empty for strings, which may be passwords.
     pub raw: String,
 }
 
 /// Reads a whole query text; `;` comes out as a symbol.
 pub fn lex(query: &str) -> Result<Vec<Lexeme>, AdminError> {
     if query.len() > MAX_QUERY_BYTES {
-        return Err(AdminError::new("54000", format!("an order is at most {MAX_QUERY_BYTES} bytes long")));
+        return Err(AdminError::new("54000", format!("a statement is at most {MAX_QUERY_BYTES} bytes long")));
     }
     let chars: Vec<char> = query.chars().collect();
     let mut lexer = Lexer { chars: &chars, next: 0 };
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn says_where_it_broke() {
+    fn errors_have_a_position() {
         for (query, at) in [("SHOW 'x", "6"), ("é /* x", "3"), ("99999999999999999999999", "1")] {
             let error = lex(query).unwrap_err();
             assert_eq!(error.code, "42601", "{query}");

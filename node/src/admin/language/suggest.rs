@@ -1,6 +1,6 @@
-//! "Did you mean": the known word that a mistyped one is nearest to.
+//! "Did you mean" suggestions for mistyped words.
 
-/// The candidate nearest to `word`, if it is near enough to be meant.
+/// The candidate nearest to `word`, if the difference could be a typo.
 pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_lowercase();
     let allowed = (word.chars().count() / 3).max(1);

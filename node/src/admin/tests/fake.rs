@@ -1,13 +1,15 @@
 //! A cluster of four nodes that exists only as a map.
 
-use crate::admin::auth::tests::ADMIN;
-use crate::admin::context::{PoolView, ProposeError, RingRow};
-use crate::admin::{AdminContext, AdminServer, Operator};
+use crate::admin::auth::tests::admin_login;
+use crate::admin::context::{PoolView, RingRow};
+use crate::admin::{AdminContext, AdminError, AdminServer};
+use parking_lot::Mutex;
 use quorate_model::*;
+use quorate_partition_map::MapError;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +21,7 @@ pub struct FakeCluster {
     pub reports: Mutex<Vec<ReplicaReport>>,
     pub disks: Mutex<BTreeMap<NodeId, Vec<DiskReport>>>,
     pub suspected: Mutex<Vec<NodeId>>,
-    /// So many commands find that the coordinator has changed the record of `app` just before them.
+    /// The number of upcoming commands that conflict with a coordinator's change to `app`.
     pub overtaken: Mutex<u32>,
 }
 
@@ -60,11 +62,11 @@ impl FakeCluster {
         Ok(applied)
     }
 
-    /// What was lost is given up by an operator's word, which the coordinator carries out at once.
+    /// Runs a forced recovery to completion.
     pub fn recover(&self, coordinator: NodeId, survivor: ReplicaId, quarantined: BTreeSet<ReplicaId>) {
         let database = self.map.borrow().databases_called("app").next().unwrap().id;
-        let order = Command::BeginForceRecover { database, candidate: None, now_ms: 0 };
-        let Ok(Applied::Operation { id: operation, .. }) = self.apply(order) else { panic!("refused") };
+        let statement = Command::BeginForceRecover { database, candidate: None, now_ms: 0 };
+        let Ok(Applied::Operation { id: operation, .. }) = self.apply(statement) else { panic!("refused") };
         self.apply(Command::Claim { operation, attempt: 0, owner: coordinator, now_ms: 0 }).unwrap();
         let version = self.map.borrow().databases[&database].version;
         let change = Change::Recover { coordinator, survivor, quarantined };
@@ -101,7 +103,7 @@ impl FakeCluster {
     pub async fn serve(self: &Arc<Self>, stop: CancellationToken) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let operator = Operator { user: "admin".to_owned(), verifier: ADMIN.parse().unwrap() };
+        let operator = admin_login();
         let server = AdminServer::new(self.clone(), operator, None);
         tokio::spawn(server.serve(listener, stop));
         address
@@ -122,12 +124,12 @@ impl AdminContext for FakeCluster {
         self.map.subscribe()
     }
 
-    async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
-        if *self.leaderless.lock().unwrap() {
-            return Err(ProposeError::NoLeader);
+    async fn propose(&self, command: Command) -> Result<Applied, MapError> {
+        if *self.leaderless.lock() {
+            return Err(MapError::NoLeader);
         }
         let overtaken = {
-            let mut left = self.overtaken.lock().unwrap();
+            let mut left = self.overtaken.lock();
             let was = *left;
             *left = was.saturating_sub(1);
             was
@@ -138,20 +140,20 @@ impl AdminContext for FakeCluster {
         Ok(self.apply(command)?)
     }
 
-    async fn read_barrier(&self) -> Result<(), ProposeError> {
-        if *self.leaderless.lock().unwrap() { Err(ProposeError::NoLeader) } else { Ok(()) }
+    async fn read_barrier(&self) -> Result<(), MapError> {
+        if *self.leaderless.lock() { Err(MapError::NoLeader) } else { Ok(()) }
     }
 
     async fn reports(&self) -> Vec<ReplicaReport> {
-        self.reports.lock().unwrap().clone()
+        self.reports.lock().clone()
     }
 
     fn own_reports(&self) -> Vec<ReplicaReport> {
-        self.reports.lock().unwrap().clone()
+        self.reports.lock().clone()
     }
 
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>> {
-        self.disks.lock().unwrap().clone()
+        self.disks.lock().clone()
     }
 
     async fn capacities(&self) -> CapacityReports {
@@ -159,11 +161,11 @@ impl AdminContext for FakeCluster {
     }
 
     async fn answering(&self) -> usize {
-        self.usable.lock().unwrap().len()
+        self.usable.lock().len()
     }
 
     fn ring(&self) -> Vec<RingRow> {
-        let usable = self.usable.lock().unwrap();
+        let usable = self.usable.lock();
         (0..4u64)
             .map(|i| RingRow {
                 position: i as usize,
@@ -194,20 +196,20 @@ impl AdminContext for FakeCluster {
     }
 
     async fn reconnect(&self, _database: DatabaseId) -> Vec<NodeId> {
-        let usable = self.usable.lock().unwrap();
+        let usable = self.usable.lock();
         (1..=4).map(NodeId).filter(|node| !usable.contains(node)).collect()
     }
 
     fn usable_nodes(&self) -> BTreeSet<NodeId> {
-        self.usable.lock().unwrap().clone()
+        self.usable.lock().clone()
     }
 
     fn raft_role(&self, node: NodeId) -> String {
         if node == NodeId(1) { "leader" } else { "follower" }.to_owned()
     }
 
-    async fn suspect(&self, node: NodeId) -> Result<(), ProposeError> {
-        self.suspected.lock().unwrap().push(node);
+    async fn suspect(&self, node: NodeId) -> Result<(), AdminError> {
+        self.suspected.lock().push(node);
         Ok(())
     }
 
@@ -228,7 +230,7 @@ impl AdminContext for FakeCluster {
     }
 }
 
-/// What a node says of its only disk.
+/// The report of a node with one disk.
 pub fn disk_report(state: DiskState) -> Vec<DiskReport> {
     let (directory, keeps) = ("/data".to_owned(), vec![Kept::Copies, Kept::Map]);
     vec![DiskReport { directory, keeps, total_bytes: 300_000_000, free_bytes: 12_000_000, state }]

@@ -1,4 +1,4 @@
-//! What statements say about PostgreSQL majors and collations.
+//! PostgreSQL majors and collations in statements.
 
 use super::protocol::{Port, admin_with_notices, port};
 use crate::admin::AdminContext;

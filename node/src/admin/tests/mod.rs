@@ -1,8 +1,8 @@
-//! The admin port over a real socket, with a made-up cluster behind it.
+//! Tests of the admin port over a real socket, with a fake cluster.
 
 #![allow(clippy::unwrap_used)]
 
 mod fake;
 mod majors;
-mod orders;
 mod protocol;
+mod statements;

@@ -1,4 +1,4 @@
-//! What drivers do around their queries.
+//! Login, connection limits and driver compatibility.
 
 use super::fake::FakeCluster;
 use std::net::SocketAddr;
@@ -93,7 +93,7 @@ async fn nothing_is_done_before_the_login() {
 }
 
 #[tokio::test]
-async fn drivers_courtesies_are_taken() {
+async fn driver_setup_statements_are_accepted() {
     let port = port().await;
     let client = admin(&port).await;
     for query in ["", ";", "-- nothing", "SET x = 1", "BEGIN", "SELECT 1", "COMMIT", "DISCARD ALL"] {
@@ -117,7 +117,7 @@ async fn an_error_ends_a_query_and_not_the_connection() {
     let error = client.query("SHOW NODES $1", &[&1i64]).await.unwrap_err();
     assert!(error.as_db_error().is_some(), "{error}");
     assert_eq!(client.query("SHOW NODES", &[]).await.unwrap().len(), 4);
-    // The answer to the first order arrives although the second fails.
+    // The first statement's result arrives although the second fails.
     let error = client.simple_query("SELECT 1; DROP SERVER nobody").await.unwrap_err();
     assert_eq!(error.code(), Some(&SqlState::UNDEFINED_OBJECT));
     let messages = client.simple_query("SELECT 1; SHOW VERSION").await.unwrap();
@@ -149,7 +149,7 @@ pub async fn admin_with_notices(port: &Port) -> (Client, tokio::sync::mpsc::Rece
         .connect(NoTls)
         .await
         .unwrap();
-    let (notices, told) = tokio::sync::mpsc::channel(16);
+    let (notices, reported) = tokio::sync::mpsc::channel(16);
     tokio::spawn(async move {
         while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
             if let tokio_postgres::AsyncMessage::Notice(notice) = message {
@@ -157,5 +157,5 @@ pub async fn admin_with_notices(port: &Port) -> (Client, tokio::sync::mpsc::Rece
             }
         }
     });
-    (client, told)
+    (client, reported)
 }

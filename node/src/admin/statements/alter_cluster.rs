@@ -1,0 +1,66 @@
+//! `ALTER CLUSTER`: the PostgreSQL settings that are equal in all instances.
+
+use super::{Spec, option};
+use crate::admin::error::AdminError;
+use crate::admin::language::cursor::Phrase;
+use crate::admin::result::{Answer, Column};
+use crate::admin::statement::{Order, Session};
+use quorate_model::{ClusterSetting, Release};
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["ALTER", "CLUSTER"],
+    syntax: "ALTER CLUSTER SET max_connections = 200, or RESET max_connections",
+    help: "changes a setting of SHOW CLUSTER in every database, by restarts of standbys and a switchover; \
+        RESET returns to the value from the nodes' files",
+    parse: |cursor| {
+        let reset = cursor.has("RESET");
+        if !reset && !cursor.has("SET") {
+            return Err(cursor.unexpected(&["SET", "RESET"]));
+        }
+        let setting = ClusterSetting::ALL.into_iter().find(|setting| cursor.has(setting.name()));
+        let setting =
+            setting.ok_or_else(|| cursor.unexpected(&ClusterSetting::ALL.map(ClusterSetting::name)))?;
+        let value = if reset { None } else { Some(read_value(cursor, setting)?) };
+        Ok(Arc::new(AlterCluster { setting, value }))
+    },
+};
+
+fn read_value(cursor: &mut Phrase<'_>, setting: ClusterSetting) -> Result<u32, AdminError> {
+    let range = setting.range();
+    option::value(cursor, "a whole number", |text| {
+        let value = text.parse().ok().filter(|value| range.contains(value));
+        value.ok_or_else(|| {
+            format!("{} must be between {} and {}", setting.name(), range.start(), range.end())
+        })
+    })
+}
+
+#[derive(Debug)]
+struct AlterCluster {
+    setting: ClusterSetting,
+    value: Option<u32>,
+}
+
+#[async_trait::async_trait]
+impl Order for AlterCluster {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        if !session.fresh_map().await.all_understand(Release::V0_3) {
+            return Err(AdminError::new("55000", "ALTER CLUSTER needs release 0.3 or later on every node")
+                .with_hint("SHOW NODES lists the versions. Finish the upgrade first."));
+        }
+        let what = match self.value {
+            Some(value) => format!("alter cluster set {} = {value}", self.setting.name()),
+            None => format!("alter cluster reset {}", self.setting.name()),
+        };
+        session.propose(&what, self.setting.alter(self.value, session.context.now_ms())).await?;
+        session
+            .notice("the change is applied in the background; SHOW CLUSTER shows what is pending".to_owned())
+            .await;
+        Ok(Answer::Done("ALTER CLUSTER"))
+    }
+}

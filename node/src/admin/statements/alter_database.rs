@@ -1,0 +1,82 @@
+//! `ALTER DATABASE … SET`: the options of a database.
+
+use super::refresh_collation::RefreshCollation;
+use super::{Spec, lookup, option};
+use crate::admin::error::AdminError;
+use crate::admin::language::cursor::{DatabaseName, Phrase};
+use crate::admin::result::{Answer, Column};
+use crate::admin::statement::{Order, Session};
+use quorate_model::{Command, Commits, DatabaseOption, Outcomes, PoolMode, Reads};
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["ALTER", "DATABASE"],
+    syntax: "ALTER DATABASE s.d SET reads = 'lease' | 'confirm', or commits = 'guarded' | 'strict', \
+        or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20; \
+        ALTER DATABASE s.d REFRESH COLLATION VERSION",
+    help: "reads: results leave the primary under a lease, or after a voter confirmed; \
+        commits: acknowledged on Postgres's word, or on what the quorum has; \
+        outcomes: whether a commit whose answer was lost with its primary is asked for at the next one; \
+        pool_mode: clients that connect from now on have a server connection each, or share those of their node, \
+        of which there are pool_size at most; \
+        REFRESH, after a REINDEX: the collations of the primary's node are the database's from now on",
+    parse: |cursor| {
+        let name = cursor.database()?;
+        if cursor.has("REFRESH") {
+            cursor.keyword("COLLATION")?;
+            cursor.keyword("VERSION")?;
+            return Ok(Arc::new(RefreshCollation(name)));
+        }
+        cursor.keyword("SET")?;
+        let option = read(cursor)?;
+        Ok(Arc::new(AlterDatabase { name, option }))
+    },
+};
+
+fn read(cursor: &mut Phrase<'_>) -> Result<DatabaseOption, AdminError> {
+    if cursor.has("COMMITS") {
+        let named = |value: &str| Commits::named(value).map(DatabaseOption::Commits);
+        return option::named(cursor, "commits", "'guarded' or 'strict'", named);
+    }
+    if cursor.has("READS") {
+        let named = |value: &str| Reads::named(value).map(DatabaseOption::Reads);
+        return option::named(cursor, "reads", "'lease' or 'confirm'", named);
+    }
+    if cursor.has("OUTCOMES") {
+        let named = |value: &str| Outcomes::named(value).map(DatabaseOption::Outcomes);
+        return option::named(cursor, "outcomes", "'tracked' or 'untracked'", named);
+    }
+    if cursor.has("POOL_MODE") {
+        let named = |value: &str| PoolMode::named(value).map(DatabaseOption::PoolMode);
+        return option::named(cursor, "pool_mode", "'session' or 'transaction'", named);
+    }
+    if cursor.has("POOL_SIZE") {
+        let named = |value: &str| value.parse().ok().filter(|n| *n > 0).map(DatabaseOption::PoolSize);
+        return option::named(cursor, "pool_size", "a number from 1 to 65535", named);
+    }
+    Err(cursor.unexpected(&["READS", "COMMITS", "OUTCOMES", "POOL_MODE", "POOL_SIZE"]))
+}
+
+#[derive(Debug)]
+struct AlterDatabase {
+    name: DatabaseName,
+    option: DatabaseOption,
+}
+
+#[async_trait::async_trait]
+impl Order for AlterDatabase {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        lookup::database(&*session.fresh_map().await, &self.name)?;
+        let command = Command::SetOption {
+            server: self.name.server.clone(),
+            name: self.name.database.clone(),
+            option: self.option,
+        };
+        session.propose(&format!("alter database {} set {}", self.name, self.option), command).await?;
+        Ok(Answer::Done("ALTER DATABASE"))
+    }
+}

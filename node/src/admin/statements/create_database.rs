@@ -1,0 +1,98 @@
+//! `CREATE DATABASE`: records the database and its placement. The coordinator builds the replicas.
+
+use super::{Spec, lookup};
+use crate::admin::error::AdminError;
+use crate::admin::language::cursor::DatabaseName;
+use crate::admin::result::{Answer, Column};
+use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use quorate_model::placement::{place_database, place_on_tested_major};
+use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
+use quorate_model::{Command, Facts, NodeId, PartitionMap, Release};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["CREATE", "DATABASE"],
+    syntax: "CREATE DATABASE s.d [KEY 'k']",
+    help: "makes a database with three copies in different fault domains",
+    parse: |cursor| Ok(Arc::new(CreateDatabase { name: cursor.database()?, key: cursor.key()? })),
+};
+
+/// The primary and two secondaries.
+const COPIES: usize = 3;
+
+#[derive(Debug)]
+struct CreateDatabase {
+    name: DatabaseName,
+    key: Option<String>,
+}
+
+#[async_trait::async_trait]
+impl Order for CreateDatabase {
+    fn columns(&self) -> &'static [Column] {
+        OPERATION_COLUMNS
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        let map = session.fresh_map().await;
+        let (placement, facts) = if lookup::is_repeated(&map, self.key.as_ref()) {
+            (Vec::new(), None)
+        } else {
+            lookup::server(&map, &self.name.server)?;
+            self.place(session, &map).await?
+        };
+        let (server, name) = (self.name.server.clone(), self.name.database.clone());
+        let now_ms = session.context.now_ms();
+        let command = match facts {
+            Some(facts) => Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts },
+            None => Command::CreateDatabase { server, name, placement, now_ms },
+        };
+        let what = format!("create database {}", self.name);
+        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        session.begun("CREATE DATABASE", applied).await
+    }
+}
+
+impl CreateDatabase {
+    async fn place(
+        &self,
+        session: &Session,
+        map: &PartitionMap,
+    ) -> Result<(Vec<NodeId>, Option<Facts>), AdminError> {
+        let (usable, scarce) = session.room().await;
+        let anywhere = place_database(map, &usable, &scarce, COPIES).map_err(|no_place| {
+            AdminError::new("53000", format!("there is no place for {}: {no_place}", self.name))
+                .with_hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks.")
+        })?;
+        // During an upgrade from 0.2 the majors are unknown: the primary's node chooses one, and records it later.
+        if !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none()) {
+            return Ok((anywhere, None));
+        }
+        let (major, nodes) = place_on_tested_major(map, &usable, &scarce, COPIES)
+            .ok_or_else(|| self.no_major(map, &usable))?;
+        let collations = |node| map.node_collations(node, major).unwrap_or_default().to_owned();
+        for &node in &nodes[1..] {
+            let (expected, found) = (collations(nodes[0]), collations(node));
+            if found != expected {
+                let (database, node) = (self.name.to_string(), lookup::node_name(map, node));
+                session.warn_of([CollationMismatch { database, expected, node, found }]).await;
+            }
+        }
+        let facts = map.facts_of_database_on(nodes[0], major);
+        Ok((nodes, facts))
+    }
+
+    fn no_major(&self, map: &PartitionMap, usable: &BTreeSet<NodeId>) -> AdminError {
+        let offer = |node: &NodeId| {
+            let majors = postgres::list(map.offered_majors(*node).unwrap_or_default());
+            format!("{}: {majors}", lookup::node_name(map, *node))
+        };
+        let offers = usable.iter().map(offer).collect::<Vec<_>>().join("; ");
+        let (name, (oldest, newest)) = (&self.name, TESTED_MAJORS.into_inner());
+        let message =
+            format!("{name} needs the same tested PostgreSQL major in {COPIES} fault domains ({offers})");
+        AdminError::new("0A000", message).with_hint(format!(
+"Install one of {oldest} to {newest} on enough nodes, adjust pg_bin if it is set, and restart them."
+))
+    }
+}

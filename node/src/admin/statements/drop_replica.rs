@@ -1,0 +1,64 @@
+//! `DROP REPLICA`: deletes a quarantined replica. The coordinator manages all others.
+
+use super::{Spec, lookup};
+use crate::admin::error::AdminError;
+use crate::admin::language::cursor::DatabaseName;
+use crate::admin::result::{Answer, Column};
+use crate::admin::statement::{Order, Session};
+use quorate_model::{Change, Command, Refusal, ReplicaId};
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["DROP", "REPLICA"],
+    syntax: "DROP REPLICA s.d r5",
+    help: "deletes a copy that a forced recovery kept aside",
+    parse: |cursor| Ok(Arc::new(DropReplica { name: cursor.database()?, replica: cursor.replica()? })),
+};
+
+#[derive(Debug)]
+struct DropReplica {
+    name: DatabaseName,
+    replica: ReplicaId,
+}
+
+#[async_trait::async_trait]
+impl Order for DropReplica {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        // The coordinator may change the record concurrently, so a conflict is retried.
+        for _ in 1..TRIES {
+            match self.drop_it(session).await {
+                Err(stale) if stale.code == STALE => {}
+                other => return other,
+            }
+        }
+        self.drop_it(session).await
+    }
+}
+
+const TRIES: u32 = 10;
+/// The SQLSTATE of a failed compare-and-set on the record's version.
+const STALE: &str = "40001";
+
+impl DropReplica {
+    async fn drop_it(&self, session: &Session) -> Result<Answer, AdminError> {
+        let map = session.fresh_map().await;
+        let database = lookup::database(&map, &self.name)?;
+        if !database.replicas.contains_key(&self.replica) {
+            return Err(Refusal::NoSuchReplica(self.replica).into());
+        }
+        if !database.is_quarantined(self.replica) {
+            let message = format!("{} is not quarantined: it belongs to {}", self.replica, self.name);
+            return Err(
+                AdminError::new("55000", message).with_hint("MOVE REPLICA moves a replica to another node.")
+            );
+        }
+        let change = Change::DropReplica { replica: self.replica };
+        let command = Command::Reconfigure { database: database.id, version: database.version, change };
+        session.propose(&format!("drop replica {} of {}", self.replica, self.name), command).await?;
+        Ok(Answer::Done("DROP REPLICA"))
+    }
+}

@@ -1,0 +1,78 @@
+//! `MOVE REPLICA`: builds a replica on another node, then drops the old one.
+
+use super::{Spec, lookup};
+use crate::admin::error::AdminError;
+use crate::admin::language::cursor::DatabaseName;
+use crate::admin::result::{Answer, Column};
+use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use quorate_model::{Command, NodeId};
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["MOVE", "REPLICA"],
+    syntax: "MOVE REPLICA s.d FROM node TO node [KEY 'k']",
+    help: "builds a copy on another node, then drops the one it replaces",
+    parse: |cursor| {
+        let name = cursor.database()?;
+        cursor.keyword("FROM")?;
+        let from = cursor.name("the name of a node")?;
+        cursor.keyword("TO")?;
+        let to = cursor.name("the name of a node")?;
+        Ok(Arc::new(MoveReplica { name, from, to, key: cursor.key()? }))
+    },
+};
+
+#[derive(Debug)]
+struct MoveReplica {
+    name: DatabaseName,
+    from: String,
+    to: String,
+    key: Option<String>,
+}
+
+#[async_trait::async_trait]
+impl Order for MoveReplica {
+    fn columns(&self) -> &'static [Column] {
+        OPERATION_COLUMNS
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        let map = session.fresh_map().await;
+        let database = lookup::target(&map, &self.name, self.key.as_deref())?;
+        let from = lookup::node(&map, &self.from)?.id;
+        let to = lookup::node(&map, &self.to)?.id;
+        if !lookup::is_repeated(&map, self.key.as_ref()) {
+            self.check_target(session, to).await?;
+            if let Some(major) = map.missing_major(database, to) {
+                let message =
+                    format!("{} needs PostgreSQL {major}, which node \"{}\" lacks", self.name, self.to);
+                return Err(AdminError::new("55000", message).with_hint(
+                    "Install it there and restart the daemon; SHOW NODES shows which nodes have it.",
+                ));
+            }
+            session.warn_of(map.collation_mismatch(lookup::database(&map, &self.name)?, to)).await;
+        }
+        let command = Command::BeginMove { database, from, to, now_ms: session.context.now_ms() };
+        let what = format!("move replica {}", self.name);
+        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        session.begun("MOVE REPLICA", applied).await
+    }
+}
+
+impl MoveReplica {
+    async fn check_target(&self, session: &Session, to: NodeId) -> Result<(), AdminError> {
+        let name = &self.to;
+        if !session.context.usable_nodes().contains(&to) {
+            return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
+                .with_hint("SHOW NODES shows which nodes are."));
+        }
+        if !session.room().await.0.contains(&to) {
+            return Err(AdminError::new(
+                "53100",
+                format!("the disk of node \"{name}\" cannot take a new replica"),
+            )
+            .with_hint("SHOW NODES shows what is wrong with it."));
+        }
+        Ok(())
+    }
+}

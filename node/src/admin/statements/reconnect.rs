@@ -1,0 +1,43 @@
+//! `RECONNECT DATABASE`: replaces a database's server connections while its clients stay connected.
+
+use super::{Spec, lookup};
+use crate::admin::error::AdminError;
+use crate::admin::language::cursor::DatabaseName;
+use crate::admin::result::{Answer, Column};
+use crate::admin::statement::{Order, Session};
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["RECONNECT", "DATABASE"],
+    syntax: "RECONNECT DATABASE s.d",
+    help: "replaces the server connections of its clients on all nodes: idle ones at once, others when their transaction ends",
+    parse: |cursor| Ok(Arc::new(Reconnect { name: cursor.database()? })),
+};
+
+#[derive(Debug)]
+struct Reconnect {
+    name: DatabaseName,
+}
+
+#[async_trait::async_trait]
+impl Order for Reconnect {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        let map = session.fresh_map().await;
+        let database = lookup::database(&map, &self.name)?.id;
+        let silent = session.context.reconnect(database).await;
+        tracing::info!(user = %session.user, %database, ?silent, "server connections are replaced");
+        if !silent.is_empty() {
+            let names: Vec<_> = silent.into_iter().map(|node| lookup::node_name(&map, node)).collect();
+            let names = names.join(", ");
+            let message = format!(
+                "no answer from {names}: clients of a node that is alive keep their server connections there; repeat the statement"
+            );
+            session.notice(message).await;
+        }
+        Ok(Answer::Done("RECONNECT"))
+    }
+}

@@ -1,0 +1,64 @@
+//! `SELECT` of a constant, which pools and drivers send as a liveness check.
+
+use super::Spec;
+use crate::admin::error::AdminError;
+use crate::admin::language::cursor::Phrase;
+use crate::admin::language::lexer::Token;
+use crate::admin::result::{Answer, Column, Value, int, text};
+use crate::admin::statement::{Order, Session};
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec { words: &["SELECT"], syntax: "SELECT 1", help: "", parse };
+
+fn parse(cursor: &mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
+    let not_sql = AdminError::not_sql(cursor.at());
+    let chosen = match cursor.peek().map(|l| &l.token) {
+        Some(Token::Number(number)) => Select::Value(INT, (*number).into()),
+        Some(Token::Text(value)) => Select::Value(TEXT, value.as_str().into()),
+        Some(Token::Word(word)) => match word.as_str() {
+            "version" => Select::Value(VERSION, format!("Quorate {}", crate::VERSION).into()),
+            "current_database" => Select::Value(DATABASE, crate::admin::identity::DATABASE.into()),
+            "current_user" | "session_user" | "user" => Select::User,
+            "true" => Select::Value(TEXT, "t".into()),
+            _ => return Err(not_sql),
+        },
+        _ => return Err(not_sql),
+    };
+    cursor.skip();
+    for symbol in ['(', ')'] {
+        if cursor.peek().map(|l| &l.token) == Some(&Token::Symbol(symbol)) {
+            cursor.skip();
+        }
+    }
+    if cursor.peek().is_some() { Err(not_sql) } else { Ok(Arc::new(chosen)) }
+}
+
+const INT: &[Column] = &[int("?column?")];
+const TEXT: &[Column] = &[text("?column?")];
+const VERSION: &[Column] = &[text("version")];
+const DATABASE: &[Column] = &[text("current_database")];
+const USER: &[Column] = &[text("current_user")];
+
+#[derive(Debug)]
+enum Select {
+    Value(&'static [Column], Value),
+    User,
+}
+
+#[async_trait::async_trait]
+impl Order for Select {
+    fn columns(&self) -> &'static [Column] {
+        match self {
+            Select::Value(columns, _) => columns,
+            Select::User => USER,
+        }
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        let value = match self {
+            Select::Value(_, value) => value.clone(),
+            Select::User => session.user.as_str().into(),
+        };
+        Ok(Answer::Rows { tag: "SELECT", columns: self.columns(), rows: vec![vec![value]] })
+    }
+}

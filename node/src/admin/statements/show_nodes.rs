@@ -1,0 +1,114 @@
+//! `SHOW NODES`: state and load of each node.
+
+use super::Spec;
+use crate::admin::context::RingRow;
+use crate::admin::error::AdminError;
+use crate::admin::result::{Answer, Column, Row, int, text};
+use crate::admin::statement::{Order, Session};
+use quorate_model::disk::Size;
+use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, postgres};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["SHOW", "NODES"],
+    syntax: "SHOW NODES",
+    help: "the machines, their state, how many replicas they hold, and which disk is in trouble",
+    parse: |_| Ok(Arc::new(ShowNodes)),
+};
+
+const COLUMNS: &[Column] = &[
+    text("node"),
+    text("address"),
+    text("state"),
+    text("fault_domain"),
+    text("update_domain"),
+    text("raft"),
+    int("primaries"),
+    int("secondaries"),
+    text("version"),
+    text("disk"),
+    text("postgres"),
+    text("collations"),
+    text("settings"),
+];
+
+#[derive(Debug)]
+struct ShowNodes;
+
+#[async_trait::async_trait]
+impl Order for ShowNodes {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        let map = session.fresh_map().await;
+        let disks = session.context.disks().await;
+        let rows = rows(&map, &session.context.ring(), &disks, |node| session.context.raft_role(node));
+        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+fn rows(
+    map: &PartitionMap,
+    ring: &[RingRow],
+    disks: &BTreeMap<NodeId, Vec<DiskReport>>,
+    raft_role: impl Fn(NodeId) -> String,
+) -> Vec<Row> {
+    map.nodes
+        .values()
+        .map(|node| {
+            let state = ring.iter().find(|r| r.node == node.id).map_or("unknown", |r| r.state.as_str());
+            let (primaries, secondaries) = carried(map, node.id);
+            vec![
+                node.name.as_str().into(),
+                node.peer.as_str().into(),
+                state.into(),
+                node.fault_domain.as_str().into(),
+                node.update_domain.as_str().into(),
+                raft_role(node.id).into(),
+                primaries.into(),
+                secondaries.into(),
+                node.version.as_str().into(),
+                // NULL if the node does not answer or its release does not report disks.
+                disks.get(&node.id).map(|disks| disk(disks)).into(),
+                map.installed_majors(node.id).map(postgres::list).into(),
+                collations(map, node.id).into(),
+                map.ignored_file_values(node.id).unwrap_or_else(|| "ok".to_owned()).into(),
+            ]
+        })
+        .collect()
+}
+
+/// `15: glibc 2.36, ICU 72.1`, for each major.
+fn collations(map: &PartitionMap, node: NodeId) -> Option<String> {
+    let describe = |major| Some(format!("{major}: {}", map.node_collations(node, major)?));
+    Some(map.installed_majors(node)?.into_iter().filter_map(describe).collect::<Vec<_>>().join("; "))
+}
+
+/// `ok`, or the unhealthy disks with their free space.
+fn disk(disks: &[DiskReport]) -> String {
+    let troubles: Vec<String> = disks.iter().filter_map(trouble).collect();
+    if troubles.is_empty() { "ok".to_owned() } else { troubles.join("; ") }
+}
+
+fn trouble(disk: &DiskReport) -> Option<String> {
+    let room = || format!("{}, {} free", disk.directory, Size(disk.free_bytes));
+    match &disk.state {
+        DiskState::Well => None,
+        DiskState::NearlyFull => Some(format!("nearly full: {}", room())),
+        DiskState::Full => Some(format!("full: {}", room())),
+        DiskState::Failing(error) => Some(format!("failing: {}, {error}", disk.directory)),
+    }
+}
+
+/// Primaries and voters that the configurations in force put on a node.
+fn carried(map: &PartitionMap, node: NodeId) -> (usize, usize) {
+    let count = |holds: &dyn Fn(&quorate_model::Database) -> bool| {
+        map.databases.values().filter(|d| holds(d)).count()
+    };
+    let primaries = count(&|d| d.node_of(d.current.primary) == Some(node));
+    let secondaries = count(&|d| d.current.voters.iter().any(|v| d.node_of(*v) == Some(node)));
+    (primaries, secondaries)
+}

@@ -1,0 +1,115 @@
+//! `SHOW REPLICAS`: every replica, as its node currently reports it.
+
+use super::show_databases::shown_primary;
+use super::{Spec, lookup};
+use crate::admin::error::AdminError;
+use crate::admin::result::{Answer, Column, Row, int, text};
+use crate::admin::statement::{Order, Session};
+use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState};
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["SHOW", "REPLICAS"],
+    syntax: "SHOW REPLICAS",
+    help: "every copy of every database: its node, role, state, position and process, and what is wrong with it",
+    parse: |_| Ok(Arc::new(ShowReplicas)),
+};
+
+const COLUMNS: &[Column] = &[
+    text("server"),
+    text("database"),
+    text("replica"),
+    text("node"),
+    text("role"),
+    text("state"),
+    text("epoch"),
+    text("flush_lsn"),
+    int("lag_bytes"),
+    int("pid"),
+    text("data_directory"),
+    text("socket"),
+    text("reason"),
+];
+
+#[derive(Debug)]
+struct ShowReplicas;
+
+#[async_trait::async_trait]
+impl Order for ShowReplicas {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        let map = session.fresh_map().await;
+        let reports = session.context.reports().await;
+        let rows = map
+            .databases
+            .values()
+            .flat_map(|d| d.replicas.iter().map(move |(id, replica)| (d, *id, replica)))
+            .map(|(d, id, replica)| row(&map, d, id, replica, reports.iter().find(|r| r.replica == id)))
+            .collect();
+        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+fn role(database: &Database, replica: ReplicaId) -> &'static str {
+    if shown_primary(database) == Some(replica) {
+        "primary"
+    } else if database.members().contains(&replica) {
+        "secondary"
+    } else {
+        "learner"
+    }
+}
+
+/// Falls back to the map's state if there is no report.
+fn state(replica: &Replica, report: Option<&ReplicaReport>) -> &'static str {
+    match (report, replica.state) {
+        (_, ReplicaState::Quarantined) => "quarantined",
+        // It runs but does not count towards quorums yet.
+        (Some(report), ReplicaState::Incomplete { .. }) if report.is_healthy() => "incomplete",
+        (Some(report), _) => report.run.name(),
+        (None, ReplicaState::Incomplete { .. }) => "incomplete",
+        (None, ReplicaState::Down { .. }) => "down",
+        (None, ReplicaState::Up) => "unreachable",
+    }
+}
+
+/// Explains any state other than running.
+fn reason<'a>(replica: &Replica, report: Option<&'a ReplicaReport>) -> Option<&'a str> {
+    match (report, replica.state) {
+        (_, ReplicaState::Quarantined) => {
+            Some("it was given up by FORCE RECOVER; DROP REPLICA deletes what it holds")
+        }
+        (Some(report), ReplicaState::Incomplete { .. }) if report.is_healthy() => {
+            Some("it was rewound, and gets again what it had")
+        }
+        (Some(report), _) => report.run.reason(),
+        (None, _) => Some("its node does not answer"),
+    }
+}
+
+fn row(
+    map: &PartitionMap,
+    database: &Database,
+    id: ReplicaId,
+    replica: &Replica,
+    report: Option<&ReplicaReport>,
+) -> Row {
+    vec![
+        map.servers.get(&database.server).map(|s| s.name.as_str()).into(),
+        database.name.as_str().into(),
+        id.to_string().into(),
+        lookup::node_name(map, replica.node).into(),
+        role(database, id).into(),
+        state(replica, report).into(),
+        report.map(|r| r.promise.to_string()).into(),
+        report.map(|r| r.flush_lsn.to_string()).into(),
+        report.map(|r| r.lag_bytes).into(),
+        report.and_then(|r| r.pid).into(),
+        report.map(|r| r.data_directory.as_str()).into(),
+        report.map(|r| r.socket.as_str()).into(),
+        reason(replica, report).into(),
+    ]
+}

@@ -1,0 +1,69 @@
+//! `SWITCHOVER DATABASE`: makes a secondary the primary, without losing a commit or a session.
+
+use super::{Spec, lookup};
+use crate::admin::error::AdminError;
+use crate::admin::language::cursor::DatabaseName;
+use crate::admin::result::{Answer, Column};
+use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use quorate_model::Command;
+use std::sync::Arc;
+
+pub const SPEC: Spec = Spec {
+    words: &["SWITCHOVER", "DATABASE"],
+    syntax: "SWITCHOVER DATABASE s.d [TO node] [KEY 'k']",
+    help: "makes another copy the primary; sessions stay",
+    parse: |cursor| {
+        let name = cursor.database()?;
+        let key = cursor.key()?;
+        let to = if key.is_none() && cursor.peek().is_some() {
+            cursor.keyword("TO")?;
+            Some(cursor.name("the name of a node")?)
+        } else {
+            None
+        };
+        let key = if key.is_none() { cursor.key()? } else { key };
+        Ok(Arc::new(Switchover { name, to, key }))
+    },
+};
+
+#[derive(Debug)]
+struct Switchover {
+    name: DatabaseName,
+    to: Option<String>,
+    key: Option<String>,
+}
+
+#[async_trait::async_trait]
+impl Order for Switchover {
+    fn columns(&self) -> &'static [Column] {
+        OPERATION_COLUMNS
+    }
+
+    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+        let map = session.fresh_map().await;
+        let database = lookup::target(&map, &self.name, self.key.as_deref())?;
+        let to = match &self.to {
+            Some(name) => Some(lookup::node(&map, name)?.id),
+            None => None,
+        };
+        if let (Some(node), Some(name)) = (to, &self.to)
+            && !session.context.usable_nodes().contains(&node)
+            && !lookup::is_repeated(&map, self.key.as_ref())
+        {
+            return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
+                .with_hint("SHOW NODES shows which nodes are."));
+        }
+        if let Some(record) = map.databases.get(&database) {
+            // Without a target, any voter may become the primary.
+            for node in record.current.voters.iter().filter_map(|voter| record.node_of(*voter)) {
+                if to.is_none_or(|to| to == node) {
+                    session.warn_of(map.collation_mismatch(record, node)).await;
+                }
+            }
+        }
+        let command = Command::BeginSwitchover { database, to, now_ms: session.context.now_ms() };
+        let what = format!("switchover database {}", self.name);
+        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        session.begun("SWITCHOVER", applied).await
+    }
+}
