@@ -11,12 +11,14 @@ use std::path::{Path, PathBuf};
 pub struct Config {
     /// The node's number, 1 or more. Never reuse it for another machine.
     pub id: u64,
+    /// The node's name in admin statements.
     pub name: String,
     /// Names what fails together with this node, such as a rack. A database's replicas are placed in
     /// different fault domains.
     pub fault_domain: String,
     /// Names the nodes that are upgraded together. Only shown in `SHOW NODES`.
     pub update_domain: String,
+    /// A label that is recorded in the partition map. It does not affect placement.
     #[serde(default = "default_region")]
     pub region: String,
     /// Absolute path of the directory for replicas and the partition map.
@@ -32,12 +34,17 @@ pub struct Config {
     /// Existing databases of other majors still use detected installations.
     #[serde(default)]
     pub pg_bin: Option<PathBuf>,
+    /// The addresses to listen on, each as `"IP:port"`. All four must differ.
     pub listen: Listen,
+    /// The admin port's login.
     pub admin: Admin,
     /// Every node of the cluster, this one included.
     pub peers: Vec<Peer>,
+    /// Timeouts and intervals.
     #[serde(default)]
     pub timings: Timings,
+    /// Resource limits. A cluster setting is equal in all instances: the largest value in any node's file applies
+    /// until `ALTER CLUSTER` sets one.
     #[serde(default)]
     pub limits: Limits,
 }
@@ -58,6 +65,7 @@ pub struct Listen {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Admin {
+    /// The user name.
     pub user: String,
     /// Absolute path of the file with the password. Only its owner may have access (mode 600).
     pub password_file: PathBuf,
@@ -66,8 +74,11 @@ pub struct Admin {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
+    /// That node's `id`.
     pub id: u64,
+    /// That node's `name`.
     pub name: String,
+    /// The address at which that node's peer port is reached.
     pub peer: SocketAddr,
 }
 
@@ -121,9 +132,13 @@ pub struct Limits {
     pub max_pooled_connections: u32,
     /// Connections of one instance.
     pub max_connections: Option<u32>,
+    /// Prepared (two-phase) transactions of one instance.
     pub max_prepared_transactions: Option<u32>,
+    /// WAL sender processes of one instance.
     pub max_wal_senders: Option<u32>,
+    /// Background worker processes of one instance.
     pub max_worker_processes: Option<u32>,
+    /// Sizes an instance's lock table, as in PostgreSQL.
     pub max_locks_per_transaction: Option<u32>,
     /// Shared buffers of one instance, MiB.
     pub shared_buffers_mib: u32,
@@ -264,19 +279,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const GOOD: &str = r#"
-        id = 1
-        name = "n1"
-        fault_domain = "fd1"
-        update_domain = "ud1"
-        data_dir = "/var/lib/quorate/n1"
-        run_dir = "/run/quorate/n1"
-        tls_dir = "/etc/quorate/tls"
-        cluster_key_file = "/etc/quorate/cluster.key"
-        listen = { client = "127.0.0.1:6432", admin = "127.0.0.1:6532", peer = "127.0.0.1:6632", http = "127.0.0.1:6732" }
-        admin = { user = "admin", password_file = "/etc/quorate/admin.password" }
-        peers = [{ id = 1, name = "n1", peer = "127.0.0.1:6632" }]
-    "#;
+    const GOOD: &str = include_str!("../node.example.toml");
 
     #[test]
     fn accepts_a_valid_file() {
@@ -287,7 +290,7 @@ mod tests {
 
     #[test]
     fn reports_all_faults_together() {
-        let text = GOOD.replace("id = 1\n", "id = 0\n").replace("/run/quorate/n1", "run")
+        let text = GOOD.replacen("id = 1\n", "id = 0\n", 1).replace("/run/quorate", "run")
             + "[timings]\nlease_ms = 5000\n";
         let config: Config = toml::from_str(&text).unwrap();
         let faults = config.faults().join("\n");

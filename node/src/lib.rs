@@ -9,6 +9,8 @@ pub mod cli;
 pub mod config;
 pub mod demo;
 pub mod exclusive;
+#[cfg(test)]
+mod generated_docs;
 pub mod health;
 pub mod http;
 pub mod metrics;

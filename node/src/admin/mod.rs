@@ -9,12 +9,12 @@ pub mod context;
 mod error;
 mod identity;
 mod language;
-mod parser;
-mod result;
+pub(crate) mod parser;
+pub(crate) mod result;
 pub mod server;
 mod session;
-mod statement;
-mod statements;
+pub(crate) mod statement;
+pub mod statements;
 mod timestamp;
 
 pub use auth::Operator;

@@ -19,22 +19,24 @@ pub enum Kind {
 pub struct Column {
     pub name: &'static str,
     pub kind: Kind,
+    /// Shown in the reference.
+    pub meaning: &'static str,
 }
 
-pub const fn text(name: &'static str) -> Column {
-    Column { name, kind: Kind::Text }
+pub const fn text(name: &'static str, meaning: &'static str) -> Column {
+    Column { name, meaning, kind: Kind::Text }
 }
 
-pub const fn int(name: &'static str) -> Column {
-    Column { name, kind: Kind::Int }
+pub const fn int(name: &'static str, meaning: &'static str) -> Column {
+    Column { name, meaning, kind: Kind::Int }
 }
 
-pub const fn boolean(name: &'static str) -> Column {
-    Column { name, kind: Kind::Bool }
+pub const fn boolean(name: &'static str, meaning: &'static str) -> Column {
+    Column { name, meaning, kind: Kind::Bool }
 }
 
-pub const fn float(name: &'static str) -> Column {
-    Column { name, kind: Kind::Float }
+pub const fn float(name: &'static str, meaning: &'static str) -> Column {
+    Column { name, meaning, kind: Kind::Float }
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -124,7 +124,8 @@ impl Session {
 }
 
 /// Columns of every statement that starts an operation.
-pub const OPERATION_COLUMNS: &[Column] = &[super::result::text("operation")];
+pub const OPERATION_COLUMNS: &[Column] =
+    &[super::result::text("operation", "The id to pass to `WAIT OPERATION`.")];
 
 fn operation_answer(tag: &'static str, id: OperationId) -> Answer {
     Answer::Rows { tag, columns: OPERATION_COLUMNS, rows: vec![vec![id.to_string().into()]] }

@@ -13,6 +13,7 @@ pub const SPEC: Spec = Spec {
     syntax: "ALTER CLUSTER SET max_connections = 200, or RESET max_connections",
     help: "changes a setting of SHOW CLUSTER in every database, by restarts of standbys and a switchover; \
         RESET returns to the value from the nodes' files",
+    example: "ALTER CLUSTER SET max_connections = 200",
     parse: |cursor| {
         let reset = cursor.has("RESET");
         if !reset && !cursor.has("SET") {

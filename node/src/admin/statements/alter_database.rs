@@ -14,12 +14,14 @@ pub const SPEC: Spec = Spec {
     syntax: "ALTER DATABASE s.d SET reads = 'lease' | 'confirm', or commits = 'guarded' | 'strict', \
         or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20; \
         ALTER DATABASE s.d REFRESH COLLATION VERSION",
-    help: "reads: results leave the primary under a lease, or after a voter confirmed; \
-        commits: acknowledged on Postgres's word, or on what the quorum has; \
-        outcomes: whether a commit whose answer was lost with its primary is asked for at the next one; \
-        pool_mode: clients that connect from now on have a server connection each, or share those of their node, \
-        of which there are pool_size at most; \
-        REFRESH, after a REINDEX: the collations of the primary's node are the database's from now on",
+    help: "changes an option of a database; reads: the primary returns results while it holds a lease, or \
+           after a voter has confirmed its role; commits: guarded relies on PostgreSQL's synchronous \
+           commit, strict also checks the quorum's WAL positions; outcomes: whether the new primary is \
+           asked about a commit whose reply was lost; pool_mode: whether new sessions have their own \
+           server connection or share a pool on their node; pool_size: the connection limit of that pool; \
+           REFRESH COLLATION VERSION: after a REINDEX, records the collations of the primary's node as the \
+           database's",
+    example: "ALTER DATABASE shop.app SET pool_mode = 'transaction'",
     parse: |cursor| {
         let name = cursor.database()?;
         if cursor.has("REFRESH") {

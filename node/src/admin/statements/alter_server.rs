@@ -13,9 +13,10 @@ pub const SPEC: Spec = Spec {
     words: &["ALTER", "SERVER"],
     syntax: "ALTER SERVER s SET allow = 'all' | '10.0.0.0/8, 192.0.2.7', \
         or client_auth = 'password' | 'certificate' | 'either' | 'both', or client_ca = '-----BEGIN CERTIFICATE-----…'",
-    help: "allow: from which addresses its clients may connect; \
-        client_auth: what they show to log in, the role's password or a certificate whose common name is the role; \
-        client_ca: who signs these certificates (PEM; '' for nobody). Sessions that are there stay",
+    help: "changes the access rules for new sessions; allow: the addresses that clients may connect from; \
+           client_auth: whether they need the role's password or a certificate whose common name is the \
+           role; client_ca: the CAs of these certificates (PEM, or '' for none)",
+    example: "ALTER SERVER shop SET allow = '10.0.0.0/8'",
     parse: |cursor| {
         let name = cursor.name("the name of a server")?;
         cursor.keyword("SET")?;

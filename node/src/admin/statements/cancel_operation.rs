@@ -10,7 +10,8 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["CANCEL", "OPERATION"],
     syntax: "CANCEL OPERATION id",
-    help: "takes back what an operation has done so far; a drop, and a switchover after its freeze, cannot be",
+    help: "rolls an operation back; not possible for a drop, or once a switchover has paused sessions",
+    example: "CANCEL OPERATION op7",
     parse: |cursor| Ok(Arc::new(CancelOperation { id: cursor.operation()? })),
 };
 

@@ -14,7 +14,8 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["CREATE", "DATABASE"],
     syntax: "CREATE DATABASE s.d [KEY 'k']",
-    help: "makes a database with three copies in different fault domains",
+    help: "creates a database with three replicas in different fault domains",
+    example: "CREATE DATABASE shop.app KEY 'deploy-42'",
     parse: |cursor| Ok(Arc::new(CreateDatabase { name: cursor.database()?, key: cursor.key()? })),
 };
 

@@ -11,7 +11,8 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["CREATE", "SERVER"],
     syntax: "CREATE SERVER s ADMIN u PASSWORD 'p'",
-    help: "makes a logical server (tenant) with its login",
+    help: "creates a logical server (tenant) and its administrator's login",
+    example: "CREATE SERVER shop ADMIN alice PASSWORD 'secret'",
     parse: |cursor| {
         let name = cursor.name("the name of the new server")?;
         cursor.keyword("ADMIN")?;

@@ -11,7 +11,8 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["DROP", "DATABASE"],
     syntax: "DROP DATABASE s.d [KEY 'k']",
-    help: "ends its sessions and deletes every copy",
+    help: "ends the database's sessions and deletes every replica",
+    example: "DROP DATABASE shop.app",
     parse: |cursor| Ok(Arc::new(DropDatabase { name: cursor.database()?, key: cursor.key()? })),
 };
 

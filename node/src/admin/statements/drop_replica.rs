@@ -11,7 +11,8 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["DROP", "REPLICA"],
     syntax: "DROP REPLICA s.d r5",
-    help: "deletes a copy that a forced recovery kept aside",
+    help: "deletes a replica that a forced recovery quarantined",
+    example: "DROP REPLICA shop.app r5",
     parse: |cursor| Ok(Arc::new(DropReplica { name: cursor.database()?, replica: cursor.replica()? })),
 };
 

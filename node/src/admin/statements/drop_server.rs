@@ -11,6 +11,7 @@ pub const SPEC: Spec = Spec {
     words: &["DROP", "SERVER"],
     syntax: "DROP SERVER s",
     help: "removes a logical server that has no databases",
+    example: "DROP SERVER shop",
     parse: |cursor| Ok(Arc::new(DropServer { name: cursor.name("the name of a server")? })),
 };
 

@@ -13,20 +13,21 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["EXPLAIN", "FAILOVER"],
     syntax: "EXPLAIN FAILOVER s.d",
-    help: "who could take over now, what is missing, and why nobody did",
+    help: "shows which replica could become primary now, and what prevents a failover",
+    example: "EXPLAIN FAILOVER shop.app",
     parse: |cursor| Ok(Arc::new(ExplainFailover { name: cursor.database()? })),
 };
 
 const COLUMNS: &[Column] = &[
-    text("replica"),
-    text("node"),
-    text("role"),
-    text("state"),
-    text("position"),
-    text("counts_in"),
-    text("would_cover"),
-    boolean("could_lead"),
-    text("why"),
+    text("replica", "The replica's id."),
+    text("node", "Its node."),
+    text("role", "Its role in the database."),
+    text("state", "Its state."),
+    text("position", "The epoch and LSN at which its WAL ends. NULL if unknown."),
+    text("counts_in", "The configurations in which it counts: current, previous or both."),
+    text("would_cover", "The smallest sets of replicas, including this one, that suffice for a failover."),
+    boolean("could_lead", "Whether it is the primary, or would become it if the primary were lost now."),
+    text("why", "The explanation."),
 ];
 
 #[derive(Debug)]

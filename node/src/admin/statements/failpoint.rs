@@ -11,6 +11,7 @@ pub const SPEC: Spec = Spec {
     syntax: "FAILPOINT 'name' 'action'",
     // Not for operators: see `coordinator::failpoint`.
     help: "",
+    example: "",
     parse: |cursor| {
         let name = cursor.text("the name of a point, in quotes")?;
         Ok(Arc::new(Failpoint { name, action: cursor.text("an action, in quotes")? }))
@@ -42,10 +43,11 @@ pub const SHOW: Spec = Spec {
     words: &["SHOW", "FAILPOINTS"],
     syntax: "SHOW FAILPOINTS",
     help: "",
+    example: "",
     parse: |_| Ok(Arc::new(ShowFailpoints)),
 };
 
-const COLUMNS: &[Column] = &[text("name")];
+const COLUMNS: &[Column] = &[text("name", "A failpoint that this process has passed.")];
 
 /// The points that this daemon passed.
 #[derive(Debug)]

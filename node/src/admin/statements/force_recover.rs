@@ -12,7 +12,9 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["FORCE", "RECOVER", "DATABASE"],
     syntax: "FORCE RECOVER DATABASE s.d ACCEPT DATA LOSS [CANDIDATE node] [KEY 'k']",
-    help: "gives up what the replicas that do not answer hold, and goes on without them; they are kept aside",
+    help: "reopens a database that has lost its quorum; unreachable replicas are quarantined, and commits \
+           that only they hold are lost",
+    example: "FORCE RECOVER DATABASE shop.app ACCEPT DATA LOSS",
     parse: |cursor| {
         let name = cursor.database()?;
         for word in ["ACCEPT", "DATA", "LOSS"] {

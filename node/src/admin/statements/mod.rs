@@ -47,6 +47,8 @@ pub struct Spec {
     pub syntax: &'static str,
     /// Empty for hidden statements: those for drivers and tests.
     pub help: &'static str,
+    /// A valid statement. The reference shows it, and parses it to find the columns.
+    pub example: &'static str,
     /// Parses what follows the keywords.
     pub parse: fn(&mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError>,
 }

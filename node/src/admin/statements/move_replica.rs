@@ -11,7 +11,8 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["MOVE", "REPLICA"],
     syntax: "MOVE REPLICA s.d FROM node TO node [KEY 'k']",
-    help: "builds a copy on another node, then drops the one it replaces",
+    help: "builds a replica on another node, then drops the one it replaces",
+    example: "MOVE REPLICA shop.app FROM n1 TO n4",
     parse: |cursor| {
         let name = cursor.database()?;
         cursor.keyword("FROM")?;

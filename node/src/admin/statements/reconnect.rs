@@ -10,7 +10,9 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["RECONNECT", "DATABASE"],
     syntax: "RECONNECT DATABASE s.d",
-    help: "replaces the server connections of its clients on all nodes: idle ones at once, others when their transaction ends",
+    help: "replaces the database's server connections on all nodes: idle ones at once, others when their \
+           transaction ends",
+    example: "RECONNECT DATABASE shop.app",
     parse: |cursor| Ok(Arc::new(Reconnect { name: cursor.database()? })),
 };
 

@@ -8,7 +8,7 @@ use crate::admin::result::{Answer, Column, Value, int, text};
 use crate::admin::statement::{Order, Session};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec { words: &["SELECT"], syntax: "SELECT 1", help: "", parse };
+pub const SPEC: Spec = Spec { words: &["SELECT"], syntax: "SELECT 1", help: "", example: "", parse };
 
 fn parse(cursor: &mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
     let not_sql = AdminError::not_sql(cursor.at());
@@ -33,11 +33,11 @@ fn parse(cursor: &mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
     if cursor.peek().is_some() { Err(not_sql) } else { Ok(Arc::new(chosen)) }
 }
 
-const INT: &[Column] = &[int("?column?")];
-const TEXT: &[Column] = &[text("?column?")];
-const VERSION: &[Column] = &[text("version")];
-const DATABASE: &[Column] = &[text("current_database")];
-const USER: &[Column] = &[text("current_user")];
+const INT: &[Column] = &[int("?column?", "The constant.")];
+const TEXT: &[Column] = &[text("?column?", "The constant.")];
+const VERSION: &[Column] = &[text("version", "The Quorate version.")];
+const DATABASE: &[Column] = &[text("current_database", "The admin database.")];
+const USER: &[Column] = &[text("current_user", "The login.")];
 
 #[derive(Debug)]
 enum Select {

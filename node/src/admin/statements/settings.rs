@@ -8,11 +8,21 @@ use crate::admin::statement::{Order, Session};
 use std::sync::Arc;
 
 pub const SET: Spec =
-    Spec { words: &["SET"], syntax: "SET", help: "", parse: |cursor| ignore(cursor, "SET") };
-pub const RESET: Spec =
-    Spec { words: &["RESET"], syntax: "RESET", help: "", parse: |cursor| ignore(cursor, "RESET") };
-pub const DISCARD: Spec =
-    Spec { words: &["DISCARD"], syntax: "DISCARD", help: "", parse: |cursor| ignore(cursor, "DISCARD ALL") };
+    Spec { words: &["SET"], syntax: "SET", help: "", example: "", parse: |cursor| ignore(cursor, "SET") };
+pub const RESET: Spec = Spec {
+    words: &["RESET"],
+    syntax: "RESET",
+    help: "",
+    example: "",
+    parse: |cursor| ignore(cursor, "RESET"),
+};
+pub const DISCARD: Spec = Spec {
+    words: &["DISCARD"],
+    syntax: "DISCARD",
+    help: "",
+    example: "",
+    parse: |cursor| ignore(cursor, "DISCARD ALL"),
+};
 
 fn ignore(cursor: &mut Phrase<'_>, tag: &'static str) -> Result<Arc<dyn Order>, AdminError> {
     while cursor.peek().is_some() {
@@ -38,7 +48,7 @@ impl Order for Ignored {
 macro_rules! settings {
     ($($name:ident = $value:expr),* $(,)?) => {
         const SETTINGS: &[(&str, &str, &[Column])] =
-            &[$((stringify!($name), $value, &[text(stringify!($name))])),*];
+            &[$((stringify!($name), $value, &[text(stringify!($name), "The value.")])),*];
     };
 }
 

@@ -11,12 +11,19 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "CLUSTER"],
     syntax: "SHOW CLUSTER",
-    help: "the PostgreSQL settings that all instances share, how many replicas do not run with them yet, and why",
+    help: "lists the PostgreSQL settings that all instances share, and the progress of changes",
+    example: "SHOW CLUSTER",
     parse: |_| Ok(Arc::new(ShowCluster)),
 };
 
-const COLUMNS: &[Column] =
-    &[text("setting"), int("value"), text("source"), text("state"), int("pending"), text("detail")];
+const COLUMNS: &[Column] = &[
+    text("setting", "The setting's name."),
+    int("value", "The cluster's value. NULL while the state is unset."),
+    text("source", "altered if set by `ALTER CLUSTER`, otherwise initial."),
+    text("state", "applied, pending, failed, or unset until every node has started with 0.3 or later."),
+    int("pending", "Replicas not known to run with the value."),
+    text("detail", "What the change is doing or waiting for, or why it failed."),
+];
 
 #[derive(Debug)]
 struct ShowCluster;

@@ -11,22 +11,27 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "EVENTS"],
     syntax: "SHOW EVENTS",
-    help: "what happened: every reconfiguration, its reason, and how long each step took",
+    help: "lists recent reconfigurations with their reasons and the duration of each step",
+    example: "SHOW EVENTS",
     parse: |_| Ok(Arc::new(ShowEvents)),
 };
 
 const COLUMNS: &[Column] = &[
-    int("id"),
-    text("time"),
-    text("database"),
-    text("event"),
-    text("epoch"),
-    text("reason"),
-    text("reported_by"),
-    text("from"),
-    text("to"),
-    float("total_ms"),
-    text("steps"),
+    int("id", "An increasing number."),
+    text("time", "ISO 8601 in UTC, by the clock of the recording node."),
+    text("database", "The database, as server.database."),
+    text(
+        "event",
+        "created, failover, re-election, switchover, voter added, voter removed, replica lost, replica \
+         built, quorum lost, forced recovery, taken back, dropped or collations differ.",
+    ),
+    text("epoch", "The database's epoch at the event."),
+    text("reason", "The cause."),
+    text("reported_by", "The node that reported the cause, or NULL."),
+    text("from", "The replica that lost a role, such as the old primary, or NULL."),
+    text("to", "The replica that gained a role, or NULL."),
+    float("total_ms", "Sum of the steps. NULL if none was timed."),
+    text("steps", "Each step with its duration."),
 ];
 
 #[derive(Debug)]

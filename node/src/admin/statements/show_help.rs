@@ -9,11 +9,12 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "HELP"],
     syntax: "SHOW HELP",
-    help: "this list",
+    help: "lists the statements",
+    example: "SHOW HELP",
     parse: |_| Ok(Arc::new(ShowHelp)),
 };
 
-const COLUMNS: &[Column] = &[text("order"), text("description")];
+const COLUMNS: &[Column] = &[text("order", "The statement's syntax."), text("description", "What it does.")];
 
 #[derive(Debug)]
 struct ShowHelp;

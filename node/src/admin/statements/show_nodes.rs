@@ -13,24 +13,25 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "NODES"],
     syntax: "SHOW NODES",
-    help: "the machines, their state, how many replicas they hold, and which disk is in trouble",
+    help: "lists the nodes with their state, replica counts and disk problems",
+    example: "SHOW NODES",
     parse: |_| Ok(Arc::new(ShowNodes)),
 };
 
 const COLUMNS: &[Column] = &[
-    text("node"),
-    text("address"),
-    text("state"),
-    text("fault_domain"),
-    text("update_domain"),
-    text("raft"),
-    int("primaries"),
-    int("secondaries"),
-    text("version"),
-    text("disk"),
-    text("postgres"),
-    text("collations"),
-    text("settings"),
+    text("node", "The node's name."),
+    text("address", "Its peer address."),
+    text("state", "alive, suspect, down or unknown, as the answering node sees it."),
+    text("fault_domain", "From its configuration file."),
+    text("update_domain", "From its configuration file."),
+    text("raft", "Its role in the partition map: leader, follower, learner or unknown."),
+    int("primaries", "Primaries on the node."),
+    int("secondaries", "Voting secondaries on the node."),
+    text("version", "Its Quorate version."),
+    text("disk", "ok, or the disks that are nearly full, full or failing. NULL without a report."),
+    text("postgres", "Installed PostgreSQL majors. NULL until every node runs 0.3 or later."),
+    text("collations", "Collation library versions for each major."),
+    text("settings", "ok, or the values in its file that the cluster's settings override."),
 ];
 
 #[derive(Debug)]

@@ -11,22 +11,23 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "OPERATIONS"],
     syntax: "SHOW OPERATIONS",
-    help: "long-running changes, with the step each is at",
+    help: "lists running and recent operations with their current step",
+    example: "SHOW OPERATIONS",
     parse: |_| Ok(Arc::new(ShowOperations)),
 };
 
 const COLUMNS: &[Column] = &[
-    text("operation"),
-    text("kind"),
-    text("database"),
-    text("state"),
-    text("step"),
-    text("error"),
-    text("started"),
-    text("updated"),
-    int("attempt"),
-    text("owner"),
-    text("key"),
+    text("operation", "The operation's id, such as op7."),
+    text("kind", "create database, drop database, switchover, move replica or force recover."),
+    text("database", "The target, as server.database."),
+    text("state", "running, cancelling, done, cancelled or failed."),
+    text("step", "The current or last step."),
+    text("error", "Why it failed, or NULL."),
+    text("started", "Start time, ISO 8601 in UTC."),
+    text("updated", "Time of its last change."),
+    int("attempt", "How often a coordinator has claimed it."),
+    text("owner", "The node of the coordinator that claimed it last."),
+    text("key", "The idempotency key, or NULL."),
 ];
 
 #[derive(Debug)]

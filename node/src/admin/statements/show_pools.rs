@@ -11,20 +11,21 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "POOLS"],
     syntax: "SHOW POOLS",
-    help: "the server connections that clients of this node share, in databases with pool_mode = transaction",
+    help: "lists this node's connection pools, for databases with pool_mode = transaction",
+    example: "SHOW POOLS",
     parse: |_| Ok(Arc::new(ShowPools)),
 };
 
 const COLUMNS: &[Column] = &[
-    text("server"),
-    text("database"),
-    int("size"),
-    int("used"),
-    int("idle"),
-    int("waiting"),
-    int("longest_wait_ms"),
-    int("pinned"),
-    text("pinned_by"),
+    text("server", "The logical server."),
+    text("database", "The database's name."),
+    int("size", "Limit of server connections."),
+    int("used", "Connections assigned to a client."),
+    int("idle", "Open connections without a client."),
+    int("waiting", "Clients waiting for a connection."),
+    int("longest_wait_ms", "How long the first of them has waited."),
+    int("pinned", "Clients that keep their connection between transactions."),
+    text("pinned_by", "Their reasons, with counts."),
 ];
 
 #[derive(Debug)]

@@ -11,24 +11,29 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "REPLICAS"],
     syntax: "SHOW REPLICAS",
-    help: "every copy of every database: its node, role, state, position and process, and what is wrong with it",
+    help: "lists every replica with its node, role, state, WAL position and process",
+    example: "SHOW REPLICAS",
     parse: |_| Ok(Arc::new(ShowReplicas)),
 };
 
 const COLUMNS: &[Column] = &[
-    text("server"),
-    text("database"),
-    text("replica"),
-    text("node"),
-    text("role"),
-    text("state"),
-    text("epoch"),
-    text("flush_lsn"),
-    int("lag_bytes"),
-    int("pid"),
-    text("data_directory"),
-    text("socket"),
-    text("reason"),
+    text("server", "The logical server."),
+    text("database", "The database's name."),
+    text("replica", "The replica's id, such as r5."),
+    text("node", "Its node."),
+    text("role", "primary, secondary or learner. Learners do not count towards quorums."),
+    text(
+        "state",
+        "Reported by its node: absent, building, starting, running, hung, stopped, divergent, rewinding, \
+         failed or impaired. From the map: incomplete, quarantined, down or unreachable.",
+    ),
+    text("epoch", "The epoch that it has promised. This and the next five are NULL without a report."),
+    text("flush_lsn", "The end of its flushed WAL."),
+    int("lag_bytes", "WAL bytes behind the last position received from the primary."),
+    int("pid", "The postmaster's process id, if it runs."),
+    text("data_directory", "Its data directory."),
+    text("socket", "The directory of its Unix socket."),
+    text("reason", "Why it is not running normally, or NULL."),
 ];
 
 #[derive(Debug)]

@@ -9,18 +9,19 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "RING"],
     syntax: "SHOW RING",
-    help: "who watches whom, as this node sees it",
+    help: "shows this node's view of the failure detector; works without a leader",
+    example: "SHOW RING",
     parse: |_| Ok(Arc::new(ShowRing)),
 };
 
 const COLUMNS: &[Column] = &[
-    int("position"),
-    text("node"),
-    text("predecessor"),
-    text("successor"),
-    text("state"),
-    int("last_heartbeat_ms"),
-    text("reported_by"),
+    int("position", "Position in the ring."),
+    text("node", "The node's name."),
+    text("predecessor", "The neighbour before it. Neighbours monitor each other."),
+    text("successor", "The neighbour after it."),
+    text("state", "alive, suspect or down."),
+    int("last_heartbeat_ms", "Time since its last datagram. Nodes other than neighbours send rarely."),
+    text("reported_by", "The node that suspects it, or NULL."),
 ];
 
 #[derive(Debug)]

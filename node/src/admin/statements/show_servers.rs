@@ -10,12 +10,19 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "SERVERS"],
     syntax: "SHOW SERVERS",
-    help: "the logical servers (tenants), their logins, how many databases they have, from where their clients may come, and how they show who they are",
+    help: "lists the logical servers (tenants) with their logins and access rules",
+    example: "SHOW SERVERS",
     parse: |_| Ok(Arc::new(ShowServers)),
 };
 
-const COLUMNS: &[Column] =
-    &[text("server"), text("admin"), int("databases"), text("allow"), text("client_auth"), text("client_ca")];
+const COLUMNS: &[Column] = &[
+    text("server", "The logical server's name."),
+    text("admin", "Its administrator's login."),
+    int("databases", "Number of its databases."),
+    text("allow", "Addresses that clients may connect from."),
+    text("client_auth", "What clients log in with: password, certificate, either or both."),
+    text("client_ca", "Names and expiry dates of the CAs for client certificates."),
+];
 
 #[derive(Debug)]
 struct ShowServers;

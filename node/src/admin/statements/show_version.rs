@@ -9,11 +9,12 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SHOW", "VERSION"],
     syntax: "SHOW VERSION",
-    help: "the version of this node's daemon",
+    help: "shows the version of this node's daemon",
+    example: "SHOW VERSION",
     parse: |_| Ok(Arc::new(ShowVersion)),
 };
 
-const COLUMNS: &[Column] = &[text("version")];
+const COLUMNS: &[Column] = &[text("version", "The Quorate version.")];
 
 #[derive(Debug)]
 struct ShowVersion;

@@ -9,7 +9,8 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SUSPECT", "NODE"],
     syntax: "SUSPECT NODE node",
-    help: "a diagnostic: treats a node as suspected; its healthy primaries are fenced and elected again",
+    help: "treats a node as suspected, as a diagnostic: its healthy primaries are fenced and elected again",
+    example: "SUSPECT NODE n2",
     parse: |cursor| Ok(Arc::new(SuspectNode { name: cursor.name("the name of a node")? })),
 };
 

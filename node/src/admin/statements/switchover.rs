@@ -11,7 +11,8 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["SWITCHOVER", "DATABASE"],
     syntax: "SWITCHOVER DATABASE s.d [TO node] [KEY 'k']",
-    help: "makes another copy the primary; sessions stay",
+    help: "makes another replica the primary; clients stay connected",
+    example: "SWITCHOVER DATABASE shop.app TO n2",
     parse: |cursor| {
         let name = cursor.database()?;
         let key = cursor.key()?;

@@ -9,7 +9,7 @@ use crate::admin::statement::{Order, Session};
 use std::sync::Arc;
 
 const fn spec(words: &'static [&'static str], parse: Parse) -> Spec {
-    Spec { words, syntax: words[0], help: "", parse }
+    Spec { words, syntax: words[0], help: "", example: "", parse }
 }
 
 type Parse = fn(&mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError>;

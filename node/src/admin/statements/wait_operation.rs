@@ -11,11 +11,16 @@ use std::sync::Arc;
 pub const SPEC: Spec = Spec {
     words: &["WAIT", "OPERATION"],
     syntax: "WAIT OPERATION id",
-    help: "returns when the operation has ended; tells each step meanwhile",
+    help: "waits until the operation ends, with a notice for each step",
+    example: "WAIT OPERATION op7",
     parse: |cursor| Ok(Arc::new(WaitOperation { id: cursor.operation()? })),
 };
 
-const COLUMNS: &[Column] = &[text("operation"), text("state"), float("total_ms")];
+const COLUMNS: &[Column] = &[
+    text("operation", "The operation's id."),
+    text("state", "Always done. A cancelled operation raises 57014, a failed one 58000."),
+    float("total_ms", "The operation's duration."),
+];
 
 #[derive(Debug)]
 struct WaitOperation {

@@ -1,0 +1,35 @@
+//! The command line, from clap's help.
+
+use super::page::ReferencePage;
+use crate::cli::Cli;
+use clap::CommandFactory;
+
+#[test]
+fn page_is_current() {
+    let mut page = ReferencePage::new("Command line", "the help texts");
+    let mut command = Cli::command();
+    command.build();
+    describe(&mut page, &mut command);
+    page.heading("Environment");
+    page.table(&["Variable", "Meaning"]);
+    page.row(
+        "QUORATE_LOG",
+        &["Filters the log on stderr, for example `warn` or `info,quorate_proxy=debug`."],
+    );
+    page.row("QUORATE_PG_BIN", &["The `pg_bin` that a new demo configures for its nodes."]);
+    page.heading("Exit status");
+    page.paragraph("0 after a clean stop, 2 for wrong arguments, 78 for an invalid configuration file, 1 for other errors.");
+    page.check("command-line.md");
+}
+
+fn describe(page: &mut ReferencePage, command: &mut clap::Command) {
+    assert!(command.get_about().is_some(), "{command} has no doc comment");
+    for argument in command.get_arguments() {
+        assert!(argument.get_help().is_some(), "{argument} has no doc comment");
+    }
+    page.heading(command.get_bin_name().unwrap_or(command.get_name()));
+    page.code("text", &command.clone().term_width(100).render_long_help().to_string());
+    for subcommand in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
+        describe(page, subcommand);
+    }
+}
