@@ -6,6 +6,7 @@ use crate::admin::language::cursor::Phrase;
 use crate::admin::language::lexer::{self, Lexeme, Token};
 use crate::admin::statement::Order;
 use crate::admin::statements::{ORDERS, Spec, settings};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Statements per query.
@@ -50,7 +51,8 @@ fn parse_one(mut cursor: Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
 fn no_such_order(cursor: &Phrase<'_>, candidates: &[&Spec], depth: usize) -> AdminError {
     let mut expected: Vec<&str> =
         candidates.iter().filter(|s| !s.help.is_empty()).map(|s| s.words[depth]).collect();
-    expected.dedup();
+    let mut seen = BTreeSet::new();
+    expected.retain(|word| seen.insert(*word));
     let error = cursor.unexpected(&expected);
     let is_sql = depth == 0 && cursor.peek_word().is_some_and(|w| SQL_WORDS.contains(&w));
     if is_sql {
