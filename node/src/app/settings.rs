@@ -26,6 +26,8 @@ async fn log_ignored(node: NodeId, mut map: watch::Receiver<Arc<PartitionMap>>) 
     let mut logged = None;
     while let Ok(now) = map.wait_for(|map| map.ignored_file_values(node) != logged).await {
         logged = now.ignored_file_values(node);
+        // The borrow blocks map updates, and writing the log may stall.
+        drop(now);
         if let Some(ignored) = &logged {
             tracing::warn!(%node, "{ignored}; hint: remove the line, and change the value with ALTER CLUSTER");
         }
