@@ -16,7 +16,7 @@ fn page_is_current() {
         "QUORATE_LOG",
         &["Filters the log on stderr, for example `warn` or `info,quorate_proxy=debug`."],
     );
-    page.row("QUORATE_PG_BIN", &["The `pg_bin` that a new demo configures for its nodes."]);
+    page.row("QUORATE_PG_BIN", &["Used as `pg_bin` if the configuration does not set it."]);
     page.heading("Exit status");
     page.paragraph("0 after a clean stop, 2 for wrong arguments, 78 for an invalid configuration file, 1 for other errors.");
     page.check("command-line.md");

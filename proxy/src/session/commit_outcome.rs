@@ -13,7 +13,7 @@ use metrics::counter;
 use std::fmt::Display;
 use tokio::time::Instant;
 
-/// Counter of lost replies, by outcome.
+/// Replies lost with their primary, by `outcome`: committed, aborted, unknown.
 pub const LOST_ANSWERS: &str = "quorate_lost_answers_total";
 
 enum Told {
