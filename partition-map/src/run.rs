@@ -166,12 +166,17 @@ impl Ground {
                 }),
             };
             let store = running.end(&self).await;
+            let next_life = store.log.life().map_or(life, |last| last + 1);
+            if reenter.is_cancelled() {
+                // The leader may be unreachable at the next check. If this write fails, reopening stores the mark.
+                let _ = store.log.begin_life(OUTDATED_LIFE).await;
+            }
             let Some(reason) = reason else { return store.log.close().await };
             tracing::error!(node = %self.config.node, reason, "this node's copy of the map has stopped; it is opened again");
             self.fault.send_replace(Some(reason));
             running = tokio::select! {
                 () = stop.cancelled() => return store.log.close().await,
-                running = self.run_again(&store, reenter.is_cancelled()) => running,
+                running = self.run_again(&store, next_life) => running,
             };
             tracing::info!(node = %self.config.node, "this node's copy of the map works again");
         }
@@ -228,13 +233,12 @@ impl Ground {
         self.peers.register(Service::Map, Arc::new(entrance));
     }
 
-    async fn run_again(&self, store: &Store, reenter: bool) -> Running {
+    async fn run_again(&self, store: &Store, next_life: u64) -> Running {
         // Whatever ended Raft may do so again at once.
         sleep(REOPEN_PAUSE).await;
         let (store, machine) = self.reopen(store).await;
-        if reenter {
-            let life = store.log.life().unwrap_or_default();
-            return self.enter(store, machine, life).await;
+        if store.log.life() == Some(OUTDATED_LIFE) {
+            return self.enter(store, machine, next_life).await;
         }
         self.run(store, machine).await
     }

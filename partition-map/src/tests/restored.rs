@@ -67,7 +67,8 @@ async fn a_leader_that_was_not_asked_detects_the_rollback_when_it_replicates() {
     cluster.restart(THIRD).await;
     cluster.restart(FOLLOWER).await;
     until("Raft runs on the restored log", || votes(&cluster, FOLLOWER, FOLLOWER)).await;
-    cluster.links().cut = [(LEADER, THIRD)].into();
+    // The follower still cannot query the leader, and the third node knows nothing of the lost entry.
+    cluster.links().cut = [(FOLLOWER, LEADER), (LEADER, THIRD)].into();
     asks_to_leave(&cluster, FOLLOWER).await;
     cluster.links().cut.clear();
     rejoins(&cluster, FOLLOWER).await;
