@@ -10,11 +10,12 @@ use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::NodeId;
 use quorate_transport::{PeerNetwork, Service, decode, encode};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{broadcast, watch};
-use tokio::time::{Duration, Instant, sleep_until, timeout};
+use tokio::time::{Duration, Instant, sleep_until, timeout, timeout_at};
 
-/// For the whole poll. A leader that does not answer within it is taken for gone.
+/// The limit of the first poll, and how long a willing majority waits for the leader to object.
 const POLL_TIMEOUT: Duration = Duration::from_millis(60);
 /// For an election to come to something, before another is asked for.
 const ELECTION_TIME: Duration = Duration::from_millis(150);
@@ -43,6 +44,7 @@ pub(crate) async fn run(campaign: Campaign) {
     let mut stopping = metrics.clone();
     let mut lost_at: Option<Instant> = None;
     let mut last_attempt = None;
+    let mut poll_timeout = POLL_TIMEOUT;
     loop {
         let now = Instant::now();
         let heard_at = campaign.contact.heard_at();
@@ -62,7 +64,14 @@ pub(crate) async fn run(campaign: Campaign) {
             }
         };
         if wake <= now {
-            last_attempt = Some(campaign.attempt(&mut metrics).await);
+            // Round trips may be slower than the last poll allowed. Raft's own requests time out after one lease.
+            poll_timeout = match last_attempt {
+                Some(at) if at > heard_at => {
+                    (poll_timeout * 2).min(campaign.schedule.lease).max(POLL_TIMEOUT)
+                }
+                _ => POLL_TIMEOUT,
+            };
+            last_attempt = Some(campaign.attempt(&mut metrics, poll_timeout).await);
             continue;
         }
         tokio::select! {
@@ -95,12 +104,14 @@ impl Campaign {
     }
 
     /// Asks the others, and lets Raft hold an election if a majority wants one. Returns when it was over.
-    async fn attempt(&self, metrics: &mut watch::Receiver<Metrics>) -> Instant {
+    async fn attempt(&self, metrics: &mut watch::Receiver<Metrics>, poll_timeout: Duration) -> Instant {
         let (leader, configs) = {
             let seen = metrics.borrow_and_update();
             (seen.current_leader, seen.membership_config.membership().get_joint_config().clone())
         };
-        if !self.poll(leader, &configs).await {
+        let before = self.contact.heard_at();
+        // A leader, possibly this node, may have been elected during the poll.
+        if !self.poll(leader, &configs, poll_timeout).await || self.contact.heard_at() > before {
             return Instant::now();
         }
         tracing::info!(node = %self.node, former = ?leader, "the map's leader is missed; asking for an election");
@@ -112,24 +123,26 @@ impl Campaign {
     }
 
     /// Whether a majority (of each configuration in force) would vote for this node, and no leader objects.
-    async fn poll(&self, leader: Option<u64>, configs: &[std::collections::BTreeSet<u64>]) -> bool {
+    async fn poll(&self, leader: Option<u64>, configs: &[BTreeSet<u64>], limit: Duration) -> bool {
+        let begun = Instant::now();
         let question = encode(&Question::WouldVote { last: self.store.last() });
         let others = configs.iter().flatten().copied().filter(|id| *id != self.node.0);
-        let others: std::collections::BTreeSet<u64> = others.collect();
+        let others: BTreeSet<u64> = others.collect();
         let mut asked: FuturesUnordered<_> = others
             .iter()
             .map(|id| {
                 let body = question.clone();
-                async move { (*id, self.peers.call(NodeId(*id), Service::Map, body, POLL_TIMEOUT).await) }
+                async move { (*id, self.peers.call(NodeId(*id), Service::Map, body, limit).await) }
             })
             .collect();
-        let mut willing = std::collections::BTreeSet::from([self.node.0]);
+        let mut willing = BTreeSet::from([self.node.0]);
         let mut leader_pending = leader.is_some_and(|id| others.contains(&id));
-        let enough = |willing: &std::collections::BTreeSet<u64>| {
+        let enough = |willing: &BTreeSet<u64>| {
             configs.iter().all(|config| config.intersection(willing).count() * 2 > config.len())
         };
         while leader_pending || !enough(&willing) {
-            let Some((id, answer)) = asked.next().await else { break };
+            let deadline = begun + if enough(&willing) { POLL_TIMEOUT } else { limit };
+            let Ok(Some((id, answer))) = timeout_at(deadline, asked.next()).await else { break };
             leader_pending &= leader != Some(id);
             match answer.ok().and_then(|body| decode(&body).ok()) {
                 Some(Answer::Poll(Poll::Yes)) => {

@@ -381,3 +381,13 @@ async fn a_burst_of_proposals_is_applied_once_each() {
     map.read_barrier().await.unwrap();
     assert_eq!(map.watch().borrow().servers.len(), 300);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_is_elected_when_round_trips_exceed_the_first_poll_timeout() {
+    let mut cluster = super::voters::three_led_by_the_first().await;
+    cluster.links().poll_delay = Some(Duration::from_millis(100));
+    cluster.halt(NodeId(1)).await;
+    cluster.links().candidate = None;
+    let leader = cluster.leader().await;
+    cluster.map(leader).propose(server("after")).await.unwrap();
+}

@@ -17,6 +17,8 @@ pub(super) struct Links {
     pub(super) candidate: Option<NodeId>,
     /// Calls from the first node to the second are dropped.
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
+    /// Added to the round trip of every poll.
+    pub(super) poll_delay: Option<Duration>,
     /// Nodes that have polled for an election.
     pub(super) polled: BTreeSet<NodeId>,
     /// Nodes that have asked to be removed from the group.
@@ -65,6 +67,14 @@ impl PeerNetwork for FilteredPeers {
     ) -> Result<Bytes, CallError> {
         if !self.links.lock().unwrap().passes(self.me(), to, service, &body) {
             return Err(CallError::Unreachable("dropped by the test".to_owned()));
+        }
+        let is_poll = service == Service::Map && matches!(decode(&body), Ok(Question::WouldVote { .. }));
+        let delay = self.links.lock().unwrap().poll_delay.filter(|_| is_poll);
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay.min(limit)).await;
+            if delay >= limit {
+                return Err(CallError::Timeout(limit));
+            }
         }
         self.peers.call(to, service, body, limit).await
     }
