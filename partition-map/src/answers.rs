@@ -1,4 +1,4 @@
-//! When each node last answered this one's Raft.
+//! When each node last replied to this node's Raft requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,7 @@ impl Answers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, now);
     }
 
-    /// For how long a node has not answered; what was before `since` does not count as silence.
+    /// How long a node has not replied, counted from `since` at the earliest.
     pub(crate) fn silence(&self, node: u64, since: Instant, now: Instant) -> Duration {
         let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied();
         now.saturating_duration_since(heard.map_or(since, |heard| heard.max(since)))

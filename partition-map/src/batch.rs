@@ -1,5 +1,5 @@
-//! Groups proposals: those that arrive while an entry is being written and replicated go into the next one
-//! together. So a burst costs a few disk flushes, and a single proposal waits for nobody.
+//! Batches proposals. Those that arrive while an entry is written and replicated share the next entry, so a
+//! burst costs few flushes and a single proposal is not delayed.
 
 use crate::types::{Outcome, Proposal, Proposals, Raft};
 use openraft::error::{ClientWriteError, RaftError};
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 const QUEUE_PROPOSALS: usize = 1024;
 /// Proposals of one entry.
 const BATCH_PROPOSALS: usize = 128;
-/// Entries under way at a time: one on its way to the followers, one being written here.
+/// One entry is replicated while the next is written.
 const ENTRIES_IN_FLIGHT: usize = 2;
 /// A leader that cannot reach a quorum would hold its proposals forever.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Submitted {
     Outcome(Outcome),
     NotLeader(Option<u64>),
-    /// It may still be carried out.
+    /// The proposal may still be applied.
     Uncertain,
 }
 
@@ -66,7 +66,7 @@ async fn write(raft: Raft, batch: Vec<Waiting>) {
     let submitted = match timeout(COMMIT_TIMEOUT, raft.client_write(Proposals(proposals))).await {
         Ok(Ok(response)) => {
             for (reply, outcome) in replies.into_iter().zip(response.data.0) {
-                // Whoever asked may have gone.
+                // The caller may have been cancelled.
                 let _ = reply.send(Submitted::Outcome(outcome));
             }
             return;

@@ -1,4 +1,4 @@
-//! What the map of one node is started with.
+//! The configuration of one node's map.
 
 use crate::StartError;
 use quorate_model::NodeId;
@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Voters when there are few nodes, and when there are many.
+/// The number of voters in small and in large clusters.
 const FEW_VOTERS: usize = 3;
 const MANY_VOTERS: usize = 5;
 
@@ -20,25 +20,23 @@ const APPEND_ENTRIES_MAX: u64 = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MapConfig {
     pub node: NodeId,
-    /// Where the log is kept; made if it does not exist.
+    /// The directory of the log. Created if missing.
     pub dir: PathBuf,
     /// Every configured node.
     pub nodes: BTreeSet<NodeId>,
-    /// Who votes when the cluster is made. Later others may, but as many.
+    /// The initial voters. They may be replaced later, but their number stays.
     pub voters: BTreeSet<NodeId>,
-    /// A voter that is gone for so long gives its vote to another node.
+    /// A voter that is unreachable for this long is replaced.
     pub replace_after: Duration,
-    /// How often a leader says that it is there.
     pub heartbeat_ms: u64,
-    /// Without a leader for this long, the first voter in line asks the others for an election; the last in
-    /// line after `election_max_ms`. The leader's lease, within which no voter votes for another, is the
-    /// minimum.
+    /// The first candidate polls after this long without a leader, and the last within `election_max_ms`.
+    /// This is also the leader's lease, within which no voter grants a vote.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
 }
 
 impl MapConfig {
-    /// The usual voters and times.
+    /// Uses the default voters and timeouts.
     pub fn new(node: NodeId, dir: PathBuf, nodes: BTreeSet<NodeId>) -> Self {
         let voters = Self::first_voters(&nodes);
         MapConfig {
@@ -67,7 +65,7 @@ impl MapConfig {
         Duration::from_millis(self.heartbeat_ms)
     }
 
-    /// Checks everything and tells of all faults together.
+    /// Reports all invalid values together.
     pub(crate) fn check(&self) -> Result<(), StartError> {
         let mut faults = Vec::new();
         if !self.nodes.contains(&self.node) {
@@ -85,8 +83,8 @@ impl MapConfig {
         if faults.is_empty() { Ok(()) } else { Err(StartError::Config(faults.join("; "))) }
     }
 
-    /// Raft's own timers only bound its requests: heartbeats and elections are set off from here, because the
-    /// library's come in steps of 1.5 heartbeats and its elections ask nobody first.
+    /// openraft's timers only bound its requests. This crate triggers heartbeats and elections, because the
+    /// library ticks in steps of 1.5 heartbeats and has no pre-vote.
     pub(crate) fn raft(&self) -> Result<openraft::Config, StartError> {
         let config = openraft::Config {
             cluster_name: "quorate".to_owned(),

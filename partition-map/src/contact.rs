@@ -1,4 +1,4 @@
-//! When this node last heard of a leader, and what its own Raft last said of itself.
+//! Tracks the last contact with a leader, and this node's own leadership.
 
 use crate::types::{Metrics, Vote};
 use crate::wire::Poll;
@@ -12,11 +12,11 @@ use tokio::time::{Duration, Instant};
 pub struct Leadership {
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// This node leads, has applied everything of earlier terms, and was in touch with a quorum a moment ago.
+    /// This node leads, has applied all entries of earlier terms, and reached a quorum recently.
     pub is_me: bool,
 }
 
-/// A leader that has not been in touch with a quorum for this long is not believed, not even by itself.
+/// A leader that has not reached a quorum for this long stops reporting itself as the leader.
 pub(crate) const LEADER_ALONE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ struct Seen {
     since_quorum: Option<Duration>,
 }
 
-/// Shared by those who hear of leaders and those who decide whether there is one.
+/// Written by the Raft service and the metrics task, and read for elections.
 pub(crate) struct Contact(Mutex<Seen>);
 
 impl Contact {
@@ -41,7 +41,7 @@ impl Contact {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A leader's request has arrived. That of a deposed leader does not count.
+    /// Records a leader's request, unless that leader was deposed.
     pub(crate) fn heard(&self, leader: &Vote, now: Instant) {
         let mut seen = self.seen();
         if *leader >= seen.vote {
@@ -49,14 +49,13 @@ impl Contact {
         }
     }
 
-    /// Raft has reported.
     pub(crate) fn reported(&self, metrics: &Metrics, now: Instant) {
         let mut seen = self.seen();
         seen.reported_at = now;
         seen.vote = metrics.vote;
         seen.leads = metrics.state == ServerState::Leader;
         if seen.leads {
-            // Should it be deposed, it does not miss a leader at once.
+            // A deposed leader must not start an election immediately.
             seen.heard_at = now;
         }
         seen.since_quorum = metrics.millis_since_quorum_ack.map(Duration::from_millis);
@@ -75,7 +74,8 @@ impl Contact {
         if misses_leader && is_current { Poll::Yes } else { Poll::No }
     }
 
-    /// Whether this node leads and is in touch. Holds while Raft waits for a slow disk, but not for long.
+    /// Whether this node leads and reached a quorum recently. Stays true briefly while Raft waits for a slow
+    /// disk.
     pub(crate) fn leads(&self, now: Instant) -> bool {
         let seen = *self.seen();
         let silent = now.saturating_duration_since(seen.reported_at);
@@ -83,7 +83,6 @@ impl Contact {
     }
 }
 
-/// What a report of Raft says of the leadership.
 pub(crate) fn leadership(metrics: &Metrics) -> Leadership {
     let leads = metrics.state == ServerState::Leader;
     let alone =

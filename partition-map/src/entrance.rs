@@ -1,13 +1,12 @@
-//! Whether this node may take part with what it has on its disk.
+//! The startup check: whether this node may run Raft on the state on its disk.
 //!
-//! Raft rests on what each member has promised and acknowledged. A disk that was replaced, a volume that came back empty
-//! or a backup of the log that was put in its place has forgotten some of it, and must not speak for the node again. So a
-//! node numbers its *lives*: each start of its copy has a higher number, and is told to the others before the node takes
-//! part. Whoever is asked by a node that knows of no life as late as the latest told has found it out. A copy from the
-//! latest life is checked against what the others have seen of its log ([`crate::rollback`]).
+//! Raft relies on every member's votes and acknowledgements. A replaced, emptied or restored disk has lost
+//! some of them. A node therefore numbers its starts (*incarnations*) and announces each before it runs Raft.
+//! Its state is outdated if a peer knows of a later incarnation, or has seen more of its log
+//! ([`crate::rollback`]).
 //!
-//! Such a node comes in anew: the leader takes it out of the group, it throws away what it has, and is added as any new
-//! node is. If there is no leader without it, it waits for those who remember.
+//! An outdated node rejoins: the leader removes it from the group, it discards its state, and the leader adds
+//! it like a new node. It waits while the other voters cannot elect a leader.
 
 use crate::rollback::{Acknowledgements, DurableMark};
 use crate::store::{LogStore, Shown};
@@ -24,11 +23,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep, timeout_at};
 
-/// For a question to all others.
+/// The limit of one request to all peers.
 const ROUND: Duration = Duration::from_millis(500);
-/// Between questions that did not settle it.
+/// The pause after an inconclusive round.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Between requests to be taken out of the group.
+/// The pause between requests for removal from the group.
 const LEAVE_PAUSE: Duration = Duration::from_millis(250);
 /// A node that has waited this long for a majority reports it.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
@@ -50,7 +49,8 @@ impl KnownVoters {
             .all(|set| set.iter().filter(|id| counts(NodeId(**id))).count() > threshold(set.len()))
     }
 
-    /// Those of the most recent log: a node that was long away may know only voters that have all been replaced.
+    /// The voters of the most recent log. After a long absence, a node may know only voters that were
+    /// replaced.
     fn newest<'a>(&'a self, own: Own, memories: &'a BTreeMap<NodeId, Memory>) -> &'a KnownVoters {
         memories.values().filter(|memory| !memory.is_ignorant(own)).fold(
             self,
@@ -64,7 +64,7 @@ impl KnownVoters {
     }
 }
 
-/// What this node has.
+/// A summary of this node's store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Own {
     pub(crate) life: Option<u64>,
@@ -73,27 +73,27 @@ pub(crate) struct Own {
     pub(crate) durable: DurableMark,
 }
 
-/// What another node says of this one.
+/// What a peer reports about this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Memory {
-    /// It is of a release that remembers no lives.
+    /// The peer runs release 0.1, which records no incarnations.
     Older,
     Of {
         life: Option<u64>,
-        /// The map, as it knows it, has this node.
+        /// The peer's map contains this node.
         registered: bool,
-        /// It has a log itself.
+        /// The peer has a log.
         initialised: bool,
-        /// It leads the group, and so has everything that was ever acknowledged.
+        /// The peer leads the group, so it has every acknowledged entry.
         leads: bool,
-        /// What it knows this node to have had on disk. Empty from release 0.2, as is `voters`.
+        /// What the peer knows this node to have had on disk. Empty from release 0.2, as is `voters`.
         durable: DurableMark,
         voters: KnownVoters,
     },
 }
 
 impl Memory {
-    /// A node that was told of this one's lives and knows of none has lost its own copy, so its answer does not count.
+    /// A peer that knows nothing of an established node has lost its own state, so its report does not count.
     fn is_ignorant(&self, own: Own) -> bool {
         !own.is_empty
             && own.life.is_some()
@@ -104,15 +104,15 @@ impl Memory {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Welcome,
-    /// This node has promised or acknowledged what it does not know any more.
+    /// This node has lost votes or acknowledged entries.
     Forgetful,
-    /// Too few have answered who would remember.
+    /// Too few voters with intact state have answered.
     Wait {
         ignorant: Vec<NodeId>,
     },
 }
 
-/// Pure. `voters` are those that this node knows of.
+/// Decides from the peers' reports. `voters` comes from this node's log.
 pub(crate) fn judge(
     me: NodeId,
     own: Own,
@@ -132,8 +132,8 @@ pub(crate) fn judge(
         memories.iter().filter(|(_, m)| m.is_ignorant(own)).map(|(node, _)| *node).collect();
     let counts = |node| node == me || memories.get(&node).is_some_and(|m| !m.is_ignorant(own));
     let voters = voters.newest(own, memories);
-    // An empty copy beside a group that exists. It may have been a part of that, together with others than those who have
-    // answered: so many must answer that one of those would be among them, or the leader.
+    // An empty node may have been part of a quorum of the existing group. Either the leader must answer, or
+    // enough voters to include another member of any such quorum.
     let exists = memories.values().any(|m| matches!(m, Memory::Of { initialised: true, .. }));
     let is_led = memories.values().any(|m| matches!(m, Memory::Of { leads: true, .. }));
     let enough = if own.is_empty && exists && !is_led {
@@ -144,7 +144,7 @@ pub(crate) fn judge(
     if enough { Verdict::Welcome } else { Verdict::Wait { ignorant } }
 }
 
-/// Answers for a node that does not take part yet.
+/// Answers peers until Raft runs.
 pub(crate) struct Entrance {
     pub(crate) log: LogStore,
     pub(crate) shown: Shown,
@@ -167,7 +167,7 @@ impl Handler for Entrance {
 }
 
 pub(crate) fn recall(log: &LogStore, shown: &Shown, from: NodeId, initialised: bool, leads: bool) -> Answer {
-    // Before Raft runs, the log was not applied yet.
+    // The log is not applied until Raft runs.
     let registered = shown.map.borrow().nodes.contains_key(&from) || log.registers(from);
     Answer::Recalled { life: log.life_of(from), registered, initialised, leads }
 }
@@ -188,7 +188,7 @@ pub(crate) async fn note(log: &LogStore, from: NodeId, life: u64) -> Answer {
     }
 }
 
-/// A node at the entrance.
+/// The requesting side of the check.
 pub(crate) struct Visitor<'a> {
     pub(crate) me: NodeId,
     pub(crate) others: BTreeSet<NodeId>,
@@ -199,12 +199,12 @@ pub(crate) struct Visitor<'a> {
 }
 
 impl Visitor<'_> {
-    /// Whether what this node has may be used; asks until that is known.
+    /// Whether this node's state may be used. Queries the peers until that is known.
     pub(crate) async fn is_welcome(&mut self) -> bool {
         let (own, begun) = (self.own, Instant::now());
         loop {
             let verdict = |memories: &_| judge(self.me, own, memories, &self.voters);
-            // Only who was not there when this node last started knows of nothing: everybody is heard who can be.
+            // A peer may have missed the last announcement, so only a negative result ends the round early.
             let is_clear = |memories: &_| matches!(verdict(memories), Verdict::Forgetful);
             let memories = self.recall(is_clear).await;
             let verdict = verdict(&memories);
@@ -248,7 +248,7 @@ impl Visitor<'_> {
             Answer::Recalled { life, registered, initialised, leads } => {
                 let (durable, voters) = match self.call(node, &Question::Evidence).await {
                     Ok(Answer::Evidence { durable, voters }) => (durable, voters),
-                    // Release 0.2. This node's map may be too old to tell who runs that.
+                    // The peer runs release 0.2. This node's map may be too old to show that.
                     Err(CallError::Refused(_)) => Default::default(),
                     _ => return None,
                 };
@@ -263,14 +263,14 @@ impl Visitor<'_> {
         self.voters = self.voters.newest(self.own, memories).clone();
     }
 
-    /// Tells the others that this node is there again; returns when a majority of the voters will remember.
+    /// Announces the incarnation, and returns when a majority of the voters has stored it.
     pub(crate) async fn announce(&mut self, life: u64) {
         loop {
             let read = |answer| matches!(answer, Ok(Answer::Noted | Answer::Status { .. })).then_some(());
             let is_enough = |noted: &BTreeMap<NodeId, ()>| {
                 self.voters.exceed(|all| all / 2, |node| node == self.me || noted.contains_key(&node))
             };
-            // All are told who can be: the more remember, the sooner it is noticed that this node does not.
+            // Wait for all reachable peers: each one can detect a later loss of state.
             let everybody = |noted: &BTreeMap<NodeId, ()>| noted.len() == self.others.len();
             if is_enough(&self.ask(&Question::Live { life }, read, everybody).await) {
                 return;
@@ -281,8 +281,9 @@ impl Visitor<'_> {
         }
     }
 
-    /// Has this node taken out of the group, so that it can come in anew, in the life that this returns: at least `life`,
-    /// and later than any that is remembered. Lives are numbered by a clock, which may have been ahead.
+    /// Has the leader remove this node from the group. Returns the incarnation to rejoin with: at least the
+    /// given one, and later than any that a peer reports, because the clock that numbered those may have been
+    /// ahead.
     pub(crate) async fn leave(&mut self, mut life: u64) -> u64 {
         self.say(
             "this node's copy of the partition map was lost, or is older than it was; the others take the node in anew as soon as a majority of the voters is there without it"
@@ -324,7 +325,7 @@ impl Visitor<'_> {
         self.gather(|node| self.ask_one(node, question).map(read), is_enough).await
     }
 
-    /// Asks all others at once, until the answers are enough or the time of a round is up: a lost node is not waited for.
+    /// Queries all peers concurrently, until the responses suffice or [`ROUND`] has passed.
     async fn gather<T, F: Future<Output = Option<T>> + Send>(
         &self,
         ask: impl Fn(NodeId) -> F,
@@ -344,12 +345,12 @@ impl Visitor<'_> {
         heard
     }
 
-    /// A node of an earlier release does not understand the question; it tells its status, and no other does so.
+    /// Returns the peer's status instead if its release does not understand the request.
     async fn ask_one(&self, node: NodeId, question: &Question) -> Result<Answer, ()> {
         let mut answer = self.call(node, question).await;
         if matches!(answer, Err(CallError::Refused(_))) {
             let status = self.call(node, &Question::Status).await;
-            // Asked again: it may only just have begun to answer at all.
+            // Retry: the peer may have registered the service only after the first call.
             answer = self.call(node, question).await;
             if matches!(answer, Err(CallError::Refused(_))) {
                 answer = status;
@@ -429,7 +430,7 @@ mod tests {
         assert_eq!(judged(own, &[(2, knows(Some(7))), (4, knows(Some(8)))]), Verdict::Forgetful);
         assert_eq!(judged(own, &[(2, Memory::Older)]), Verdict::Welcome);
         assert_eq!(judged(own, &[]), Verdict::Wait { ignorant: vec![] });
-        // The other one was emptied.
+        // The peer has lost its state.
         assert_eq!(judged(own, &[(2, knows(None))]), Verdict::Wait { ignorant: vec![NodeId(2)] });
     }
 

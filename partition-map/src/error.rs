@@ -1,4 +1,4 @@
-//! How starting the map, or asking it, can fail.
+//! Errors of starting and using the map.
 
 use quorate_model::Refusal;
 use std::path::PathBuf;
@@ -14,21 +14,21 @@ pub enum StartError {
     Raft(String),
 }
 
-/// Why a proposal has no outcome, or a barrier did not pass. Safe to show.
+/// Why a proposal or a barrier failed. Safe to show to clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MapError {
-    /// The map was asked and refused; nothing has changed.
+    /// The map refused the command. Nothing has changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Nobody could be asked; nothing has changed.
+    /// No leader was found. Nothing has changed.
     #[error("the partition map has no leader")]
     NoLeader,
-    /// The command may still be carried out.
+    /// The command may still be applied.
     #[error("no answer from the partition map within {0:?}")]
     Timeout(Duration),
     #[error("a command of {0} bytes is larger than is allowed")]
     TooLarge(usize),
-    /// This node's part of the map has stopped, by order.
+    /// The map was shut down on this node.
     #[error("this node's copy of the partition map has stopped")]
     Stopped,
 }

@@ -19,16 +19,16 @@ use tokio::time::{Duration, Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const FILE: &str = "map.redb";
-/// For a proposal or a barrier as a whole.
+/// The limit of a whole proposal or barrier.
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-/// For one question to one node; the next is asked after it.
+/// The limit of one request to one node.
 const QUESTION_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Between questions that came to nothing.
+/// The pause after a failed request.
 const ASK_PAUSE: Duration = Duration::from_millis(15);
 /// The largest command, encoded.
 pub const MAX_COMMAND_BYTES: usize = 4 * 1024 * 1024;
 
-/// This node's part of the partition map. Clones are the same.
+/// A shared handle to this node's copy of the partition map.
 #[derive(Clone)]
 pub struct MapHandle(Arc<Inner>);
 
@@ -36,7 +36,7 @@ struct Inner {
     node: NodeId,
     first_voters: BTreeSet<NodeId>,
     peers: Arc<dyn PeerNetwork>,
-    /// None before this node takes part.
+    /// `None` until Raft first starts.
     run: watch::Receiver<Option<Run>>,
     map: watch::Receiver<Arc<PartitionMap>>,
     applied: watch::Receiver<Option<LogId>>,
@@ -49,20 +49,20 @@ struct Inner {
 }
 
 impl Drop for Inner {
-    /// Nobody is left who could ask: the log is closed.
+    /// Closes the log when the last handle is dropped.
     fn drop(&mut self) {
         self.stop.cancel();
     }
 }
 
 impl MapHandle {
-    /// Opens the log, registers `Service::Raft` and `Service::Map`, and takes part from then on.
+    /// Opens the log. In the background, registers `Service::Raft` and `Service::Map` and joins the group.
     pub async fn start(config: MapConfig, peers: Arc<dyn PeerNetwork>) -> Result<MapHandle, StartError> {
         let place = Place::File(config.dir.join(FILE));
         MapHandle::start_at(place, config, peers).await
     }
 
-    /// The same with its log on a simulated disk; `config.dir` is not used.
+    /// Like [`MapHandle::start`], on a simulated disk. `config.dir` is not used.
     pub async fn start_in_memory(
         config: MapConfig,
         disk: MemoryDisk,
@@ -108,14 +108,14 @@ impl MapHandle {
             ended: ended.clone(),
         }));
         tokio::spawn(async move {
-            // However it ends.
+            // Also signals after a panic.
             let _ended = ended.drop_guard();
             ground.keep(opened, life, present, stop).await;
         });
         Ok(handle)
     }
 
-    /// What this node has applied. May be behind the leader; never shows what is not committed.
+    /// The map that this node has applied. It is committed, but may lag behind the leader.
     pub fn watch(&self) -> watch::Receiver<Arc<PartitionMap>> {
         self.0.map.clone()
     }
@@ -124,7 +124,7 @@ impl MapHandle {
         self.0.leadership.clone()
     }
 
-    /// Why this node's copy of the map cannot be written, while it cannot: it is opened again by itself.
+    /// Why this node's copy is unusable, if it is. Recovery is retried automatically.
     pub fn fault(&self) -> watch::Receiver<Option<String>> {
         self.0.fault.clone()
     }
@@ -145,8 +145,7 @@ impl MapHandle {
         }
     }
 
-    /// Has a command carried out, once, by whoever leads, and returns what it did. Follows changes of the
-    /// leadership.
+    /// Has the leader apply a command once, and returns the result. Retries across leader changes.
     pub async fn propose(&self, command: Command) -> Result<Applied, MapError> {
         let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
         let id = ProposalId { node: self.0.node, life: self.0.life, number };
@@ -172,13 +171,13 @@ impl MapHandle {
         }
     }
 
-    /// Stops taking part and closes the log. Everything acknowledged is on disk already.
+    /// Stops Raft and closes the log. Every acknowledged entry is already on disk.
     pub async fn shutdown(&self) {
         self.0.stop.cancel();
         self.0.ended.cancelled().await;
     }
 
-    /// Asks until somebody who leads has answered, or time is up.
+    /// Retries until a leader responds or [`ASK_TIMEOUT`] has passed.
     async fn ask(&self, question: Question) -> Result<Answer, MapError> {
         let body = encode(&question);
         if body.len() > MAX_COMMAND_BYTES {
@@ -188,7 +187,7 @@ impl MapHandle {
         let mut asked_leader = false;
         let mut hint = None;
         for attempt in 0.. {
-            // While this node's copy is opened again, others are asked.
+            // Only a shutdown ends the retries. While the store is reopened, other nodes serve the request.
             if self.0.stop.is_cancelled() {
                 return Err(MapError::Stopped);
             }
@@ -219,7 +218,7 @@ impl MapHandle {
         if asked_leader { Err(MapError::Timeout(ASK_TIMEOUT)) } else { Err(MapError::NoLeader) }
     }
 
-    /// Whom to ask: who is said to lead, else voters in turn.
+    /// The presumed leader, or else each voter in turn.
     fn target(&self, hint: Option<NodeId>, attempt: usize) -> Option<NodeId> {
         let run = self.0.run.borrow().clone();
         let metrics = run.as_ref().map(|run| run.metrics.borrow()).filter(|m| m.running_state.is_ok());
@@ -238,7 +237,7 @@ impl MapHandle {
     }
 }
 
-/// Whether a log applied up to there contains that entry. Indexes alone decide: both are committed.
+/// Comparing indexes suffices, because both entries are committed.
 fn at_least(applied: Option<LogId>, index: Option<LogId>) -> bool {
     applied.map(|id| id.index) >= index.map(|id| id.index)
 }

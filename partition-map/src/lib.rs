@@ -1,15 +1,16 @@
-//! The partition map, replicated by Raft: the only crate that knows Raft.
+//! The partition map, replicated by Raft. No other crate depends on Raft.
 //!
-//! A few nodes vote (three, or five), all others learn. Every node keeps the whole map in memory and shows it
-//! to the rest of the daemon as a `watch::Receiver<Arc<PartitionMap>>`; a change goes to the leader as a
-//! [`quorate_model::Command`] and comes back as what it did or why it was refused. What the map means, and
-//! what may be done to it, is `quorate-model`'s.
+//! Three or five nodes vote and the others are learners. Every node keeps the whole map in memory and
+//! publishes it as a `watch::Receiver<Arc<PartitionMap>>`. A change goes to the leader as a
+//! [`quorate_model::Command`]. `quorate-model` defines the map and its commands.
 //!
-//! What it promises: an acknowledged command is on the disks of a majority; a command that
-//! [`MapHandle::propose`] carries to several leaders in turn is carried out once; after
-//! [`MapHandle::read_barrier`] the local map contains everything that was acknowledged before. What it never
-//! does: show a map that is not committed, or one that is older than what it showed. A copy that cannot be written
-//! is opened again as soon as it can, within the running daemon; meanwhile its node asks the others.
+//! Guarantees:
+//! - An acknowledged command is on the disks of a majority.
+//! - A command is applied once, even if [`MapHandle::propose`] sends it to several leaders in turn.
+//! - After [`MapHandle::read_barrier`], the local map contains every command acknowledged before the call.
+//! - A published map is committed, and never older than the previous one.
+//! - A store whose write failed is reopened within the running daemon. Meanwhile other nodes serve its
+//!   proposals.
 //!
 //! ```text
 //! propose ─▶ leader: batch ─▶ Raft ─▶ log (store/writer, one flush) ─▶ followers ─▶ committed ─▶ state ─▶ watch

@@ -1,4 +1,4 @@
-//! Who belongs to the Raft group: making it, adding nodes that came later, and giving votes to those who are there.
+//! The leader's membership changes: adding new nodes, removing outdated ones and replacing lost voters.
 
 use crate::answers::Answers;
 use crate::rollback::Acknowledgements;
@@ -14,20 +14,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep, timeout};
 
-/// Between looks at whether the group exists already.
+/// The pause between checks for an existing group.
 const FOUND_PAUSE: Duration = Duration::from_millis(50);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the first start of a cluster waits for nodes that do not answer.
 const SILENT_GRACE: Duration = Duration::from_secs(5);
-/// Between looks at whether a node is missing from the group, or a vote is to go to another.
+/// The pause between checks of the membership.
 const MEMBERS_PAUSE: Duration = Duration::from_millis(250);
-/// A change of who votes takes two entries of the log.
+/// A change of voters takes two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Entries that a node may lack and count as current.
 const NEARLY_CURRENT: u64 = 100;
 
-/// Nodes that have lost their copies and asked to be taken out of the group, each with the life that it will come in with;
-/// true once they are out. A node that loses its copy again has to be taken out again.
+/// Removal requests of nodes that lost their state: the incarnation to rejoin with, and whether the removal
+/// is done. A node that loses its state again must be removed again.
 #[derive(Clone, Default)]
 pub(crate) struct Departures(Arc<Mutex<BTreeMap<NodeId, (u64, bool)>>>);
 
@@ -36,7 +36,7 @@ impl Departures {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the node is out of the group; it will be, if it is not.
+    /// Returns true if the node has been removed, and otherwise queues the removal.
     pub(crate) fn request(&self, node: NodeId, life: u64) -> bool {
         let mut all = self.all();
         if all.get(&node) == Some(&(life, true)) {
@@ -47,7 +47,7 @@ impl Departures {
         false
     }
 
-    /// This node does not lead any more. Who still wants to leave asks the next leader, and this one again if it is that.
+    /// Called when this node does not lead. Nodes repeat their requests to the next leader.
     fn forget(&self) {
         self.all().clear();
     }
@@ -63,10 +63,10 @@ impl Departures {
     }
 }
 
-/// Makes the group, if there is none. Only the lowest of the first voters does, and only after a majority of them, and
-/// everybody else who can be reached, said that they know of no group: one that exists has a majority that knows of it, so a
-/// founder that lost its disk cannot found a second one. Nodes that were emptied together could, while those that still know
-/// are down: so whoever does not answer is waited for.
+/// Creates the group if none exists. Only the lowest initial voter does so, after a majority of the initial
+/// voters and all other reachable nodes report no group. A majority knows of any existing group, so a founder
+/// that lost its disk cannot create a second one. Nodes emptied together could while the others are down,
+/// hence [`SILENT_GRACE`].
 pub(crate) async fn found(
     raft: Raft,
     peers: Arc<dyn PeerNetwork>,
@@ -83,7 +83,7 @@ pub(crate) async fn found(
             Ok(false) => {}
             Ok(true) | Err(_) => return,
         }
-        // A node that belongs to a group already will be told so by its leader.
+        // If a group exists, its leader initializes this node.
         if let Some(fresh) = ask_all(peers.as_ref(), node, &nodes).await {
             let fresh_voters = voters.iter().filter(|id| fresh.contains(id)).count();
             let all_answered = fresh.len() == nodes.len();
@@ -102,7 +102,7 @@ pub(crate) async fn found(
     }
 }
 
-/// Who says that it knows of no group, this node among them; `None` if somebody knows of one.
+/// The nodes that know of no group, including this one. `None` if any node knows of one.
 async fn ask_all(
     peers: &dyn PeerNetwork,
     node: NodeId,
@@ -122,12 +122,10 @@ async fn ask_all(
     Some(fresh)
 }
 
-/// Adds configured nodes that are not in the group, as learners, and sees to it that those vote who are there; while this
-/// node leads.
+/// Makes one membership change at a time while this node leads.
 pub(crate) struct Tending {
     pub(crate) raft: Raft,
     pub(crate) node: NodeId,
-    /// Of this start.
     pub(crate) life: u64,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) map: watch::Receiver<Arc<PartitionMap>>,
@@ -135,7 +133,7 @@ pub(crate) struct Tending {
     pub(crate) departures: Departures,
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) peers: Arc<dyn PeerNetwork>,
-    /// How many are to vote.
+    /// The target number of voters.
     pub(crate) votes: usize,
     pub(crate) replace_after: Duration,
 }
@@ -168,7 +166,8 @@ impl Tending {
                 continue;
             }
             if let Some(&node) = self.acknowledged.rolled_back(seen.vote.leader_id).first() {
-                // This keeps it from voting meanwhile. It is removed whether or not it understands the question.
+                // This keeps the node from voting meanwhile. It is removed even if it does not understand the
+                // request.
                 let _ = self.peers.call(node, Service::Map, encode(&Question::Reenter), STATUS_TIMEOUT).await;
                 self.take_out(node, &seen).await;
                 continue;
@@ -179,7 +178,7 @@ impl Tending {
             } else if self.is_nameless() {
                 self.name().await;
             } else if membership.get_joint_config().len() > 1 {
-                // The leader that began it was lost: what it began is ended first.
+                // Complete the joint change of a previous leader first.
                 let last: BTreeSet<u64> = membership.get_joint_config().last().cloned().unwrap_or_default();
                 self.change(ChangeMembers::ReplaceAllVoters(last), true, "ended a change of who votes").await;
             } else if let Some(change) =
@@ -190,7 +189,8 @@ impl Tending {
         }
     }
 
-    /// A node that forgot what it promised must not be counted, nor asked to go on where it was. True once it is out.
+    /// Removes a node that lost state, which also resets its replication progress. True once that is
+    /// committed.
     async fn take_out(&self, node: NodeId, seen: &Metrics) -> bool {
         let membership = seen.membership_config.membership();
         let votes = membership.voter_ids().any(|id| id == node.0);
@@ -215,14 +215,14 @@ impl Tending {
         is_out
     }
 
-    /// Whether the cluster has no id yet, and every node would understand that it gets one.
+    /// Whether the cluster has no id yet and every node supports ids.
     fn is_nameless(&self) -> bool {
         let map = self.map.borrow();
         map.cluster.is_none() && !map.nodes.is_empty() && map.all_understand(Release::V0_2)
     }
 
     async fn name(&self) {
-        // No two leaders make one at the same time, and only the first counts.
+        // The id is unique to this leader, and the map keeps only the first.
         let id = ClusterId(u128::from(self.life) << 64 | u128::from(self.node.0));
         let command = Command::NameCluster(id);
         let proposal =
@@ -254,7 +254,7 @@ impl Tending {
         };
         let member = |id: &u64| {
             let me = *id == self.node.0;
-            // Who never registered has no domain yet, and shares it with nobody.
+            // An unregistered node counts as a fault domain of its own.
             let record = map.nodes.get(&NodeId(*id));
             Member {
                 node: NodeId(*id),
@@ -284,7 +284,7 @@ impl Tending {
         }
     }
 
-    /// With `retain`, former voters stay as learners: one that comes back has the map again.
+    /// With `retain`, former voters stay as learners, so they receive the map if they return.
     async fn change(&self, change: ChangeMembers<u64, EmptyNode>, retain: bool, told: &str) -> bool {
         match timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain)).await {
             Ok(Ok(_)) => {
@@ -307,14 +307,14 @@ mod tests {
         let (departures, node) = (Departures::default(), NodeId(1));
         assert!(!departures.request(node, 7));
         departures.done(node, 7);
-        // It never heard that it was out, and came back under another leader since.
+        // The node missed the confirmation and rejoined under another leader.
         assert!(!departures.request(node, 9));
         departures.done(node, 7);
         assert!(!departures.request(node, 9), "that was for the loss before");
         departures.done(node, 9);
         assert!(departures.request(node, 9));
         assert_eq!(departures.next(), None);
-        // Carried out under a later leadership, it would take out a node that has long been back.
+        // In a later term, this request would remove a node that has already rejoined.
         assert!(!departures.request(node, 11));
         departures.forget();
         assert_eq!(departures.next(), None);

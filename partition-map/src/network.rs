@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Pauses between requests to a node that cannot be reached: short, because a follower that came back must
-/// hear of its leader before it asks for an election.
+/// Pauses between requests to an unreachable node. They are short because the leader must reach a returning
+/// follower before that starts an election.
 const BACKOFF_MS: [u64; 4] = [20, 40, 80, 100];
 
 pub(crate) struct Network {
@@ -40,7 +40,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// The way to one node.
+/// Raft's client for one node.
 pub(crate) struct Link {
     peers: Arc<dyn PeerNetwork>,
     answers: Answers,
@@ -83,7 +83,7 @@ impl Link {
                 timeout,
             })),
             Err(error @ CallError::Unreachable(_)) => Err(RPCError::Unreachable(Unreachable::new(&error))),
-            // It is there and does not take it now: it is starting, or it has stopped its part.
+            // A node that is starting, or has stopped Raft, also needs the backoff.
             Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
         }
     }

@@ -1,5 +1,5 @@
-//! Raft on one open copy of the log, and what goes on beside it. When the copy fails, the next run begins on a new one,
-//! within the same daemon: its instances of PostgreSQL go on.
+//! Runs Raft and its background tasks on the store. After a failure it reopens the store and restarts Raft
+//! within the daemon, so that the node's PostgreSQL instances keep running.
 
 use crate::MapConfig;
 use crate::StartError;
@@ -24,14 +24,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Duration, Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Between attempts to open a copy again.
+/// The pause between attempts to reopen the store.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-/// How long the others are told of a start before it is looked whether the log can still be written.
+/// How long an announcement runs before the store is checked for writability again.
 const ANNOUNCE_ROUND: Duration = Duration::from_secs(2);
-/// The life of a copy that was found to be outdated: lower than any that another node remembers.
+/// The incarnation that marks a store as outdated: lower than any that a peer has recorded.
 const OUTDATED_LIFE: u64 = 0;
 
-/// What all runs of a node stand on.
+/// Holds the state that outlives restarts of Raft.
 #[derive(Clone)]
 pub(crate) struct Ground {
     pub(crate) config: MapConfig,
@@ -39,11 +39,11 @@ pub(crate) struct Ground {
     pub(crate) shown: Shown,
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) leadership: watch::Sender<Leadership>,
-    /// Why this node's copy of the map cannot be written, while it cannot.
+    /// Why the store is unusable, if it is.
     pub(crate) fault: watch::Sender<Option<String>>,
 }
 
-/// What others ask of the present run.
+/// Handles to the current Raft instance.
 #[derive(Clone)]
 pub(crate) struct Run {
     pub(crate) raft: Raft,
@@ -52,7 +52,7 @@ pub(crate) struct Run {
     reenter: CancellationToken,
 }
 
-/// The present run, with what ends with it.
+/// The current Raft instance with its store and tasks.
 struct Running {
     run: Run,
     store: Store,
@@ -60,8 +60,8 @@ struct Running {
 }
 
 impl Ground {
-    /// Not an `async fn`: the compiler makes code of those where they are awaited, and with this one of all of Raft, again
-    /// in every program and every test.
+    /// Not an `async fn`: those are compiled in the crate that awaits them, which would compile all of Raft
+    /// again for every binary and test.
     fn start(
         &self,
         log: LogStore,
@@ -135,7 +135,7 @@ impl Ground {
         })
     }
 
-    /// Takes part with this copy until `stop`, and closes the log behind the last run. `life` is higher than that of any
+    /// Keeps Raft running until `stop`, then closes the log. The incarnation is higher than that of any
     /// earlier start.
     pub(crate) async fn keep(
         self,
@@ -159,7 +159,7 @@ impl Ground {
                 () = reenter.cancelled() => Some("it lacks entries that it had acknowledged".to_owned()),
                 // Raft notices only at its next write, and without a leader there is none.
                 reason = running.store.log.failed() => Some(reason),
-                // An error means that Raft has gone without a word.
+                // An error means that Raft ended without reporting a reason.
                 ended = metrics.wait_for(|m| m.running_state.is_err()) => Some(match ended {
                     Ok(seen) => seen.running_state.as_ref().err().map_or_else(String::new, ToString::to_string),
                     Err(_) => "it has ended".to_owned(),
@@ -182,7 +182,7 @@ impl Ground {
         }
     }
 
-    /// Takes part with what there is, if it is all that this node ever promised, and anew otherwise.
+    /// Runs the startup check, discards the store if it is outdated, and starts Raft.
     async fn enter(&self, mut store: Store, mut machine: Machine, life: u64) -> Running {
         let own = store.own().await;
         if let Some(cluster) = store.log.cluster() {
@@ -208,8 +208,8 @@ impl Ground {
             self.answer(&store).await;
         }
         loop {
-            // Written again now and then: a log that fails meanwhile notes nothing for others, who wait for this node as it
-            // does for them.
+            // Written in every round to detect a failed store. That would record no announcements, so this
+            // node and its peers would wait for each other.
             while let Err(error) = store.log.begin_life(life).await {
                 self.say(&error.to_string());
                 (store, machine) = self.reopen(&store).await;
@@ -221,7 +221,7 @@ impl Ground {
         }
     }
 
-    /// Answers others with this copy until Raft runs on it.
+    /// Answers peers from this store until Raft runs.
     async fn answer(&self, store: &Store) {
         let entrance = Entrance {
             log: store.log.clone(),
@@ -234,7 +234,7 @@ impl Ground {
     }
 
     async fn run_again(&self, store: &Store, next_life: u64) -> Running {
-        // Whatever ended Raft may do so again at once.
+        // The failure may recur immediately.
         sleep(REOPEN_PAUSE).await;
         let (store, machine) = self.reopen(store).await;
         if store.log.life() == Some(OUTDATED_LIFE) {
@@ -247,7 +247,7 @@ impl Ground {
         self.until_written(store, false).await
     }
 
-    /// Starts Raft, on a copy that is opened again if it must be.
+    /// Starts Raft, reopening the store after each failure.
     async fn run(&self, mut store: Store, mut machine: Machine) -> Running {
         loop {
             match self.start(store.log.clone(), machine).await {
@@ -259,7 +259,7 @@ impl Ground {
         }
     }
 
-    /// Tries until the log can be written: with what there is, or anew.
+    /// Retries until the store is rewritten, with its contents or empty.
     async fn until_written(&self, store: &Store, anew: bool) -> (Store, Machine) {
         loop {
             let shown = self.shown.clone();
@@ -299,13 +299,13 @@ impl Running {
     }
 }
 
-/// Once the map has the cluster's id, this node keeps it and is heard by that cluster's nodes only.
+/// Stores the cluster's id once the map has one, and restricts the transport to that cluster.
 async fn belong(mut map: watch::Receiver<Arc<PartitionMap>>, log: LogStore, peers: Arc<dyn PeerNetwork>) {
     let Ok(id) = map.wait_for(|map| map.cluster.is_some()).await.map(|map| map.cluster) else { return };
     if let Some(id) = id.filter(|id| log.cluster() != Some(*id))
         && log.belong_to(id).await.is_err()
     {
-        // This run is over; the next one does it.
+        // The store has failed. This task runs again after the reopen.
         return;
     }
     if let Some(id) = id {
@@ -313,7 +313,7 @@ async fn belong(mut map: watch::Receiver<Arc<PartitionMap>>, log: LogStore, peer
     }
 }
 
-/// Passes on what Raft reports.
+/// Publishes the leadership from Raft's metrics.
 async fn observe(
     mut metrics: watch::Receiver<Metrics>,
     contact: Arc<Contact>,
@@ -342,14 +342,14 @@ async fn observe(
     }
 }
 
-/// A leader's heartbeats.
+/// Sends heartbeats while this node leads.
 async fn beat(raft: Raft, every: Duration) {
     let mut metrics = raft.metrics();
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let stopped = {
-            // Nobody else is woken for it.
+            // Followers need no timer.
             let seen = metrics.wait_for(|m| m.state == ServerState::Leader || m.running_state.is_err()).await;
             seen.map_or(true, |seen| seen.running_state.is_err())
         };

@@ -1,4 +1,4 @@
-//! The answering side: Raft's requests, and questions about the map.
+//! Handlers for `Service::Raft` and `Service::Map`.
 
 use crate::batch::{Batcher, Submitted};
 use crate::contact::Contact;
@@ -53,7 +53,7 @@ fn fault(error: &impl std::fmt::Display) -> Fault {
     Fault::new(error.to_string())
 }
 
-/// Answers questions about the map; the node asks itself the same way.
+/// Serves `Service::Map`, for the local node too.
 #[derive(Clone)]
 pub(crate) struct MapService {
     pub(crate) raft: Raft,
@@ -112,7 +112,7 @@ impl MapService {
     }
 
     fn let_out(&self, node: NodeId, life: u64) -> Answer {
-        // The request was overtaken: the node is back already.
+        // The request is stale: the node has already rejoined.
         if self.store.life_of(node) >= Some(life) {
             return Answer::Uncertain;
         }
@@ -122,7 +122,7 @@ impl MapService {
         if self.departures.request(node, life) { Answer::Left } else { Answer::Uncertain }
     }
 
-    /// Raft makes sure that this node still leads, by asking a quorum.
+    /// Raft confirms with a quorum that this node still leads.
     async fn read_index(&self) -> Answer {
         match self.raft.get_read_log_id().await {
             Ok((index, _)) => Answer::Index(index),

@@ -1,5 +1,4 @@
-//! The replicated state: the map, and what recent proposals came to. Pure: every copy computes the same from
-//! the same log.
+//! The replicated state: the map and the results of recent proposals. It is a pure function of the log.
 
 use crate::types::{LogId, Membership, Outcome, Proposal, ProposalId};
 use quorate_model::{ClusterId, PartitionMap};
@@ -7,17 +6,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Outcomes that are remembered, newest last: many more than can be proposed while one proposal is being
-/// retried.
+/// The number of results kept: far more than can be proposed while one proposal is retried.
 pub(crate) const OUTCOMES_KEPT: usize = 4096;
-/// The form of a snapshot; the first byte of each.
+/// The first byte of a snapshot.
 const FORMAT: u8 = 2;
-/// The same with the cluster's id behind it. Written once there is one, when all nodes read it.
+/// The state, then the cluster's id. An id exists only once all nodes read this format.
 const FORMAT_WITH_CLUSTER: u8 = 3;
-/// The same with an optional id, then settings and facts. Written once there are any, when all nodes read it.
+/// The state, then an optional id, settings and facts. Those exist only once all nodes read this format.
 const FORMAT_WITH_FACTS: u8 = 4;
 
-/// Outcomes of recent proposals. A proposal that comes a second time gets the outcome of the first.
+/// Results of recent proposals. A repeated proposal gets its first result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Recent {
     outcomes: BTreeMap<ProposalId, Outcome>,
@@ -45,12 +43,12 @@ pub(crate) struct MapState {
 }
 
 impl MapState {
-    /// Carries out a proposal, unless it was carried out before.
+    /// Applies a proposal, unless it is a duplicate.
     pub(crate) fn apply(&mut self, proposal: Proposal) -> Outcome {
         if let Some(outcome) = self.recent.outcomes.get(&proposal.id) {
             return outcome.clone();
         }
-        // Readers keep the map that they have; only the first change after a reader looked copies it.
+        // Copy on write: readers keep the map that they have.
         let outcome = Arc::make_mut(&mut self.map).apply(proposal.command);
         self.recent.remember(proposal.id, outcome.clone());
         outcome

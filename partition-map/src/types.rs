@@ -1,4 +1,4 @@
-//! What Raft carries: groups of proposals one way, their outcomes the other.
+//! Raft's type configuration: batches of proposals and their results.
 
 use openraft::EmptyNode;
 use quorate_model::{Applied, Command, NodeId, Refusal};
@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::io::Cursor;
 
 openraft::declare_raft_types!(
-    /// The one Raft group of a cluster. Addresses are the transport's business, so a node is only a number
-    /// here.
+    /// The cluster's only Raft group. The transport knows the addresses, so a node is just a number.
     pub(crate) Types:
         D = Proposals,
         R = Outcomes,
@@ -26,14 +25,13 @@ pub(crate) type StorageError = openraft::StorageError<u64>;
 pub(crate) type Raft = openraft::Raft<Types>;
 pub(crate) type Metrics = openraft::RaftMetrics<u64, EmptyNode>;
 
-/// What became of a command.
 pub(crate) type Outcome = Result<Applied, Refusal>;
 
-/// Names one proposal for good, so that carrying it to a leader twice does not carry it out twice.
+/// Identifies a proposal, so that a retry is not applied twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ProposalId {
     pub(crate) node: NodeId,
-    /// Which life of that node's daemon.
+    /// The incarnation of that node's daemon.
     pub(crate) life: u64,
     pub(crate) number: u64,
 }
@@ -44,10 +42,10 @@ pub(crate) struct Proposal {
     pub(crate) command: Command,
 }
 
-/// One log entry: what was proposed while the entry before it was being written.
+/// One log entry: the proposals that arrived while the previous entry was being written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposals(pub(crate) Vec<Proposal>);
 
-/// In the order of the proposals; empty for entries of Raft's own.
+/// In the order of the proposals. Empty for Raft's own entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcomes(pub(crate) Vec<Outcome>);

@@ -1,13 +1,13 @@
-//! Who votes: decided from values alone, one change at a time.
+//! Decides the next change of voters. Pure.
 //!
-//! The first voters are chosen when the cluster is made. A machine that is lost for good would leave its vote behind, and
-//! the next one that is down, for a restart or for good, would end all changes of the map, failovers among them.
+//! A permanently lost voter must be replaced. Otherwise the next outage, even a restart, could stop all
+//! changes of the map, including failovers.
 
 use quorate_model::NodeId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Who answered so recently is there.
+/// A node that replied this recently counts as reachable.
 const PRESENT: Duration = Duration::from_secs(2);
 
 /// A node of the group, as its leader sees it.
@@ -16,20 +16,19 @@ pub(crate) struct Member {
     pub(crate) node: NodeId,
     pub(crate) fault_domain: String,
     pub(crate) votes: bool,
-    /// Since its last answer. None of the leader itself.
+    /// The time since its last reply. Zero for the leader.
     pub(crate) silent: Duration,
     /// It has nearly all of the log.
     pub(crate) is_current: bool,
 }
 
-/// One change of who votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Add(NodeId),
     Replace { gone: NodeId, by: NodeId },
 }
 
-/// What is to change now, if `wanted` are to vote and a voter that is silent for `replace_after` is given up.
+/// The next change towards `wanted` voters, replacing any that has been silent for `replace_after`.
 pub(crate) fn next(members: &[Member], wanted: usize, replace_after: Duration) -> Option<Change> {
     let gone = members.iter().filter(|m| m.votes && m.silent >= replace_after).max_by_key(|m| m.silent);
     let stay = members.iter().filter(|m| m.votes && gone.is_none_or(|gone| gone.node != m.node));
@@ -37,7 +36,7 @@ pub(crate) fn next(members: &[Member], wanted: usize, replace_after: Duration) -
     let newcomer = members
         .iter()
         .filter(|m| !m.votes && m.silent < PRESENT && m.is_current)
-        // Another fault domain before all else: voters that fail together are as good as one.
+        // Prefer another fault domain: voters that fail together add no tolerance.
         .min_by_key(|m| (domains.contains(m.fault_domain.as_str()), m.node))?;
     if let Some(gone) = gone {
         return Some(Change::Replace { gone: gone.node, by: newcomer.node });

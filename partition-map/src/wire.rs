@@ -1,4 +1,4 @@
-//! What nodes say to each other about the map.
+//! Messages between nodes about the map.
 
 use crate::entrance::KnownVoters;
 use crate::rollback::DurableMark;
@@ -20,35 +20,35 @@ pub(crate) enum RaftRequest {
 
 pub(crate) type AppendReply = AppendEntriesResponse<u64>;
 pub(crate) type VoteReply = VoteResponse<u64>;
-/// A mismatch makes the sender begin again.
+/// A mismatch makes the sender restart the transfer.
 pub(crate) type SnapshotReply = Result<InstallSnapshotResponse<u64>, InstallSnapshotError>;
 
-/// `Service::Map`: questions to the leader, or to whoever may know it.
+/// `Service::Map`: all other requests.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
     Propose(Box<Proposal>),
-    /// Up to where must a reader have applied the log, to have seen everything that is committed now?
+    /// Asks for the index that a linearizable read must wait for.
     ReadIndex,
-    /// Would you vote for the asker, whose log ends there?
+    /// The pre-vote poll of a candidate whose log ends at `last`.
     WouldVote {
         last: Option<LogId>,
     },
     Status,
     // Since 0.2; earlier releases refuse what follows.
-    /// Which of the asker's lives do you know of?
+    /// Asks for the sender's latest known incarnation.
     Recall,
-    /// The asker takes part in this life from now on.
+    /// Announces the sender's new incarnation.
     Live {
         life: u64,
     },
-    /// The asker has lost its copy and asks to be taken out of the group, to come in anew in this life.
+    /// The sender has lost its state and asks for removal from the group, to rejoin with this incarnation.
     Leave {
         life: u64,
     },
     // Since 0.3.
-    /// What has the asker had on disk, and who votes?
+    /// Asks what the sender has had on disk, and which nodes vote.
     Evidence,
-    /// The leader has found the receiver's log rolled back: stop Raft and pass the entrance again.
+    /// The leader has found the receiver's log rolled back. The receiver stops Raft and rejoins.
     Reenter,
 }
 
@@ -60,11 +60,11 @@ pub(crate) enum Answer {
     Status {
         initialised: bool,
     },
-    /// Ask that one.
+    /// Redirects the request.
     NotLeader {
         leader: Option<u64>,
     },
-    /// It could not be done now; it may still be done later.
+    /// The request did not complete, but may still take effect.
     Uncertain,
     // Since 0.2.
     Recalled {
@@ -82,12 +82,12 @@ pub(crate) enum Answer {
     },
 }
 
-/// What a voter says before an election.
+/// A voter's response to a pre-vote poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Poll {
-    /// It misses a leader too, and has no longer log.
+    /// The voter has no leader either, and its log is not more recent.
     Yes,
     No,
-    /// It is the leader, and was in touch with its voters a moment ago.
+    /// The voter is the leader and reached a quorum recently.
     Leading,
 }

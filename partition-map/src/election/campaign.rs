@@ -1,4 +1,4 @@
-//! The task that asks for elections when the schedule says so.
+//! The task that polls the voters and starts elections.
 
 use super::schedule::{Now, Schedule};
 use crate::contact::Contact;
@@ -17,9 +17,9 @@ use tokio::time::{Duration, Instant, sleep_until, timeout, timeout_at};
 
 /// The limit of the first poll, and how long a willing majority waits for the leader to object.
 const POLL_TIMEOUT: Duration = Duration::from_millis(60);
-/// For an election to come to something, before another is asked for.
+/// How long an election may take before the next attempt.
 const ELECTION_TIME: Duration = Duration::from_millis(150);
-/// Looked at again at least this often, as who votes may have changed.
+/// How often a leader or learner checks whether its role has changed.
 const IDLE_LOOK: Duration = Duration::from_millis(250);
 
 pub(crate) struct Campaign {
@@ -48,7 +48,7 @@ pub(crate) async fn run(campaign: Campaign) {
     loop {
         let now = Instant::now();
         let heard_at = campaign.contact.heard_at();
-        // A loss is forgotten once the leader was heard of again.
+        // Later contact with the leader cancels a lost connection.
         lost_at = lost_at.filter(|at| *at >= heard_at);
         let wake = {
             let seen = metrics.borrow();
@@ -90,7 +90,7 @@ pub(crate) async fn run(campaign: Campaign) {
 }
 
 impl Campaign {
-    /// This voter's place in the line that wants to succeed the leader, and how long that is.
+    /// This voter's rank among the candidates, and their number.
     fn line(&self, metrics: &Metrics) -> Option<(u32, u32)> {
         if metrics.state == ServerState::Leader {
             return None;
@@ -103,7 +103,8 @@ impl Campaign {
         Some((u32::try_from(place).ok()?, u32::try_from(voters.len()).ok()?))
     }
 
-    /// Asks the others, and lets Raft hold an election if a majority wants one. Returns when it was over.
+    /// Polls the voters and starts an election if a majority agrees. Returns the time at which the attempt
+    /// ended.
     async fn attempt(&self, metrics: &mut watch::Receiver<Metrics>, poll_timeout: Duration) -> Instant {
         let (leader, configs) = {
             let seen = metrics.borrow_and_update();

@@ -1,10 +1,9 @@
-//! Elections. Raft's own timer would do, but it disturbs: a node that was stopped or cut off comes back with
-//! a higher term and deposes a leader that everybody else is content with. So before an election a voter asks
-//! the others whether they miss the leader too, and only a majority that does sets it off. Raft decides the
-//! election itself.
+//! Elections with a pre-vote. With openraft's own timer, a node that was paused or partitioned returns with a
+//! higher term and deposes a healthy leader. So a voter first polls the others, and starts Raft's election
+//! only if a majority has lost the leader too.
 //!
-//! It is also quicker: voters stand in line instead of drawing lots, so that two seldom run at once, and a
-//! broken connection to the leader lets them run as soon as its lease has ended.
+//! This is also faster. Timeouts are staggered by rank instead of random, so candidates seldom collide, and
+//! after a broken connection to the leader they start as soon as its lease ends.
 
 mod campaign;
 mod schedule;

@@ -1,17 +1,17 @@
-//! When to ask for an election. Pure.
+//! When to start an election. Pure.
 
 use tokio::time::{Duration, Instant};
 
-/// Voters compare their own clocks, and a request is counted later than it arrives.
+/// Each voter uses its own clock, and Raft timestamps a request some time after it arrives.
 const LEASE_MARGIN: Duration = Duration::from_millis(10);
-/// Between voters in line, when the leader is known to have gone.
+/// The delay between ranks when the connection to the leader broke.
 const LOST_STEP: Duration = Duration::from_millis(40);
-/// After an attempt that came to nothing.
+/// The pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Schedule {
-    /// Within it nobody votes for another.
+    /// No voter grants a vote within the leader's lease.
     pub(crate) lease: Duration,
     pub(crate) min: Duration,
     pub(crate) max: Duration,
@@ -23,15 +23,15 @@ pub(crate) struct Now {
     pub(crate) heard_at: Instant,
     /// The connection to the leader broke.
     pub(crate) leader_lost: bool,
-    /// Place in the line of voters without the leader, from 0.
+    /// This node's rank among the voters other than the leader, from 0.
     pub(crate) place: u32,
-    /// Length of that line.
+    /// The number of those voters.
     pub(crate) line: u32,
     pub(crate) last_attempt: Option<Instant>,
 }
 
 impl Schedule {
-    /// When this voter asks, if it hears nothing till then.
+    /// When this voter polls, unless a leader contacts it first.
     pub(crate) fn due(&self, now: Now) -> Instant {
         let silence = if now.leader_lost {
             self.lease + LEASE_MARGIN + LOST_STEP * now.place

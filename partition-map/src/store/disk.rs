@@ -1,4 +1,4 @@
-//! The file. Blocking; only the writer's thread touches it once it is open.
+//! The redb file. All calls block; once the file is open, only the writer thread uses it.
 
 use super::legacy;
 use super::reserve::Reserve;
@@ -29,10 +29,10 @@ pub(crate) enum DiskError {
     Redb(Box<redb::Error>),
     #[error("{0}")]
     Io(std::io::Error),
-    /// What is in it is not what should be.
+    /// The contents are invalid.
     #[error("{0}")]
     Content(String),
-    /// An earlier release wrote it.
+    /// Release 0.1 wrote the file.
     #[error("it has the form of an earlier release")]
     Older,
 }
@@ -64,7 +64,7 @@ impl From<std::io::Error> for DiskError {
     }
 }
 
-/// One entry, and how large it is when encoded.
+/// An entry and its encoded size.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     pub(crate) entry: Entry,
@@ -78,16 +78,16 @@ pub(crate) struct Log {
     pub(crate) purged: Option<LogId>,
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
-    /// Which life this copy is in (see [`crate::entrance`]).
+    /// This node's incarnation (see [`crate::rejoin`]).
     pub(crate) life: Option<u64>,
-    /// The lives of other nodes that this one was told of.
+    /// The latest incarnation that each peer announced.
     pub(crate) lives: BTreeMap<NodeId, u64>,
     /// The cluster that this copy belongs to.
     pub(crate) cluster: Option<ClusterId>,
 }
 
 impl Log {
-    /// The last entry there is, or was before everything was purged.
+    /// The last entry, even if it was purged.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.entries.values().next_back().map(|held| held.entry.log_id).or(self.purged)
     }
@@ -99,7 +99,7 @@ pub(crate) struct StoredSnapshot {
     pub(crate) data: Arc<Vec<u8>>,
 }
 
-/// All that a node keeps of the map.
+/// The whole persistent state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Loaded {
     pub(crate) log: Log,
@@ -110,11 +110,11 @@ pub(crate) struct Loaded {
 #[derive(Debug)]
 pub(crate) enum Change {
     Append(Vec<(u64, Vec<u8>)>),
-    /// This entry and all after it go.
+    /// Removes this entry and all later ones.
     Truncate {
         from: u64,
     },
-    /// This entry and all before it go.
+    /// Removes this entry and all earlier ones.
     Purge {
         up_to: LogId,
     },
@@ -122,7 +122,7 @@ pub(crate) enum Change {
     Committed(LogId),
     Snapshot(StoredSnapshot),
     Life(u64),
-    /// All of them.
+    /// Replaces the incarnations of all peers.
     Lives(BTreeMap<NodeId, u64>),
     Cluster(ClusterId),
 }
@@ -133,16 +133,17 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Opens the file, making it if there is none. One of an earlier release is written anew in today's form.
+    /// Opens or creates the file, converting it from an earlier format if necessary.
     pub(crate) fn open(path: &Path, node: NodeId) -> Result<(Disk, Loaded), DiskError> {
-        // What was being written when the daemon ended is not needed: the file that it was to replace is whole.
+        // Discard an interrupted rewrite. The file that it was to replace is intact.
         if let Err(error) = std::fs::remove_file(unfinished(path))
             && error.kind() != std::io::ErrorKind::NotFound
         {
             return Err(error.into());
         }
         if !path.try_exists()? {
-            // Not in place: redb refuses for good a file whose creation was cut short by a crash or a full disk.
+            // Create by rename: redb permanently refuses a file whose creation a crash or a full disk
+            // interrupted.
             return Ok((Disk::write_anew(path, node, &Loaded::default())?, Loaded::default()));
         }
         match Disk::at(path, node) {
@@ -162,8 +163,8 @@ impl Disk {
         }
     }
 
-    /// Puts a new file with these contents in the place of the one that is there, if any. What a disk holds after a
-    /// failed flush is not known, whatever can be read of it: so nothing of the old file is used again.
+    /// Atomically replaces the file. The old file is never reused: after a failed flush, reads do not show
+    /// what is on the disk.
     pub(crate) fn write_anew(path: &Path, node: NodeId, contents: &Loaded) -> Result<Disk, DiskError> {
         let unfinished = unfinished(path);
         match std::fs::remove_file(&unfinished) {
@@ -194,14 +195,14 @@ impl Disk {
         Ok(disk)
     }
 
-    /// In two phases: what was flushed before is never put in doubt by a commit that a power cut tears.
+    /// Uses two-phase commit, so that a commit torn by a power cut cannot affect earlier ones.
     fn begin(&self) -> Result<WriteTransaction, DiskError> {
         let mut write = self.database.begin_write()?;
         write.set_two_phase_commit(true);
         Ok(write)
     }
 
-    /// Makes the changes, all or none, durable before it returns.
+    /// Applies the changes atomically and durably.
     pub(crate) fn commit<'a>(&self, changes: impl IntoIterator<Item = &'a Change>) -> Result<(), DiskError> {
         let write = self.begin()?;
         for change in changes {
@@ -219,12 +220,12 @@ impl Loaded {
         self.log.last().max(self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id))
     }
 
-    /// Nothing that a Raft member would have to keep.
+    /// Whether there is no Raft state.
     pub(super) fn is_empty(&self) -> bool {
         self.log.last().is_none() && self.log.vote.is_none() && self.snapshot.is_none()
     }
 
-    /// What makes an empty file hold this.
+    /// The writes that reproduce this state in an empty file.
     fn changes(&self) -> Result<Vec<Change>, DiskError> {
         let mut changes = Vec::new();
         changes.extend(self.snapshot.clone().map(Change::Snapshot));
@@ -240,7 +241,7 @@ impl Loaded {
     }
 }
 
-/// Where a file is written before it takes the place of another.
+/// The temporary path of a rewrite.
 fn unfinished(path: &Path) -> std::path::PathBuf {
     path.with_extension("unfinished")
 }

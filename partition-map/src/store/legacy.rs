@@ -1,4 +1,4 @@
-//! Files that Quorate 0.1 wrote: the same tables, in the form of redb 2.
+//! Reads files of release 0.1: the same tables in the format of redb 2.
 
 use super::disk::{DiskError, FORMAT, Held, Loaded, Log, StoredSnapshot, decode};
 use quorate_model::NodeId;
@@ -10,7 +10,6 @@ use std::sync::Arc;
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-/// All that is in such a file, which stays as it is.
 pub(super) fn read(path: &Path, node: NodeId) -> Result<Loaded, DiskError> {
     load(path, node).map_err(|error| match error {
         Fault::Redb(error) => DiskError::Content(error.to_string()),

@@ -1,4 +1,4 @@
-//! Raft's log, in memory and on its way to the disk.
+//! Raft's log, read from memory and written through to the disk.
 
 use super::disk::{Change, Held, Log, encode};
 use super::machine::Kept;
@@ -15,7 +15,7 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// Entries that are sent to another node at once, at most; one entry always is.
+/// The most bytes replicated in one request. A single entry may exceed it.
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
 #[derive(Clone)]
@@ -23,7 +23,7 @@ pub(crate) struct LogStore {
     log: Arc<Mutex<Log>>,
     writer: Writer,
     kept: watch::Receiver<Kept>,
-    /// One life at a time is noted: what is still being written is not to pass for durable.
+    /// Serializes announcements, so that a repeated one is not confirmed while the first is being written.
     noting: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -45,12 +45,12 @@ impl LogStore {
         self.log().life
     }
 
-    /// The latest life of another node that this one was told of.
+    /// The latest incarnation that a peer announced.
     pub(crate) fn life_of(&self, node: NodeId) -> Option<u64> {
         self.log().lives.get(&node).copied()
     }
 
-    /// Whether that node registers in what is in the log.
+    /// Whether the log contains a registration of that node.
     pub(crate) fn registers(&self, node: NodeId) -> bool {
         let registers = |proposal: &Proposal| match &proposal.command {
             Command::RegisterNode(record) => record.id == node,
@@ -62,7 +62,7 @@ impl LogStore {
         })
     }
 
-    /// Returns when it is durable.
+    /// Durably records a peer's incarnation.
     pub(crate) async fn remember(&self, node: NodeId, life: u64) -> io::Result<()> {
         let _alone = self.noting.lock().await;
         let before;
@@ -77,13 +77,13 @@ impl LogStore {
         };
         let written = self.writer.write(Change::Lives(lives)).await;
         if written.is_err() {
-            // Asked again, it is not to pass for durable.
+            // A retry must not find the value and confirm it as durable.
             self.log().lives.insert(node, before);
         }
         written
     }
 
-    /// This copy begins a life. Returns when that is durable.
+    /// Durably records this node's incarnation.
     pub(crate) async fn begin_life(&self, life: u64) -> io::Result<()> {
         self.log().life = Some(life);
         self.writer.write(Change::Life(life)).await
@@ -93,7 +93,7 @@ impl LogStore {
         self.log().cluster
     }
 
-    /// Returns when it is durable.
+    /// Durably records the cluster's id.
     pub(crate) async fn belong_to(&self, cluster: ClusterId) -> io::Result<()> {
         self.log().cluster = Some(cluster);
         self.writer.write(Change::Cluster(cluster)).await
@@ -209,8 +209,8 @@ impl RaftLogStorage<Types> for LogStore {
         self.writer.write(change).await.map_err(|e| StorageIOError::write_logs(&e).into())
     }
 
-    /// Raft has it done while a snapshot that was received is still being written. Between the two the disk would hold
-    /// neither the entries nor what came of them.
+    /// Raft purges while a received snapshot is still being written. This waits for the snapshot, or a crash
+    /// could leave the disk with neither it nor the entries.
     async fn purge(&mut self, up_to: LogId) -> Result<(), StorageError> {
         if self.kept.wait_for(|kept| kept.until >= Some(up_to.index) || !kept.receiving).await.is_err() {
             let error = io::Error::other("the snapshot that holds what came of them was not written");

@@ -1,6 +1,6 @@
-//! Applies what is committed, shows it to this node, and keeps snapshots.
+//! Raft's state machine: applies committed entries, publishes the map and keeps snapshots.
 //!
-//! The state itself is not written: a restarted node has its last snapshot and the committed log behind it.
+//! The state itself is not stored. A restarted node rebuilds it from the last snapshot and the committed log.
 
 use super::disk::{Change, StoredSnapshot};
 use super::writer::Writer;
@@ -15,7 +15,7 @@ use std::io::Cursor;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 
-/// What the rest of the node sees. It stays while copies are closed and opened again.
+/// The map as the rest of the node sees it. Outlives a reopen of the store.
 #[derive(Clone)]
 pub(crate) struct Shown {
     pub(crate) map: watch::Sender<Arc<PartitionMap>>,
@@ -28,8 +28,8 @@ impl Shown {
         Shown { map: watch::Sender::default(), applied: watch::Sender::default() }
     }
 
-    /// The map first, so that who waits for an index finds the map that goes with it. A copy that was opened again has
-    /// everything to apply once more: what is older than what was shown is not shown.
+    /// Sends the map before the index, so that a reader woken by the index finds the matching map. Skips the
+    /// older states that a reopened store replays.
     fn show(&self, state: &MapState) {
         if index(*self.applied.borrow()) > index(state.last_applied) {
             return;
@@ -47,14 +47,14 @@ fn index(id: Option<LogId>) -> Option<u64> {
 
 pub(super) type Current = Arc<Mutex<Option<StoredSnapshot>>>;
 
-/// The snapshot that is on the disk, and whether another is on its way from the leader.
+/// The last index of the durable snapshot, and whether another snapshot is being received.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Kept {
     pub(super) until: Option<u64>,
     pub(super) receiving: bool,
 }
 
-/// It goes with the last machine or builder of a run: who waits for a snapshot then hears that there will be none.
+/// Dropped with the last state machine or builder, which fails any wait for a snapshot.
 pub(super) type Keeping = Arc<watch::Sender<Kept>>;
 
 pub(crate) struct Machine {
@@ -138,7 +138,7 @@ impl RaftStateMachine<Types> for Machine {
         let stored = StoredSnapshot { meta: meta.clone(), data: Arc::new(data) };
         keep(&self.writer, &self.current, &self.kept, stored).await?;
         self.state = state;
-        // What the snapshot says of itself holds, as Raft counts by it.
+        // Raft relies on the snapshot's metadata, so that takes precedence.
         self.state.last_applied = meta.last_log_id;
         self.state.membership = meta.last_membership.clone();
         self.shown.show(&self.state);
@@ -151,7 +151,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Makes a snapshot of the state as it was when this was made.
+/// Builds a snapshot from a copy of the state.
 pub(crate) struct Builder {
     state: MapState,
     current: Current,

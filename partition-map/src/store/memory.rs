@@ -1,14 +1,13 @@
-//! A disk that a simulation owns: it outlives the node that writes to it, takes its time to flush, and forgets what
-//! was not flushed.
+//! A simulated disk. It outlives its node, takes time to flush, and loses unflushed writes.
 
 use super::disk::{Change, DiskError, Held, Loaded, decode};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long the next flush takes; asked once a flush.
+/// Returns the duration of the next flush.
 type Pace = Box<dyn Fn() -> Duration + Send + Sync>;
 
-/// Clones are the same disk.
+/// Clones share the disk.
 #[derive(Clone)]
 pub struct MemoryDisk(Arc<Inner>);
 
@@ -53,14 +52,14 @@ impl MemoryDisk {
         self.kept().clone()
     }
 
-    /// As [`super::disk::Disk::write_anew`].
+    /// Replaces the contents atomically.
     pub(super) async fn write_anew(&self, contents: &Loaded) -> Result<(), DiskError> {
         self.flush().await?;
         *self.kept() = contents.clone();
         Ok(())
     }
 
-    /// The changes are there, all of them, when the flush ends; a node that dies during it leaves none.
+    /// Applies all changes when the flush ends, and none if the node dies before.
     pub(super) async fn commit<'a>(
         &self,
         changes: impl IntoIterator<Item = &'a Change>,

@@ -1,8 +1,8 @@
-//! What survives a restart: the log, the vote, and the last snapshot, in one redb file.
+//! The persistent state: log, vote and last snapshot, in one redb file.
 //!
-//! Everything is in memory too (the log is short: it is purged behind snapshots), so that reading never waits
-//! for a disk. A thread of its own writes: [`writer`] takes whatever has queued up and commits it in one
-//! transaction, in two phases. When a write has failed, all of it is written anew from memory ([`Store::reopen`]).
+//! Everything is also in memory, so reads never wait for the disk; snapshots keep the log short. The
+//! [`writer`] thread commits all queued writes in one transaction. After a failed write, [`Store::reopen`]
+//! rewrites the file from memory.
 //!
 //! ```text
 //! log:  index u64 -> entry (postcard)
@@ -38,11 +38,11 @@ use writer::Writer;
 #[derive(Clone)]
 pub(crate) enum Place {
     File(PathBuf),
-    /// Only on a runtime.
+    /// Requires a Tokio runtime.
     Memory(MemoryDisk),
 }
 
-/// An open copy: the part that stays here, while Raft has the rest.
+/// An open store. Raft owns its state machine.
 pub(crate) struct Store {
     place: Place,
     node: NodeId,
@@ -51,7 +51,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens what there is, or makes it.
+    /// Opens or creates the store.
     pub(crate) async fn open(
         place: Place,
         node: NodeId,
@@ -74,7 +74,6 @@ impl Store {
         Store::assemble(place, node, writer, loaded, shown)
     }
 
-    /// What this copy has of itself.
     pub(crate) async fn own(&self) -> Own {
         let loaded = self.loaded().await;
         let durable =
@@ -82,14 +81,13 @@ impl Store {
         Own { life: loaded.log.life, is_empty: loaded.is_empty(), durable }
     }
 
-    /// Whether entries are gone from the log of which no snapshot holds what came of them, as Quorate 0.1 could leave it.
+    /// Whether entries were purged that no snapshot covers, as release 0.1 could leave it.
     pub(crate) async fn has_gap(&self) -> bool {
         let loaded = self.loaded().await;
         let held = loaded.snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
         loaded.log.purged.map(|id| id.index) > held.map(|id| id.index)
     }
 
-    /// The voters that it knows of.
     pub(crate) async fn voters(&self) -> KnownVoters {
         let loaded = self.loaded().await;
         let as_of = loaded.last();
@@ -102,15 +100,15 @@ impl Store {
         Loaded { log: self.log.contents(), snapshot: self.snapshot.lock().await.clone() }
     }
 
-    /// Writes all that this copy holds to a new file, and goes on with that. Everything in memory was to be written, in
-    /// this order; nothing that failed to be was acknowledged to anybody.
+    /// Rewrites the store from memory into a new file. That is safe: memory holds only what was due to be
+    /// written, and no failed write was acknowledged.
     pub(crate) async fn reopen(&self, shown: Shown) -> Result<(Store, Machine), DiskError> {
-        // Closed first: what is written after that is refused, and not forgotten.
+        // Close first, so that later writes fail instead of being lost.
         self.log.close().await;
         self.write_anew(self.loaded().await, shown).await
     }
 
-    /// Forgets the map, and keeps what others rely on this node to remember of them.
+    /// Discards Raft's state. Keeps the cluster's id and the incarnations that peers announced.
     pub(crate) async fn begin_anew(&self, shown: Shown) -> Result<(Store, Machine), DiskError> {
         self.log.close().await;
         let Log { lives, cluster, .. } = self.loaded().await.log;

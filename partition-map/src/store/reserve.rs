@@ -1,4 +1,4 @@
-//! Room that belongs to the map before it needs it: a database that fills the disk must not stop the failovers of all.
+//! Preallocates space for the map, so that one database filling the disk cannot stop all failovers.
 
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::File;
@@ -7,13 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Many times what the log grows by while a disk is full.
 const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// No length.
 const NONE: u64 = u64::MAX;
 
-/// Blocks behind the end of a file, which it grows into.
+/// Blocks allocated past the end of a file.
 pub(super) struct Reserve {
     file: File,
-    /// The length behind which there is a reserve. [`NONE`]: there is none yet, or it could not be had.
+    /// The file length at the last allocation, or [`NONE`] if there is no reserve.
     behind: AtomicU64,
 }
 
@@ -22,8 +21,8 @@ impl Reserve {
         Reserve { file, behind: AtomicU64::new(NONE) }
     }
 
-    /// Sees to it that the reserve is there, as far as the disk has room. File systems that write everything in a new
-    /// place, as btrfs does, promise nothing by it: there the map waits until there is room again.
+    /// Allocates the reserve if the disk has space. On copy-on-write file systems such as btrfs this
+    /// guarantees nothing, and the map waits until space is freed.
     pub(super) fn keep(&self) {
         let Ok(length) = self.file.metadata().map(|about| about.len()) else { return };
         if self.behind.load(Ordering::Relaxed) == length {
@@ -32,7 +31,7 @@ impl Reserve {
         let all = length + RESERVE_BYTES;
         let held = match fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, all) {
             Ok(()) => true,
-            // Not on this file system: asked for once.
+            // Unsupported by the file system: do not retry.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => true,
             Err(_) => false,
         };

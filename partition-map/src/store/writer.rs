@@ -1,6 +1,5 @@
-//! The thread that writes. Jobs are made durable in the order in which they were given; those that queued up
-//! while the disk was busy share one transaction. After the first failure nothing is written any more: what a
-//! disk holds after a failed flush is not known, so a new writer begins with a new file (see [`super::Store::reopen`]).
+//! The writer thread. Jobs become durable in order, and those that queue up share one transaction. The first
+//! failure stops all writes, because the file's contents are then unknown (see [`super::Store::reopen`]).
 
 use super::disk::{Change, Disk, DiskError};
 use super::memory::MemoryDisk;
@@ -20,7 +19,7 @@ struct Job {
     done: Done,
 }
 
-/// Who is told that a job is durable.
+/// How a job's completion is reported.
 enum Done {
     Nobody,
     Flushed(LogFlushed<Types>),
@@ -40,7 +39,7 @@ impl Writer {
     pub(crate) fn start(disk: Disk) -> Result<Writer, DiskError> {
         let (writer, queue) = Writer::new();
         let writing = run(Medium::File(disk), queue, writer.committed.clone(), writer.failure.clone());
-        // On a thread of its own: a flush that takes its time holds nobody else up.
+        // A dedicated thread, so that a slow flush blocks no task.
         let thread = std::thread::Builder::new().name("map-log".to_owned());
         thread.spawn(move || futures::executor::block_on(writing))?;
         Ok(writer)
@@ -58,7 +57,7 @@ impl Writer {
         (Writer { jobs, committed: Arc::default(), failure: watch::Sender::default() }, queue)
     }
 
-    /// Writes, and tells Raft when it is durable.
+    /// Queues the entries. Raft is notified when they are durable.
     pub(crate) async fn append(&self, entries: Vec<(u64, Vec<u8>)>, flushed: LogFlushed<Types>) {
         let job = Job { change: Some(Change::Append(entries)), done: Done::Flushed(flushed) };
         if let Err(mpsc::error::SendError(job)) = self.jobs.send(job).await {
@@ -74,8 +73,7 @@ impl Writer {
         done.await.unwrap_or_else(|_| Err(closed()))
     }
 
-    /// Writes after everything given before, and before everything given later; nobody needs it to be
-    /// durable.
+    /// Queues a write in order, without waiting for it.
     pub(crate) async fn write_later(&self, change: Change) -> io::Result<()> {
         let job = Job { change: Some(change), done: Done::Nobody };
         self.jobs.send(job).await.map_err(|_| closed())
@@ -87,7 +85,7 @@ impl Writer {
         failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()).unwrap_or_default()
     }
 
-    /// Goes with the next transaction. It only spares a restarted node some waiting.
+    /// Stored with the next transaction. It only speeds up a restart.
     pub(crate) fn note_committed(&self, committed: Option<LogId>) {
         *self.committed.lock().unwrap_or_else(PoisonError::into_inner) = committed;
     }
@@ -106,13 +104,12 @@ impl Done {
         match self {
             Done::Nobody | Done::Closed(_) => {}
             Done::Flushed(flushed) => flushed.log_io_completed(result),
-            // Whoever asked may have gone.
+            // The caller may have been cancelled.
             Done::Reply(reply) => drop(reply.send(result)),
         }
     }
 }
 
-/// What the jobs are made durable on.
 enum Medium {
     File(Disk),
     Memory(MemoryDisk),

@@ -38,7 +38,7 @@ struct Node {
 }
 
 pub(super) struct Cluster {
-    /// Of nodes that start from now on.
+    /// Applies to nodes started later.
     pub(super) replace_after: Duration,
     pub(super) voters: usize,
     in_memory: bool,
@@ -47,7 +47,7 @@ pub(super) struct Cluster {
     _dir: Option<TempDir>,
     addresses: BTreeMap<NodeId, String>,
     nodes: BTreeMap<NodeId, Node>,
-    /// Those in memory of nodes that are down.
+    /// The simulated disks of stopped nodes.
     disks: BTreeMap<NodeId, MemoryDisk>,
 }
 
@@ -60,7 +60,7 @@ impl Cluster {
         Cluster::started(Cluster::prepare(count).await, count).await
     }
 
-    /// On disks that can be told to fail.
+    /// Starts on simulated disks, which can fail.
     pub(super) async fn start_in_memory(count: u64) -> Cluster {
         Cluster::prepare(count).await.in_memory().started(count).await
     }
@@ -190,14 +190,14 @@ impl Cluster {
         self.launch(node, TcpListener::from_std(listener).unwrap()).await;
     }
 
-    /// Closes its doors and its log.
+    /// Closes the node's log and listener.
     pub(super) async fn halt(&mut self, node: NodeId) {
         let halted = self.nodes.remove(&node).unwrap();
         halted.map.shutdown().await;
         self.disks.extend(halted.disk.map(|disk| (node, disk)));
         halted.stop.cancel();
         halted.serving.await.unwrap();
-        // Connections that it made itself end with the last use of its peers.
+        // Outgoing connections close with the last reference.
         drop(halted.peers);
     }
 
@@ -205,7 +205,7 @@ impl Cluster {
         &self.nodes[&node].map
     }
 
-    /// Waits until some node of `among` leads, and returns it.
+    /// Waits for a leader and returns it.
     pub(super) async fn leader(&self) -> NodeId {
         let leads = |node: &NodeId, map: &MapHandle| {
             let (node, mut leadership) = (*node, map.leadership());
@@ -235,7 +235,7 @@ async fn a_cluster_forms_and_every_node_can_propose_and_read() {
         assert!(matches!(applied, Applied::Server(_)));
         let refused = cluster.map(node).propose(server(&name)).await;
         assert!(matches!(refused, Err(MapError::Refused(Refusal::AlreadyExists(_)))), "{refused:?}");
-        // Whoever reads behind a barrier sees it, at any node.
+        // A read after a barrier sees the change on every node.
         for reader in (1..=4).map(NodeId) {
             cluster.map(reader).read_barrier().await.unwrap();
             assert!(
@@ -339,7 +339,7 @@ async fn without_a_quorum_nothing_is_done_and_a_leader_alone_is_none() {
     let proposing = tokio::spawn(async move { map.propose(server("late")).await });
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(cluster.map(leader).watch().borrow().server_named("late").is_none());
-    // It is carried out, once, when there is a quorum again.
+    // The command is applied once when the quorum returns.
     for node in &others {
         cluster.restart(*node).await;
     }
@@ -354,7 +354,7 @@ async fn a_node_far_behind_is_brought_up_by_a_snapshot() {
     cluster.halt(follower).await;
     let map = cluster.map(leader).clone();
     map.propose(server("s")).await.unwrap();
-    // More entries than are kept behind a snapshot: each its own, because each waits for the one before.
+    // More entries than are kept after a snapshot. Sequential proposals are not batched.
     for i in 1..=2400 {
         let option = ServerOption::ClientCa(i.to_string());
         map.propose(Command::SetServerOption { server: "s".to_owned(), option }).await.unwrap();
@@ -366,7 +366,7 @@ async fn a_node_far_behind_is_brought_up_by_a_snapshot() {
     };
     cluster.restart(follower).await;
     assert_eq!(last(&cluster).await, ["2400"]);
-    // And it survives that too.
+    // The snapshot survives a restart.
     cluster.halt(follower).await;
     cluster.restart(follower).await;
     assert_eq!(last(&cluster).await, ["2400"]);

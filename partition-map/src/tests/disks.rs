@@ -16,7 +16,7 @@ fn has_fault(cluster: &Cluster, node: u64) -> bool {
     cluster.map(NodeId(node)).fault().borrow().is_some()
 }
 
-/// The write that fails notes another node's start. Raft has no quorum and writes nothing, so it does not notice.
+/// The failing write records a peer's start. Raft has no quorum and writes nothing, so it does not notice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_outside_raft_reopens_the_copy_too() {
     let mut cluster = super::voters::three_led_by_the_first().await;
@@ -35,7 +35,7 @@ async fn a_failed_write_outside_raft_reopens_the_copy_too() {
 async fn a_copy_whose_disk_failed_works_again_by_itself() {
     let cluster = Cluster::start_in_memory(3).await;
     cluster.map(NodeId(1)).propose(server("before")).await.unwrap();
-    // One write of each fails, one after the other: any two of them would end all changes of the map.
+    // Each disk fails in turn. Without recovery, the second failure would stop the map.
     for node in (1..=3).map(NodeId) {
         cluster.disk(node).fail(Some("no space left on device".to_owned()));
         let mut fault = cluster.map(node).fault();
@@ -43,7 +43,7 @@ async fn a_copy_whose_disk_failed_works_again_by_itself() {
             if fault.borrow_and_update().is_some() {
                 break;
             }
-            // The others go on, and so do those who ask by way of the node whose disk is full.
+            // Proposals succeed, even through the node whose disk is full.
             cluster.map(node).propose(server(&format!("with{node}x{number}"))).await.unwrap();
         }
         let said =
@@ -96,7 +96,7 @@ async fn nodes_that_start_while_all_disks_are_full_find_each_other_when_they_are
     cluster.sees(NodeId(2), "before").await;
 }
 
-/// Raft purges the log while a snapshot that was received is being written: lost between the two, a node had neither.
+/// Raft purges while a received snapshot is being written. A crash in between must not lose both.
 #[tokio::test]
 async fn the_log_is_purged_only_when_the_snapshot_behind_it_is_on_the_disk() {
     const SOON: Duration = Duration::from_millis(200);
@@ -122,7 +122,7 @@ async fn the_log_is_purged_only_when_the_snapshot_behind_it_is_on_the_disk() {
     assert!(purging.await.unwrap().is_err(), "there will be none");
 }
 
-/// As Quorate 0.1 kept it, made with the library of that time.
+/// The file has the format of release 0.1.
 #[tokio::test]
 async fn a_file_of_the_earlier_form_is_read_and_written_anew() {
     const LOG: redb_2::TableDefinition<'_, u64, &[u8]> = redb_2::TableDefinition::new("log");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const DIR: &str = "QUORATE_TEST_MAP_DIR";
 const NODE: &str = "QUORATE_TEST_MAP_NODE";
-/// How long a node stays stopped, in seconds; longer than TCP waits, when asked for by hand.
+/// How long a node stays stopped, in seconds. Set it by hand to exceed TCP's timeouts.
 const FROZEN: &str = "QUORATE_TEST_FROZEN_S";
 
 /// Killed when the test ends, however it ends.
@@ -61,7 +61,7 @@ async fn child() {
     let node = NodeId(node.parse().unwrap());
     let mut cluster = Cluster::open(dir.into());
     cluster.restart(node).await;
-    // Gone with the test at the latest.
+    // Exit with the parent.
     let parent = std::os::unix::process::parent_id();
     while std::os::unix::process::parent_id() == parent {
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -87,7 +87,7 @@ async fn a_leader_that_is_stopped_is_succeeded_and_rejoins_when_continued() {
     tokio::time::sleep(frozen()).await;
     let before = cluster.term(next);
     one.signal("-CONT");
-    // It counts again: with the other follower gone, it is needed for a quorum.
+    // With the other follower stopped, the quorum needs the resumed node.
     cluster.halt(other).await;
     cluster.map(next).propose(server("after")).await.unwrap();
     assert_eq!(cluster.term(next), before, "the leader was not disturbed");
@@ -127,7 +127,7 @@ async fn nothing_acknowledged_is_lost_with_a_killed_leader() {
             one.signal("-KILL");
             cluster.links().candidate = None;
         }
-        // Once: a proposal that was retried after the kill is not refused as a double.
+        // A proposal retried after the kill must be applied only once.
         match cluster.map(NodeId(2)).propose(server(&format!("s{i}"))).await {
             Ok(_) => {}
             Err(MapError::Refused(refusal)) => panic!("s{i} was carried out twice: {refusal}"),
@@ -135,7 +135,7 @@ async fn nothing_acknowledged_is_lost_with_a_killed_leader() {
         }
     }
     one.0.wait().unwrap();
-    // What the killed one wrote is readable, and it catches up.
+    // The killed node reopens its log and catches up.
     cluster.restart(NodeId(1)).await;
     cluster.map(NodeId(1)).read_barrier().await.unwrap();
     assert_eq!(cluster.map(NodeId(1)).watch().borrow().servers.len(), 300);

@@ -1,4 +1,4 @@
-//! Machines that are lost, and copies that come back with less than they had.
+//! Lost machines, and nodes that return with outdated state.
 
 use super::cluster::{Cluster, LONG, server, until};
 use quorate_model::{NodeId, NodeRecord};
@@ -53,10 +53,10 @@ async fn a_voter_that_is_gone_gives_its_vote_to_another_node() {
     assert!(!votes(&cluster, four, four));
     cluster.halt(one).await;
     until("the fourth node votes", || votes(&cluster, four, four) && !votes(&cluster, four, one)).await;
-    // A second loss, which would have ended all changes of the map for ever.
+    // Without the replacement, this second loss would stop the map.
     cluster.halt(two).await;
     cluster.map(three).propose(server("after")).await.unwrap();
-    // Whoever comes back has the map, and is as good as any other.
+    // A returning node catches up and can vote again.
     cluster.restart(one).await;
     cluster.sees(one, "after").await;
     until("the first node votes again", || votes(&cluster, three, one)).await;
@@ -111,7 +111,7 @@ async fn an_older_copy_that_was_put_back_is_not_used() {
     copy(&backup, &cluster.map_dir(node));
     cluster.restart(node).await;
     until("it is noticed", || cluster.links().leaving.contains(&node)).await;
-    // It comes in anew.
+    // The node rejoins.
     cluster.sees(node, "later").await;
     until("it votes again", || votes(&cluster, leader, node)).await;
 }
@@ -131,7 +131,7 @@ async fn nodes_that_were_emptied_together_do_not_mix_with_those_that_remember() 
         std::fs::remove_dir_all(cluster.map_dir(node)).unwrap();
         cluster.restart(node).await;
     }
-    // They cannot know better, and make a map of their own.
+    // They cannot detect the loss, and create a new map.
     cluster.leader().await;
     cluster.map(NodeId(1)).propose(server("new")).await.unwrap();
     for node in (1..=3).map(NodeId) {
@@ -156,7 +156,7 @@ async fn a_node_that_was_long_away_counts_by_the_present_voters() {
     cluster.halt(away).await;
     cluster.halt(NodeId(5)).await;
     until("node 6 replaces node 5", || !votes(&cluster, leader, NodeId(5))).await;
-    // Left are three of the present voters, but only two of those that node 7 knows.
+    // Three current voters remain, but only two of those that node 7 knows.
     cluster.halt(NodeId(4)).await;
     cluster.halt(NodeId(3)).await;
     cluster.map(leader).propose(server("later")).await.unwrap();

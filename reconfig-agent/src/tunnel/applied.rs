@@ -1,49 +1,49 @@
-//! Reports that tell nothing new but how far a standby has applied the log.
+//! Delays standby reports in which only the apply position is new.
 //!
-//! A standby that has applied all that it has says so at once (PostgreSQL, `xlogrecovery.c`, `WaitForWALToBecomeAvailable`,
-//! `WalRcvForceReply`), so behind every commit a third report follows those of the write and of the flush. With one client
-//! it arrives while the next transaction runs, and takes a wake-up and a TLS record of both nodes' daemons and a wake-up of
-//! the walsender. Where commits follow each other the next report of a flush says the same a moment later. So such a report
-//! waits for that one, [`WAIT`] at most, and goes by itself when none has come.
+//! A standby reports as soon as it has applied all its WAL (`WalRcvForceReply` in
+//! `WaitForWALToBecomeAvailable`, `xlogrecovery.c`), so every commit causes a third report after those of
+//! write and flush. With one client it arrives during the next transaction, costs both daemons a wake-up and
+//! a TLS record, and wakes the walsender. The next flush report carries the same position, so an apply report
+//! waits up to [`WAIT`] to be superseded.
 //!
-//! And where a standby has flushed all the log that went to it, the report of what it has applied is the next thing that it
-//! says: it is not even listened to until more log goes to it, [`WAIT`] at most, which saves that wake-up too.
+//! After a standby has flushed all WAL sent to it, its next message is an apply report. Its socket is
+//! therefore not read until more WAL is sent or [`WAIT`] has passed, which saves another wake-up.
 //!
-//! A commit waits for it only with `synchronous_commit = remote_apply`. There nothing else comes meanwhile, the wait is in
-//! vain, and after [`IN_VAIN`] of those only one report in [`RETRY`] waits.
+//! Only `synchronous_commit = remote_apply` waits for apply reports, and then every delay expires. After
+//! [`MAX_EXPIRED`] such delays, only one report in [`RETRY`] is delayed.
 
 use super::tap::KEEPALIVE_REQUEST;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A report of a standby, as a whole message.
+/// A complete standby status update.
 pub type Report = [u8; KEEPALIVE_REQUEST.len()];
 
-/// How long one waits for the next report.
+/// The longest delay.
 const WAIT: Duration = Duration::from_millis(5);
 
-/// Waits in vain, one after the other, after which it is not worth it.
+/// Consecutive expired delays after which delaying is suspended.
 const IN_VAIN: u32 = 4;
 
-/// One in so many reports waits then.
+/// While delaying is suspended, one in this many reports is still delayed.
 const RETRY: u32 = 64;
 
-/// The report of one stream that waits.
+/// The delayed report of one stream.
 #[derive(Debug, Default)]
 pub struct Applied {
     waits: Option<(Report, Instant)>,
-    /// The standby is not listened to before then.
+    /// The standby's socket is not read before this time.
     quiet: Option<Instant>,
-    /// It was not, in vain: what it says now has waited.
+    /// A read pause expired, so the next report has already been delayed.
     waited: bool,
-    /// Waits in vain since the last that was not.
+    /// Consecutive delays that expired.
     in_vain: u32,
-    /// Those that could have been since the last that was.
+    /// Delays skipped since the last one.
     passed: u32,
 }
 
 impl Applied {
-    /// A report has come that says only how far the log was applied. False: it goes on at once.
+    /// Delays an apply report. Returns false if it must be forwarded now.
     pub fn put_aside(&mut self, bytes: &[u8], now: Instant) -> bool {
         let Ok(report) = Report::try_from(bytes) else { return false };
         if let Some((waiting, _)) = &mut self.waits {
@@ -68,8 +68,7 @@ impl Applied {
         true
     }
 
-    /// All the log that went to the standby is flushed, and the report that says so goes on. True: the standby need not be
-    /// listened to while [`Applied::is_quiet`].
+    /// Called when a report confirms the flush of all WAL sent. Returns true if reads from the standby pause.
     pub fn all_flushed(&mut self, now: Instant) -> bool {
         self.waited = false;
         if self.is_worth_it() {
@@ -82,26 +81,26 @@ impl Applied {
         self.quiet.is_some()
     }
 
-    /// Something goes to the standby: it is listened to.
+    /// Resumes reads, because data was sent to the standby.
     pub fn spoken_to(&mut self) {
         if self.quiet.take().is_some() {
             self.in_vain = 0;
         }
     }
 
-    /// A later report goes on, and says all that this one did.
+    /// Drops the delayed report, because a later one is forwarded.
     pub fn superseded(&mut self) {
         if self.waits.take().is_some() {
             self.in_vain = 0;
         }
     }
 
-    /// When the one that waits goes by itself, or the standby is listened to.
+    /// When the read pause or the report's delay ends.
     pub fn due(&self) -> Option<Instant> {
         self.quiet.or(self.waits.as_ref().map(|(_, due)| *due))
     }
 
-    /// The standby was not listened to for long enough.
+    /// Resumes reads, because the pause expired.
     pub fn listens(&mut self) {
         if self.quiet.take().is_some() {
             self.in_vain = self.in_vain.saturating_add(1);
@@ -109,7 +108,7 @@ impl Applied {
         }
     }
 
-    /// It goes by itself.
+    /// Returns the report whose delay expired.
     pub fn take(&mut self) -> Option<Report> {
         let (report, _) = self.waits.take()?;
         self.in_vain = self.in_vain.saturating_add(1);
@@ -165,7 +164,7 @@ mod tests {
         assert!(!applied.is_quiet() && applied.due().is_none());
         assert!(applied.put_aside(&report(1), now), "what it said meanwhile waits as any other");
         applied.superseded();
-        // Nothing comes: what it says then has waited.
+        // After an expired pause, the report is not delayed again.
         for n in 1..=IN_VAIN {
             assert!(applied.all_flushed(now), "{n}");
             applied.listens();

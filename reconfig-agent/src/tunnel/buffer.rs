@@ -1,11 +1,11 @@
-//! Buffers of relays, lent only while bytes are under way.
+//! A per-thread pool of relay buffers.
 //!
-//! A node holds thousands of mostly idle streams. A stream that has nothing to forward holds no buffer: each thread
-//! keeps a few and lends them from poll to poll, which also keeps the bytes in the cache of the core that moves them.
+//! A node has thousands of mostly idle streams, and a stream holds a buffer only while it has bytes to
+//! forward. Reuse within a thread also keeps the buffers in the core's cache.
 
 use std::cell::RefCell;
 
-/// What one read can take: half a walsender's largest message, four TLS records.
+/// The size of one read: half a walsender's largest message, or four TLS records.
 pub const BUFFER_BYTES: usize = 64 * 1024;
 
 /// Buffers that a thread keeps for the next poll: two directions of a few streams.
@@ -17,7 +17,7 @@ thread_local! {
 
 /// Borrows a buffer of [`BUFFER_BYTES`]; its contents are arbitrary.
 pub fn take() -> Box<[u8]> {
-    // A thread that is ending has no store any more.
+    // The pool is gone while the thread exits.
     let kept = KEPT.try_with(|kept| kept.borrow_mut().pop()).ok().flatten();
     kept.unwrap_or_else(|| vec![0; BUFFER_BYTES].into_boxed_slice())
 }

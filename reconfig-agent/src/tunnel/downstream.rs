@@ -1,4 +1,4 @@
-//! The standby's end: a socket that looks like a PostgreSQL server and never moves, wherever the primary is.
+//! The standby's end: a socket at a fixed path that acts as the primary, wherever that runs.
 
 use super::hello::{Hello, Purpose};
 use super::leash::{Leash, locked};
@@ -24,7 +24,7 @@ use tokio_util::task::TaskTracker;
 /// The name that PostgreSQL's libraries look for in a socket directory.
 pub const SOCKET_NAME: &str = ".s.PGSQL.5432";
 
-/// Connections of one standby: a walreceiver, a base backup's two, and as many that have not noticed their end yet.
+/// Per standby: one walreceiver, two for a base backup, and room for dead connections not yet detected.
 const MAX_CONNECTIONS: usize = 8;
 
 /// How long [`Downstream::stop`] waits for connections to end. They are cut already.
@@ -38,15 +38,15 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct Route {
     pub node: NodeId,
     pub primary: ReplicaId,
-    /// The reign.
+    /// The primary's term.
     pub epoch: Epoch,
 }
 
-/// A route, and what may go there.
+/// A route and the kind of traffic allowed on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Lane {
     pub route: Route,
-    /// Only pg_rewind passes: the standby is being rewound, and its log must not be streamed to.
+    /// Only pg_rewind passes: a standby must receive no WAL while it is rewound.
     rewind: bool,
 }
 
@@ -59,21 +59,21 @@ impl Lane {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DownstreamStatus {
     pub route: Option<Route>,
-    /// A copy-both stream is open and has carried WAL or keepalives, in this reign.
+    /// The term of the open copy-both stream, once it has carried WAL or a keepalive.
     pub streaming: Option<Epoch>,
     /// Highest flush position that this standby reported.
     pub acknowledged: Lsn,
-    /// End of the log, as heard from the primary of the current route.
+    /// The end of WAL that the current primary reported.
     pub upstream_end: Lsn,
     pub last_heard: Option<Instant>,
-    /// Connections that wait for a primary. After a cut, a walreceiver among them tells that the former one has ended, and
-    /// with it everything that was still on its way to the standby's disk.
+    /// Connections that wait for a primary. After a cut, a waiting walreceiver proves that the previous one
+    /// has exited and writes no more WAL.
     pub held: u32,
 }
 
 /// The tunnel of one standby, at the standby's node.
 ///
-/// Starts without a route: what connects is held until [`Downstream::attach`]. Dropping it cuts everything.
+/// Starts without a route and holds connections until [`Downstream::attach`]. Dropping it cuts all streams.
 pub struct Downstream {
     shared: Arc<Shared>,
     stop: CancellationToken,
@@ -96,7 +96,7 @@ pub(super) struct Shared {
 }
 
 impl Downstream {
-    /// Listens in `tunnel_dir`, which it makes if it is not there and gives to `owner` (user, group). Must be called on a
+    /// Listens in `tunnel_dir`, which is created if missing and assigned to `owner` (user, group). Requires a
     /// runtime.
     pub fn start(
         database: DatabaseId,
@@ -106,7 +106,7 @@ impl Downstream {
         peers: Arc<Peers>,
     ) -> io::Result<Downstream> {
         let socket = tunnel_dir.join(SOCKET_NAME);
-        // Connections live where they are accepted.
+        // Connections stay on the runtime that accepts them.
         let _there = peers.streams().enter();
         let listener = listen(tunnel_dir, &socket, owner)?;
         let shared = Arc::new(Shared {
@@ -128,8 +128,8 @@ impl Downstream {
         Ok(Downstream { shared, stop, tasks, socket })
     }
 
-    /// Streams from the primary of `route` from now on. The same route: no change. Another: cut, then go there. What waits
-    /// goes there at once.
+    /// Routes new and held connections to the primary of `route`. Cuts the existing streams if the route
+    /// changes.
     pub fn attach(&self, route: Route) {
         self.enter_lane(route, false);
     }
@@ -154,16 +154,16 @@ impl Downstream {
         self.shared.change_route(Some(lane));
     }
 
-    /// After it returns no byte passes in either direction, whatever Postgres does. Connections that come are held
-    /// unanswered until [`Downstream::attach`].
+    /// After this returns no byte passes in either direction, whatever PostgreSQL does. New connections are
+    /// held unanswered until [`Downstream::attach`].
     ///
-    /// Log that the walreceiver was handed before may still become durable, until it has ended (see
-    /// [`DownstreamStatus::held`]); it will not be acknowledged to anybody.
+    /// The walreceiver may flush WAL that it already has until it exits (see [`DownstreamStatus::held`]), but
+    /// cannot acknowledge it.
     pub async fn cut(&self) {
         let_go(self.shared.change_route(None)).await;
     }
 
-    /// As [`Downstream::cut`], if the route is of a reign older than `epoch`'s.
+    /// Like [`Downstream::cut`], if the route's term is older than that of `epoch`.
     pub async fn cut_older(&self, epoch: Epoch) {
         let is_older = |lane: &Lane| lane.route.epoch < epoch.reign();
         let_go(self.shared.change_route_if(|route| route.is_some_and(is_older), None)).await;
@@ -181,12 +181,12 @@ impl Downstream {
         }
     }
 
-    /// What passes is entered here, for whoever watches over the standby.
+    /// The live replication status, for health checks.
     pub fn ledger(&self) -> Arc<Ledger> {
         self.shared.ledger.clone()
     }
 
-    /// Changes when streaming begins (to its reign) and when it ends (to none).
+    /// The term while the standby streams, and otherwise `None`.
     pub fn watch(&self) -> watch::Receiver<Option<Epoch>> {
         self.shared.ledger.watch()
     }
@@ -214,12 +214,12 @@ impl Drop for Downstream {
 }
 
 impl Shared {
-    /// Cuts the streams of the former route unless the new one is the same. Returns those that were cut.
+    /// Cuts and returns the streams of the previous route, unless the route is unchanged.
     fn change_route(&self, route: Option<Lane>) -> Vec<Arc<DownLeash>> {
         self.change_route_if(|_| true, route)
     }
 
-    /// As [`Shared::change_route`], if the former route is one that is meant.
+    /// Like [`Self::change_route`], if the current route matches the predicate.
     fn change_route_if(
         &self,
         is_meant: impl FnOnce(Option<&Lane>) -> bool,
@@ -233,7 +233,7 @@ impl Shared {
         if !changes {
             return Vec::new();
         }
-        // Under the lock, so that whoever comes next finds them cut, not only gone.
+        // Cut under the lock, so that a concurrent cut cannot return while these streams are open.
         let streams: Vec<_> =
             std::mem::take(&mut *streams).into_values().inspect(|stream| stream.cut()).collect();
         self.ledger.rerouted();
@@ -250,7 +250,7 @@ impl Shared {
         self.route.subscribe()
     }
 
-    /// Registers a stream on `route`, if that is the route still.
+    /// Registers a stream, unless the route has changed.
     pub fn enter(self: &Arc<Self>, route: Route, purpose: Purpose) -> Option<Ticket> {
         let mut streams = locked(&self.streams);
         let is_lane = |lane: &Lane| lane.route == route && lane.serves(purpose);
@@ -264,7 +264,7 @@ impl Shared {
     }
 }
 
-/// A stream that may be opened on a route. Dropped, the stream is over.
+/// The registration of a stream. Dropping it closes the stream.
 pub(super) struct Ticket {
     shared: Arc<Shared>,
     pub route: Route,

@@ -1,12 +1,12 @@
-//! What the two ends of a tunnel say to each other before the first byte of Postgres.
+//! The handshake between the two ends of a tunnel.
 //!
 //! ```text
 //! downstream → upstream   hello (with the opening of the stream)   Hello
 //! upstream → downstream   one frame                                Answer
 //! then, when accepted, bytes of the PostgreSQL protocol from the first message after the startup packet
 //! ```
-//! The upstream has already started the connection to its instance when it accepts, so an instance that cannot serve
-//! yet is a refusal like any other, and the standby's connection survives it.
+//! The upstream connects to its instance before it accepts. An instance that is not ready therefore causes an
+//! ordinary refusal, which the standby's connection survives.
 
 use quorate_model::{DatabaseId, Epoch, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -17,15 +17,15 @@ pub const ANSWER_LIMIT_BYTES: usize = 1024;
 /// The longest text of a refusal.
 pub const REASON_LIMIT_CHARS: usize = 200;
 
-/// Who wants to replicate what from whom.
+/// The request to open a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub database: DatabaseId,
-    /// Who asks.
+    /// The requesting replica.
     pub replica: ReplicaId,
-    /// Whom it takes for the primary.
+    /// The primary that it expects.
     pub primary: ReplicaId,
-    /// In which reign.
+    /// The term that it expects.
     pub epoch: Epoch,
     pub purpose: Purpose,
 }
@@ -35,18 +35,18 @@ pub struct Hello {
 pub enum Purpose {
     /// The walreceiver of a standby. Its flushes are acknowledgements.
     Stream,
-    /// A base backup, or the WAL that goes with it. It reports flushes of a directory that is not a replica yet,
-    /// so they are never acknowledgements, and it bears a name that no synchronous set holds (I11).
+    /// A base backup or its WAL. The target is not a replica yet, so its flushes are not acknowledgements and
+    /// its name is in no synchronous set (I11).
     Copy,
-    /// pg_rewind, which reads the primary's files by SQL. The one purpose that is no replication: it passes only while
-    /// both ends were told of a rewind, and as a role that can do nothing else. Its data directory is none.
+    /// pg_rewind, which reads the primary's files by SQL. It passes only while both ends allow the rewind,
+    /// with a role that can do nothing else.
     Rewind,
 }
 
 impl Purpose {
-    /// How pg_basebackup calls itself unless told otherwise.
+    /// The default `application_name` of pg_basebackup.
     pub const COPY_APPLICATION: &str = "pg_basebackup";
-    /// How a rewind calls itself.
+    /// The `application_name` of a rewind.
     pub const REWIND_APPLICATION: &str = "pg_rewind";
 
     /// The name by which the primary knows the connection.
@@ -65,7 +65,7 @@ pub enum Answer {
     Refused(Refusal),
 }
 
-/// Why a stream does not come about.
+/// Why a stream is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error("nothing is admitted to the database here")]

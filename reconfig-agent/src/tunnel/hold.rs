@@ -1,14 +1,11 @@
-//! Holding back a copy that does not count, to what a quorum has.
+//! Delays a learner's WAL until a write quorum has it.
 //!
-//! A walsender ships what its primary has flushed, to everybody, before any voter has it (DESIGN §6). A learner that has
-//! got log which no voter has is of no use when the primary is lost: the next primary's history does not hold
-//! that log, and the learner has to be rewound or built anew, just when copies are few. So what a learner is sent waits
-//! here until enough voters have acknowledged it.
+//! A walsender sends flushed WAL to all standbys at once. If the primary is lost, a learner that is ahead of
+//! every voter diverges from the next primary and must be rewound or rebuilt, just when replicas are scarce.
 //!
-//! It is a kindness and no promise: learners never count (I11), so nothing rests on it. It ends therefore where it could
-//! stand in the way: a base backup is not held, since it ends only with log that was written for it; and where fewer
-//! voters stream than a commit needs, or those that do have acknowledged nothing new for [`LIMIT`], a learner is what is
-//! going to replace them.
+//! Safety does not depend on this, because learners never count (I11). So the delay is skipped where it could
+//! block progress. A base backup needs its WAL to finish. And when too few voters stream, or they acknowledge
+//! nothing for [`LIMIT`], the learner is needed to replace them.
 
 use super::sentry::Standby;
 use quorate_model::{Lsn, ReplicaId};
@@ -19,14 +16,14 @@ use tokio::time::Instant;
 
 use super::leash::locked;
 
-/// For how long the voters may acknowledge nothing while log waits for them.
+/// How long the voters may stall before WAL is released.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// How often it is looked whether what waits may go. Acknowledgements do not wake a learner's stream: they are in
-/// the path of commits, and it is not.
+/// The polling interval. Acknowledgements do not wake a learner's stream, because they are on the commit
+/// path.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// How much of the log is on a write quorum, of one database in one reign.
+/// Finds how much WAL is on a write quorum, for one database and term.
 #[derive(Default)]
 pub struct Quorum(Mutex<Voters>);
 
@@ -45,7 +42,8 @@ impl Quorum {
         locked(&self.0).voters.contains_key(&replica)
     }
 
-    /// What `k` voters that stream have acknowledged. `None`: fewer stream, or nobody is known to vote.
+    /// The position that `k` streaming voters have acknowledged. `None` if fewer stream or no voters are
+    /// known.
     fn position(&self) -> Option<Lsn> {
         let voters = locked(&self.0);
         let streaming = voters.voters.values().map(|v| v.flush()).filter(|flush| flush.streaming);
@@ -59,15 +57,15 @@ fn kth(k: usize, mut flushed: Vec<Lsn>) -> Option<Lsn> {
     flushed.get(k.checked_sub(1)?).copied()
 }
 
-/// What waits in one stream.
+/// The delay of one stream.
 #[derive(Debug, Default)]
 pub struct Hold {
-    /// How far the quorum was, and since when it has been no further while something waited.
+    /// The quorum's position, and since when WAL has waited for it to advance.
     stuck: Option<(Lsn, Instant)>,
 }
 
 impl Hold {
-    /// Until when to wait with log that ends at `end`, before looking again. `None`: it may go.
+    /// When to check again for WAL that ends at `end`. `None` if it may be sent.
     pub fn until(&mut self, replica: ReplicaId, end: Lsn, quorum: &Quorum, now: Instant) -> Option<Instant> {
         if quorum.counts(replica) {
             return None;

@@ -1,14 +1,13 @@
-//! A stream that can be cut from outside, at once and for good.
+//! A stream that another task can close synchronously.
 //!
-//! A fence must be able to say "no byte passes any more" and be right the moment it says so. Telling a task to stop
-//! leaves a gap, until the task listens. So the relay lives behind a lock that is held during each of its polls, and
-//! [`Leash::cut`] takes the lock and drops the relay: both sockets are closed before it returns, and whichever thread
-//! polls next finds nothing to poll. A poll never blocks and does a bounded amount of work, so taking the lock takes
-//! a fraction of a millisecond at worst; on the path of a commit the lock is never contended.
+//! A fence must know that no more bytes pass, and a cancelled task keeps running until it notices. So each
+//! poll of the relay holds a lock, and [`RevocableStream::cut`] takes that lock and drops the relay with both
+//! its sockets. A poll never blocks and does bounded work, so a cut waits only briefly. On the commit path
+//! the lock is uncontended.
 //!
-//! **Invariant (I2).** After `cut` returned, nothing is read from or written to either side, and nothing is observed.
-//! What had been handed to a socket of Postgres before stays readable there; an acknowledgement among it names a
-//! position that the standby had flushed before the cut.
+//! After `cut` returns, nothing is read, written or observed (I2). Bytes already written to a PostgreSQL
+//! socket stay readable, but any acknowledgement among them is for WAL that the standby flushed before the
+//! cut.
 
 use super::relay::End;
 use std::pin::Pin;
@@ -17,7 +16,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How long [`Leash::let_go`] waits for the owner of a stream that was cut to notice. Nothing passes meanwhile.
+/// How long a cut waits for the stream's task to finish. No byte passes meanwhile.
 const LET_GO_LIMIT: Duration = Duration::from_millis(500);
 
 /// Takes a lock. A panic of another holder does not make what it guards less valid here: every change under these
@@ -34,7 +33,7 @@ enum Stage<R> {
     Over,
 }
 
-/// Held by the task that runs a stream and by whoever may cut it.
+/// Shared by the stream's task and the tunnel end that may cut it.
 pub struct Leash<R> {
     stage: Mutex<Stage<R>>,
     cut: CancellationToken,
@@ -52,7 +51,7 @@ impl<R> Default for Leash<R> {
 }
 
 impl<R> Leash<R> {
-    /// Closes the stream. Nothing passes after it returns, and nothing can be run on this leash any more.
+    /// Closes the stream permanently. No byte passes after this returns.
     pub fn cut(&self) {
         let mut stage = locked(&self.stage);
         // The relay is dropped, and its sockets closed, before the lock is free.
@@ -70,19 +69,19 @@ impl<R> Leash<R> {
         }
     }
 
-    /// Resolves once it is cut: what opens the stream stops then.
+    /// Resolves once the stream is cut, to cancel its opening.
     pub async fn was_cut(&self) {
         self.cut.cancelled().await;
     }
 
-    /// Its task is done with it.
+    /// Signals that the stream's task has finished.
     pub fn mark_let_go(&self) {
         self.let_go.cancel();
     }
 
-    /// After a cut: waits until the stream's task is done with it, a bounded time.
+    /// Waits a bounded time for the task of a cut stream to finish.
     pub async fn let_go(&self) {
-        // A task that is late holds nothing that could pass a byte.
+        // A late task can no longer forward anything.
         let _ = tokio::time::timeout(LET_GO_LIMIT, self.let_go.cancelled()).await;
     }
 }

@@ -1,4 +1,4 @@
-//! What the tunnel of one standby knows of its replication, written as bytes pass and read by anybody.
+//! The replication status of one standby, as its end of the tunnel observes it.
 
 use super::hello::Purpose;
 use super::leash::locked;
@@ -14,20 +14,19 @@ use tokio::sync::watch;
 pub struct Ledger {
     /// Highest flush position that the standby reported.
     acknowledged: AtomicU64,
-    /// End of the log of the current primary, as heard from it.
+    /// The end of WAL that the current primary reported.
     upstream_end: AtomicU64,
-    /// End of the log that the current primary sent to the standby.
+    /// The end of the WAL that the current primary sent.
     shipped: AtomicU64,
     /// Nanoseconds after `began`, plus one; zero: never.
     last_heard: AtomicU64,
-    /// Since when log that the standby got is not acknowledged, with no other acknowledgement in between; as `last_heard`,
-    /// zero: there is none.
+    /// Since when the standby has had unflushed WAL without progress. Encoded like the previous field.
     behind_since: AtomicU64,
-    /// Streams in a row that the current primary ended for want of the log that was asked for.
+    /// Consecutive streams that the current primary ended because the requested WAL is gone.
     refused: AtomicU32,
     began: Instant,
     held: AtomicU32,
-    /// The stream that `streaming` speaks of.
+    /// The stream that `streaming` describes.
     streamer: Mutex<Option<u64>>,
     streaming: watch::Sender<Option<Epoch>>,
 }
@@ -49,11 +48,12 @@ impl Default for Ledger {
     }
 }
 
-/// Between two streams a primary that is there is not silent for so long. What a standby did not acknowledge to one that is
-/// gone says nothing.
+/// A primary that is silent for this long between streams counts as gone, which excuses missing
+/// acknowledgements.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// A primary that was promoted just now may not have begun the segment yet that a standby asks for, and says the same of it.
+/// A newly promoted primary returns the same error for a segment that it has not created yet, so one is not
+/// enough.
 const REFUSALS: u32 = 3;
 
 impl Ledger {
@@ -78,17 +78,17 @@ impl Ledger {
         self.began.elapsed().as_nanos() as u64 + 1
     }
 
-    /// For how long the standby has been sent log and has flushed nothing, whether its stream lasts or is begun again and
-    /// again.
+    /// How long the standby has had WAL to flush without making progress, across reconnects.
     pub fn takes_no_log_for(&self) -> Option<Duration> {
         let since = self.at(&self.behind_since)?;
-        // A standby that hangs reads nothing, so that its primary is not heard either, but their stream lasts.
+        // A hung standby reads nothing, so nothing arrives from its primary either, but the stream stays
+        // open.
         let has_primary =
             self.streaming().is_some() || self.last_heard().is_some_and(|heard| heard.elapsed() < SILENCE);
         has_primary.then(|| since.elapsed())
     }
 
-    /// Whether the standby asks in vain for log that its primary has recycled: it will never stream.
+    /// Whether the primary has recycled WAL that the standby needs, so that it can never stream.
     pub fn is_log_gone(&self) -> bool {
         self.refused.load(Ordering::Acquire) >= REFUSALS
     }
@@ -113,7 +113,7 @@ impl Ledger {
         Held(self.clone())
     }
 
-    /// Another primary: what the former one said of its log says nothing of this one's.
+    /// Resets everything that depends on the primary.
     pub fn rerouted(&self) {
         self.upstream_end.store(0, Ordering::Release);
         self.shipped.store(0, Ordering::Release);
@@ -165,7 +165,7 @@ impl Drop for Held {
     }
 }
 
-/// Enters what one relay sees.
+/// Records the events of one relay.
 pub struct Clerk {
     ledger: Arc<Ledger>,
     stream: u64,
@@ -175,7 +175,7 @@ pub struct Clerk {
 }
 
 impl Clerk {
-    /// `stream` is unique within the ledger.
+    /// `stream` is unique among the standby's streams.
     pub fn new(ledger: Arc<Ledger>, stream: u64, epoch: Epoch, purpose: Purpose) -> Clerk {
         Clerk { ledger, stream, epoch, purpose, streaming: false }
     }
@@ -202,7 +202,7 @@ impl Observe for Clerk {
                     self.ledger.began_streaming(self.stream, self.epoch);
                 }
             }
-            // Entered before it is forwarded: what the primary may have got is never more than is known here.
+            // Recorded before it is forwarded, so the primary never knows a higher position.
             (Purpose::Stream, Sighting::Flushed { flush }) => {
                 self.ledger.flushed(flush);
             }
@@ -279,7 +279,7 @@ mod tests {
         assert_eq!(ledger.takes_no_log_for(), None);
     }
 
-    /// Complaints about the former primary made a copy be given up under the next.
+    /// Errors of a previous primary must not get a replica rebuilt under the next.
     #[test]
     fn log_is_gone_by_the_word_of_the_present_primary_only() {
         let ledger = Arc::new(Ledger::default());
@@ -293,7 +293,7 @@ mod tests {
         assert!(!ledger.is_log_gone());
     }
 
-    /// I11: what is being built never counts.
+    /// An incomplete replica never counts (I11).
     #[test]
     fn a_base_backup_acknowledges_nothing() {
         let ledger = Arc::new(Ledger::default());

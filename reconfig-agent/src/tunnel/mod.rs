@@ -1,8 +1,8 @@
 //! The tunnel: the only path of replication between two instances of a database.
 //!
-//! Why it exists: a fence must stop acknowledgements without the help of the Postgres that is fenced, which may be
-//! stopped, hung or cut off. A stream that we own can be closed; so every walreceiver and every base backup talks to
-//! its own daemon, which talks to the primary's daemon, which talks to the primary.
+//! A fence must stop acknowledgements without help from the fenced PostgreSQL, which may be stopped, hung or
+//! unreachable. So every walreceiver and base backup connects through the daemons of both nodes, and either
+//! daemon can close the stream.
 //!
 //! ```text
 //! standby's node                                      primary's node
@@ -10,22 +10,21 @@
 //!             ◀── WAL ───            ◀══════════════           ◀── WAL ──
 //!             ── flush positions ──▶                           ──▶ (an acknowledgement)
 //! ```
-//! What it promises:
-//! - After [`Downstream::cut`], [`Upstreams::cut_all`] and [`Upstreams::cut`] return, no byte passes in either direction
-//!   (`leash`). Either end alone is enough: a fenced standby cannot acknowledge, and a fenced primary cannot be
-//!   acknowledged to (I2).
-//! - A stream belongs to one reign, one primary, one replica; the primary's end checks all three, and names the
-//!   connection itself (`startup`), so no impostor counts as synchronous.
-//! - Nothing passes after a restart until the replica agent attaches and admits (R7).
-//! - The one thing that passes and is no replication is pg_rewind: only while both ends were told that this replica is
-//!   to be rewound in this reign, and as a role that may read files and nothing else.
-//! - It sees every flush position that it forwards ([`Upstreams::flushes`]) and never says one that no standby said.
-//!   Reports that nobody waits for stay at the standby's node (`tap`) or wait there for the next one (`applied`).
+//! Guarantees:
+//! - After [`Downstream::cut`], [`Upstreams::cut_all`] or [`Upstreams::cut`] returns, no byte passes in
+//!   either direction (`revocable`). Cutting either end stops all acknowledgements (I2).
+//! - A stream belongs to one term, one primary and one replica. The primary's end checks all three and sets
+//!   the application name itself (`startup`), so no other client counts as synchronous.
+//! - After a restart, nothing passes until the agent attaches and admits (R7).
+//! - Besides replication only pg_rewind passes, while both ends allow it for this replica and term, and with
+//!   a role that can only read files.
+//! - [`Upstreams::flushes`] covers every forwarded flush position, and only positions that a standby
+//!   reported. Reports that no commit waits for are dropped (`parser`) or delayed (`apply_delay`) at the
+//!   standby's node.
 //!
-//! What it never does: keep WAL, reorder, retry a byte, judge who is primary, or speak SQL.
+//! The tunnel never stores WAL, reorders or resends bytes, chooses a primary, or runs SQL.
 //!
-//! The pure parts are `scan`, `tap`, `applied`, `turns`, `hold`, `startup` and `hello`; `pump` and `relay` move bytes; `leash` cuts;
-//! `downstream` with `standby`, and `upstream` with `primary`, are the two ends.
+//! `downstream` and `upstream` are the two ends. Each runs a `relay` of two `half_duplex` directions.
 
 mod applied;
 mod buffer;

@@ -1,8 +1,7 @@
-//! One stream at the primary's node, from its hello to its end.
+//! One stream at the primary's node, from handshake to close.
 //!
-//! The connection to the instance is started before the stream is accepted, with a startup packet of our own, so that an
-//! instance that is starting, full or hung is a refusal which the other end tries again, and the standby's
-//! connection never sees it.
+//! The tunnel connects to the instance with its own startup packet before it accepts the stream. If the
+//! instance is starting, full or hung, the other end gets a refusal and retries, unnoticed by the standby.
 
 use super::hello::{Answer, Hello, Refusal};
 use super::relay::Relay;
@@ -20,13 +19,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-/// How long the instance may take to say that a connection is wanted.
+/// How long the instance may take to answer the startup packet.
 const INSTANCE_LIMIT: Duration = Duration::from_secs(3);
 
-/// How long the other end may take for an answer of one frame.
+/// The limit for sending the handshake's reply.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
-/// What is read of the instance's first words: enough for everything before the first command, or for an error.
+/// The size of the first read: enough for the instance's whole greeting or an error.
 const FIRST_WORDS_BYTES: usize = 4096;
 
 pub(super) async fn serve_primary(upstreams: &Upstreams, from: NodeId, hello: Bytes, mut peer: PeerStream) {
@@ -70,7 +69,7 @@ async fn relay(ticket: &mut Ticket<'_>, instance: LocalStream, peer: PeerStream,
     }
 }
 
-/// Starts a replication connection to the instance. Returns it with what it said first.
+/// Connects to the instance. Returns the connection and the first bytes received.
 async fn open(socket_dir: &Path, hello: &Hello) -> Result<(LocalStream, Vec<u8>), Refusal> {
     let opening = async {
         let mut instance = UnixStream::connect(socket_dir.join(SOCKET_NAME)).await?;
@@ -95,7 +94,7 @@ async fn open(socket_dir: &Path, hello: &Hello) -> Result<(LocalStream, Vec<u8>)
 
 async fn refuse(peer: &mut PeerStream, refusal: Refusal) {
     telemetry::refused(refusal.name());
-    // Whoever does not hear it asks again.
+    // The other end retries even if it misses the reply.
     let _ = answer(peer, &Answer::Refused(refusal)).await;
     let _ = timeout(ANSWER_LIMIT, peer.shutdown()).await;
 }

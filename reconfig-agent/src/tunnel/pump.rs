@@ -1,4 +1,4 @@
-//! One direction of a relay: bytes leave from the buffer they were received in.
+//! One direction of a relay. Bytes are written from the buffer that they were read into.
 
 use super::buffer;
 use super::scan::Malformed;
@@ -16,26 +16,25 @@ pub struct Pump {
     end: usize,
     /// What was received stays here until it is released.
     held: bool,
-    /// The sink took bytes that it may still hold back.
+    /// The sink may still buffer written bytes.
     unflushed: bool,
     source_ended: bool,
     closed: bool,
 }
 
-/// Why a direction cannot go on.
 #[derive(Debug)]
 pub enum PumpError {
     Sink(io::Error),
     Malformed(Malformed),
 }
 
-/// What becomes of bytes that were just received.
+/// What to do with bytes just received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pass {
     Forward,
-    /// Everything that is here waits for [`Pump::release`]; more is received while there is room.
+    /// Keep all buffered bytes until [`HalfDuplex::release`], and read on while there is space.
     Hold,
-    /// They are whole messages that the other side does not need.
+    /// Drop them: they are whole messages that the other side does not need.
     Withhold,
 }
 
@@ -49,19 +48,19 @@ pub struct Step {
 }
 
 impl Pump {
-    /// A pump that first sends bytes which were received before it existed.
+    /// Starts with bytes that were already received.
     pub fn preloaded(bytes: &[u8]) -> Pump {
         let mut pump = Pump::default();
         pump.inject(bytes);
         pump
     }
 
-    /// Everything that was received has left.
+    /// Whether all received bytes were written and flushed.
     pub fn is_idle(&self) -> bool {
         self.start == self.end && !self.unflushed
     }
 
-    /// Sends bytes of our own, unless others wait.
+    /// Queues bytes of the tunnel's own. Does nothing if other bytes are buffered.
     pub fn inject(&mut self, bytes: &[u8]) {
         if self.start == self.end && !self.source_ended {
             let buffer = self.buffer.get_or_insert_with(buffer::take);
@@ -83,12 +82,12 @@ impl Pump {
         self.source_ended
     }
 
-    /// The source has ended and everything it said was delivered, the end included.
+    /// Whether all the source's bytes and its EOF were delivered.
     pub fn closed(&self) -> bool {
         self.closed
     }
 
-    /// Reads what is there and writes what can be written. New bytes are shown to `scan` before they leave.
+    /// Reads and writes without blocking. `scan` sees new bytes before they are written.
     pub fn step(
         &mut self,
         cx: &mut Context<'_>,
@@ -134,7 +133,7 @@ impl Pump {
         Ok(step)
     }
 
-    /// Gives the buffer back unless bytes wait in it.
+    /// Returns the buffer to the pool if it is empty.
     pub fn rest(&mut self) {
         if self.start == self.end
             && let Some(buffer) = self.buffer.take()
@@ -166,7 +165,7 @@ impl Pump {
                 self.held |= pass == Pass::Hold;
                 Ok(read)
             }
-            // A source that broke has ended; what it said before is still delivered.
+            // A read error counts as EOF, so buffered bytes are still delivered.
             Poll::Ready(Err(_)) => {
                 self.source_ended = true;
                 Ok(0)

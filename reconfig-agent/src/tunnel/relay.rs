@@ -1,11 +1,9 @@
-//! A connection on its way: both directions between a standby's side and a primary's side, in one task.
+//! Forwards both directions of a connection in one task.
 //!
-//! This is in the path of every commit, so: no channel and no lock a frame, both directions polled in the same task, bytes
-//! written from where they were read, only heads of messages looked at. No timer either, but for a standby that no
-//! commit waits for (see `turns` and `hold`). Replication has no half-open connections: when one side ends, what it said is
-//! delivered and the relay ends.
-//!
-//! Room for later: a rate limit would make [`Relay`] stop reading from the primary's side until it is lifted.
+//! This is on the path of every commit, so it uses no channel, per-message lock or copy, and parses only
+//! message heads. Timers serve only the delays of `batched_feed`, `learner_delay` and `apply_delay`.
+//! Replication has no half-open connections: when one side closes, its last bytes are delivered and the relay
+//! ends.
 
 use super::applied::Applied;
 use super::pump::{Pass, Pump, PumpError, Step};
@@ -22,30 +20,30 @@ use tokio::time::{Instant, Sleep};
 /// How long one side may take for the last bytes of the other.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
 
-/// Rounds of both directions before other tasks get their turn, and whoever wants to cut gets the lock.
+/// Rounds before the relay yields to other tasks, and releases its lock for a cut.
 const ROUNDS_PER_POLL: u32 = 16;
 
-/// Told what passes. Called inside the relay's poll: must not block.
+/// Observes and paces a relay. Called inside its poll, so it must not block.
 pub trait Observe: Send + Unpin {
-    /// Before the bytes leave.
+    /// Called before the bytes are forwarded.
     fn saw(&mut self, sighting: Sighting);
     /// Whether the primary is asked for a keepalive when a stream begins.
     fn asks_for_keepalive(&self) -> bool {
         false
     }
-    /// Whether reports of writes that are not flushed yet stay here, and those of what was applied wait for others.
+    /// Whether to drop write-only reports and delay apply-only reports.
     fn thins_reports(&self) -> bool {
         false
     }
-    /// What the primary says may wait until then: another standby's acknowledgement comes first.
+    /// Until when to pause reads from the primary, because another standby acknowledges first.
     fn waits_until(&self) -> Option<Instant> {
         None
     }
-    /// What the primary has said so far may not leave before then, when it is asked again.
+    /// Until when to hold the bytes read from the primary. The relay asks again then.
     fn holds_until(&mut self) -> Option<Instant> {
         None
     }
-    /// So much was read from the primary at once.
+    /// Reports the size of one read from the primary.
     fn took_from_primary(&mut self, _bytes: usize) {}
     /// Everything received from the standby so far was handed to the primary's side.
     fn delivered_to_primary(&mut self) {}
@@ -53,7 +51,7 @@ pub trait Observe: Send + Unpin {
 
 /// A side of a relay.
 pub trait Side: AsyncRead + AsyncWrite + Unpin {
-    /// What comes from it is not worth a wake-up until it is read from again. A hint: it may wake all the same.
+    /// Suppresses wake-ups until the next read. Only a hint.
     fn mute(&mut self) {}
 }
 
@@ -137,7 +135,7 @@ where
         Ok(relay)
     }
 
-    /// Nothing of the primary's is under way, and what it says next may wait.
+    /// Whether reads from the primary pause. They do only while nothing is buffered.
     fn waits_its_turn(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.down.is_idle() {
             return false;
@@ -146,7 +144,7 @@ where
         self.sleeps(cx, until)
     }
 
-    /// Whether it is not `until` yet; it is polled again then.
+    /// Whether `until` is in the future. If so, schedules a wake-up.
     fn sleeps(&mut self, cx: &mut Context<'_>, until: Instant) -> bool {
         let turn = self.turn.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
         if turn.deadline() != until {
@@ -155,7 +153,7 @@ where
         turn.as_mut().poll(cx).is_pending()
     }
 
-    /// Lets go what was held back, if it may leave now. Of a side that has ended, what it said last is delivered.
+    /// Releases held bytes when the observer allows it or the primary's side has closed.
     fn look_at_held(&mut self, cx: &mut Context<'_>) {
         while self.down.is_held() {
             match self.observer.holds_until().filter(|_| !self.down.source_ended()) {
@@ -166,10 +164,10 @@ where
         }
     }
 
-    /// Lets go the report that waits for another one, when it has waited long enough, or listens for it.
+    /// Resumes reads from the standby, or sends the delayed apply report, when due.
     fn look_at_applied(&mut self, cx: &mut Context<'_>) {
         let Some(due) = self.applied.due() else { return };
-        // Not set anew for each of them: one that rings too early costs less than that.
+        // An early wake-up is cheaper than resetting the timer for every report.
         let alarm = self.alarm.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
         if alarm.as_mut().poll(cx).is_pending() {
             return;
@@ -181,7 +179,7 @@ where
             }
         }
         self.applied.listens();
-        // Else it goes behind what is on its way, or that supersedes it.
+        // Otherwise the report follows the bytes in flight, or they supersede it.
         if self.up.is_idle()
             && self.tap.is_between_messages_of_standby()
             && let Some(report) = self.applied.take()

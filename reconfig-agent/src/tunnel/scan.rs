@@ -1,13 +1,12 @@
-//! Where messages begin in a byte stream that arrives cut anywhere. Pure.
+//! Finds message boundaries in an arbitrarily split byte stream. Pure.
 //!
-//! After the startup packet every message of the PostgreSQL protocol is one type byte, a length (big endian, itself
-//! included), and a body (protocol documentation, "Message Formats"). The tunnel forwards bytes as they come; it only
-//! wants to see the head of each message. The scanner looks at the five bytes of the header and at the first
-//! [`PEEK_BYTES`] of the body, and steps over the rest without touching it, so a message of any size passes in
-//! constant memory. Bytes are kept only when a head is split between two reads.
+//! After the startup packet, a message is a type byte, a big-endian length that includes itself, and a body
+//! (PostgreSQL documentation, "Message Formats"). The scanner reads the header and the first [`PEEK_BYTES`]
+//! of the body and skips the rest, so it needs constant memory. It copies only heads that are split between
+//! reads.
 
-/// How much of a body is shown: type byte, and two positions of the log ('w': start, end; 'r': write, flush); of an error
-/// its code, behind its severity, which is there twice.
+/// Enough for a type byte and two WAL positions ('w': start, end; 'r': write, flush), or for an error's two
+/// severity fields and its SQLSTATE.
 pub const PEEK_BYTES: usize = 20;
 
 /// Type byte and length.
@@ -15,7 +14,7 @@ const HEADER_BYTES: usize = 5;
 
 const HEAD_BYTES: usize = HEADER_BYTES + PEEK_BYTES;
 
-/// The longest message that is believed: what one PostgreSQL allocation can hold.
+/// The longest valid message: PostgreSQL's allocation limit.
 pub const FRAME_LIMIT_BYTES: u32 = 0x3fff_ffff;
 
 /// The head of one message.
@@ -28,7 +27,7 @@ pub struct Head<'a> {
     pub length: usize,
 }
 
-/// A length that no message can have: the two ends no longer agree where messages begin.
+/// An impossible length: the stream has lost its framing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a message of type {kind:#04x} claims a length of {length} bytes")]
 pub struct Malformed {
@@ -52,7 +51,7 @@ impl Scanner {
         self.held == 0 && self.skip == 0
     }
 
-    /// Takes the next bytes of the stream and shows the head of each message that becomes complete in them.
+    /// Consumes the next bytes, and calls `show` for each head that they complete.
     pub fn feed(&mut self, mut bytes: &[u8], mut show: impl FnMut(Head<'_>)) -> Result<(), Malformed> {
         loop {
             let step = self.skip.min(bytes.len());
@@ -62,7 +61,7 @@ impl Scanner {
                 return Ok(());
             }
             if self.held == 0 {
-                // The usual case: the head lies whole in the buffer, and is read where it is.
+                // Usually the whole head is in the buffer and is read in place.
                 match head_length(bytes)? {
                     Some((wanted, message)) if bytes.len() >= wanted => {
                         let length = message - HEADER_BYTES;
@@ -96,7 +95,7 @@ impl Scanner {
     }
 }
 
-/// How many bytes the head of this message has and how many the whole message, once its header is there.
+/// The lengths of the head and of the whole message, once the header is complete.
 fn head_length(bytes: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
     let [kind, a, b, c, d, ..] = *bytes else { return Ok(None) };
     let length = u32::from_be_bytes([a, b, c, d]);

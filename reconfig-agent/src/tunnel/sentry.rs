@@ -1,4 +1,4 @@
-//! What a primary's end of the tunnel knows of one standby: how far it acknowledged the log.
+//! Tracks the acknowledgements of each standby at the primary's end.
 
 use super::hold::{Hold, Quorum};
 use super::relay::Observe;
@@ -19,12 +19,13 @@ pub struct Flush {
     pub streaming: bool,
 }
 
-/// One standby in one reign. Written on the path of every commit: atomics only, and nobody is woken unless somebody waits.
+/// One standby in one term. Every commit updates it, so it uses only atomics and notifies only if there are
+/// waiters.
 pub struct Standby {
     replica: ReplicaId,
     lead: Arc<Lead>,
     quorum: Weak<Quorum>,
-    /// One of several voters of which a commit waits for one.
+    /// Whether it is one of several voters of which a commit needs only one.
     takes_turns: AtomicBool,
     flushed: AtomicU64,
     streams: AtomicU32,
@@ -34,7 +35,6 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// `quorum` is that of the database, which knows its voters.
     pub fn new(replica: ReplicaId, lead: Arc<Lead>, quorum: &Arc<Quorum>, takes_turns: bool) -> Standby {
         Standby {
             replica,
@@ -60,7 +60,7 @@ impl Standby {
         self.takes_turns.load(Ordering::Relaxed)
     }
 
-    /// Another one is first to acknowledge, and this one may wait.
+    /// Whether its WAL may be batched, because another voter is the fastest.
     fn may_wait(&self) -> bool {
         self.takes_turns() && self.lead.is_another(self.replica)
     }
@@ -72,7 +72,7 @@ impl Standby {
         }
     }
 
-    /// The reign is over, or the replica has left it: waiting for it is in vain.
+    /// Fails all waits, because the term has ended or the replica was removed.
     pub fn retire(&self) {
         self.retired.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
@@ -115,14 +115,15 @@ impl Drop for Waiter<'_> {
     }
 }
 
-/// Records what one relay hands to the primary. A base backup has no standby: it acknowledges nothing (I11).
+/// Records the acknowledgements that one relay forwards. A base backup has no standby and acknowledges
+/// nothing (I11).
 pub struct Sentry {
     standby: Option<Arc<Standby>>,
-    /// Seen, and not yet handed on.
+    /// A flush position that was read but not yet forwarded.
     pending: Option<Lsn>,
     streaming: bool,
     turns: Turns,
-    /// The end of the log that has come from the primary.
+    /// The end of the WAL received from the primary.
     shipped: Option<Lsn>,
     hold: Hold,
 }
@@ -180,7 +181,7 @@ impl Observe for Sentry {
 
     fn holds_until(&mut self) -> Option<Instant> {
         let (standby, shipped) = (self.standby.as_ref()?, self.shipped?);
-        // A voter that takes turns is known to count.
+        // Only voters are batched, so the quorum's lock can be skipped.
         if standby.takes_turns() {
             return None;
         }

@@ -1,9 +1,8 @@
 //! One connection of a standby, from its startup packet to its end.
 //!
-//! A walreceiver that finds no primary gives up, and its server tries again after a pause. So it finds one: the
-//! connection is taken and held without an answer, through a fence and for as long as the new primary is not there yet,
-//! and goes on the moment that it is. Each attempt has its own stream between the nodes; only the accepted one is joined to
-//! the standby's connection.
+//! A walreceiver that cannot connect exits, and PostgreSQL pauses before the next attempt. To avoid that
+//! pause, the tunnel holds the connection unanswered until a primary is ready. Each attempt opens its own
+//! stream between the nodes, and only the accepted one is joined to the standby's connection.
 
 use super::downstream::{Shared, Ticket};
 use super::hello::{ANSWER_LIMIT_BYTES, Answer, Purpose, Refusal};
@@ -24,7 +23,7 @@ const STARTUP_LIMIT: Duration = Duration::from_secs(5);
 /// Requests before the startup packet: one for each kind of encryption.
 const MAX_ENCRYPTION_REQUESTS: u32 = 2;
 
-/// How long a connection is held at most, without a route and in vain attempts together.
+/// How long a connection is held in total, without a route or during failed attempts.
 const HOLD_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long the stream to the primary's node may take to open.
@@ -48,7 +47,7 @@ enum Attempt {
     Refused(#[from] Refusal),
 }
 
-/// Serves one connection. Cancelled at any point, it ends the connection.
+/// Serves one connection. Cancelling it closes the connection.
 pub(super) async fn serve_standby(shared: Arc<Shared>, mut connection: UnixStream) {
     let (database, replica) = (shared.database, shared.replica);
     let purpose = match timeout(STARTUP_LIMIT, start(&mut connection)).await {
@@ -74,7 +73,7 @@ pub(super) async fn serve_standby(shared: Arc<Shared>, mut connection: UnixStrea
     tracing::info!(%database, %replica, primary = %route.primary, epoch = %route.epoch, ?purpose, reason = %end, "tunnel closed");
 }
 
-/// Reads up to the startup packet. `None`: the connection has had its answer.
+/// Reads up to the startup packet. `None` for a refused connection or a cancel request.
 async fn start(connection: &mut UnixStream) -> io::Result<Option<Purpose>> {
     for _ in 0..=MAX_ENCRYPTION_REQUESTS {
         let mut word = [0; 4];
@@ -101,7 +100,7 @@ async fn refuse(connection: &mut UnixStream, error: &StartupError) -> io::Result
     connection.write_all(&startup::fatal(error.sqlstate(), &error.to_string())).await
 }
 
-/// Holds the connection until a primary takes it. `None`: the standby went away, or waited too long.
+/// Holds the connection until a primary accepts it. `None` if the standby disconnects or time runs out.
 async fn reach(
     shared: &Arc<Shared>,
     connection: &mut UnixStream,
@@ -132,7 +131,7 @@ async fn reach(
     None
 }
 
-/// Tries to reach the primary of the ticket's route until it is reached. The caller bounds it.
+/// Retries until the primary accepts. The caller sets the time limit.
 async fn persist(shared: &Shared, ticket: &Ticket) -> PeerStream {
     let (database, replica, route) = (shared.database, shared.replica, &ticket.route);
     let mut pause = FIRST_PAUSE;
@@ -141,7 +140,7 @@ async fn persist(shared: &Shared, ticket: &Ticket) -> PeerStream {
         match attempt(shared, ticket).await {
             Ok(peer) => return peer,
             Err(error) => {
-                // Refusals repeat until the primary is ready; each is told once.
+                // Refusals repeat until the primary is ready, so log only changes.
                 if told.as_ref() != Some(&error) {
                     tracing::info!(%database, %replica, node = %route.node, epoch = %route.epoch, reason = %error, "tunnel waits for the primary");
                     told = Some(error);
@@ -168,7 +167,7 @@ async fn attempt(shared: &Shared, ticket: &Ticket) -> Result<PeerStream, Attempt
     }
 }
 
-/// Resolves when the standby has closed its connection, or says something before it was answered.
+/// Resolves when the standby disconnects or sends data prematurely.
 async fn gone(connection: &UnixStream) {
     loop {
         if connection.readable().await.is_err() {

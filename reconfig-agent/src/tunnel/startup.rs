@@ -1,10 +1,9 @@
 //! The first packet of a connection. Pure.
 //!
-//! A walreceiver, a base backup or a rewind begins with an untyped packet (protocol documentation, "StartupMessage"): length,
-//! code, then pairs of zero-terminated strings. The tunnel reads it to decide whether the connection is let through,
-//! and never passes it on: the end at the primary writes its own ([`write`]), from the identity of the replica that
-//! asks. So nothing that a standby says in its connection string can make it count as another (DESIGN §6, "duplicate
-//! application_name counts as synchronous").
+//! A connection begins with an untyped packet (PostgreSQL documentation, "StartupMessage"): length, code,
+//! then pairs of zero-terminated strings. The tunnel checks it but never forwards it. The primary's end
+//! builds a new one from the replica's id ([`write()`]). PostgreSQL counts any standby with a listed
+//! `application_name` as synchronous, so a standby must not choose its own.
 
 use super::hello::Purpose;
 use quorate_model::ReplicaId;
@@ -12,11 +11,11 @@ use quorate_model::ReplicaId;
 /// As PostgreSQL's own MAX_STARTUP_PACKET_LENGTH.
 pub const STARTUP_LIMIT_BYTES: usize = 10_000;
 
-/// The role by which every instance replicates; its only superuser.
+/// The replication role, which is each instance's only superuser.
 pub const REPLICATION_USER: &str = "quorate";
 /// The role of a rewind: it may read files of the data directory and has no other right.
 pub const REWIND_USER: &str = "quorate_rewind";
-/// Where that role may connect: the database of the daemon's own, never a tenant's.
+/// The database of that role: the daemon's own, never a tenant's.
 pub const REWIND_DATABASE: &str = "postgres";
 
 const PROTOCOL_3_0: u32 = 3 << 16;
@@ -34,7 +33,7 @@ pub enum Request {
     Open(Purpose),
 }
 
-/// Why a connection is not let through. The text is sent to it.
+/// Why a connection is refused. The client receives the text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartupError {
     #[error("invalid length of startup packet")]
@@ -101,7 +100,7 @@ fn read_parameters(parameters: &[u8]) -> Result<Request, StartupError> {
     }
 }
 
-/// The packet that the primary gets: nothing in it comes from the standby's packet but the purpose.
+/// Builds the packet for the primary. Only the purpose comes from the standby's packet.
 pub fn write(replica: ReplicaId, purpose: Purpose) -> Vec<u8> {
     let name = purpose.application_name(replica);
     let parameters = match purpose {
@@ -220,7 +219,7 @@ mod tests {
             let packet = write(ReplicaId(42), purpose);
             let (word, body) = packet.split_first_chunk::<4>().unwrap();
             assert_eq!(body_length(*word), Ok(body.len()));
-            // A tunnel takes a rewind by the name that pg_rewind bears, and gives it another.
+            // The tunnel recognizes a rewind by its application name, and replaces that name.
             assert_eq!(read(body).is_ok(), purpose != Purpose::Rewind);
             let text = String::from_utf8_lossy(body).into_owned();
             assert!(

@@ -1,4 +1,4 @@
-//! What the tunnel reads of a replication connection as it passes. Pure.
+//! Parses the replication messages that the tunnel forwards. Pure.
 //!
 //! Of all messages only those of streaming replication matter (protocol documentation, "Streaming Replication
 //! Protocol"), and of those only a few positions, all big endian:
@@ -14,9 +14,9 @@
 use super::scan::{Head, Malformed, Scanner};
 use quorate_model::Lsn;
 
-/// A standby's status that says nothing of its log and asks for a keepalive. A walsender that has nothing to send says
-/// nothing for half a minute, so without it nobody could tell that a stream of an idle database works, or where the
-/// primary's log ends. Positions of zero are PostgreSQL's "not known": they acknowledge nothing and move no slot.
+/// A status update that only requests a keepalive. An idle walsender is silent for half a minute, during
+/// which neither the stream's health nor the end of WAL would be known. Zero positions mean "unknown" to
+/// PostgreSQL: they acknowledge nothing and advance no slot.
 pub const KEEPALIVE_REQUEST: [u8; 39] = {
     let mut message = [0; 39];
     message[0] = b'd';
@@ -26,30 +26,29 @@ pub const KEEPALIVE_REQUEST: [u8; 39] = {
     message
 };
 
-/// What stands before the log in a message of WAL.
+/// The header of an XLogData message.
 const WAL_HEADER_BYTES: usize = 25;
 
-/// Something a relay saw pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sighting {
     /// The primary switched to copy-both: WAL will follow.
     CopyBothBegan,
     /// The primary ended copy-both; a command may follow on the same connection.
     CopyBothEnded,
-    /// WAL, or a keepalive; `end` is the end of the primary's flushed log, and `shipped` of the log in this message.
+    /// WAL or a keepalive. `end` is the end of the primary's flushed WAL, and `shipped` that of this message.
     Heard { end: Lsn, shipped: Option<Lsn> },
-    /// The primary does not have the log any more that the standby asked for, and ended the stream, or began none.
+    /// The primary refused or ended the stream because it no longer has the requested WAL.
     LogGone,
-    /// The standby says how far it wrote its log and flushed it.
+    /// A status update of the standby.
     Flushed { flush: Lsn },
 }
 
-/// What the next bytes of a standby say to the primary.
+/// What is new in a standby's report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tidings {
-    /// Only how far the log was written, with the flush of the same bytes still to come.
+    /// Only the write position. The flush report will follow.
     Written,
-    /// Nothing that the report before did not, but for how far the log was applied.
+    /// Only the apply position.
     Applied,
     Other,
 }
@@ -60,11 +59,11 @@ pub struct Tap {
     from_primary: Scanner,
     from_standby: Scanner,
     copy_both: bool,
-    /// WAL came whose write was not yet withheld.
+    /// WAL has arrived whose write report was not dropped yet.
     wal_unreported: bool,
-    /// The end of the log that has come from the primary.
+    /// The end of the WAL received from the primary.
     shipped: Option<Lsn>,
-    /// How far the log was written and flushed by the last report that passed, as on the wire.
+    /// The write and flush positions of the last forwarded report, in wire format.
     reported: Option<[u8; 16]>,
 }
 
@@ -99,23 +98,23 @@ impl Tap {
         })
     }
 
-    /// The standby has said that it flushed all the log that has come.
+    /// Whether the standby has reported the flush of all WAL received.
     pub fn is_all_flushed(&self) -> bool {
         let flushed = self.reported.as_ref().and_then(|reported| lsn_at(reported, 8));
         self.shipped.is_some_and(|shipped| flushed >= Some(shipped))
     }
 
-    /// Whether a message of our own may go to the primary here.
+    /// Whether the tunnel may insert a message to the primary here.
     pub fn is_between_messages_of_standby(&self) -> bool {
         self.from_standby.at_boundary()
     }
 
-    /// What `bytes`, which come next from the standby, say if they are one report that asks for no answer.
+    /// Classifies the standby's next bytes, if they are exactly one report that requests no reply.
     ///
-    /// PostgreSQL's walreceiver sends one before every flush and another after it (`walreceiver.c`, `WalReceiverMain` and
-    /// `XLogWalRcvFlush`); nobody waits for the first, because a commit here waits for flushes, and passing it on costs as
-    /// much on every hop as the one that counts. `Written` is said once for each WAL that came: when a flush takes long,
-    /// answers to keepalives pass, and the primary sees a live standby.
+    /// The walreceiver reports before and after every flush (`WalReceiverMain` and `XLogWalRcvFlush` in
+    /// `walreceiver.c`). Commits wait only for the second report, but the first costs as much to forward.
+    /// `Written` is returned once per arrival of WAL, so that keepalive replies still reach the primary
+    /// during a slow flush.
     pub fn tidings(&mut self, bytes: &[u8]) -> Tidings {
         let is_report = self.copy_both
             && self.from_standby.at_boundary()
@@ -162,11 +161,11 @@ fn heard(head: Head<'_>) -> Option<Sighting> {
     }
 }
 
-/// Whether an error says that the primary does not have the log any more. In a stream that is the code of a missing file: a
-/// segment "has already been removed" (`WalSndSegmentOpen` in `walsender.c`). From PostgreSQL 18 on a stream is not even
-/// begun where that has invalidated the slot (`ReplicationSlotAcquire` in `slot.c`).
+/// Whether an error means that the requested WAL is gone. A running stream fails with the code of a missing
+/// file (`WalSndSegmentOpen` in `walsender.c`). From PostgreSQL 18 on, an invalidated slot prevents the
+/// stream from starting (`ReplicationSlotAcquire` in `slot.c`).
 ///
-/// The fields of an error are a letter and a text each: the severity, the severity untranslated, the code.
+/// Each field is a letter and a string: severity, untranslated severity, SQLSTATE.
 fn says_log_is_gone(error: &[u8], streaming: bool) -> bool {
     let code: &[u8] = if streaming { b"C58P01" } else { b"C55000" };
     error.split(|byte| *byte == 0).any(|field| field == code)

@@ -1,10 +1,10 @@
-//! The names under which the tunnel is measured. No label names a database: a node has thousands.
+//! The tunnel's metrics. No label names a database, because a node has thousands.
 
 use metrics::{Counter, Gauge, counter, gauge};
 
 /// Bytes forwarded, by `side` (which end of the tunnel counted) and `direction` (`wal`: away from the primary).
 const BYTES: &str = "quorate_tunnel_bytes_total";
-/// Streams that bytes may pass now, by `side`.
+/// Open streams, by `side`.
 const STREAMS: &str = "quorate_tunnel_streams";
 /// Streams that were cut, by `side`.
 const CUTS: &str = "quorate_tunnel_cuts_total";

@@ -1,14 +1,12 @@
-//! Feeding a standby that no commit waits for in batches.
+//! Batches the WAL of standbys that no commit waits for.
 //!
-//! With two voters and `k = 1` every commit waits for whichever of them acknowledges first. The log goes to the other as
-//! well, and each piece of it costs both nodes a read, a TLS record and a wake-up, and the standby a flush of its disk and
-//! two reports. So the voter that is usually first is fed at once, and the others at most once in [`TURN`]: what came
-//! meanwhile goes in one piece and is flushed once.
+//! With two voters and `k = 1`, a commit waits for the first acknowledgement. Each piece of WAL for the other
+//! voter still costs both nodes a read, a TLS record and a wake-up, and the standby a flush and two reports.
+//! So the fastest voter gets WAL immediately, and the others at most once per [`BATCH_INTERVAL`].
 //!
-//! What it costs: where the first one fails, a commit waits [`LATE`] longer, and soon the other is first. What it does
-//! not cost: no acknowledgement is delayed that a commit waits for; a stream that was quiet for a turn is fed at once, so
-//! databases with few commits never wait; and much log is never held, so copies keep up under any load. An election finds
-//! the most advanced of the fence set, which is the one that acknowledged.
+//! If the fastest voter fails, commits take [`LATE`] longer until another replaces it. Acknowledgements are
+//! never delayed. Neither is WAL after an idle interval, nor large amounts of WAL, so replicas keep up under
+//! any load. Failover is unaffected: it picks the most advanced replica of the fence set.
 
 use super::buffer::BUFFER_BYTES;
 use quorate_model::{Lsn, ReplicaId};
@@ -16,32 +14,31 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often at most a standby that no commit waits for is fed.
 const TURN: Duration = Duration::from_millis(20);
 
-/// The first one has not acknowledged for so long: whoever waits is fed.
+/// Batches are sent early when the fastest voter has not acknowledged for this long.
 const LATE: Duration = Duration::from_millis(5);
 
-/// After a larger piece the next one is not waited for: the log is coming fast.
+/// After a larger read, WAL is arriving fast and the next read is not delayed.
 const SMALL_BYTES: usize = BUFFER_BYTES / 2;
 
-/// So often in a row must another voter overtake the first one to take its place: each of two equally fast ones is
-/// faster now and then, and at every change both are fed as if nobody were first.
+/// Consecutive wins that another voter needs to become the fastest. Equally fast voters would otherwise
+/// alternate, and every change interrupts batching.
 const OVERTAKES: u32 = 3;
 
-/// Who acknowledges first, of the voters of one database in one reign. A hint: nothing depends on its being right.
+/// The voter that acknowledges first, for one database and term. Only a hint: safety does not depend on it.
 #[derive(Debug)]
 pub struct Lead {
-    /// No replica has the number 0.
+    /// Its replica id, or 0 for none.
     first: AtomicU64,
-    /// How far the first one was fed.
+    /// The end of the WAL sent to it.
     fed: AtomicU64,
-    /// How far the first one acknowledged.
+    /// The position that it acknowledged.
     flushed: AtomicU64,
     /// Since when it has been behind, microseconds after `epoch`; 0: it is not.
     behind_since: AtomicU64,
     epoch: Instant,
-    /// How far another one did when it last overtook.
+    /// The position at which another voter last overtook it.
     overtaken: AtomicU64,
     overtakes: AtomicU32,
 }
@@ -56,7 +53,7 @@ impl Default for Lead {
 }
 
 impl Lead {
-    /// A voter was sent the log up to here.
+    /// Records that a voter was sent WAL up to `end`.
     pub fn fed(&self, replica: ReplicaId, end: Lsn, now: Instant) {
         if self.first.load(Ordering::Relaxed) == replica.0 {
             self.fed.fetch_max(end.0, Ordering::Relaxed);
@@ -71,16 +68,16 @@ impl Lead {
         u64::try_from(now.saturating_duration_since(self.epoch).as_micros()).unwrap_or(u64::MAX).max(1)
     }
 
-    /// When the first one is late, if it acknowledges nothing until then.
+    /// When the fastest voter counts as late, unless it acknowledges first.
     pub fn late_at(&self, now: Instant) -> Instant {
         match self.behind_since.load(Ordering::Relaxed) {
-            // What comes now may be what it will be late with.
+            // It could be late with WAL that arrives now.
             0 => now + LATE,
             since => self.epoch + Duration::from_micros(since) + LATE,
         }
     }
 
-    /// A voter acknowledged its log up to here. Acknowledgements that cross may count wrongly; a hint allows it.
+    /// Records an acknowledgement. Concurrent calls may miscount, which is acceptable for a hint.
     pub fn acknowledged(&self, by: ReplicaId, flush: Lsn, now: Instant) {
         let first = self.first.load(Ordering::Relaxed);
         if first == by.0 {
@@ -106,27 +103,27 @@ impl Lead {
         self.first.store(replica.0, Ordering::Relaxed);
     }
 
-    /// Its stream ended, or it is no voter any more: nobody waits behind it.
+    /// Called when a replica stops streaming or voting, so that no stream is delayed because of it.
     pub fn gone(&self, replica: ReplicaId) {
         let _ = self.first.compare_exchange(replica.0, 0, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Whether another replica is first.
+    /// Whether another replica is the fastest.
     pub fn is_another(&self, than: ReplicaId) -> bool {
         let first = self.first.load(Ordering::Relaxed);
         first != 0 && first != than.0
     }
 }
 
-/// The turns of one stream.
+/// The batching state of one stream.
 #[derive(Debug, Default)]
 pub struct Turns {
-    /// When it was last fed, if little.
+    /// The time of the last read, if that was small.
     last: Option<Instant>,
 }
 
 impl Turns {
-    /// Until when it waits behind `lead`, if it has to; a moment that has passed is none.
+    /// When the next batch is due. `None` if it is due now.
     pub fn until(&self, lead: &Lead, now: Instant) -> Option<Instant> {
         let until = (self.last? + TURN).min(lead.late_at(now));
         (until > now).then_some(until)
@@ -183,7 +180,7 @@ mod tests {
     #[test]
     fn nobody_waits_behind_one_that_is_late() {
         let (mut turns, lead) = (Turns::default(), Lead::default());
-        // Whole microseconds after it, as it counts.
+        // The state counts in whole microseconds.
         let begin = lead.epoch + Duration::from_millis(1);
         let at = |ms| begin + Duration::from_millis(ms);
         lead.acknowledged(A, Lsn(10), begin);

@@ -1,8 +1,8 @@
-//! The primary's end: takes streams of the replicas that the current reign admits, and of nobody else.
+//! The primary's end: accepts streams only from the replicas admitted in the current term.
 //!
-//! Nothing is admitted until the replica agent says so (R7), an admission names the reign and every replica, and taking
-//! it back closes the streams before it returns. So an acknowledgement reaches the instance only in the reign, and
-//! only from the replica, for which it was meant.
+//! Nothing is accepted before the agent admits it (R7). An admission names the term and each replica, and
+//! revoking it closes the streams synchronously. So the instance receives acknowledgements only from that
+//! term and those replicas.
 
 use super::hello::{Hello, Purpose, Refusal};
 use super::hold::Quorum;
@@ -22,10 +22,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Streams of one replica: its walreceiver, a base backup's two, and as many that have not noticed their end yet.
+/// Per replica: one walreceiver, two for a base backup, and room for dead streams not yet detected.
 const MAX_STREAMS_PER_REPLICA: usize = 8;
 
-/// Finds the node on which a replica lives.
+/// Finds the node that hosts a replica.
 type Residence = Box<dyn Fn(ReplicaId) -> Option<NodeId> + Send + Sync>;
 
 pub(super) type UpLeash = Leash<Relay<PeerStream, LocalStream, Sentry>>;
@@ -36,34 +36,32 @@ pub struct Upstreams {
     residence: Option<Residence>,
 }
 
-/// What is known of one database. The lock around it is taken when streams come, end or are cut, never while they flow.
+/// The state of one database. Its lock is taken to open, close or cut streams, never to forward bytes.
 #[derive(Default)]
 struct Served {
     admission: Option<Admission>,
-    /// Those of the admitted that may rewind from here, in this reign.
+    /// The admitted replicas that may rewind in this term.
     rewinders: BTreeSet<ReplicaId>,
-    /// Of the current reign only: a flush of a former one says nothing.
+    /// Reset in each term, like the next three fields: earlier flushes do not count.
     standbys: BTreeMap<ReplicaId, Arc<Standby>>,
-    /// Of the current reign only.
     lead: Arc<Lead>,
-    /// Of the current reign only.
     quorum: Arc<Quorum>,
     voting: Voting,
     streams: BTreeMap<u64, Stream>,
     serial: u64,
 }
 
-/// For whom a commit waits.
+/// The acknowledgements that a commit needs.
 #[derive(Default, PartialEq, Eq)]
 struct Voting {
     voters: BTreeSet<ReplicaId>,
     k: usize,
-    /// No change of them is under way.
+    /// No change of voters is in progress.
     settled: bool,
 }
 
 impl Voting {
-    /// A commit waits for this one or another: it may wait for its turn when it is not the first to acknowledge.
+    /// Whether the replica's WAL may be batched while another voter is faster.
     fn takes_turns(&self, replica: ReplicaId) -> bool {
         self.settled && self.k == 1 && self.voters.contains(&replica)
     }
@@ -84,20 +82,20 @@ struct Admission {
 }
 
 impl Upstreams {
-    /// Admits nothing yet. Believes a node that it holds the replica in whose name it asks.
+    /// Admits nothing yet. Trusts each node to host the replica that it names.
     pub fn new() -> Arc<Upstreams> {
         Arc::new(Upstreams { served: Mutex::default(), residence: None })
     }
 
-    /// As [`Upstreams::new`], but a replica may ask only from the node on which `residence` says that it lives.
+    /// Like [`Upstreams::new`], but accepts a replica only from the node that `residence` returns.
     pub fn with_residence(
         residence: impl Fn(ReplicaId) -> Option<NodeId> + Send + Sync + 'static,
     ) -> Arc<Upstreams> {
         Arc::new(Upstreams { served: Mutex::default(), residence: Some(Box::new(residence)) })
     }
 
-    /// Streams for this reign may come, from these replicas, to the instance in `socket_dir`. Replaces the database's
-    /// former admission: streams of another reign, and of replicas no longer allowed, are closed when it returns.
+    /// Admits these replicas to the instance in `socket_dir` for this term, replacing the previous admission.
+    /// Streams of other terms and replicas are closed before it returns.
     pub fn admit(
         &self,
         database: DatabaseId,
@@ -125,8 +123,8 @@ impl Upstreams {
         tracing::info!(%database, replica = %primary, epoch = %epoch.reign(), "tunnels admitted");
     }
 
-    /// These replicas may rewind from the primary, in the reign that is admitted, if it is this one. Rewinds of others
-    /// are closed when it returns.
+    /// Allows these replicas to rewind, if `epoch` is in the admitted term. Other rewinds are closed before
+    /// it returns.
     pub fn admit_rewinds(&self, database: DatabaseId, epoch: Epoch, rewinders: BTreeSet<ReplicaId>) {
         let mut served = locked(&self.served);
         let Some(served) = served.get_mut(&database) else { return };
@@ -138,9 +136,9 @@ impl Upstreams {
         }
     }
 
-    /// A commit waits for `k` of these voters: whoever is none of them is held back to what so many have (see `hold`).
-    /// `settled`: no change of voters is under way, so where a commit waits for one of them the others may be fed in
-    /// turns (see `turns`).
+    /// Sets the voters, of which a commit needs `k`. Other replicas get only WAL that `k` voters have
+    /// (`learner_delay`). `settled` means that no change of voters is in progress, which allows
+    /// `batched_feed`.
     pub fn count(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
         let mut served = locked(&self.served);
         let Some(served) = served.get_mut(&database) else { return };
@@ -181,7 +179,7 @@ impl Upstreams {
         let_go(victims).await;
     }
 
-    /// As [`Upstreams::cut_all`], and forgets what the database's standbys acknowledged: it has left this node.
+    /// Like [`Upstreams::cut_all`], and drops the state of a database that has left this node.
     pub async fn forget(&self, database: DatabaseId) {
         self.cut_all(database).await;
         if let Some(mut served) = locked(&self.served).remove(&database) {
@@ -189,15 +187,14 @@ impl Upstreams {
         }
     }
 
-    /// What each replica acknowledged to the primary in the current reign.
+    /// What each replica acknowledged to the primary in the current term.
     pub fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Flush> {
         let served = locked(&self.served);
         let standbys = served.get(&database).map(|s| &s.standbys);
         standbys.into_iter().flatten().map(|(replica, standby)| (*replica, standby.flush())).collect()
     }
 
-    /// Waits until a replica has acknowledged `lsn` to the primary, in the reign admitted by then; false when `deadline`
-    /// has passed.
+    /// Waits until a replica has acknowledged `lsn` in the term admitted at that time. False on timeout.
     pub async fn flushed(
         &self,
         database: DatabaseId,
@@ -210,14 +207,14 @@ impl Upstreams {
             let standby = locked(&self.served).entry(database).or_default().standby(replica);
             match timeout_at(deadline, standby.reached(lsn)).await {
                 Ok(true) => return true,
-                // Another reign began; its standbys are others.
+                // A new term has begun, with new state for each standby.
                 Ok(false) => {}
                 Err(_) => return false,
             }
         }
     }
 
-    /// Decides on a stream and registers it.
+    /// Checks a stream against the admission and registers it.
     pub(super) fn enter(&self, from: NodeId, hello: &Hello) -> Result<Ticket<'_>, Refusal> {
         if let Some(residence) = &self.residence
             && residence(hello.replica) != Some(from)
@@ -228,8 +225,8 @@ impl Upstreams {
         let served = served.get_mut(&hello.database).ok_or(Refusal::NotAdmitted)?;
         let socket_dir = served.check(hello)?;
         let standby = (hello.purpose == Purpose::Stream).then(|| {
-            // A standby has one walreceiver. When another comes, the former has ended, though its connection may not
-            // have been heard to end; it would keep the replica's slot.
+            // A standby has one walreceiver, so the previous one has exited. Its connection may still look
+            // open, and would keep the replication slot busy.
             served.cut(hello.database, |s| s.replica == hello.replica && s.purpose == Purpose::Stream);
             served.standby(hello.replica)
         });
@@ -259,7 +256,7 @@ impl StreamHandler for Upstreams {
 }
 
 impl Admission {
-    /// Whether streams of one may go on under the other, their replica allowed.
+    /// Whether the streams of allowed replicas survive a change between the two admissions.
     fn same_reign(&self, other: &Admission) -> bool {
         (self.primary, self.epoch, &self.socket_dir) == (other.primary, other.epoch, &other.socket_dir)
     }
@@ -295,14 +292,14 @@ impl Served {
         standby
     }
 
-    /// The voters that have a stream here, or had one in this reign.
+    /// Passes on the voters that have had a stream in this term.
     fn tell_quorum(&self) {
         let Voting { voters, k, .. } = &self.voting;
         let known = self.standbys.iter().filter(|(replica, _)| voters.contains(replica));
         self.quorum.set(*k, known.map(|(replica, standby)| (*replica, standby.clone())).collect());
     }
 
-    /// Cuts the streams that are meant. Under the lock, so that whoever comes next finds them cut, not only gone.
+    /// Cuts the matching streams under the lock, so that a concurrent cut cannot return while they are open.
     fn cut(&mut self, database: DatabaseId, mut which: impl FnMut(&Stream) -> bool) -> Vec<Arc<UpLeash>> {
         let mut victims = Vec::new();
         self.streams.retain(|_, stream| {
@@ -336,7 +333,7 @@ async fn let_go(victims: Vec<Arc<UpLeash>>) {
     }
 }
 
-/// A stream that was admitted. Dropped, the stream is over.
+/// The registration of an admitted stream. Dropping it closes the stream.
 pub(super) struct Ticket<'a> {
     upstreams: &'a Upstreams,
     database: DatabaseId,

@@ -73,7 +73,7 @@ async fn bytes_arrive_as_they_were_sent() {
         let pipe = rng.random_range(1..100_000);
         let ((standby, standby_end), (primary, primary_end)) = (duplex(pipe), duplex(pipe));
         let seen = Seen::default();
-        // The instance's first words were read before the relay began.
+        // The instance's greeting was read before the relay started.
         let first = rng.random_range(1..20);
         let relay = Relay::new(
             standby_end,
@@ -95,7 +95,7 @@ async fn bytes_arrive_as_they_were_sent() {
         up_out.read_exact(&mut received).await.unwrap();
         assert!(received == up, "seed {seed}");
         let _to_relay = acknowledging.await.unwrap();
-        // What one side said last arrives although it has gone.
+        // The last bytes of a closed side are delivered.
         let mut down_in = writing.await.unwrap();
         down_in.write_all(b"E\0\0\0\x04").await.unwrap();
         drop((down_in, up_out));
@@ -113,7 +113,7 @@ async fn bytes_arrive_as_they_were_sent() {
     }
 }
 
-/// Lets the primary wait until a moment.
+/// Pauses reads from the primary until a given time.
 struct Waits(Instant);
 
 impl Observe for Waits {
@@ -191,7 +191,7 @@ async fn what_is_held_back_passes_whole_when_it_may_and_the_other_direction_mean
     relay.await.unwrap();
 }
 
-/// Reports pass as from a standby's node.
+/// Filters reports as the standby's end does.
 struct Thins;
 
 impl Observe for Thins {
@@ -218,7 +218,7 @@ async fn a_report_of_what_was_applied_waits_for_the_next_one_a_moment() {
     standby.write_all(&applied(100, 50)).await.unwrap();
     primary.read_exact(&mut told).await.unwrap();
     assert!(told == applied(100, 50), "a flush goes at once");
-    // By itself when nothing else comes.
+    // The report is sent when its delay expires.
     standby.write_all(&applied(100, 100)).await.unwrap();
     let limit = Duration::from_secs(10);
     timeout(limit, primary.read_exact(&mut told)).await.expect("it never comes").unwrap();
@@ -228,7 +228,7 @@ async fn a_report_of_what_was_applied_waits_for_the_next_one_a_moment() {
         standby.write_all(&applied(flush, flush - 1)).await.unwrap();
         primary.read_exact(&mut told).await.unwrap();
         if told != applied(flush, flush - 1) {
-            // That one was taken off the processor for longer than it may wait.
+            // The test was descheduled for longer than the delay.
             assert!(told == applied(flush - 1, flush - 1));
             primary.read_exact(&mut told).await.unwrap();
             assert!(told == applied(flush, flush - 1));
@@ -258,7 +258,7 @@ impl<F: Future + Unpin> Future for Counted<F> {
     }
 }
 
-/// Reads reports up to one of this flush: one before it may have been put aside for longer than that may take.
+/// Reads up to the report of this flush, skipping earlier reports whose delay expired.
 async fn told_of(primary: &mut DuplexStream, flush: u64) -> Vec<u8> {
     let mut told = vec![0; applied(0, 0).len()];
     while told[14..22] != flush.to_be_bytes() {
@@ -270,9 +270,9 @@ async fn told_of(primary: &mut DuplexStream, flush: u64) -> Vec<u8> {
     told
 }
 
-/// How often something wakes `woken` within a millisecond; `None` when this was itself kept waiting for longer.
+/// Counts wake-ups within a millisecond. `None` if the test was descheduled for longer.
 async fn wakes(woken: &AtomicU32, act: impl AsyncFnOnce()) -> Option<u32> {
-    // What was done before has had its effect.
+    // Let earlier wake-ups finish.
     sleep(Duration::from_millis(1)).await;
     let (began, before) = (Instant::now(), woken.load(Ordering::SeqCst));
     act().await;
@@ -295,10 +295,10 @@ async fn a_standby_that_has_flushed_all_wakes_nobody_until_more_goes_to_it() {
     let mut log = vec![0; wal(0, 100, &mut rng).len()];
     let (mut silent, mut heard) = (0, 0);
     for _ in 0..50 {
-        // Always the same piece of log, and each is flushed anew.
+        // Each round sends and flushes the same WAL.
         primary.write_all(&wal(100, 100, &mut rng)).await.unwrap();
         standby.read_exact(&mut log).await.unwrap();
-        // Not all of it: it is listened to.
+        // After a partial flush, reads continue.
         standby.write_all(&applied(99, 0)).await.unwrap();
         told_of(&mut primary, 99).await;
         heard += u32::from(
@@ -340,7 +340,7 @@ async fn log_that_waits_its_turn_wakes_nobody() {
     let mut received = vec![0; sent.len()];
     standby.read_exact(&mut received).await.unwrap();
     assert!(Instant::now() >= turn && received == sent);
-    // It is listened to again.
+    // Reads have resumed.
     let piece = wal(2, 100, &mut rng);
     primary.write_all(&piece).await.unwrap();
     timeout(Duration::from_secs(10), standby.read_exact(&mut received[..piece.len()]))

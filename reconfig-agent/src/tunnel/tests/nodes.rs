@@ -26,7 +26,6 @@ pub fn route(number: u64) -> Route {
     Route { node: PRIMARY_NODE, primary: PRIMARY, epoch: reign(number) }
 }
 
-/// Waits until something is so.
 pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + LONG;
     while !holds().await {
@@ -56,7 +55,7 @@ impl Nodes {
         self.downstream_of(STANDBY, tunnel_dir, owner)
     }
 
-    /// Of another replica on the standby's node.
+    /// The tunnel of another replica on the standby's node.
     pub fn downstream_of(
         &self,
         replica: ReplicaId,

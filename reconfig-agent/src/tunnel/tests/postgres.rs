@@ -1,4 +1,5 @@
-//! PostgreSQL instances for tests: as the user `postgres` when the tests run as root, which Postgres refuses to be.
+//! PostgreSQL instances for tests. PostgreSQL refuses to run as root, so root's tests use the user
+//! `postgres`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -18,7 +19,7 @@ pub fn shared_dir() -> TempDir {
     dir
 }
 
-/// User and group of instances, when they are not ours.
+/// The user and group of instances, if they differ from the test's.
 pub fn owner() -> Option<(u32, u32)> {
     if !rustix::process::geteuid().is_root() {
         return None;
@@ -49,13 +50,13 @@ pub fn program(name: &str) -> Command {
     command
 }
 
-/// Runs a program to its end, elsewhere than on the runtime.
+/// Runs a program to completion on a blocking thread.
 pub async fn run(mut command: Command) {
     let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// One instance. Dropped, it is killed.
+/// An instance that is killed on drop.
 pub struct Instance {
     pub data: PathBuf,
     pub socket_dir: PathBuf,

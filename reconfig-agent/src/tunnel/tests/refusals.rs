@@ -1,4 +1,4 @@
-//! Who is let through, and what becomes of who is not. The instance is a stand-in that shows what it was sent.
+//! Which connections are admitted, held or refused. A mock instance records what it receives.
 
 use super::nodes::*;
 use super::postgres::shared_dir;
@@ -132,7 +132,7 @@ async fn who_is_refused_is_held_until_the_primary_takes_it() {
     let mut standby = walreceiver(&stage.tunnel_dir, "r2").await;
     expect_silence(&mut standby).await;
     assert_eq!(downstream.status().held, 1);
-    // Not admitted; then another reign; then another replica; then another primary.
+    // Not admitted, then the wrong term, replica and primary.
     downstream.attach(route(1));
     stage.nobody_arrives().await;
     stage.admit(2, &[STANDBY]);
@@ -190,7 +190,7 @@ async fn every_cut_closes_both_ends() {
         stage.admit(1, &[STANDBY]);
         downstream.attach(route(1));
         let (mut standby, mut instance) = joined(&stage).await;
-        // Of its own reign and no older one: nothing is cut.
+        // A route of the same term is not cut.
         downstream.cut_older(reign(1)).await;
         standby.write_all(b"Q\0\0\0\x05\0").await.unwrap();
         expect(&mut instance, b"Q\0\0\0\x05\0").await;
@@ -203,7 +203,7 @@ async fn every_cut_closes_both_ends() {
             5 => downstream.cut_older(reign(2)).await,
             _ => downstream.attach(route(2)),
         }
-        // The end at which it was cut has let go already: what it is sent goes nowhere.
+        // The end that was cut has already closed its socket.
         if (1..=4).contains(&way) {
             assert!(instance.write_all(b"late").await.is_err(), "way {way}");
         } else if way == 0 || way == 5 {
@@ -266,16 +266,16 @@ async fn a_cut_does_not_wait_for_who_does_not_read() {
         };
         timeout(Duration::from_secs(1), cut).await.expect("a fence does not wait for Postgres");
         let severed = if at_the_standby { &standby } else { &instance };
-        // The runtime hears of the closing by an event; before it, `try_write` answers from what it heard last.
-        // Nobody reads, so only the closing makes the socket writable.
+        // `try_write` uses cached readiness until the runtime receives the close event. Nothing reads, so
+        // only the close makes the socket writable.
         timeout(Duration::from_secs(5), severed.writable()).await.expect("the socket is closed").unwrap();
         let error = severed.try_write(b"late").unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
     }
 }
 
-/// The one SQL connection that may pass: without both words, and one of them in each reign, any program on a standby's
-/// node could read the primary's files.
+/// A rewind is the only SQL connection that may pass. Unless both ends had to allow it in each term, any
+/// program on a standby's node could read the primary's files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rewind_passes_only_while_both_ends_were_told_of_it() {
     let stage = Stage::new(Upstreams::new()).await;
@@ -306,14 +306,14 @@ async fn a_rewind_passes_only_while_both_ends_were_told_of_it() {
     let mut held = held;
     expect(&mut held, WELCOME).await;
     assert_eq!(downstream.status().streaming, None);
-    // Nothing is streamed to a log that is being rewound.
+    // No WAL is streamed to a replica during its rewind.
     let _walreceiver = walreceiver(&stage.tunnel_dir, "r2").await;
     stage.nobody_arrives().await;
     upstreams.admit_rewinds(DATABASE, reign(1), [ReplicaId(3)].into());
     assert!(expect_end(&mut instance).await.is_empty());
     assert!(expect_end(&mut held).await.is_empty());
 
-    // The fence takes the word back with everything else.
+    // The fence also revokes the permission to rewind.
     upstreams.admit_rewinds(DATABASE, reign(1), [STANDBY].into());
     upstreams.cut_all(DATABASE).await;
     stage.admit(1, &[STANDBY]);

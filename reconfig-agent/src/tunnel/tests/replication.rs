@@ -150,7 +150,8 @@ async fn a_fenced_primary_is_acknowledged_nothing() {
         pair.nodes.admit(1, &pair.primary.socket_dir, &[STANDBY]);
         commit.await.unwrap();
     }
-    // The next reign: the standby is refused until it is told, and what it acknowledged before does not count.
+    // In the next term the standby is refused until it is attached again, and its earlier flushes do not
+    // count.
     pair.nodes.admit(2, &pair.primary.socket_dir, &[STANDBY]);
     assert_eq!(upstreams.flushes(DATABASE).get(&STANDBY), None);
     let commit = pair.commit();
@@ -162,8 +163,8 @@ async fn a_fenced_primary_is_acknowledged_nothing() {
     assert!(upstreams.flushed(DATABASE, STANDBY, pair.flush_lsn().await, LONG).await);
 }
 
-/// PostgreSQL counts whoever bears a name in `synchronous_standby_names`. If the tunnel passed names on, a standby could
-/// count as any other: one that calls itself `liar` would acknowledge in the name of `liar`.
+/// PostgreSQL counts any standby whose name is in `synchronous_standby_names`. If the tunnel forwarded names,
+/// a standby could acknowledge as any other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_does_not_count_under_a_name_that_it_gave_itself() {
     let pair = Pair::start().await;
@@ -172,7 +173,7 @@ async fn a_standby_does_not_count_under_a_name_that_it_gave_itself() {
     let commit = pair.commit();
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(!commit.is_finished(), "acknowledged by {:?}", pair.primary.ask(names).await);
-    // It was there, and has what was committed.
+    // The standby was streaming and has the commit.
     let flushed = pair.flush_lsn().await;
     assert!(pair.nodes.upstreams.flushed(DATABASE, STANDBY, flushed, LONG).await);
     assert_eq!(pair.primary.ask(names).await.as_deref(), Some("r2 async"));
@@ -180,7 +181,7 @@ async fn a_standby_does_not_count_under_a_name_that_it_gave_itself() {
     commit.await.unwrap();
 }
 
-/// Flushes the log and says so, as a voter's walreceiver does. Dropped, it ends.
+/// Flushes and acknowledges WAL like a voter's walreceiver. Ends on drop.
 struct Receiver(std::process::Child);
 
 impl Receiver {
@@ -193,7 +194,7 @@ impl Receiver {
         Receiver(receiver.spawn().unwrap())
     }
 
-    /// Stops it, or lets it go on, and waits until it has.
+    /// Stops or continues the process, and waits for the effect.
     async fn signal(&self, signal: Signal) {
         kill_process(Pid::from_raw(self.0.id() as i32).unwrap(), signal).unwrap();
         eventually("it heard the signal", async || {
@@ -211,8 +212,7 @@ impl Drop for Receiver {
     }
 }
 
-/// A walsender ships what the primary has flushed to everybody. A learner that got ahead of every voter would be divergent
-/// once the primary is lost.
+/// A learner that is ahead of every voter would diverge when the primary is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_is_held_back_to_what_a_voter_has() {
     const VOTER: ReplicaId = ReplicaId(3);
@@ -233,14 +233,14 @@ async fn a_learner_is_held_back_to_what_a_voter_has() {
     for replica in [VOTER, learner] {
         assert!(upstreams.flushed(DATABASE, replica, end, LONG).await, "{replica} follows");
     }
-    // Beside a voter that has stopped the learner waits, until that goes on.
+    // The learner waits while the voter is stopped.
     receiver.signal(Signal::STOP).await;
     let end = insert().await;
     assert!(!upstreams.flushed(DATABASE, learner, end, Duration::from_secs(1)).await, "ahead of every voter");
     assert!(upstreams.flushes(DATABASE)[&VOTER].streaming);
     receiver.signal(Signal::CONT).await;
     assert!(upstreams.flushed(DATABASE, learner, end, LONG).await);
-    // One that is never going to goes without it: it is what replaces the voter.
+    // The learner does not wait for a lost voter, which it is to replace.
     receiver.signal(Signal::STOP).await;
     let end = insert().await;
     assert!(upstreams.flushed(DATABASE, learner, end, LONG).await, "held back for ever");
@@ -250,7 +250,7 @@ async fn a_learner_is_held_back_to_what_a_voter_has() {
     assert!(upstreams.flushed(DATABASE, learner, end, LONG).await, "no voter streams");
 }
 
-/// The log that a standby needs was recycled while it was away: without the primary's word it would ask for ever.
+/// The standby's WAL was recycled while it was away. Unless the tunnel detects the error, it retries forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_asks_in_vain_for_log_that_is_gone() {
     let pair = Pair::start().await;
