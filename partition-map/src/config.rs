@@ -117,14 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_values_pass_and_every_fault_is_told() {
+    fn defaults_are_valid_and_all_errors_are_reported() {
         let good = MapConfig::new(NodeId(1), "m".into(), nodes(4));
         assert_eq!(good.voters, nodes(3));
         good.check().unwrap();
         good.raft().unwrap();
         assert_eq!(MapConfig::first_voters(&nodes(7)), nodes(5));
         let bad = MapConfig { node: NodeId(9), voters: BTreeSet::new(), election_max_ms: 100, ..good };
-        let told = bad.check().unwrap_err().to_string();
-        assert_eq!(told.matches(';').count(), 2, "{told}");
+        let message = bad.check().unwrap_err().to_string();
+        assert_eq!(message.matches(';').count(), 2, "{message}");
     }
 }

@@ -3,8 +3,8 @@
 use crate::types::{Metrics, Vote};
 use crate::wire::Poll;
 use openraft::ServerState;
+use parking_lot::Mutex;
 use quorate_model::NodeId;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::{Duration, Instant};
 
 /// Who leads the map, as far as this node knows.
@@ -37,20 +37,16 @@ impl Contact {
         Contact(Mutex::new(Seen { heard_at: now, reported_at: now, vote, leads: false, since_quorum: None }))
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a leader's request, unless that leader was deposed.
     pub(crate) fn heard(&self, leader: &Vote, now: Instant) {
-        let mut seen = self.seen();
+        let mut seen = self.0.lock();
         if *leader >= seen.vote {
             seen.heard_at = now;
         }
     }
 
     pub(crate) fn reported(&self, metrics: &Metrics, now: Instant) {
-        let mut seen = self.seen();
+        let mut seen = self.0.lock();
         seen.reported_at = now;
         seen.vote = metrics.vote;
         seen.leads = metrics.state == ServerState::Leader;
@@ -62,7 +58,7 @@ impl Contact {
     }
 
     pub(crate) fn heard_at(&self) -> Instant {
-        self.seen().heard_at
+        self.0.lock().heard_at
     }
 
     /// The answer to a poll. `is_current`: the asker's log is at least as recent as this node's.
@@ -77,7 +73,7 @@ impl Contact {
     /// Whether this node leads and reached a quorum recently. Stays true briefly while Raft waits for a slow
     /// disk.
     pub(crate) fn leads(&self, now: Instant) -> bool {
-        let seen = *self.seen();
+        let seen = *self.0.lock();
         let silent = now.saturating_duration_since(seen.reported_at);
         seen.leads && seen.since_quorum.is_some_and(|since| since + silent < LEADER_ALONE)
     }

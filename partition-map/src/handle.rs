@@ -2,8 +2,8 @@
 
 use crate::contact::Leadership;
 use crate::rollback::Acknowledgements;
-use crate::run::{Ground, Run};
 use crate::store::{MemoryDisk, Place, Shown, Store};
+use crate::supervisor::{Ground, Run};
 use crate::types::{LogId, Proposal, ProposalId};
 use crate::wire::{Answer, Question};
 use crate::{MapConfig, MapError, StartError};
@@ -79,7 +79,7 @@ impl MapHandle {
         config.check()?;
         let (node, first_voters) = (config.node, config.voters.clone());
         let path = config.dir.join(FILE);
-        let ground = Ground {
+        let supervisor = Ground {
             config,
             peers: peers.clone(),
             shown: Shown::new(),
@@ -87,7 +87,7 @@ impl MapHandle {
             leadership: watch::Sender::default(),
             fault: watch::Sender::default(),
         };
-        let opened = Store::open(place, node, ground.shown.clone())
+        let opened = Store::open(place, node, supervisor.shown.clone())
             .await
             .map_err(|e| StartError::Storage { path, reason: e.to_string() })?;
         let (present, run) = watch::channel(None);
@@ -98,10 +98,10 @@ impl MapHandle {
             first_voters,
             peers,
             run,
-            map: ground.shown.map.subscribe(),
-            applied: ground.shown.applied.subscribe(),
-            leadership: ground.leadership.subscribe(),
-            fault: ground.fault.subscribe(),
+            map: supervisor.shown.map.subscribe(),
+            applied: supervisor.shown.applied.subscribe(),
+            leadership: supervisor.leadership.subscribe(),
+            fault: supervisor.fault.subscribe(),
             life,
             next_number: AtomicU64::new(0),
             stop: stop.clone(),
@@ -110,7 +110,7 @@ impl MapHandle {
         tokio::spawn(async move {
             // Also signals after a panic.
             let _ended = ended.drop_guard();
-            ground.keep(opened, life, present, stop).await;
+            supervisor.keep(opened, life, present, stop).await;
         });
         Ok(handle)
     }

@@ -16,23 +16,24 @@
 //! propose ─▶ leader: batch ─▶ Raft ─▶ log (store/writer, one flush) ─▶ followers ─▶ committed ─▶ state ─▶ watch
 //! ```
 
-mod answers;
 mod batch;
+mod bootstrap;
 mod config;
 mod contact;
 mod election;
-mod entrance;
 mod error;
 mod handle;
 mod members;
 mod network;
+mod rejoin;
+mod replies;
 mod rollback;
-mod run;
 mod services;
 mod state;
 mod store;
+mod supervisor;
 mod types;
-mod votes;
+mod voters;
 mod wire;
 
 #[cfg(test)]

@@ -1,28 +1,24 @@
 //! The leader's membership changes: adding new nodes, removing outdated ones and replacing lost voters.
 
-use crate::answers::Answers;
+use crate::replies::Answers;
 use crate::rollback::Acknowledgements;
 use crate::types::{Metrics, Proposal, ProposalId, Proposals, Raft};
-use crate::votes::{self, Change, Member};
-use crate::wire::{Answer, Question};
-use openraft::error::{InitializeError, RaftError};
+use crate::voters::{self, Change, Member};
+use crate::wire::Question;
 use openraft::{ChangeMembers, EmptyNode};
+use parking_lot::Mutex;
 use quorate_model::{ClusterId, Command, NodeId, PartitionMap, Release};
-use quorate_transport::{PeerNetwork, Service, decode, encode};
+use quorate_transport::{PeerNetwork, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, sleep, timeout};
 
-/// The pause between checks for an existing group.
-const FOUND_PAUSE: Duration = Duration::from_millis(50);
-const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long the first start of a cluster waits for nodes that do not answer.
-const SILENT_GRACE: Duration = Duration::from_secs(5);
 /// The pause between checks of the membership.
 const MEMBERS_PAUSE: Duration = Duration::from_millis(250);
 /// A change of voters takes two log entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Entries that a node may lack and count as current.
 const NEARLY_CURRENT: u64 = 100;
 
@@ -32,13 +28,9 @@ const NEARLY_CURRENT: u64 = 100;
 pub(crate) struct Departures(Arc<Mutex<BTreeMap<NodeId, (u64, bool)>>>);
 
 impl Departures {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, (u64, bool)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns true if the node has been removed, and otherwise queues the removal.
     pub(crate) fn request(&self, node: NodeId, life: u64) -> bool {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         if all.get(&node) == Some(&(life, true)) {
             all.remove(&node);
             return true;
@@ -49,77 +41,18 @@ impl Departures {
 
     /// Called when this node does not lead. Nodes repeat their requests to the next leader.
     fn forget(&self) {
-        self.all().clear();
+        self.0.lock().clear();
     }
 
     fn next(&self) -> Option<(NodeId, u64)> {
-        self.all().iter().find(|(_, (_, is_out))| !is_out).map(|(node, (life, _))| (*node, *life))
+        self.0.lock().iter().find(|(_, (_, is_out))| !is_out).map(|(node, (life, _))| (*node, *life))
     }
 
     fn done(&self, node: NodeId, life: u64) {
-        if let Some(asked) = self.all().get_mut(&node).filter(|asked| asked.0 == life) {
+        if let Some(asked) = self.0.lock().get_mut(&node).filter(|asked| asked.0 == life) {
             asked.1 = true;
         }
     }
-}
-
-/// Creates the group if none exists. Only the lowest initial voter does so, after a majority of the initial
-/// voters and all other reachable nodes report no group. A majority knows of any existing group, so a founder
-/// that lost its disk cannot create a second one. Nodes emptied together could while the others are down,
-/// hence [`SILENT_GRACE`].
-pub(crate) async fn found(
-    raft: Raft,
-    peers: Arc<dyn PeerNetwork>,
-    node: NodeId,
-    voters: BTreeSet<NodeId>,
-    nodes: BTreeSet<NodeId>,
-) {
-    if voters.first() != Some(&node) {
-        return;
-    }
-    let begun = Instant::now();
-    loop {
-        match raft.is_initialized().await {
-            Ok(false) => {}
-            Ok(true) | Err(_) => return,
-        }
-        // If a group exists, its leader initializes this node.
-        if let Some(fresh) = ask_all(peers.as_ref(), node, &nodes).await {
-            let fresh_voters = voters.iter().filter(|id| fresh.contains(id)).count();
-            let all_answered = fresh.len() == nodes.len();
-            if fresh_voters * 2 > voters.len() && (all_answered || begun.elapsed() >= SILENT_GRACE) {
-                break;
-            }
-        }
-        sleep(FOUND_PAUSE).await;
-    }
-    let members: BTreeMap<u64, EmptyNode> = voters.iter().map(|id| (id.0, EmptyNode {})).collect();
-    match raft.initialize(members).await {
-        Ok(()) => tracing::info!(node = %node, voters = voters.len(), "made the partition map"),
-        // The leader of an existing group was quicker.
-        Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-        Err(error) => tracing::error!(node = %node, %error, "cannot make the partition map"),
-    }
-}
-
-/// The nodes that know of no group, including this one. `None` if any node knows of one.
-async fn ask_all(
-    peers: &dyn PeerNetwork,
-    node: NodeId,
-    nodes: &BTreeSet<NodeId>,
-) -> Option<BTreeSet<NodeId>> {
-    let question = encode(&Question::Status);
-    let others: Vec<NodeId> = nodes.iter().copied().filter(|id| *id != node).collect();
-    let answers = others.iter().map(|id| peers.call(*id, Service::Map, question.clone(), STATUS_TIMEOUT));
-    let mut fresh = BTreeSet::from([node]);
-    for (other, answer) in others.iter().zip(futures::future::join_all(answers).await) {
-        match answer.ok().and_then(|body| decode(&body).ok()) {
-            Some(Answer::Status { initialised: true }) => return None,
-            Some(Answer::Status { initialised: false }) => drop(fresh.insert(*other)),
-            _ => {}
-        }
-    }
-    Some(fresh)
 }
 
 /// Makes one membership change at a time while this node leads.
@@ -168,7 +101,7 @@ impl Tending {
             if let Some(&node) = self.acknowledged.rolled_back(seen.vote.leader_id).first() {
                 // This keeps the node from voting meanwhile. It is removed even if it does not understand the
                 // request.
-                let _ = self.peers.call(node, Service::Map, encode(&Question::Reenter), STATUS_TIMEOUT).await;
+                let _ = self.peers.call(node, Service::Map, encode(&Question::Reenter), NOTIFY_TIMEOUT).await;
                 self.take_out(node, &seen).await;
                 continue;
             }
@@ -180,9 +113,10 @@ impl Tending {
             } else if membership.get_joint_config().len() > 1 {
                 // Complete the joint change of a previous leader first.
                 let last: BTreeSet<u64> = membership.get_joint_config().last().cloned().unwrap_or_default();
-                self.change(ChangeMembers::ReplaceAllVoters(last), true, "ended a change of who votes").await;
+                self.change(ChangeMembers::ReplaceAllVoters(last), true, "completed a change of voters")
+                    .await;
             } else if let Some(change) =
-                votes::next(&self.members(&seen, since, now), self.votes, self.replace_after)
+                voters::next(&self.members(&seen, since, now), self.votes, self.replace_after)
             {
                 self.give(change).await;
             }
@@ -198,12 +132,8 @@ impl Tending {
             let ids = [node.0].into();
             let change =
                 if votes { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
-            self.change(
-                change,
-                false,
-                &format!("{node} has lost its copy of the partition map and comes in anew"),
-            )
-            .await
+            self.change(change, false, &format!("{node} has lost its copy of the partition map and rejoins"))
+                .await
         } else {
             // Metrics show a membership from when it is appended. The removal counts once it is committed.
             seen.last_applied >= *seen.membership_config.log_id()
@@ -278,21 +208,22 @@ impl Tending {
                 let mut voters: BTreeSet<u64> = membership.membership().voter_ids().collect();
                 voters.remove(&gone.0);
                 voters.insert(by.0);
-                let told = format!("{by} votes on the partition map in the place of {gone}, which is gone");
-                self.change(ChangeMembers::ReplaceAllVoters(voters), true, &told).await;
+                let message =
+                    format!("{by} votes on the partition map in the place of {gone}, which is gone");
+                self.change(ChangeMembers::ReplaceAllVoters(voters), true, &message).await;
             }
         }
     }
 
     /// With `retain`, former voters stay as learners, so they receive the map if they return.
-    async fn change(&self, change: ChangeMembers<u64, EmptyNode>, retain: bool, told: &str) -> bool {
+    async fn change(&self, change: ChangeMembers<u64, EmptyNode>, retain: bool, message: &str) -> bool {
         match timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, retain)).await {
             Ok(Ok(_)) => {
-                tracing::info!(node = %self.node, "{told}");
+                tracing::info!(node = %self.node, "{message}");
                 return true;
             }
-            Ok(Err(error)) => tracing::warn!(node = %self.node, %error, "cannot change who votes yet"),
-            Err(_) => tracing::warn!(node = %self.node, "a change of who votes takes long"),
+            Ok(Err(error)) => tracing::warn!(node = %self.node, %error, "cannot change the voters yet"),
+            Err(_) => tracing::warn!(node = %self.node, "a change of voters takes long"),
         }
         false
     }
@@ -303,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_loses_its_copy_again_is_taken_out_again() {
+    fn a_second_loss_needs_a_second_removal() {
         let (departures, node) = (Departures::default(), NodeId(1));
         assert!(!departures.request(node, 7));
         departures.done(node, 7);

@@ -1,6 +1,6 @@
 //! Raft's requests to other nodes, over the transport.
 
-use crate::answers::Answers;
+use crate::replies::Answers;
 use crate::rollback::{Acknowledgements, DurableMark};
 use crate::types::{LeaderId, Types};
 use crate::wire::{AppendReply, RaftRequest, SnapshotReply, VoteReply};
@@ -82,7 +82,6 @@ impl Link {
                 target: self.target,
                 timeout,
             })),
-            Err(error @ CallError::Unreachable(_)) => Err(RPCError::Unreachable(Unreachable::new(&error))),
             // A node that is starting, or has stopped Raft, also needs the backoff.
             Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
         }

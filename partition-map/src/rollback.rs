@@ -4,16 +4,44 @@
 //! sent. So a node whose [`DurableMark`] is lower than one that another node has seen of it has lost data.
 
 use crate::types::{LeaderId, LogId};
+use parking_lot::Mutex;
 use quorate_model::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// What a node has had on disk. Ordered by vote first, because a later leader may truncate the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct DurableMark {
     pub(crate) vote: LeaderId,
     pub(crate) last: Option<LogId>,
+}
+
+/// The voters according to one node's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KnownVoters {
+    /// The end of that log.
+    pub(crate) as_of: Option<LogId>,
+    /// Two sets during a change, none if the log is empty.
+    pub(crate) configs: Vec<BTreeSet<u64>>,
+}
+
+impl KnownVoters {
+    /// Whether in each set more voters count than `threshold` gives for its size.
+    pub(crate) fn exceed(&self, threshold: fn(usize) -> usize, counts: impl Fn(NodeId) -> bool) -> bool {
+        self.configs
+            .iter()
+            .all(|set| set.iter().filter(|id| counts(NodeId(**id))).count() > threshold(set.len()))
+    }
+}
+
+/// A summary of this node's store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Own {
+    pub(crate) life: Option<u64>,
+    /// No log, no vote, no snapshot.
+    pub(crate) is_empty: bool,
+    pub(crate) durable: DurableMark,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -28,34 +56,30 @@ struct Follower {
 pub(crate) struct Acknowledgements(Arc<Mutex<BTreeMap<NodeId, Follower>>>);
 
 impl Acknowledgements {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, Follower>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn of(&self, node: NodeId) -> DurableMark {
-        self.all().get(&node).copied().unwrap_or_default().acknowledged
+        self.0.lock().get(&node).copied().unwrap_or_default().acknowledged
     }
 
     pub(crate) fn record(&self, node: NodeId, mark: DurableMark) {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         let follower = all.entry(node).or_default();
         follower.acknowledged = follower.acknowledged.max(mark);
     }
 
     pub(crate) fn mark_rolled_back(&self, node: NodeId, leader: LeaderId) {
         // A late reply of a node that was removed since has no entry.
-        if let Some(follower) = self.all().get_mut(&node) {
+        if let Some(follower) = self.0.lock().get_mut(&node) {
             follower.rolled_back = Some(leader);
         }
     }
 
     /// The nodes that this leader must not count until it has removed them from the group.
     pub(crate) fn rolled_back(&self, leader: LeaderId) -> Vec<NodeId> {
-        self.all().iter().filter(|(_, f)| f.rolled_back == Some(leader)).map(|(node, _)| *node).collect()
+        self.0.lock().iter().filter(|(_, f)| f.rolled_back == Some(leader)).map(|(node, _)| *node).collect()
     }
 
     /// The node was removed from the group, so nothing depends on its acknowledgements any more.
     pub(crate) fn forget(&self, node: NodeId) {
-        self.all().remove(&node);
+        self.0.lock().remove(&node);
     }
 }

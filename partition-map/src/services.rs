@@ -2,9 +2,9 @@
 
 use crate::batch::{Batcher, Submitted};
 use crate::contact::Contact;
-use crate::entrance::{self, KnownVoters};
 use crate::members::Departures;
-use crate::rollback::Acknowledgements;
+use crate::rejoin::responder;
+use crate::rollback::{Acknowledgements, KnownVoters};
 use crate::store::{LogStore, Shown};
 use crate::types::Raft;
 use crate::wire::{Answer, Question, RaftRequest, SnapshotReply};
@@ -92,9 +92,9 @@ impl MapService {
             },
             Question::Recall => {
                 let leads = self.contact.leads(Instant::now());
-                entrance::recall(&self.store, &self.shown, from, self.store.last().is_some(), leads)
+                responder::recall(&self.store, &self.shown, from, self.store.last().is_some(), leads)
             }
-            Question::Live { life } => entrance::note(&self.store, from, life).await,
+            Question::Live { life } => responder::note(&self.store, from, life).await,
             Question::Leave { life } => self.let_out(from, life),
             Question::Evidence => {
                 let membership = self.raft.metrics().borrow().membership_config.clone();
@@ -102,7 +102,7 @@ impl MapService {
                 // Metrics can lag behind the log.
                 let configs = self.store.voter_configs().unwrap_or(configs);
                 let voters = KnownVoters { as_of: self.store.last(), configs };
-                entrance::evidence(&self.store, &self.acknowledged, from, voters)
+                responder::evidence(&self.store, &self.acknowledged, from, voters)
             }
             Question::Reenter => {
                 self.reenter.cancel();

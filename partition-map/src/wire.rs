@@ -1,7 +1,6 @@
 //! Messages between nodes about the map.
 
-use crate::entrance::KnownVoters;
-use crate::rollback::DurableMark;
+use crate::rollback::{DurableMark, KnownVoters};
 use crate::types::{LogId, Outcome, Proposal, Types};
 use openraft::error::InstallSnapshotError;
 use openraft::raft::{

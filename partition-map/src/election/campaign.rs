@@ -115,7 +115,7 @@ impl Campaign {
         if !self.poll(leader, &configs, poll_timeout).await || self.contact.heard_at() > before {
             return Instant::now();
         }
-        tracing::info!(node = %self.node, former = ?leader, "the map's leader is missed; asking for an election");
+        tracing::info!(node = %self.node, former = ?leader, "the map's leader is unreachable; starting an election");
         if self.raft.trigger().elect().await.is_ok() {
             let decided = |m: &Metrics| m.current_leader.is_some() && m.current_leader != leader;
             let _ = timeout(ELECTION_TIME, metrics.wait_for(decided)).await;

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_stand_in_line_and_nobody_runs_within_the_lease() {
+    fn candidates_are_staggered_and_wait_for_the_lease() {
         let schedule = Schedule { lease: ms(250), min: ms(250), max: ms(500) };
         let heard_at = Instant::now();
         let base = Now { heard_at, leader_lost: false, place: 0, line: 2, last_attempt: None };

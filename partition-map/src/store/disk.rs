@@ -1,12 +1,12 @@
 //! The redb file. All calls block; once the file is open, only the writer thread uses it.
 
+use super::contents::{Change, FORMAT, Held, Loaded, Log, StoredSnapshot, decode, encode};
+use super::error::DiskError;
 use super::legacy;
 use super::reserve::Reserve;
-use crate::types::{Entry, LogId, Vote};
-use openraft::{EmptyNode, SnapshotMeta};
-use quorate_model::{ClusterId, NodeId};
+use quorate_model::NodeId;
 use redb::backends::FileBackend;
-use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -17,115 +17,8 @@ use std::sync::Arc;
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-/// 2: operations have attempts, keys and typed steps; databases have options.
-pub(super) const FORMAT: u32 = 2;
 /// redb would use up to 1 GiB; everything is cached above it already.
 const CACHE_BYTES: usize = 4 * 1024 * 1024;
-
-/// Why the file cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DiskError {
-    #[error("{0}")]
-    Redb(Box<redb::Error>),
-    #[error("{0}")]
-    Io(std::io::Error),
-    /// The contents are invalid.
-    #[error("{0}")]
-    Content(String),
-    /// Release 0.1 wrote the file.
-    #[error("it has the form of an earlier release")]
-    Older,
-}
-
-macro_rules! from_redb {
-    ($($error:ident),*) => {$(
-        impl From<redb::$error> for DiskError {
-            fn from(error: redb::$error) -> Self {
-                DiskError::Redb(Box::new(error.into()))
-            }
-        }
-    )*};
-}
-
-from_redb!(TransactionError, TableError, StorageError, CommitError);
-
-impl From<DatabaseError> for DiskError {
-    fn from(error: DatabaseError) -> Self {
-        match error {
-            DatabaseError::UpgradeRequired(_) => DiskError::Older,
-            error => DiskError::Redb(Box::new(error.into())),
-        }
-    }
-}
-
-impl From<std::io::Error> for DiskError {
-    fn from(error: std::io::Error) -> Self {
-        DiskError::Io(error)
-    }
-}
-
-/// An entry and its encoded size.
-#[derive(Clone, Debug)]
-pub(crate) struct Held {
-    pub(crate) entry: Entry,
-    pub(crate) bytes: usize,
-}
-
-/// The log as it is kept in memory.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Log {
-    pub(crate) entries: BTreeMap<u64, Held>,
-    pub(crate) purged: Option<LogId>,
-    pub(crate) vote: Option<Vote>,
-    pub(crate) committed: Option<LogId>,
-    /// This node's incarnation (see [`crate::rejoin`]).
-    pub(crate) life: Option<u64>,
-    /// The latest incarnation that each peer announced.
-    pub(crate) lives: BTreeMap<NodeId, u64>,
-    /// The cluster that this copy belongs to.
-    pub(crate) cluster: Option<ClusterId>,
-}
-
-impl Log {
-    /// The last entry, even if it was purged.
-    pub(crate) fn last(&self) -> Option<LogId> {
-        self.entries.values().next_back().map(|held| held.entry.log_id).or(self.purged)
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct StoredSnapshot {
-    pub(crate) meta: SnapshotMeta<u64, EmptyNode>,
-    pub(crate) data: Arc<Vec<u8>>,
-}
-
-/// The whole persistent state.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Loaded {
-    pub(crate) log: Log,
-    pub(crate) snapshot: Option<StoredSnapshot>,
-}
-
-/// One change of the file; several make a transaction.
-#[derive(Debug)]
-pub(crate) enum Change {
-    Append(Vec<(u64, Vec<u8>)>),
-    /// Removes this entry and all later ones.
-    Truncate {
-        from: u64,
-    },
-    /// Removes this entry and all earlier ones.
-    Purge {
-        up_to: LogId,
-    },
-    Vote(Vote),
-    Committed(LogId),
-    Snapshot(StoredSnapshot),
-    Life(u64),
-    /// Replaces the incarnations of all peers.
-    Lives(BTreeMap<NodeId, u64>),
-    Cluster(ClusterId),
-}
 
 pub(crate) struct Disk {
     database: Database,
@@ -150,7 +43,7 @@ impl Disk {
             Err(DiskError::Older) => {
                 let loaded = legacy::read(path, node)?;
                 let disk = Disk::write_anew(path, node, &loaded)?;
-                tracing::info!(%node, "brought the map's log to this release's form");
+                tracing::info!(%node, "converted the map's log to the current format");
                 Ok((disk, loaded))
             }
             Err(error) => Err(error),
@@ -214,33 +107,6 @@ impl Disk {
     }
 }
 
-impl Loaded {
-    /// The last entry, which may be in a snapshot behind which the log was not purged yet.
-    pub(super) fn last(&self) -> Option<LogId> {
-        self.log.last().max(self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id))
-    }
-
-    /// Whether there is no Raft state.
-    pub(super) fn is_empty(&self) -> bool {
-        self.log.last().is_none() && self.log.vote.is_none() && self.snapshot.is_none()
-    }
-
-    /// The writes that reproduce this state in an empty file.
-    fn changes(&self) -> Result<Vec<Change>, DiskError> {
-        let mut changes = Vec::new();
-        changes.extend(self.snapshot.clone().map(Change::Snapshot));
-        changes.extend(self.log.purged.map(|up_to| Change::Purge { up_to }));
-        changes.extend(self.log.vote.map(Change::Vote));
-        changes.extend(self.log.committed.map(Change::Committed));
-        changes.extend(self.log.life.map(Change::Life));
-        changes.push(Change::Lives(self.log.lives.clone()));
-        changes.extend(self.log.cluster.map(Change::Cluster));
-        let entries = self.log.entries.iter().map(|(index, held)| Ok((*index, encode(&held.entry)?)));
-        changes.push(Change::Append(entries.collect::<Result<_, DiskError>>()?));
-        Ok(changes)
-    }
-}
-
 /// The temporary path of a rewrite.
 fn unfinished(path: &Path) -> std::path::PathBuf {
     path.with_extension("unfinished")
@@ -285,14 +151,6 @@ fn put<T: Serialize>(write: &WriteTransaction, key: &str, value: &T) -> Result<(
     let bytes = encode(value)?;
     write.open_table(META)?.insert(key, bytes.as_slice())?;
     Ok(())
-}
-
-pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, DiskError> {
-    postcard::to_stdvec(value).map_err(|e| DiskError::Content(format!("encoding: {e}")))
-}
-
-pub(super) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, DiskError> {
-    postcard::from_bytes(bytes).map_err(|e| DiskError::Content(format!("{what} cannot be decoded: {e}")))
 }
 
 /// Writes a value that never changes, or checks that it is the one that was written.

@@ -1,6 +1,7 @@
 //! Reads files of release 0.1: the same tables in the format of redb 2.
 
-use super::disk::{DiskError, FORMAT, Held, Loaded, Log, StoredSnapshot, decode};
+use super::contents::{FORMAT, Held, Loaded, Log, StoredSnapshot, decode};
+use super::error::DiskError;
 use quorate_model::NodeId;
 use redb_2::{Database, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;

@@ -1,18 +1,19 @@
 //! Raft's log, read from memory and written through to the disk.
 
-use super::disk::{Change, Held, Log, encode};
+use super::contents::{Change, Held, Log, encode};
 use super::machine::Kept;
 use super::writer::Writer;
 use crate::rollback::DurableMark;
 use crate::types::{Entry, LogId, Proposal, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use parking_lot::Mutex;
 use quorate_model::{ClusterId, Command, NodeId};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The most bytes replicated in one request. A single entry may exceed it.
@@ -32,22 +33,18 @@ impl LogStore {
         LogStore { log: Arc::new(Mutex::new(log)), writer, kept, noting: Arc::default() }
     }
 
-    fn log(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The end of the log, written or about to be.
     pub(crate) fn last(&self) -> Option<LogId> {
-        self.log().last()
+        self.log.lock().last()
     }
 
     pub(crate) fn life(&self) -> Option<u64> {
-        self.log().life
+        self.log.lock().life
     }
 
     /// The latest incarnation that a peer announced.
     pub(crate) fn life_of(&self, node: NodeId) -> Option<u64> {
-        self.log().lives.get(&node).copied()
+        self.log.lock().lives.get(&node).copied()
     }
 
     /// Whether the log contains a registration of that node.
@@ -56,7 +53,7 @@ impl LogStore {
             Command::RegisterNode(record) => record.id == node,
             _ => false,
         };
-        self.log().entries.values().any(|held| match &held.entry.payload {
+        self.log.lock().entries.values().any(|held| match &held.entry.payload {
             EntryPayload::Normal(proposals) => proposals.0.iter().any(registers),
             _ => false,
         })
@@ -67,7 +64,7 @@ impl LogStore {
         let _alone = self.noting.lock().await;
         let before;
         let lives = {
-            let mut log = self.log();
+            let mut log = self.log.lock();
             let known = log.lives.entry(node).or_default();
             if *known >= life {
                 return Ok(());
@@ -78,30 +75,30 @@ impl LogStore {
         let written = self.writer.write(Change::Lives(lives)).await;
         if written.is_err() {
             // A retry must not find the value and confirm it as durable.
-            self.log().lives.insert(node, before);
+            self.log.lock().lives.insert(node, before);
         }
         written
     }
 
     /// Durably records this node's incarnation.
     pub(crate) async fn begin_life(&self, life: u64) -> io::Result<()> {
-        self.log().life = Some(life);
+        self.log.lock().life = Some(life);
         self.writer.write(Change::Life(life)).await
     }
 
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        self.log().cluster
+        self.log.lock().cluster
     }
 
     /// Durably records the cluster's id.
     pub(crate) async fn belong_to(&self, cluster: ClusterId) -> io::Result<()> {
-        self.log().cluster = Some(cluster);
+        self.log.lock().cluster = Some(cluster);
         self.writer.write(Change::Cluster(cluster)).await
     }
 
     /// The voters of the last membership entry that has not been purged.
     pub(crate) fn voter_configs(&self) -> Option<Vec<BTreeSet<u64>>> {
-        self.log().entries.values().rev().find_map(|held| match &held.entry.payload {
+        self.log.lock().entries.values().rev().find_map(|held| match &held.entry.payload {
             EntryPayload::Membership(membership) => Some(membership.get_joint_config().clone()),
             _ => None,
         })
@@ -110,7 +107,7 @@ impl LogStore {
     /// What this log proves another node to have had on disk. A node flushes its vote before it asks for votes, and its
     /// entries before it replicates them.
     pub(crate) fn written_by(&self, node: NodeId) -> DurableMark {
-        let log = self.log();
+        let log = self.log.lock();
         let ids = log.entries.values().map(|held| held.entry.log_id).chain(log.purged);
         let entries = ids.map(|id| DurableMark { vote: id.leader_id, last: Some(id) });
         let vote = log.vote.map(|vote| DurableMark { vote: vote.leader_id, last: None });
@@ -123,7 +120,7 @@ impl LogStore {
     }
 
     pub(super) fn contents(&self) -> Log {
-        self.log().clone()
+        self.log.lock().clone()
     }
 
     /// Returns when everything is written and the file is closed. May be called again.
@@ -137,12 +134,12 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, StorageError> {
-        Ok(self.log().entries.range(range).map(|(_, held)| held.entry.clone()).collect())
+        Ok(self.log.lock().entries.range(range).map(|(_, held)| held.entry.clone()).collect())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
         let mut bytes = 0;
-        let log = self.log();
+        let log = self.log.lock();
         let fits = log.entries.range(start..end).take_while(|(_, held)| {
             let first = bytes == 0;
             bytes += held.bytes.max(1);
@@ -156,7 +153,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
-        let log = self.log();
+        let log = self.log.lock();
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
     }
 
@@ -166,22 +163,22 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         self.writer.write(Change::Vote(*vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
-        self.log().vote = Some(*vote);
+        self.log.lock().vote = Some(*vote);
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.log().vote)
+        Ok(self.log.lock().vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        self.log().committed = committed;
+        self.log.lock().committed = committed;
         self.writer.note_committed(committed);
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(self.log().committed)
+        Ok(self.log.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
@@ -191,7 +188,7 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let mut encoded = Vec::new();
         {
-            let mut log = self.log();
+            let mut log = self.log.lock();
             for entry in entries {
                 let bytes = encode(&entry).map_err(|e| StorageIOError::write_log_entry(entry.log_id, &e))?;
                 let index = entry.log_id.index;
@@ -204,7 +201,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
-        drop(self.log().entries.split_off(&from.index));
+        drop(self.log.lock().entries.split_off(&from.index));
         let change = Change::Truncate { from: from.index };
         self.writer.write(change).await.map_err(|e| StorageIOError::write_logs(&e).into())
     }
@@ -213,11 +210,11 @@ impl RaftLogStorage<Types> for LogStore {
     /// could leave the disk with neither it nor the entries.
     async fn purge(&mut self, up_to: LogId) -> Result<(), StorageError> {
         if self.kept.wait_for(|kept| kept.until >= Some(up_to.index) || !kept.receiving).await.is_err() {
-            let error = io::Error::other("the snapshot that holds what came of them was not written");
+            let error = io::Error::other("the snapshot that covers the purged entries was not written");
             return Err(StorageIOError::write_logs(&error).into());
         }
         {
-            let mut log = self.log();
+            let mut log = self.log.lock();
             log.purged = Some(up_to);
             log.entries = log.entries.split_off(&(up_to.index + 1));
         }

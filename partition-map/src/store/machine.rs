@@ -2,7 +2,7 @@
 //!
 //! The state itself is not stored. A restarted node rebuilds it from the last snapshot and the committed log.
 
-use super::disk::{Change, StoredSnapshot};
+use super::contents::{Change, StoredSnapshot};
 use super::writer::Writer;
 use crate::state::MapState;
 use crate::types::{Entry, LogId, Membership, Outcomes, StorageError, Types};

@@ -1,7 +1,9 @@
 //! A simulated disk. It outlives its node, takes time to flush, and loses unflushed writes.
 
-use super::disk::{Change, DiskError, Held, Loaded, decode};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use super::contents::{Change, Held, Loaded, decode};
+use super::error::DiskError;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Returns the duration of the next flush.
@@ -23,39 +25,35 @@ impl MemoryDisk {
         MemoryDisk(Arc::new(Inner { fault: Mutex::default(), kept: Mutex::default(), pace: Box::new(pace) }))
     }
 
-    fn kept(&self) -> MutexGuard<'_, Loaded> {
-        self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// From now on each flush fails for this reason; with `None`, none does.
     pub fn fail(&self, fault: Option<String>) {
-        *self.0.fault.lock().unwrap_or_else(PoisonError::into_inner) = fault;
+        *self.0.fault.lock() = fault;
     }
 
     /// Another disk with what this one holds now.
     #[cfg(test)]
     pub(crate) fn snapshot(&self) -> MemoryDisk {
         let copy = MemoryDisk::new(|| Duration::from_millis(1));
-        *copy.kept() = self.load();
+        *copy.0.kept.lock() = self.load();
         copy
     }
 
     async fn flush(&self) -> Result<(), DiskError> {
         tokio::time::sleep((self.0.pace)()).await;
-        match self.0.fault.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+        match self.0.fault.lock().clone() {
             Some(fault) => Err(DiskError::Io(std::io::Error::other(fault))),
             None => Ok(()),
         }
     }
 
     pub(super) fn load(&self) -> Loaded {
-        self.kept().clone()
+        self.0.kept.lock().clone()
     }
 
     /// Replaces the contents atomically.
     pub(super) async fn write_anew(&self, contents: &Loaded) -> Result<(), DiskError> {
         self.flush().await?;
-        *self.kept() = contents.clone();
+        *self.0.kept.lock() = contents.clone();
         Ok(())
     }
 
@@ -65,7 +63,7 @@ impl MemoryDisk {
         changes: impl IntoIterator<Item = &'a Change>,
     ) -> Result<(), DiskError> {
         self.flush().await?;
-        let mut kept = self.kept();
+        let mut kept = self.0.kept.lock();
         for change in changes {
             kept.make(change)?;
         }

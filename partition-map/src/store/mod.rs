@@ -10,7 +10,9 @@
 //!       "cluster" -> value (postcard)
 //! ```
 
+mod contents;
 mod disk;
+mod error;
 mod legacy;
 mod log;
 mod machine;
@@ -18,15 +20,15 @@ mod memory;
 mod reserve;
 mod writer;
 
-pub(crate) use disk::DiskError;
+pub(crate) use error::DiskError;
 pub(crate) use log::LogStore;
 pub(crate) use machine::{Machine, Shown};
 pub use memory::MemoryDisk;
 
-use crate::entrance::{KnownVoters, Own};
-use crate::rollback::DurableMark;
+use crate::rollback::{DurableMark, KnownVoters, Own};
 use crate::state::MapState;
-use disk::{Disk, Loaded, Log};
+use contents::{Loaded, Log};
+use disk::Disk;
 use machine::{Current, Kept};
 use quorate_model::NodeId;
 use std::path::PathBuf;

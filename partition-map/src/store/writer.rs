@@ -1,12 +1,15 @@
 //! The writer thread. Jobs become durable in order, and those that queue up share one transaction. The first
 //! failure stops all writes, because the file's contents are then unknown (see [`super::Store::reopen`]).
 
-use super::disk::{Change, Disk, DiskError};
+use super::contents::Change;
+use super::disk::Disk;
+use super::error::DiskError;
 use super::memory::MemoryDisk;
 use crate::types::{LogId, Types};
 use openraft::storage::LogFlushed;
+use parking_lot::Mutex;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Jobs that may wait; Raft itself waits for each append, so there are only ever a few.
@@ -87,7 +90,7 @@ impl Writer {
 
     /// Stored with the next transaction. It only speeds up a restart.
     pub(crate) fn note_committed(&self, committed: Option<LogId>) {
-        *self.committed.lock().unwrap_or_else(PoisonError::into_inner) = committed;
+        *self.committed.lock() = committed;
     }
 
     /// Returns when everything is written and the file is closed.
@@ -141,7 +144,7 @@ async fn run(
             let Ok(job) = queue.try_recv() else { break };
             jobs.push(job);
         }
-        let latest = committed.lock().unwrap_or_else(PoisonError::into_inner).take().map(Change::Committed);
+        let latest = committed.lock().take().map(Change::Committed);
         let changes = jobs.iter().filter_map(|job| job.change.as_ref()).chain(latest.as_ref());
         if failed.is_none()
             && let Err(error) = disk.commit(changes).await

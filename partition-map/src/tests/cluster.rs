@@ -2,13 +2,14 @@
 
 use super::links::{FilteredPeers, Links};
 use crate::{Leadership, MapConfig, MapError, MapHandle, MemoryDisk};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{Applied, Command, NodeId, Refusal, ServerOption};
 use quorate_transport::authority::Authority;
 use quorate_transport::{Identity, Peers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -75,7 +76,7 @@ impl Cluster {
     }
 
     pub(super) fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().unwrap()
+        self.links.lock()
     }
 
     pub(super) fn term(&self, node: NodeId) -> u64 {

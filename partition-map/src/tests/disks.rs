@@ -124,7 +124,7 @@ async fn the_log_is_purged_only_when_the_snapshot_behind_it_is_on_the_disk() {
 
 /// The file has the format of release 0.1.
 #[tokio::test]
-async fn a_file_of_the_earlier_form_is_read_and_written_anew() {
+async fn a_file_of_the_earlier_format_is_converted() {
     const LOG: redb_2::TableDefinition<'_, u64, &[u8]> = redb_2::TableDefinition::new("log");
     const META: redb_2::TableDefinition<'_, &str, &[u8]> = redb_2::TableDefinition::new("meta");
     let dir = tempfile::tempdir().unwrap();

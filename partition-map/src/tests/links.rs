@@ -4,10 +4,11 @@
 use crate::wire::Question;
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_model::{ClusterId, NodeId};
 use quorate_transport::{CallError, Fault, Handler, PeerNetwork, Peers, Service, decode};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
 
@@ -65,11 +66,11 @@ impl PeerNetwork for FilteredPeers {
         body: Bytes,
         limit: Duration,
     ) -> Result<Bytes, CallError> {
-        if !self.links.lock().unwrap().passes(self.me(), to, service, &body) {
+        if !self.links.lock().passes(self.me(), to, service, &body) {
             return Err(CallError::Unreachable("dropped by the test".to_owned()));
         }
         let is_poll = service == Service::Map && matches!(decode(&body), Ok(Question::WouldVote { .. }));
-        let delay = self.links.lock().unwrap().poll_delay.filter(|_| is_poll);
+        let delay = self.links.lock().poll_delay.filter(|_| is_poll);
         if let Some(delay) = delay {
             tokio::time::sleep(delay.min(limit)).await;
             if delay >= limit {
@@ -90,7 +91,7 @@ impl PeerNetwork for FilteredPeers {
 
     fn join(&self, cluster: ClusterId) {
         self.peers.join(cluster);
-        self.links.lock().unwrap().joined.insert(self.me());
+        self.links.lock().joined.insert(self.me());
     }
 }
 
@@ -105,7 +106,7 @@ struct Incoming {
 #[async_trait]
 impl Handler for Incoming {
     async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, Fault> {
-        if !self.links.lock().unwrap().passes(from, self.me, self.service, &body) {
+        if !self.links.lock().passes(from, self.me, self.service, &body) {
             return Err(Fault::new("dropped by the test"));
         }
         self.handler.call(from, body).await

@@ -63,7 +63,7 @@ async fn a_voter_that_is_gone_gives_its_vote_to_another_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_was_emptied_takes_no_part_until_it_is_taken_in_anew() {
+async fn an_emptied_voter_does_not_vote_until_it_has_rejoined() {
     let mut cluster = registered(3, LONG * 10).await;
     let leader = cluster.leader().await;
     let others: Vec<NodeId> = (1..=3).map(NodeId).filter(|n| *n != leader).collect();

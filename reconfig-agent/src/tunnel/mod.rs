@@ -26,30 +26,28 @@
 //!
 //! `downstream` and `upstream` are the two ends. Each runs a `relay` of two `half_duplex` directions.
 
-mod applied;
+mod acks;
+mod apply_delay;
+mod batched_feed;
 mod buffer;
 mod downstream;
-mod hello;
-mod hold;
-mod leash;
-mod ledger;
-mod primary;
-mod pump;
+mod half_duplex;
+mod handshake;
+mod learner_delay;
+mod parser;
 mod relay;
+mod revocable;
 mod scan;
-mod sentry;
-mod standby;
+mod standby_status;
 mod startup;
-mod tap;
 mod telemetry;
-mod turns;
 mod upstream;
 
 #[cfg(test)]
 mod tests;
 
-pub use downstream::{Downstream, DownstreamStatus, Route, SOCKET_NAME};
-pub use ledger::Ledger;
-pub use sentry::Flush;
-pub use startup::{REPLICATION_USER, REWIND_USER};
+pub use acks::Flush;
+pub use downstream::{Downstream, DownstreamStatus, Route};
+pub use standby_status::Ledger;
+pub use startup::{REPLICATION_USER, REWIND_USER, SOCKET_NAME};
 pub use upstream::Upstreams;

@@ -5,10 +5,10 @@
 //! Replication has no half-open connections: when one side closes, its last bytes are delivered and the relay
 //! ends.
 
-use super::applied::Applied;
-use super::pump::{Pass, Pump, PumpError, Step};
+use super::apply_delay::Applied;
+use super::half_duplex::{Pass, Pump, PumpError, Step};
+use super::parser::{KEEPALIVE_REQUEST, Sighting, Tap, Tidings};
 use super::scan::Malformed;
-use super::tap::{KEEPALIVE_REQUEST, Sighting, Tap, Tidings};
 use super::telemetry::Traffic;
 use quorate_transport::{LocalStream, PeerStream};
 use std::pin::Pin;
@@ -26,7 +26,7 @@ const ROUNDS_PER_POLL: u32 = 16;
 /// Observes and paces a relay. Called inside its poll, so it must not block.
 pub trait Observe: Send + Unpin {
     /// Called before the bytes are forwarded.
-    fn saw(&mut self, sighting: Sighting);
+    fn saw(&mut self, event: Sighting);
     /// Whether the primary is asked for a keepalive when a stream begins.
     fn asks_for_keepalive(&self) -> bool {
         false
@@ -131,7 +131,7 @@ where
             alarm: None,
             traffic,
         };
-        relay.tap.primary_said(received, |sighting| relay.observer.saw(sighting))?;
+        relay.tap.primary_said(received, |event| relay.observer.saw(event))?;
         Ok(relay)
     }
 
@@ -199,9 +199,9 @@ where
             primary.mute();
         } else {
             downward = down.step(cx, primary, standby, |bytes| {
-                tap.primary_said(bytes, |sighting| {
-                    began |= sighting == Sighting::CopyBothBegan;
-                    observer.saw(sighting);
+                tap.primary_said(bytes, |event| {
+                    began |= event == Sighting::CopyBothBegan;
+                    observer.saw(event);
                 })?;
                 Ok(if observer.holds_until().is_some() { Pass::Hold } else { Pass::Forward })
             })?;
@@ -226,12 +226,12 @@ where
                     Tidings::Applied | Tidings::Other => {}
                 }
                 let mut reports = false;
-                tap.standby_said(bytes, |sighting| {
-                    if matches!(sighting, Sighting::Flushed { .. }) {
+                tap.standby_said(bytes, |event| {
+                    if matches!(event, Sighting::Flushed { .. }) {
                         applied.superseded();
                         reports = true;
                     }
-                    observer.saw(sighting);
+                    observer.saw(event);
                 })?;
                 all_flushed = reports && tidings == Tidings::Other && tap.is_all_flushed();
                 Ok(Pass::Forward)

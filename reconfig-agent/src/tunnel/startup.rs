@@ -5,11 +5,14 @@
 //! builds a new one from the replica's id ([`write()`]). PostgreSQL counts any standby with a listed
 //! `application_name` as synchronous, so a standby must not choose its own.
 
-use super::hello::Purpose;
+use super::handshake::Purpose;
 use quorate_model::ReplicaId;
 
 /// As PostgreSQL's own MAX_STARTUP_PACKET_LENGTH.
 pub const STARTUP_LIMIT_BYTES: usize = 10_000;
+
+/// The name that PostgreSQL's libraries look for in a socket directory.
+pub const SOCKET_NAME: &str = ".s.PGSQL.5432";
 
 /// The replication role, which is each instance's only superuser.
 pub const REPLICATION_USER: &str = "quorate";

@@ -85,7 +85,7 @@ async fn expect_silence(connection: &mut UnixStream) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_a_standby_says_the_primary_hears_its_replica() {
+async fn the_primary_sees_the_replica_name_whatever_the_standby_sends() {
     let stage = Stage::new(Upstreams::new()).await;
     let downstream = stage.nodes.downstream(&stage.tunnel_dir, None);
     downstream.attach(route(1));
@@ -126,7 +126,7 @@ async fn only_replication_comes_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_refused_is_held_until_the_primary_takes_it() {
+async fn a_refused_connection_is_held_until_the_primary_accepts() {
     let stage = Stage::new(Upstreams::new()).await;
     let downstream = stage.nodes.downstream(&stage.tunnel_dir, None);
     let mut standby = walreceiver(&stage.tunnel_dir, "r2").await;
@@ -239,7 +239,7 @@ async fn stop_ends_what_is_held_and_takes_the_socket_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_does_not_wait_for_who_does_not_read() {
+async fn a_cut_does_not_wait_for_a_blocked_socket() {
     let stage = Stage::new(Upstreams::new()).await;
     let downstream = stage.nodes.downstream(&stage.tunnel_dir, None);
     for at_the_standby in [true, false] {
@@ -277,7 +277,7 @@ async fn a_cut_does_not_wait_for_who_does_not_read() {
 /// A rewind is the only SQL connection that may pass. Unless both ends had to allow it in each term, any
 /// program on a standby's node could read the primary's files.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rewind_passes_only_while_both_ends_were_told_of_it() {
+async fn a_rewind_passes_only_while_both_ends_allow_it() {
     let stage = Stage::new(Upstreams::new()).await;
     let upstreams = &stage.nodes.upstreams;
     let downstream = stage.nodes.downstream(&stage.tunnel_dir, None);

@@ -1,15 +1,16 @@
 //! The relay between two pipes: every byte arrives, in order, whatever the sizes of reads and writes.
 
+use crate::tunnel::parser::Sighting;
 use crate::tunnel::relay::{End, Observe, Relay, Side};
-use crate::tunnel::tap::Sighting;
 use crate::tunnel::telemetry::{self, Traffic};
+use parking_lot::Mutex;
 use quorate_model::Lsn;
 use quorate_transport::LocalStream;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -22,11 +23,11 @@ impl Side for DuplexStream {}
 struct Seen(Arc<Mutex<(Vec<Sighting>, u32)>>);
 
 impl Observe for Seen {
-    fn saw(&mut self, sighting: Sighting) {
-        self.0.lock().unwrap().0.push(sighting);
+    fn saw(&mut self, event: Sighting) {
+        self.0.lock().0.push(event);
     }
     fn delivered_to_primary(&mut self) {
-        self.0.lock().unwrap().1 += 1;
+        self.0.lock().1 += 1;
     }
 }
 
@@ -103,12 +104,12 @@ async fn bytes_arrive_as_they_were_sent() {
         from_relay.read_to_end(&mut last).await.unwrap();
         assert_eq!(last, b"E\0\0\0\x04");
         assert!(matches!(relay.await.unwrap(), End::Primary));
-        let (sightings, delivered) = std::mem::take(&mut *seen.0.lock().unwrap());
+        let (events, delivered) = std::mem::take(&mut *seen.0.lock());
         let heard: Vec<_> =
-            sightings.iter().filter(|s| !matches!(s, Sighting::Flushed { .. })).copied().collect();
+            events.iter().filter(|s| !matches!(s, Sighting::Flushed { .. })).copied().collect();
         expected.push(Sighting::CopyBothEnded);
         assert_eq!(heard, expected);
-        assert_eq!(sightings.iter().filter(|s| matches!(s, Sighting::Flushed { .. })).count(), 59);
+        assert_eq!(events.iter().filter(|s| matches!(s, Sighting::Flushed { .. })).count(), 59);
         assert!(delivered > 0);
     }
 }
@@ -124,7 +125,7 @@ impl Observe for Waits {
 }
 
 #[tokio::test]
-async fn what_may_wait_comes_in_one_piece_when_its_turn_has_come() {
+async fn batched_wal_arrives_in_one_piece_when_due() {
     let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(100_000), duplex(100_000));
     let turn = Instant::now() + Duration::from_secs(1);
     let relay =
@@ -138,8 +139,8 @@ async fn what_may_wait_comes_in_one_piece_when_its_turn_has_come() {
         tokio::task::yield_now().await;
     }
     standby.write_all(&status(1)).await.unwrap();
-    let mut told = vec![0; status(1).len()];
-    primary.read_exact(&mut told).await.unwrap();
+    let mut report = vec![0; status(1).len()];
+    primary.read_exact(&mut report).await.unwrap();
     assert!(Instant::now() < turn, "the other direction does not wait");
     let mut received = vec![0; 1000];
     let early = timeout(Duration::from_millis(50), standby.read(&mut received)).await;
@@ -155,8 +156,8 @@ async fn what_may_wait_comes_in_one_piece_when_its_turn_has_come() {
 struct Holds(Arc<AtomicU64>, Option<Lsn>);
 
 impl Observe for Holds {
-    fn saw(&mut self, sighting: Sighting) {
-        if let Sighting::Heard { shipped: Some(shipped), .. } = sighting {
+    fn saw(&mut self, event: Sighting) {
+        if let Sighting::Heard { shipped: Some(shipped), .. } = event {
             self.1 = Some(shipped);
         }
     }
@@ -167,7 +168,7 @@ impl Observe for Holds {
 }
 
 #[tokio::test]
-async fn what_is_held_back_passes_whole_when_it_may_and_the_other_direction_meanwhile() {
+async fn held_wal_arrives_complete_and_does_not_block_reports() {
     let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(500_000), duplex(500_000));
     let reached = Arc::new(AtomicU64::new(0));
     let holds = Holds(reached.clone(), None);
@@ -179,8 +180,8 @@ async fn what_is_held_back_passes_whole_when_it_may_and_the_other_direction_mean
     let pieces = [message(b'W', &[0, 0, 0]), wal(1, 100, &mut rng), wal(2, 200_000, &mut rng)].concat();
     primary.write_all(&pieces).await.unwrap();
     standby.write_all(&status(1)).await.unwrap();
-    let mut told = vec![0; status(1).len()];
-    primary.read_exact(&mut told).await.unwrap();
+    let mut report = vec![0; status(1).len()];
+    primary.read_exact(&mut report).await.unwrap();
     let mut received = vec![0; pieces.len()];
     let early = timeout(Duration::from_millis(100), standby.read(&mut received)).await;
     assert!(early.is_err(), "before it may: {early:?}");
@@ -214,24 +215,24 @@ async fn a_report_of_what_was_applied_waits_for_the_next_one_a_moment() {
     let relay = tokio::spawn(relay);
     primary.write_all(&message(b'W', &[0, 0, 0])).await.unwrap();
     standby.read_exact(&mut [0; 8]).await.unwrap();
-    let mut told = vec![0; applied(0, 0).len()];
+    let mut report = vec![0; applied(0, 0).len()];
     standby.write_all(&applied(100, 50)).await.unwrap();
-    primary.read_exact(&mut told).await.unwrap();
-    assert!(told == applied(100, 50), "a flush goes at once");
+    primary.read_exact(&mut report).await.unwrap();
+    assert!(report == applied(100, 50), "a flush goes at once");
     // The report is sent when its delay expires.
     standby.write_all(&applied(100, 100)).await.unwrap();
     let limit = Duration::from_secs(10);
-    timeout(limit, primary.read_exact(&mut told)).await.expect("it never comes").unwrap();
-    assert!(told == applied(100, 100));
+    timeout(limit, primary.read_exact(&mut report)).await.expect("it never comes").unwrap();
+    assert!(report == applied(100, 100));
     let mut superseded = 0;
     for flush in 101..1000 {
         standby.write_all(&applied(flush, flush - 1)).await.unwrap();
-        primary.read_exact(&mut told).await.unwrap();
-        if told != applied(flush, flush - 1) {
+        primary.read_exact(&mut report).await.unwrap();
+        if report != applied(flush, flush - 1) {
             // The test was descheduled for longer than the delay.
-            assert!(told == applied(flush - 1, flush - 1));
-            primary.read_exact(&mut told).await.unwrap();
-            assert!(told == applied(flush, flush - 1));
+            assert!(report == applied(flush - 1, flush - 1));
+            primary.read_exact(&mut report).await.unwrap();
+            assert!(report == applied(flush, flush - 1));
         } else if flush > 101 {
             superseded += 1;
         }
@@ -241,8 +242,8 @@ async fn a_report_of_what_was_applied_waits_for_the_next_one_a_moment() {
         }
     }
     assert!(superseded > 0);
-    timeout(limit, primary.read_exact(&mut told)).await.expect("it never comes").unwrap();
-    assert!(told == applied(999, 999), "the last one comes");
+    timeout(limit, primary.read_exact(&mut report)).await.expect("it never comes").unwrap();
+    assert!(report == applied(999, 999), "the last one comes");
     drop((standby, primary));
     relay.await.unwrap();
 }
@@ -259,15 +260,15 @@ impl<F: Future + Unpin> Future for Counted<F> {
 }
 
 /// Reads up to the report of this flush, skipping earlier reports whose delay expired.
-async fn told_of(primary: &mut DuplexStream, flush: u64) -> Vec<u8> {
-    let mut told = vec![0; applied(0, 0).len()];
-    while told[14..22] != flush.to_be_bytes() {
-        timeout(Duration::from_secs(10), primary.read_exact(&mut told))
+async fn read_report(primary: &mut DuplexStream, flush: u64) -> Vec<u8> {
+    let mut report = vec![0; applied(0, 0).len()];
+    while report[14..22] != flush.to_be_bytes() {
+        timeout(Duration::from_secs(10), primary.read_exact(&mut report))
             .await
             .expect("it never comes")
             .unwrap();
     }
-    told
+    report
 }
 
 /// Counts wake-ups within a millisecond. `None` if the test was descheduled for longer.
@@ -282,7 +283,7 @@ async fn wakes(woken: &AtomicU32, act: impl AsyncFnOnce()) -> Option<u32> {
 }
 
 #[tokio::test]
-async fn a_standby_that_has_flushed_all_wakes_nobody_until_more_goes_to_it() {
+async fn a_fully_flushed_standby_does_not_wake_the_relay() {
     let ((mut primary, primary_end), (mut standby, standby_end)) =
         (duplex(100_000), UnixStream::pair().unwrap());
     let standby_end = LocalStream::try_from(standby_end).unwrap();
@@ -300,24 +301,24 @@ async fn a_standby_that_has_flushed_all_wakes_nobody_until_more_goes_to_it() {
         standby.read_exact(&mut log).await.unwrap();
         // After a partial flush, reads continue.
         standby.write_all(&applied(99, 0)).await.unwrap();
-        told_of(&mut primary, 99).await;
+        read_report(&mut primary, 99).await;
         heard += u32::from(
             wakes(&woken, async || standby.write_all(&applied(99, 1)).await.unwrap()).await > Some(0),
         );
         standby.write_all(&applied(100, 1)).await.unwrap();
-        told_of(&mut primary, 100).await;
+        read_report(&mut primary, 100).await;
         silent += u32::from(
             wakes(&woken, async || standby.write_all(&applied(100, 100)).await.unwrap()).await == Some(0),
         );
     }
     assert!(heard > 0 && silent > 0, "{heard} and {silent}");
-    assert!(told_of(&mut primary, 100).await == applied(100, 100), "the last one comes");
+    assert!(read_report(&mut primary, 100).await == applied(100, 100), "the last one comes");
     drop((standby, primary));
     relay.await.unwrap();
 }
 
 #[tokio::test]
-async fn log_that_waits_its_turn_wakes_nobody() {
+async fn batched_wal_does_not_wake_the_relay() {
     let ((mut standby, standby_end), (mut primary, primary_end)) =
         (duplex(100_000), UnixStream::pair().unwrap());
     let turn = Instant::now() + Duration::from_millis(200);

@@ -3,13 +3,15 @@
 
 use crate::MapConfig;
 use crate::StartError;
-use crate::answers::Answers;
 use crate::batch::Batcher;
+use crate::bootstrap;
 use crate::contact::{Contact, Leadership, leadership};
 use crate::election::{self, Campaign};
-use crate::entrance::{Entrance, Visitor};
-use crate::members::{self, Departures, Tending};
+use crate::members::{Departures, Tending};
 use crate::network::Network;
+use crate::rejoin::Visitor;
+use crate::rejoin::responder::Entrance;
+use crate::replies::Answers;
 use crate::rollback::Acknowledgements;
 use crate::services::{MapService, RaftService};
 use crate::store::{LogStore, Machine, Shown, Store};
@@ -109,14 +111,14 @@ impl Ground {
             tasks.spawn(observe(raft.metrics(), contact, leadership, config.node));
             tasks.spawn(beat(raft.clone(), config.heartbeat()));
             tasks.spawn(election::run(campaign));
-            tasks.spawn(members::found(
+            tasks.spawn(bootstrap::found(
                 raft.clone(),
                 peers.clone(),
                 config.node,
                 config.voters.clone(),
                 config.nodes.clone(),
             ));
-            let tending = Tending {
+            let manager = Tending {
                 raft: raft.clone(),
                 node: config.node,
                 life: log.life().unwrap_or_default(),
@@ -129,7 +131,7 @@ impl Ground {
                 votes: config.voters.len(),
                 replace_after: config.replace_after,
             };
-            tasks.spawn(tending.run());
+            tasks.spawn(manager.run());
             tasks.spawn(belong(shown.map.subscribe(), log, peers.clone()));
             Ok((Run { metrics: raft.metrics(), raft, reenter }, tasks))
         })
@@ -196,14 +198,14 @@ impl Ground {
         let me = self.config.node;
         let all = voters.configs.iter().flatten().copied().map(NodeId).chain(self.config.nodes.clone());
         let others = all.filter(|node| *node != me).collect();
-        let mut visitor = Visitor { me, others, own, voters, peers: self.peers.as_ref(), fault: &self.fault };
+        let mut check = Visitor { me, others, own, voters, peers: self.peers.as_ref(), fault: &self.fault };
         let mut life = life.max(own.life.map_or(0, |last| last + 1));
-        if own.life == Some(OUTDATED_LIFE) || !visitor.is_welcome().await || store.has_gap().await {
+        if own.life == Some(OUTDATED_LIFE) || !check.is_welcome().await || store.has_gap().await {
             // The only node that knows may be down at the next start. If this write fails, leaving is still right.
             if !own.is_empty {
                 let _ = store.log.begin_life(OUTDATED_LIFE).await;
             }
-            life = visitor.leave(life).await;
+            life = check.leave(life).await;
             (store, machine) = self.until_written(&store, true).await;
             self.answer(&store).await;
         }
@@ -215,7 +217,7 @@ impl Ground {
                 (store, machine) = self.reopen(&store).await;
                 self.answer(&store).await;
             }
-            if timeout(ANNOUNCE_ROUND, visitor.announce(life)).await.is_ok() {
+            if timeout(ANNOUNCE_ROUND, check.announce(life)).await.is_ok() {
                 return self.run(store, machine).await;
             }
         }
@@ -223,14 +225,14 @@ impl Ground {
 
     /// Answers peers from this store until Raft runs.
     async fn answer(&self, store: &Store) {
-        let entrance = Entrance {
+        let responder = Entrance {
             log: store.log.clone(),
             shown: self.shown.clone(),
             is_empty: store.own().await.is_empty,
             acknowledged: self.acknowledged.clone(),
             voters: store.voters().await,
         };
-        self.peers.register(Service::Map, Arc::new(entrance));
+        self.peers.register(Service::Map, Arc::new(responder));
     }
 
     async fn run_again(&self, store: &Store, next_life: u64) -> Running {
@@ -260,10 +262,10 @@ impl Ground {
     }
 
     /// Retries until the store is rewritten, with its contents or empty.
-    async fn until_written(&self, store: &Store, anew: bool) -> (Store, Machine) {
+    async fn until_written(&self, store: &Store, reset: bool) -> (Store, Machine) {
         loop {
             let shown = self.shown.clone();
-            let written = if anew { store.begin_anew(shown).await } else { store.reopen(shown).await };
+            let written = if reset { store.begin_anew(shown).await } else { store.reopen(shown).await };
             match written {
                 Ok(written) => return written,
                 Err(error) => self.say(&error.to_string()),
@@ -285,11 +287,11 @@ impl Ground {
 }
 
 impl Running {
-    async fn end(mut self, ground: &Ground) -> Store {
-        let node = ground.config.node;
+    async fn end(mut self, supervisor: &Ground) -> Store {
+        let node = supervisor.config.node;
         self.tasks.shutdown().await;
         // `observe` may have been aborted before it saw Raft stop.
-        ground
+        supervisor
             .leadership
             .send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
         if let Err(error) = self.run.raft.shutdown().await {

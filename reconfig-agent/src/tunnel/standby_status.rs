@@ -1,12 +1,12 @@
 //! The replication status of one standby, as its end of the tunnel observes it.
 
-use super::hello::Purpose;
-use super::leash::locked;
+use super::handshake::Purpose;
+use super::parser::Sighting;
 use super::relay::Observe;
-use super::tap::Sighting;
+use parking_lot::Mutex;
 use quorate_model::{Epoch, Lsn};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -141,13 +141,13 @@ impl Ledger {
     }
 
     fn began_streaming(&self, stream: u64, epoch: Epoch) {
-        let mut streamer = locked(&self.streamer);
+        let mut streamer = self.streamer.lock();
         *streamer = Some(stream);
         self.streaming.send_replace(Some(epoch));
     }
 
     fn ended_streaming(&self, stream: u64) {
-        let mut streamer = locked(&self.streamer);
+        let mut streamer = self.streamer.lock();
         if *streamer == Some(stream) {
             *streamer = None;
             self.streaming.send_replace(None);
@@ -188,8 +188,8 @@ impl Clerk {
 }
 
 impl Observe for Clerk {
-    fn saw(&mut self, sighting: Sighting) {
-        match (self.purpose, sighting) {
+    fn saw(&mut self, event: Sighting) {
+        match (self.purpose, event) {
             (_, Sighting::CopyBothBegan) => {}
             (_, Sighting::CopyBothEnded) => self.stop(),
             (Purpose::Stream, Sighting::LogGone) => {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_flushes_nothing_of_what_it_gets_is_known_however_often_it_asks_anew() {
+    fn a_stalled_standby_is_detected_across_reconnects() {
         let ledger = Arc::new(Ledger::default());
         let log = |shipped| Sighting::Heard { end: Lsn(90), shipped: Some(Lsn(shipped)) };
         let stream = |number| Clerk::new(ledger.clone(), number, Epoch::new(0, 2, 0), Purpose::Stream);
@@ -281,7 +281,7 @@ mod tests {
 
     /// Errors of a previous primary must not get a replica rebuilt under the next.
     #[test]
-    fn log_is_gone_by_the_word_of_the_present_primary_only() {
+    fn only_the_current_primary_can_report_wal_as_gone() {
         let ledger = Arc::new(Ledger::default());
         let mut clerk = Clerk::new(ledger.clone(), 1, Epoch::new(0, 2, 0), Purpose::Stream);
         for _ in 0..REFUSALS {

@@ -3,12 +3,11 @@
 //! The tunnel connects to the instance with its own startup packet before it accepts the stream. If the
 //! instance is starting, full or hung, the other end gets a refusal and retries, unnoticed by the standby.
 
-use super::hello::{Answer, Hello, Refusal};
-use super::relay::Relay;
-use super::startup;
-use super::telemetry::{self, Side, Traffic};
-use super::upstream::{Ticket, Upstreams};
-use super::{downstream::SOCKET_NAME, relay::End};
+use super::{Ticket, Upstreams};
+use crate::tunnel::handshake::{Answer, Hello, Refusal};
+use crate::tunnel::relay::{End, Relay};
+use crate::tunnel::startup::{self, SOCKET_NAME};
+use crate::tunnel::telemetry::{self, Side, Traffic};
 use bytes::Bytes;
 use quorate_model::NodeId;
 use quorate_transport::{LocalStream, PeerStream, decode, encode, write_frame};
@@ -30,12 +29,12 @@ const FIRST_WORDS_BYTES: usize = 4096;
 
 pub(super) async fn serve_primary(upstreams: &Upstreams, from: NodeId, hello: Bytes, mut peer: PeerStream) {
     let Ok(hello) = decode::<Hello>(&hello) else {
-        tracing::warn!(node = %from, "a tunnel was asked for in words that cannot be read");
+        tracing::warn!(node = %from, "cannot decode a tunnel handshake");
         return refuse(&mut peer, Refusal::BadHello).await;
     };
     let (database, replica, epoch, purpose) = (hello.database, hello.replica, hello.epoch, hello.purpose);
-    let mut ticket = match upstreams.enter(from, &hello) {
-        Ok(ticket) => ticket,
+    let mut guard = match upstreams.enter(from, &hello) {
+        Ok(guard) => guard,
         Err(refusal) => {
             tracing::debug!(node = %from, %database, %replica, %epoch, reason = %refusal, "tunnel refused");
             return refuse(&mut peer, refusal).await;
@@ -43,10 +42,10 @@ pub(super) async fn serve_primary(upstreams: &Upstreams, from: NodeId, hello: By
     };
     let opened = tokio::select! {
         biased;
-        () = ticket.leash.was_cut() => return refuse(&mut peer, Refusal::NotAdmitted).await,
-        opened = open(&ticket.socket_dir, &hello) => opened,
+        () = guard.leash.was_cut() => return refuse(&mut peer, Refusal::NotAdmitted).await,
+        opened = open(&guard.socket_dir, &hello) => opened,
     };
-    let (instance, first_words) = match opened {
+    let (instance, greeting) = match opened {
         Ok(opened) => opened,
         Err(refusal) => {
             tracing::debug!(node = %from, %database, %replica, %epoch, reason = %refusal, "tunnel refused");
@@ -57,14 +56,14 @@ pub(super) async fn serve_primary(upstreams: &Upstreams, from: NodeId, hello: By
         return;
     }
     tracing::info!(node = %from, %database, %replica, %epoch, ?purpose, "tunnel open");
-    let end = relay(&mut ticket, instance, peer, &first_words).await;
+    let end = relay(&mut guard, instance, peer, &greeting).await;
     tracing::info!(node = %from, %database, %replica, %epoch, ?purpose, reason = %end, "tunnel closed");
 }
 
-async fn relay(ticket: &mut Ticket<'_>, instance: LocalStream, peer: PeerStream, first_words: &[u8]) -> End {
-    let Some(sentry) = ticket.sentry.take() else { return End::Cut };
-    match Relay::new(peer, instance, sentry, first_words, Traffic::new(Side::Upstream)) {
-        Ok(relay) => ticket.leash.run(relay).await,
+async fn relay(guard: &mut Ticket<'_>, instance: LocalStream, peer: PeerStream, greeting: &[u8]) -> End {
+    let Some(sentry) = guard.sentry.take() else { return End::Cut };
+    match Relay::new(peer, instance, sentry, greeting, Traffic::new(Side::Upstream)) {
+        Ok(relay) => guard.leash.run(relay).await,
         Err(malformed) => malformed.into(),
     }
 }
@@ -74,22 +73,22 @@ async fn open(socket_dir: &Path, hello: &Hello) -> Result<(LocalStream, Vec<u8>)
     let opening = async {
         let mut instance = UnixStream::connect(socket_dir.join(SOCKET_NAME)).await?;
         instance.write_all(&startup::write(hello.replica, hello.purpose)).await?;
-        let mut words = Vec::with_capacity(FIRST_WORDS_BYTES);
-        if instance.read_buf(&mut words).await? == 0 {
+        let mut greeting = Vec::with_capacity(FIRST_WORDS_BYTES);
+        if instance.read_buf(&mut greeting).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
         }
-        Ok((LocalStream::try_from(instance)?, words))
+        Ok((LocalStream::try_from(instance)?, greeting))
     };
-    let (instance, words) = match timeout(INSTANCE_LIMIT, opening).await {
+    let (instance, greeting) = match timeout(INSTANCE_LIMIT, opening).await {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => return Err(Refusal::not_ready(error)),
         Err(_) => return Err(Refusal::not_ready(format_args!("no answer within {INSTANCE_LIMIT:?}"))),
     };
     // An error comes in one piece and before anything else, or after authentication has succeeded.
-    if words[0] == b'E' {
-        return Err(Refusal::not_ready(startup::explain(words.get(5..).unwrap_or_default())));
+    if greeting[0] == b'E' {
+        return Err(Refusal::not_ready(startup::explain(greeting.get(5..).unwrap_or_default())));
     }
-    Ok((instance, words))
+    Ok((instance, greeting))
 }
 
 async fn refuse(peer: &mut PeerStream, refusal: Refusal) {

@@ -141,7 +141,7 @@ mod tests {
     const B: ReplicaId = ReplicaId(3);
 
     #[test]
-    fn whoever_acknowledges_first_leads_until_it_is_overtaken_for_good_or_gone() {
+    fn the_fastest_voter_changes_after_repeated_overtakes_or_its_loss() {
         let (lead, now) = (Lead::default(), Instant::now());
         assert!(!lead.is_another(A) && !lead.is_another(B), "nobody waits before anybody acknowledged");
         lead.acknowledged(A, Lsn(10), now);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_behind_one_that_is_late() {
+    fn batching_stops_when_the_fastest_voter_is_late() {
         let (mut turns, lead) = (Turns::default(), Lead::default());
         // The state counts in whole microseconds.
         let begin = lead.epoch + Duration::from_millis(1);

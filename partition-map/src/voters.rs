@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn where_votes_are_missing_they_are_given() {
+    fn missing_voters_are_added() {
         let members = [member(1, "a", true, 0), member(2, "b", true, 0), member(3, "c", false, 0)];
         assert_eq!(next(&members, 3, AFTER), Some(Change::Add(NodeId(3))));
         assert_eq!(next(&members, 2, AFTER), None);

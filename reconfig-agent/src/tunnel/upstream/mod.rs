@@ -4,21 +4,23 @@
 //! revoking it closes the streams synchronously. So the instance receives acknowledgements only from that
 //! term and those replicas.
 
-use super::hello::{Hello, Purpose, Refusal};
-use super::hold::Quorum;
-use super::leash::{Leash, locked};
-use super::primary::serve_primary;
+mod connection;
+
+use super::acks::{Flush, Quorum, Sentry, Standby};
+use super::batched_feed::Lead;
+use super::handshake::{Hello, Purpose, Refusal};
 use super::relay::Relay;
-use super::sentry::{Flush, Sentry, Standby};
+use super::revocable::{Leash, await_finished};
 use super::telemetry::{self, Side};
-use super::turns::Lead;
 use async_trait::async_trait;
 use bytes::Bytes;
+use connection::serve_primary;
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
 use quorate_transport::{LocalStream, PeerStream, StreamHandler};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -105,7 +107,7 @@ impl Upstreams {
         allowed: BTreeSet<ReplicaId>,
     ) {
         let admission = Admission { primary, epoch: epoch.reign(), socket_dir, allowed };
-        let mut served = locked(&self.served);
+        let mut served = self.served.lock();
         let served = served.entry(database).or_default();
         if served.admission.as_ref() == Some(&admission) {
             return;
@@ -126,7 +128,7 @@ impl Upstreams {
     /// Allows these replicas to rewind, if `epoch` is in the admitted term. Other rewinds are closed before
     /// it returns.
     pub fn admit_rewinds(&self, database: DatabaseId, epoch: Epoch, rewinders: BTreeSet<ReplicaId>) {
-        let mut served = locked(&self.served);
+        let mut served = self.served.lock();
         let Some(served) = served.get_mut(&database) else { return };
         let Some(admission) = served.admission.as_ref().filter(|a| a.epoch.same_reign(epoch)) else { return };
         let rewinders: BTreeSet<ReplicaId> = rewinders.intersection(&admission.allowed).copied().collect();
@@ -140,7 +142,7 @@ impl Upstreams {
     /// (`learner_delay`). `settled` means that no change of voters is in progress, which allows
     /// `batched_feed`.
     pub fn count(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
-        let mut served = locked(&self.served);
+        let mut served = self.served.lock();
         let Some(served) = served.get_mut(&database) else { return };
         let voting = Voting { voters: voters.clone(), k, settled };
         if voting != served.voting {
@@ -154,20 +156,20 @@ impl Upstreams {
 
     /// The fence: when it returns, no byte passes, and nothing is admitted until the next [`Upstreams::admit`].
     pub async fn cut_all(&self, database: DatabaseId) {
-        let victims = {
-            let mut served = locked(&self.served);
+        let closed = {
+            let mut served = self.served.lock();
             let Some(served) = served.get_mut(&database) else { return };
             served.admission = None;
             served.rewinders.clear();
             served.cut(database, |_| true)
         };
-        let_go(victims).await;
+        await_finished(closed).await;
     }
 
     /// Cuts one replica off (R2): it is not admitted again until [`Upstreams::admit`] names it.
     pub async fn cut(&self, database: DatabaseId, replica: ReplicaId) {
-        let victims = {
-            let mut served = locked(&self.served);
+        let closed = {
+            let mut served = self.served.lock();
             let Some(served) = served.get_mut(&database) else { return };
             if let Some(admission) = &mut served.admission {
                 admission.allowed.remove(&replica);
@@ -176,20 +178,20 @@ impl Upstreams {
             served.forget_standbys(|other| other == replica);
             served.cut(database, |s| s.replica == replica)
         };
-        let_go(victims).await;
+        await_finished(closed).await;
     }
 
     /// Like [`Upstreams::cut_all`], and drops the state of a database that has left this node.
     pub async fn forget(&self, database: DatabaseId) {
         self.cut_all(database).await;
-        if let Some(mut served) = locked(&self.served).remove(&database) {
+        if let Some(mut served) = self.served.lock().remove(&database) {
             served.forget_standbys(|_| true);
         }
     }
 
     /// What each replica acknowledged to the primary in the current term.
     pub fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Flush> {
-        let served = locked(&self.served);
+        let served = self.served.lock();
         let standbys = served.get(&database).map(|s| &s.standbys);
         standbys.into_iter().flatten().map(|(replica, standby)| (*replica, standby.flush())).collect()
     }
@@ -204,7 +206,7 @@ impl Upstreams {
     ) -> bool {
         let deadline = Instant::now() + deadline;
         loop {
-            let standby = locked(&self.served).entry(database).or_default().standby(replica);
+            let standby = self.served.lock().entry(database).or_default().standby(replica);
             match timeout_at(deadline, standby.reached(lsn)).await {
                 Ok(true) => return true,
                 // A new term has begun, with new state for each standby.
@@ -221,7 +223,7 @@ impl Upstreams {
         {
             return Err(Refusal::WrongNode);
         }
-        let mut served = locked(&self.served);
+        let mut served = self.served.lock();
         let served = served.get_mut(&hello.database).ok_or(Refusal::NotAdmitted)?;
         let socket_dir = served.check(hello)?;
         let standby = (hello.purpose == Purpose::Stream).then(|| {
@@ -301,18 +303,18 @@ impl Served {
 
     /// Cuts the matching streams under the lock, so that a concurrent cut cannot return while they are open.
     fn cut(&mut self, database: DatabaseId, mut which: impl FnMut(&Stream) -> bool) -> Vec<Arc<UpLeash>> {
-        let mut victims = Vec::new();
+        let mut closed = Vec::new();
         self.streams.retain(|_, stream| {
             let cut = which(stream);
             if cut {
                 stream.leash.cut();
                 tracing::info!(%database, replica = %stream.replica, purpose = ?stream.purpose, "tunnel cut");
-                victims.push(stream.leash.clone());
+                closed.push(stream.leash.clone());
             }
             !cut
         });
-        telemetry::cut(Side::Upstream, victims.len());
-        victims
+        telemetry::cut(Side::Upstream, closed.len());
+        closed
     }
 
     fn forget_standbys(&mut self, mut which: impl FnMut(ReplicaId) -> bool) {
@@ -324,12 +326,6 @@ impl Served {
             !forget
         });
         self.tell_quorum();
-    }
-}
-
-async fn let_go(victims: Vec<Arc<UpLeash>>) {
-    for victim in victims {
-        victim.let_go().await;
     }
 }
 
@@ -347,7 +343,7 @@ pub(super) struct Ticket<'a> {
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         self.leash.cut();
-        if let Some(served) = locked(&self.upstreams.served).get_mut(&self.database) {
+        if let Some(served) = self.upstreams.served.lock().get_mut(&self.database) {
             served.streams.remove(&self.number);
         }
         self.leash.mark_let_go();

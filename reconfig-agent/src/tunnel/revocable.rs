@@ -10,20 +10,15 @@
 //! cut.
 
 use super::relay::End;
+use parking_lot::Mutex;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How long a cut waits for the stream's task to finish. No byte passes meanwhile.
 const LET_GO_LIMIT: Duration = Duration::from_millis(500);
-
-/// Takes a lock. A panic of another holder does not make what it guards less valid here: every change under these
-/// locks is a single assignment.
-pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 enum Stage<R> {
     /// The stream is being opened.
@@ -53,7 +48,7 @@ impl<R> Default for Leash<R> {
 impl<R> Leash<R> {
     /// Closes the stream permanently. No byte passes after this returns.
     pub fn cut(&self) {
-        let mut stage = locked(&self.stage);
+        let mut stage = self.stage.lock();
         // The relay is dropped, and its sockets closed, before the lock is free.
         let waker = match std::mem::replace(&mut *stage, Stage::Over) {
             Stage::Running(relay, waker) => {
@@ -78,26 +73,20 @@ impl<R> Leash<R> {
     pub fn mark_let_go(&self) {
         self.let_go.cancel();
     }
-
-    /// Waits a bounded time for the task of a cut stream to finish.
-    pub async fn let_go(&self) {
-        // A late task can no longer forward anything.
-        let _ = tokio::time::timeout(LET_GO_LIMIT, self.let_go.cancelled()).await;
-    }
 }
 
 impl<R: Future<Output = End> + Unpin> Leash<R> {
     /// Runs the relay until it ends or is cut. At most once.
     pub async fn run(&self, relay: R) -> End {
         {
-            let mut stage = locked(&self.stage);
+            let mut stage = self.stage.lock();
             match *stage {
                 Stage::Opening => *stage = Stage::Running(relay, None),
                 _ => return End::Cut,
             }
         }
         std::future::poll_fn(|cx| {
-            let mut stage = locked(&self.stage);
+            let mut stage = self.stage.lock();
             let Stage::Running(relay, waker) = &mut *stage else { return Poll::Ready(End::Cut) };
             match Pin::new(relay).poll(cx) {
                 Poll::Ready(end) => {
@@ -116,11 +105,18 @@ impl<R: Future<Output = End> + Unpin> Leash<R> {
     }
 }
 
+/// Waits a bounded time for the tasks of cut streams to finish.
+pub async fn await_finished<R>(streams: Vec<Arc<Leash<R>>>) {
+    for stream in streams {
+        // A late task can no longer forward anything.
+        let _ = tokio::time::timeout(LET_GO_LIMIT, stream.let_go.cancelled()).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
     /// Counts its polls and always wants another.

@@ -74,7 +74,7 @@ impl Tap {
             if head.kind == b'E' && says_log_is_gone(head.body, *copy_both) {
                 saw(Sighting::LogGone);
             }
-            let sighting = match (head.kind, *copy_both) {
+            let event = match (head.kind, *copy_both) {
                 (b'd', true) => {
                     *wal_unreported |= head.body.first() == Some(&b'w');
                     heard(head)
@@ -84,16 +84,16 @@ impl Tap {
                 (b'c' | b'C' | b'E' | b'Z', true) => Some(Sighting::CopyBothEnded),
                 _ => None,
             };
-            match sighting {
+            match event {
                 Some(Sighting::CopyBothBegan) => *copy_both = true,
                 Some(Sighting::CopyBothEnded) => *copy_both = false,
                 _ => {}
             }
-            if let Some(sighting) = sighting {
-                if let Sighting::Heard { shipped: Some(shipped), .. } = sighting {
+            if let Some(event) = event {
+                if let Sighting::Heard { shipped: Some(shipped), .. } = event {
                     *end = Some(shipped);
                 }
-                saw(sighting);
+                saw(event);
             }
         })
     }
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_of_a_write_alone_is_told_once_and_no_other() {
+    fn a_write_only_report_is_dropped_once() {
         let wal = message(b'd', &[b"w", &n(40), &n(50), &n(1), b"wal"]);
         let mut tap = Tap::default();
         assert_eq!(tap.tidings(&status(50, 40)), Tidings::Other, "nothing is before streaming");

@@ -1,11 +1,15 @@
 //! The standby's end: a socket at a fixed path that acts as the primary, wherever that runs.
 
-use super::hello::{Hello, Purpose};
-use super::leash::{Leash, locked};
-use super::ledger::{Clerk, Ledger};
+mod connection;
+
+use super::handshake::{Hello, Purpose};
 use super::relay::Relay;
-use super::standby::serve_standby;
+use super::revocable::{Leash, await_finished};
+use super::standby_status::{Clerk, Ledger};
+use super::startup::SOCKET_NAME;
 use super::telemetry::{self, Side};
+use connection::serve_standby;
+use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
 use quorate_transport::{LocalStream, PeerStream, Peers};
 use std::collections::BTreeMap;
@@ -13,16 +17,13 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-/// The name that PostgreSQL's libraries look for in a socket directory.
-pub const SOCKET_NAME: &str = ".s.PGSQL.5432";
 
 /// Per standby: one walreceiver, two for a base backup, and room for dead connections not yet detected.
 const MAX_CONNECTIONS: usize = 8;
@@ -160,13 +161,13 @@ impl Downstream {
     /// The walreceiver may flush WAL that it already has until it exits (see [`DownstreamStatus::held`]), but
     /// cannot acknowledge it.
     pub async fn cut(&self) {
-        let_go(self.shared.change_route(None)).await;
+        await_finished(self.shared.change_route(None)).await;
     }
 
     /// Like [`Downstream::cut`], if the route's term is older than that of `epoch`.
     pub async fn cut_older(&self, epoch: Epoch) {
         let is_older = |lane: &Lane| lane.route.epoch < epoch.reign();
-        let_go(self.shared.change_route_if(|route| route.is_some_and(is_older), None)).await;
+        await_finished(self.shared.change_route_if(|route| route.is_some_and(is_older), None)).await;
     }
 
     pub fn status(&self) -> DownstreamStatus {
@@ -222,13 +223,13 @@ impl Shared {
     /// Like [`Self::change_route`], if the current route matches the predicate.
     fn change_route_if(
         &self,
-        is_meant: impl FnOnce(Option<&Lane>) -> bool,
+        matches: impl FnOnce(Option<&Lane>) -> bool,
         route: Option<Lane>,
     ) -> Vec<Arc<DownLeash>> {
-        let mut streams = locked(&self.streams);
+        let mut streams = self.streams.lock();
         let changes = {
             let former = self.route.borrow();
-            *former != route && is_meant(former.as_ref())
+            *former != route && matches(former.as_ref())
         };
         if !changes {
             return Vec::new();
@@ -252,7 +253,7 @@ impl Shared {
 
     /// Registers a stream, unless the route has changed.
     pub fn enter(self: &Arc<Self>, route: Route, purpose: Purpose) -> Option<Ticket> {
-        let mut streams = locked(&self.streams);
+        let mut streams = self.streams.lock();
         let is_lane = |lane: &Lane| lane.route == route && lane.serves(purpose);
         if !self.route.borrow().as_ref().is_some_and(is_lane) {
             return None;
@@ -292,14 +293,8 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         self.leash.cut();
-        locked(&self.shared.streams).remove(&self.number);
+        self.shared.streams.lock().remove(&self.number);
         self.leash.mark_let_go();
-    }
-}
-
-async fn let_go(victims: Vec<Arc<DownLeash>>) {
-    for victim in victims {
-        victim.let_go().await;
     }
 }
 
@@ -321,13 +316,13 @@ fn listen(dir: &Path, socket: &Path, owner: Option<(u32, u32)>) -> io::Result<Un
 }
 
 async fn accept(shared: Arc<Shared>, listener: UnixListener, tasks: TaskTracker) {
-    let places = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let stop = CancellationToken::new();
     let _stop_all = stop.clone().drop_guard();
     loop {
         match listener.accept().await {
             Ok((connection, _)) => {
-                let Ok(place) = places.clone().try_acquire_owned() else {
+                let Ok(permit) = permits.clone().try_acquire_owned() else {
                     let (database, replica) = (shared.database, shared.replica);
                     tracing::warn!(%database, %replica, limit = MAX_CONNECTIONS, "too many connections to a tunnel");
                     continue;
@@ -335,7 +330,7 @@ async fn accept(shared: Arc<Shared>, listener: UnixListener, tasks: TaskTracker)
                 let serving = serve_standby(shared.clone(), connection);
                 let stop = stop.clone();
                 tasks.spawn(async move {
-                    let _place = place;
+                    let _permit = permit;
                     let _ = stop.run_until_cancelled(serving).await;
                 });
             }

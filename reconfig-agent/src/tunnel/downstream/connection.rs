@@ -4,11 +4,11 @@
 //! pause, the tunnel holds the connection unanswered until a primary is ready. Each attempt opens its own
 //! stream between the nodes, and only the accepted one is joined to the standby's connection.
 
-use super::downstream::{Shared, Ticket};
-use super::hello::{ANSWER_LIMIT_BYTES, Answer, Purpose, Refusal};
-use super::relay::Relay;
-use super::startup::{self, Request, StartupError};
-use super::telemetry::{Side, Traffic};
+use super::{Shared, Ticket};
+use crate::tunnel::handshake::{ANSWER_LIMIT_BYTES, Answer, Purpose, Refusal};
+use crate::tunnel::relay::Relay;
+use crate::tunnel::startup::{self, Request, StartupError};
+use crate::tunnel::telemetry::{Side, Traffic};
 use quorate_transport::{CallError, LocalStream, PeerStream, StreamKind, decode, encode, read_frame};
 use std::io;
 use std::sync::Arc;
@@ -56,17 +56,17 @@ pub(super) async fn serve_standby(shared: Arc<Shared>, mut connection: UnixStrea
         Ok(Err(error)) => return tracing::debug!(%database, %replica, %error, "no startup packet"),
         Err(_) => return tracing::debug!(%database, %replica, "no startup packet in time"),
     };
-    let Some((ticket, peer)) = reach(&shared, &mut connection, purpose).await else { return };
-    let route = &ticket.route;
+    let Some((guard, peer)) = reach(&shared, &mut connection, purpose).await else { return };
+    let route = &guard.route;
     let connection = match LocalStream::try_from(connection) {
         Ok(connection) => connection,
         Err(error) => return tracing::warn!(%database, %replica, %error, "a tunnel cannot be watched"),
     };
-    let relay = Relay::new(connection, peer, ticket.clerk(), &[], Traffic::new(Side::Downstream));
+    let relay = Relay::new(connection, peer, guard.clerk(), &[], Traffic::new(Side::Downstream));
     let end = match relay {
         Ok(relay) => {
             tracing::info!(%database, %replica, primary = %route.primary, epoch = %route.epoch, ?purpose, "tunnel open");
-            ticket.leash.run(relay).await
+            guard.leash.run(relay).await
         }
         Err(malformed) => malformed.into(),
     };
@@ -118,13 +118,13 @@ async fn reach(
                 lane.ok()?.as_ref()?.route.clone()
             }
         };
-        let Some(ticket) = shared.enter(route, purpose) else { continue };
+        let Some(guard) = shared.enter(route, purpose) else { continue };
         tokio::select! {
             biased;
-            () = ticket.leash.was_cut() => {}
+            () = guard.leash.was_cut() => {}
             () = gone(connection) => return None,
             () = sleep_until(deadline) => break "the primary cannot be reached",
-            peer = persist(shared, &ticket) => return Some((ticket, peer)),
+            peer = persist(shared, &guard) => return Some((guard, peer)),
         }
     };
     let _ = timeout(STARTUP_LIMIT, connection.write_all(&startup::fatal("57P03", too_long))).await;
@@ -132,18 +132,18 @@ async fn reach(
 }
 
 /// Retries until the primary accepts. The caller sets the time limit.
-async fn persist(shared: &Shared, ticket: &Ticket) -> PeerStream {
-    let (database, replica, route) = (shared.database, shared.replica, &ticket.route);
+async fn persist(shared: &Shared, guard: &Ticket) -> PeerStream {
+    let (database, replica, route) = (shared.database, shared.replica, &guard.route);
     let mut pause = FIRST_PAUSE;
-    let mut told = None;
+    let mut logged = None;
     loop {
-        match attempt(shared, ticket).await {
+        match attempt(shared, guard).await {
             Ok(peer) => return peer,
             Err(error) => {
                 // Refusals repeat until the primary is ready, so log only changes.
-                if told.as_ref() != Some(&error) {
+                if logged.as_ref() != Some(&error) {
                     tracing::info!(%database, %replica, node = %route.node, epoch = %route.epoch, reason = %error, "tunnel waits for the primary");
-                    told = Some(error);
+                    logged = Some(error);
                 }
             }
         }
@@ -152,9 +152,9 @@ async fn persist(shared: &Shared, ticket: &Ticket) -> PeerStream {
     }
 }
 
-async fn attempt(shared: &Shared, ticket: &Ticket) -> Result<PeerStream, Attempt> {
-    let hello = encode(&ticket.hello());
-    let mut peer = shared.peers.open(ticket.route.node, StreamKind::Tunnel, hello, OPEN_LIMIT).await?;
+async fn attempt(shared: &Shared, guard: &Ticket) -> Result<PeerStream, Attempt> {
+    let hello = encode(&guard.hello());
+    let mut peer = shared.peers.open(guard.route.node, StreamKind::Tunnel, hello, OPEN_LIMIT).await?;
     let frame = match timeout(ANSWER_LIMIT, read_frame(&mut peer, ANSWER_LIMIT_BYTES)).await {
         Ok(Ok(frame)) => frame,
         Ok(Err(error)) => return Err(Attempt::NoAnswer(error.to_string())),

@@ -12,7 +12,7 @@
 //! Only `synchronous_commit = remote_apply` waits for apply reports, and then every delay expires. After
 //! [`MAX_EXPIRED`] such delays, only one report in [`RETRY`] is delayed.
 
-use super::tap::KEEPALIVE_REQUEST;
+use super::parser::KEEPALIVE_REQUEST;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn where_it_is_in_vain_reports_go_at_once_until_it_is_worth_it_again() {
+    fn expired_delays_suspend_delaying() {
         let (mut applied, now) = (Applied::default(), Instant::now());
         let mut waited = 0;
         for n in 0..IN_VAIN + 4 * RETRY {
@@ -156,7 +156,7 @@ mod tests {
         assert!(applied.put_aside(&report(0), now));
     }
     #[test]
-    fn a_standby_that_has_flushed_all_is_not_listened_to_until_more_goes_to_it() {
+    fn reads_pause_after_a_full_flush_until_more_is_sent() {
         let (mut applied, now) = (Applied::default(), Instant::now());
         assert!(applied.all_flushed(now) && applied.is_quiet());
         assert_eq!(applied.due(), Some(now + WAIT));

@@ -1,10 +1,12 @@
 //! Tracks the acknowledgements of each standby at the primary's end.
 
-use super::hold::{Hold, Quorum};
+use super::batched_feed::{Lead, Turns};
+use super::learner_delay::Hold;
+use super::parser::Sighting;
 use super::relay::Observe;
-use super::tap::Sighting;
-use super::turns::{Lead, Turns};
+use parking_lot::Mutex;
 use quorate_model::{Lsn, ReplicaId};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
@@ -115,6 +117,40 @@ impl Drop for Waiter<'_> {
     }
 }
 
+/// Finds how much WAL is on a write quorum, for one database and term.
+#[derive(Default)]
+pub struct Quorum(Mutex<Voters>);
+
+#[derive(Default)]
+struct Voters {
+    k: usize,
+    voters: BTreeMap<ReplicaId, Arc<Standby>>,
+}
+
+impl Quorum {
+    pub fn set(&self, k: usize, voters: BTreeMap<ReplicaId, Arc<Standby>>) {
+        *self.0.lock() = Voters { k, voters };
+    }
+
+    fn counts(&self, replica: ReplicaId) -> bool {
+        self.0.lock().voters.contains_key(&replica)
+    }
+
+    /// The position that `k` streaming voters have acknowledged. `None` if fewer stream or no voters are
+    /// known.
+    fn position(&self) -> Option<Lsn> {
+        let voters = self.0.lock();
+        let streaming = voters.voters.values().map(|v| v.flush()).filter(|flush| flush.streaming);
+        kth(voters.k, streaming.map(|flush| flush.lsn).collect())
+    }
+}
+
+/// The `k`th highest; none where there are fewer, or `k` is zero.
+fn kth(k: usize, mut flushed: Vec<Lsn>) -> Option<Lsn> {
+    flushed.sort_unstable_by(|a, b| b.cmp(a));
+    flushed.get(k.checked_sub(1)?).copied()
+}
+
 /// Records the acknowledgements that one relay forwards. A base backup has no standby and acknowledges
 /// nothing (I11).
 pub struct Sentry {
@@ -155,8 +191,8 @@ impl Sentry {
 }
 
 impl Observe for Sentry {
-    fn saw(&mut self, sighting: Sighting) {
-        match sighting {
+    fn saw(&mut self, event: Sighting) {
+        match event {
             Sighting::CopyBothBegan => self.set_streaming(true),
             Sighting::CopyBothEnded => self.set_streaming(false),
             Sighting::LogGone => {}
@@ -185,7 +221,8 @@ impl Observe for Sentry {
         if standby.takes_turns() {
             return None;
         }
-        self.hold.until(standby.replica, shipped, &*standby.quorum.upgrade()?, Instant::now())
+        let quorum = standby.quorum.upgrade().filter(|quorum| !quorum.counts(standby.replica))?;
+        self.hold.until(shipped, quorum.position(), Instant::now())
     }
 
     fn took_from_primary(&mut self, bytes: usize) {
@@ -213,6 +250,15 @@ mod tests {
     use super::*;
     use std::time::Duration;
     use tokio::time::timeout;
+
+    #[test]
+    fn a_quorum_is_what_enough_voters_have() {
+        let flushed = || vec![Lsn(10), Lsn(30), Lsn(20)];
+        assert_eq!(kth(1, flushed()), Some(Lsn(30)));
+        assert_eq!(kth(2, flushed()), Some(Lsn(20)));
+        assert_eq!(kth(4, flushed()), None, "fewer stream than a commit needs");
+        assert_eq!(kth(0, flushed()), None, "nobody is known to vote");
+    }
 
     #[tokio::test]
     async fn a_flush_counts_when_it_was_handed_on_and_wakes_who_waits() {

@@ -1,0 +1,209 @@
+//! The startup check: whether this node may run Raft on the state on its disk.
+//!
+//! Raft relies on every member's votes and acknowledgements. A replaced, emptied or restored disk has lost
+//! some of them. A node therefore numbers its starts (*incarnations*) and announces each before it runs Raft.
+//! Its state is outdated if a peer knows of a later incarnation, or has seen more of its log
+//! ([`crate::rollback`]).
+//!
+//! An outdated node rejoins: the leader removes it from the group, it discards its state, and the leader adds
+//! it like a new node. It waits while the other voters cannot elect a leader.
+
+mod decision;
+pub(crate) mod responder;
+
+use crate::rollback::{KnownVoters, Own};
+use crate::wire::{Answer, Question};
+use decision::{Memory, Verdict, judge, newest_voters};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use quorate_model::NodeId;
+use quorate_transport::{CallError, PeerNetwork, Service, decode, encode};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::watch;
+use tokio::time::{Duration, Instant, sleep, timeout_at};
+
+/// The limit of one request to all peers.
+const ROUND: Duration = Duration::from_millis(500);
+/// The pause after an inconclusive round.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The pause between requests for removal from the group.
+const LEAVE_PAUSE: Duration = Duration::from_millis(250);
+/// A node that has waited this long for a majority reports it.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+
+/// The requesting side of the check.
+pub(crate) struct Visitor<'a> {
+    pub(crate) me: NodeId,
+    pub(crate) others: BTreeSet<NodeId>,
+    pub(crate) own: Own,
+    pub(crate) voters: KnownVoters,
+    pub(crate) peers: &'a dyn PeerNetwork,
+    pub(crate) fault: &'a watch::Sender<Option<String>>,
+}
+
+impl Visitor<'_> {
+    /// Whether this node's state may be used. Queries the peers until that is known.
+    pub(crate) async fn is_welcome(&mut self) -> bool {
+        let (own, begun) = (self.own, Instant::now());
+        loop {
+            let verdict = |reports: &_| judge(self.me, own, reports, &self.voters);
+            // A peer may have missed the last announcement, so only a negative result ends the round early.
+            let is_clear = |reports: &_| matches!(verdict(reports), Verdict::Forgetful);
+            let reports = self.recall(is_clear).await;
+            let verdict = verdict(&reports);
+            self.learn_voters(&reports);
+            match verdict {
+                Verdict::Welcome => return true,
+                Verdict::Forgetful => return false,
+                Verdict::Wait { ignorant } => {
+                    let exists = |m: &Memory| matches!(m, Memory::Of { initialised: true, .. });
+                    if own.is_empty && reports.values().any(exists) {
+                        self.say(
+                            "this node has no copy of the partition map, and too few voters answer to confirm that it is a new node"
+                                .to_owned(),
+                        );
+                    } else if !ignorant.is_empty() {
+                        self.say(format!(
+                            "{} of the partition map's voters have lost their copies of it, and too few intact copies remain",
+                            ignorant.len()
+                        ));
+                    } else if begun.elapsed() >= REPORT_AFTER {
+                        self.say(
+                            "the partition map has not been read yet: most of its voters are down, unreachable or in another cluster"
+                                .to_owned(),
+                        );
+                    }
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn recall(
+        &self,
+        is_enough: impl Fn(&BTreeMap<NodeId, Memory>) -> bool,
+    ) -> BTreeMap<NodeId, Memory> {
+        self.gather(|node| self.recall_one(node), is_enough).await
+    }
+
+    async fn recall_one(&self, node: NodeId) -> Option<Memory> {
+        match self.ask_one(node, &Question::Recall).await.ok()? {
+            Answer::Recalled { life, registered, initialised, leads } => {
+                let (durable, voters) = match self.call(node, &Question::Evidence).await {
+                    Ok(Answer::Evidence { durable, voters }) => (durable, voters),
+                    // The peer runs release 0.2. This node's map may be too old to show that.
+                    Err(CallError::Refused(_)) => Default::default(),
+                    _ => return None,
+                };
+                Some(Memory::Of { life, registered, initialised, leads, durable, voters })
+            }
+            Answer::Status { .. } => Some(Memory::Older),
+            _ => None,
+        }
+    }
+
+    fn learn_voters(&mut self, reports: &BTreeMap<NodeId, Memory>) {
+        self.voters = newest_voters(&self.voters, self.own, reports).clone();
+    }
+
+    /// Announces the incarnation, and returns when a majority of the voters has stored it.
+    pub(crate) async fn announce(&mut self, life: u64) {
+        loop {
+            let read = |answer| matches!(answer, Ok(Answer::Noted | Answer::Status { .. })).then_some(());
+            let is_enough = |noted: &BTreeMap<NodeId, ()>| {
+                self.voters.exceed(|all| all / 2, |node| node == self.me || noted.contains_key(&node))
+            };
+            // Wait for all reachable peers: each one can detect a later loss of state.
+            let everybody = |noted: &BTreeMap<NodeId, ()>| noted.len() == self.others.len();
+            if is_enough(&self.ask(&Question::Live { life }, read, everybody).await) {
+                return;
+            }
+            let reports = self.recall(|_| false).await;
+            self.learn_voters(&reports);
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Has the leader remove this node from the group. Returns the incarnation to rejoin with: at least the
+    /// given one, and later than any that a peer reports, because the clock that numbered those may have been
+    /// ahead.
+    pub(crate) async fn leave(&mut self, mut life: u64) -> u64 {
+        self.say(
+            "this node's copy of the partition map was lost or is outdated; the node rejoins as soon as the other voters form a majority"
+                .to_owned(),
+        );
+        loop {
+            let read = |answer| matches!(answer, Ok(Answer::Left)).then_some(());
+            if !self.ask(&Question::Leave { life }, read, |left| !left.is_empty()).await.is_empty() {
+                return life;
+            }
+            let reports = self.recall(|_| false).await;
+            self.learn_voters(&reports);
+            let lives = reports.into_values().filter_map(|memory| match memory {
+                Memory::Of { life, .. } => life,
+                Memory::Older => None,
+            });
+            life = life.max(lives.max().map_or(0, |latest| latest + 1));
+            sleep(LEAVE_PAUSE).await;
+        }
+    }
+
+    fn say(&self, fault: String) {
+        self.fault.send_if_modified(|known| {
+            let is_new = known.as_ref() != Some(&fault);
+            if is_new {
+                tracing::warn!(node = %self.me, "{fault}");
+                *known = Some(fault);
+            }
+            is_new
+        });
+    }
+
+    async fn ask<T>(
+        &self,
+        question: &Question,
+        read: fn(Result<Answer, ()>) -> Option<T>,
+        is_enough: impl Fn(&BTreeMap<NodeId, T>) -> bool,
+    ) -> BTreeMap<NodeId, T> {
+        self.gather(|node| self.ask_one(node, question).map(read), is_enough).await
+    }
+
+    /// Queries all peers concurrently, until the responses suffice or [`ROUND`] has passed.
+    async fn gather<T, F: Future<Output = Option<T>> + Send>(
+        &self,
+        ask: impl Fn(NodeId) -> F,
+        is_enough: impl Fn(&BTreeMap<NodeId, T>) -> bool,
+    ) -> BTreeMap<NodeId, T> {
+        let end = Instant::now() + ROUND;
+        let mut asked = FuturesUnordered::new();
+        for &node in &self.others {
+            asked.push(ask(node).map(move |answer| (node, answer)));
+        }
+        let mut responses = BTreeMap::new();
+        while !is_enough(&responses)
+            && let Ok(Some((node, answer))) = timeout_at(end, asked.next()).await
+        {
+            responses.extend(answer.map(|answer| (node, answer)));
+        }
+        responses
+    }
+
+    /// Returns the peer's status instead if its release does not understand the request.
+    async fn ask_one(&self, node: NodeId, question: &Question) -> Result<Answer, ()> {
+        let mut answer = self.call(node, question).await;
+        if matches!(answer, Err(CallError::Refused(_))) {
+            let status = self.call(node, &Question::Status).await;
+            // Retry: the peer may have registered the service only after the first call.
+            answer = self.call(node, question).await;
+            if matches!(answer, Err(CallError::Refused(_))) {
+                answer = status;
+            }
+        }
+        answer.map_err(|_| ())
+    }
+
+    async fn call(&self, node: NodeId, question: &Question) -> Result<Answer, CallError> {
+        let body = self.peers.call(node, Service::Map, encode(question), ROUND).await?;
+        decode(&body).map_err(CallError::Refused)
+    }
+}
