@@ -272,9 +272,10 @@ mod tests {
             std::thread::sleep(Duration::from_millis(5));
         }
         assert!(ledger.takes_no_log_for() > Some(Duration::from_millis(14)));
+        let before = Instant::now();
         clerk.saw(log(30));
         clerk.saw(Sighting::Flushed { flush: Lsn(20) });
-        assert!(ledger.takes_no_log_for() < Some(Duration::from_millis(5)), "slow is not stuck");
+        assert!(ledger.takes_no_log_for() <= Some(before.elapsed()), "slow is not stuck");
         ledger.rerouted();
         assert_eq!(ledger.takes_no_log_for(), None);
     }

@@ -264,11 +264,11 @@ async fn a_cut_does_not_wait_for_a_blocked_socket() {
                 false => stage.nodes.upstreams.cut_all(DATABASE).await,
             }
         };
-        timeout(Duration::from_secs(1), cut).await.expect("a fence does not wait for Postgres");
+        timeout(LONG, cut).await.expect("a fence does not wait for Postgres");
         let severed = if at_the_standby { &standby } else { &instance };
         // `try_write` uses cached readiness until the runtime receives the close event. Nothing reads, so
         // only the close makes the socket writable.
-        timeout(Duration::from_secs(5), severed.writable()).await.expect("the socket is closed").unwrap();
+        timeout(LONG, severed.writable()).await.expect("the socket is closed").unwrap();
         let error = severed.try_write(b"late").unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
     }

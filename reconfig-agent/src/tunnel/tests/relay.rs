@@ -1,5 +1,6 @@
 //! The relay between two pipes: every byte arrives, in order, whatever the sizes of reads and writes.
 
+use super::nodes::LONG;
 use crate::tunnel::parser::Sighting;
 use crate::tunnel::relay::{End, Observe, Relay, Side};
 use crate::tunnel::telemetry::{self, Traffic};
@@ -115,21 +116,36 @@ async fn bytes_arrive_as_they_were_sent() {
 }
 
 /// Pauses reads from the primary until a given time.
-struct Waits(Instant);
+#[derive(Clone)]
+struct Waits(Arc<Mutex<Instant>>);
+
+impl Waits {
+    fn indefinitely() -> Waits {
+        Waits(Arc::new(Mutex::new(Instant::now() + LONG * 100)))
+    }
+
+    /// Moves the end of the pause to the near future and returns it. The report makes the relay reset its timer.
+    async fn end_soon(&self, standby: &mut DuplexStream) -> Instant {
+        let due = Instant::now() + Duration::from_millis(20);
+        *self.0.lock() = due;
+        standby.write_all(&status(1)).await.unwrap();
+        due
+    }
+}
 
 impl Observe for Waits {
-    fn saw(&mut self, _sighting: Sighting) {}
+    fn saw(&mut self, _event: Sighting) {}
     fn waits_until(&self) -> Option<Instant> {
-        (self.0 > Instant::now()).then_some(self.0)
+        Some(*self.0.lock()).filter(|until| *until > Instant::now())
     }
 }
 
 #[tokio::test]
 async fn batched_wal_arrives_in_one_piece_when_due() {
     let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(100_000), duplex(100_000));
-    let turn = Instant::now() + Duration::from_secs(1);
+    let waits = Waits::indefinitely();
     let relay =
-        Relay::new(standby_end, primary_end, Waits(turn), &[], Traffic::new(telemetry::Side::Upstream))
+        Relay::new(standby_end, primary_end, waits.clone(), &[], Traffic::new(telemetry::Side::Upstream))
             .unwrap();
     let relay = tokio::spawn(relay);
     let mut rng = StdRng::seed_from_u64(1);
@@ -140,11 +156,11 @@ async fn batched_wal_arrives_in_one_piece_when_due() {
     }
     standby.write_all(&status(1)).await.unwrap();
     let mut report = vec![0; status(1).len()];
-    primary.read_exact(&mut report).await.unwrap();
-    assert!(Instant::now() < turn, "the other direction does not wait");
+    timeout(LONG, primary.read_exact(&mut report)).await.expect("the other direction does not wait").unwrap();
     let mut received = vec![0; 1000];
     let early = timeout(Duration::from_millis(50), standby.read(&mut received)).await;
-    assert!(early.is_err() || Instant::now() >= turn, "before its turn: {early:?}");
+    assert!(early.is_err(), "before it is due: {early:?}");
+    let turn = waits.end_soon(&mut standby).await;
     let length = standby.read(&mut received).await.unwrap();
     assert!(Instant::now() >= turn);
     assert!(received[..length] == pieces.concat(), "{length} bytes at once");
@@ -196,7 +212,7 @@ async fn held_wal_arrives_complete_and_does_not_block_reports() {
 struct Thins;
 
 impl Observe for Thins {
-    fn saw(&mut self, _sighting: Sighting) {}
+    fn saw(&mut self, _event: Sighting) {}
     fn thins_reports(&self) -> bool {
         true
     }
@@ -271,7 +287,7 @@ async fn read_report(primary: &mut DuplexStream, flush: u64) -> Vec<u8> {
     report
 }
 
-/// Counts wake-ups within a millisecond. `None` if the test was descheduled for longer.
+/// Counts wake-ups within a millisecond. `None` if the test was descheduled and a timer may have caused them.
 async fn wakes(woken: &AtomicU32, act: impl AsyncFnOnce()) -> Option<u32> {
     // Let earlier wake-ups finish.
     sleep(Duration::from_millis(1)).await;
@@ -279,7 +295,7 @@ async fn wakes(woken: &AtomicU32, act: impl AsyncFnOnce()) -> Option<u32> {
     act().await;
     sleep(Duration::from_millis(1)).await;
     let more = woken.load(Ordering::SeqCst) - before;
-    (began.elapsed() < Duration::from_millis(3)).then_some(more)
+    (more == 0 || began.elapsed() < Duration::from_millis(3)).then_some(more)
 }
 
 #[tokio::test]
@@ -295,7 +311,9 @@ async fn a_fully_flushed_standby_does_not_wake_the_relay() {
     standby.read_exact(&mut [0; 8]).await.unwrap();
     let mut log = vec![0; wal(0, 100, &mut rng).len()];
     let (mut silent, mut heard) = (0, 0);
-    for _ in 0..50 {
+    let begun = Instant::now();
+    while heard == 0 || silent == 0 {
+        assert!(begun.elapsed() < LONG, "{heard} and {silent}");
         // Each round sends and flushes the same WAL.
         primary.write_all(&wal(100, 100, &mut rng)).await.unwrap();
         standby.read_exact(&mut log).await.unwrap();
@@ -311,7 +329,6 @@ async fn a_fully_flushed_standby_does_not_wake_the_relay() {
             wakes(&woken, async || standby.write_all(&applied(100, 100)).await.unwrap()).await == Some(0),
         );
     }
-    assert!(heard > 0 && silent > 0, "{heard} and {silent}");
     assert!(read_report(&mut primary, 100).await == applied(100, 100), "the last one comes");
     drop((standby, primary));
     relay.await.unwrap();
@@ -321,23 +338,24 @@ async fn a_fully_flushed_standby_does_not_wake_the_relay() {
 async fn batched_wal_does_not_wake_the_relay() {
     let ((mut standby, standby_end), (mut primary, primary_end)) =
         (duplex(100_000), UnixStream::pair().unwrap());
-    let turn = Instant::now() + Duration::from_millis(200);
+    let waits = Waits::indefinitely();
     let primary_end = LocalStream::try_from(primary_end).unwrap();
     let relay =
-        Relay::new(standby_end, primary_end, Waits(turn), &[], Traffic::new(telemetry::Side::Upstream));
+        Relay::new(standby_end, primary_end, waits.clone(), &[], Traffic::new(telemetry::Side::Upstream));
     let woken = Arc::new(AtomicU32::new(0));
     let relay = tokio::spawn(Counted(relay.unwrap(), woken.clone()));
     let mut rng = StdRng::seed_from_u64(4);
     let mut sent = message(b'W', &[0, 0, 0]);
     primary.write_all(&sent).await.unwrap();
     let mut silent = 0;
-    while Instant::now() + Duration::from_millis(20) < turn {
+    for _ in 0..20 {
         let piece = wal(1, 100, &mut rng);
         silent +=
             u32::from(wakes(&woken, async || primary.write_all(&piece).await.unwrap()).await == Some(0));
         sent.extend(piece);
     }
     assert!(silent > 0);
+    let turn = waits.end_soon(&mut standby).await;
     let mut received = vec![0; sent.len()];
     standby.read_exact(&mut received).await.unwrap();
     assert!(Instant::now() >= turn && received == sent);

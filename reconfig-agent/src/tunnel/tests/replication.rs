@@ -6,7 +6,7 @@ use crate::tunnel::{Downstream, Flush, Upstreams};
 use quorate_model::{Lsn, ReplicaId};
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// A primary, and a standby that was copied from it and streams from it, all through tunnels.
@@ -60,7 +60,7 @@ impl Pair {
     }
 
     /// Starts a commit that waits for the standby.
-    fn commit(&self) -> tokio::task::JoinHandle<Instant> {
+    fn commit(&self) -> tokio::task::JoinHandle<()> {
         let connect = self.primary.socket_dir.clone();
         tokio::spawn(async move {
             let mut config = tokio_postgres::Config::new();
@@ -68,7 +68,6 @@ impl Pair {
             let (client, connection) = config.connect(tokio_postgres::NoTls).await.unwrap();
             tokio::spawn(connection);
             client.simple_query("INSERT INTO kept DEFAULT VALUES").await.unwrap();
-            Instant::now()
         })
     }
 
@@ -118,14 +117,17 @@ async fn a_fenced_standby_acknowledges_nothing_and_goes_on_at_once_when_attached
         assert!(!commit.is_finished(), "round {round}: acknowledged through a cut tunnel");
         assert_eq!(pair.downstream.status().streaming, None);
         assert_eq!(pair.downstream.status().acknowledged, acknowledged);
-        let attached = Instant::now();
+        let walreceiver = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
+        let held = pair.standby.ask(walreceiver).await.unwrap();
         let mut streaming = pair.downstream.watch();
         pair.downstream.attach(route(1));
         streaming.wait_for(Option::is_some).await.unwrap();
-        let resumed = attached.elapsed();
-        // The commit also waits for two disks; what was held must not wait for anything.
-        println!("attach to stream: {resumed:?}, to acknowledgement: {:?}", commit.await.unwrap() - attached);
-        assert!(resumed < Duration::from_secs(2), "round {round}: {resumed:?}: not held, but tried again");
+        commit.await.unwrap();
+        assert_eq!(
+            pair.standby.ask(walreceiver).await,
+            Some(held),
+            "round {round}: the walreceiver restarted"
+        );
         assert_eq!(pair.downstream.status().streaming, Some(reign(1)));
     }
 }
