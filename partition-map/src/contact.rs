@@ -1,10 +1,10 @@
-//! When this node last heard of a leader, and what its own Raft last said of itself.
+//! Tracks the last contact with a leader, and this node's own leadership.
 
 use crate::types::{Metrics, Vote};
 use crate::wire::Poll;
 use openraft::ServerState;
+use parking_lot::Mutex;
 use quorate_model::NodeId;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::{Duration, Instant};
 
 /// Who leads the map, as far as this node knows.
@@ -12,11 +12,11 @@ use tokio::time::{Duration, Instant};
 pub struct Leadership {
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// This node leads, has applied everything of earlier terms, and was in touch with a quorum a moment ago.
+    /// This node leads, has applied all entries of earlier terms, and reached a quorum recently.
     pub is_me: bool,
 }
 
-/// A leader that has not been in touch with a quorum for this long is not believed, not even by itself.
+/// A leader that has not reached a quorum for this long stops reporting itself as the leader.
 pub(crate) const LEADER_ALONE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ struct Seen {
     since_quorum: Option<Duration>,
 }
 
-/// Shared by those who hear of leaders and those who decide whether there is one.
+/// Written by the Raft service and the metrics task, and read for elections.
 pub(crate) struct Contact(Mutex<Seen>);
 
 impl Contact {
@@ -37,33 +37,28 @@ impl Contact {
         Contact(Mutex::new(Seen { heard_at: now, reported_at: now, vote, leads: false, since_quorum: None }))
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A leader's request has arrived. That of a deposed leader does not count.
+    /// Records a leader's request, unless that leader was deposed.
     pub(crate) fn heard(&self, leader: &Vote, now: Instant) {
-        let mut seen = self.seen();
+        let mut seen = self.0.lock();
         if *leader >= seen.vote {
             seen.heard_at = now;
         }
     }
 
-    /// Raft has reported.
     pub(crate) fn reported(&self, metrics: &Metrics, now: Instant) {
-        let mut seen = self.seen();
+        let mut seen = self.0.lock();
         seen.reported_at = now;
         seen.vote = metrics.vote;
         seen.leads = metrics.state == ServerState::Leader;
         if seen.leads {
-            // Should it be deposed, it does not miss a leader at once.
+            // A deposed leader must not start an election immediately.
             seen.heard_at = now;
         }
         seen.since_quorum = metrics.millis_since_quorum_ack.map(Duration::from_millis);
     }
 
     pub(crate) fn heard_at(&self) -> Instant {
-        self.seen().heard_at
+        self.0.lock().heard_at
     }
 
     /// The answer to a poll. `is_current`: the asker's log is at least as recent as this node's.
@@ -75,15 +70,15 @@ impl Contact {
         if misses_leader && is_current { Poll::Yes } else { Poll::No }
     }
 
-    /// Whether this node leads and is in touch. Holds while Raft waits for a slow disk, but not for long.
+    /// Whether this node leads and reached a quorum recently. Stays true briefly while Raft waits for a slow
+    /// disk.
     pub(crate) fn leads(&self, now: Instant) -> bool {
-        let seen = *self.seen();
+        let seen = *self.0.lock();
         let silent = now.saturating_duration_since(seen.reported_at);
         seen.leads && seen.since_quorum.is_some_and(|since| since + silent < LEADER_ALONE)
     }
 }
 
-/// What a report of Raft says of the leadership.
 pub(crate) fn leadership(metrics: &Metrics) -> Leadership {
     let leads = metrics.state == ServerState::Leader;
     let alone =

@@ -1,10 +1,10 @@
-//! The answering side: Raft's requests, and questions about the map.
+//! Handlers for `Service::Raft` and `Service::Map`.
 
 use crate::batch::{Batcher, Submitted};
 use crate::contact::Contact;
-use crate::entrance::{self, KnownVoters};
 use crate::members::Departures;
-use crate::rollback::Acknowledgements;
+use crate::rejoin::responder;
+use crate::rollback::{Acknowledgements, KnownVoters};
 use crate::store::{LogStore, Shown};
 use crate::types::Raft;
 use crate::wire::{Answer, Question, RaftRequest, SnapshotReply};
@@ -53,7 +53,7 @@ fn fault(error: &impl std::fmt::Display) -> Fault {
     Fault::new(error.to_string())
 }
 
-/// Answers questions about the map; the node asks itself the same way.
+/// Serves `Service::Map`, for the local node too.
 #[derive(Clone)]
 pub(crate) struct MapService {
     pub(crate) raft: Raft,
@@ -92,9 +92,9 @@ impl MapService {
             },
             Question::Recall => {
                 let leads = self.contact.leads(Instant::now());
-                entrance::recall(&self.store, &self.shown, from, self.store.last().is_some(), leads)
+                responder::recall(&self.store, &self.shown, from, self.store.last().is_some(), leads)
             }
-            Question::Live { life } => entrance::note(&self.store, from, life).await,
+            Question::Live { life } => responder::note(&self.store, from, life).await,
             Question::Leave { life } => self.let_out(from, life),
             Question::Evidence => {
                 let membership = self.raft.metrics().borrow().membership_config.clone();
@@ -102,7 +102,7 @@ impl MapService {
                 // Metrics can lag behind the log.
                 let configs = self.store.voter_configs().unwrap_or(configs);
                 let voters = KnownVoters { as_of: self.store.last(), configs };
-                entrance::evidence(&self.store, &self.acknowledged, from, voters)
+                responder::evidence(&self.store, &self.acknowledged, from, voters)
             }
             Question::Reenter => {
                 self.reenter.cancel();
@@ -112,7 +112,7 @@ impl MapService {
     }
 
     fn let_out(&self, node: NodeId, life: u64) -> Answer {
-        // The request was overtaken: the node is back already.
+        // The request is stale: the node has already rejoined.
         if self.store.life_of(node) >= Some(life) {
             return Answer::Uncertain;
         }
@@ -122,7 +122,7 @@ impl MapService {
         if self.departures.request(node, life) { Answer::Left } else { Answer::Uncertain }
     }
 
-    /// Raft makes sure that this node still leads, by asking a quorum.
+    /// Raft confirms with a quorum that this node still leads.
     async fn read_index(&self) -> Answer {
         match self.raft.get_read_log_id().await {
             Ok((index, _)) => Answer::Index(index),

@@ -2,13 +2,14 @@
 
 use super::links::{FilteredPeers, Links};
 use crate::{Leadership, MapConfig, MapError, MapHandle, MemoryDisk};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{Applied, Command, NodeId, Refusal, ServerOption};
 use quorate_transport::authority::Authority;
 use quorate_transport::{Identity, Peers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -38,7 +39,7 @@ struct Node {
 }
 
 pub(super) struct Cluster {
-    /// Of nodes that start from now on.
+    /// Applies to nodes started later.
     pub(super) replace_after: Duration,
     pub(super) voters: usize,
     in_memory: bool,
@@ -47,7 +48,7 @@ pub(super) struct Cluster {
     _dir: Option<TempDir>,
     addresses: BTreeMap<NodeId, String>,
     nodes: BTreeMap<NodeId, Node>,
-    /// Those in memory of nodes that are down.
+    /// The simulated disks of stopped nodes.
     disks: BTreeMap<NodeId, MemoryDisk>,
 }
 
@@ -60,7 +61,7 @@ impl Cluster {
         Cluster::started(Cluster::prepare(count).await, count).await
     }
 
-    /// On disks that can be told to fail.
+    /// Starts on simulated disks, which can fail.
     pub(super) async fn start_in_memory(count: u64) -> Cluster {
         Cluster::prepare(count).await.in_memory().started(count).await
     }
@@ -75,7 +76,7 @@ impl Cluster {
     }
 
     pub(super) fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().unwrap()
+        self.links.lock()
     }
 
     pub(super) fn term(&self, node: NodeId) -> u64 {
@@ -190,14 +191,14 @@ impl Cluster {
         self.launch(node, TcpListener::from_std(listener).unwrap()).await;
     }
 
-    /// Closes its doors and its log.
+    /// Closes the node's log and listener.
     pub(super) async fn halt(&mut self, node: NodeId) {
         let halted = self.nodes.remove(&node).unwrap();
         halted.map.shutdown().await;
         self.disks.extend(halted.disk.map(|disk| (node, disk)));
         halted.stop.cancel();
         halted.serving.await.unwrap();
-        // Connections that it made itself end with the last use of its peers.
+        // Outgoing connections close with the last reference.
         drop(halted.peers);
     }
 
@@ -205,7 +206,7 @@ impl Cluster {
         &self.nodes[&node].map
     }
 
-    /// Waits until some node of `among` leads, and returns it.
+    /// Waits for a leader and returns it.
     pub(super) async fn leader(&self) -> NodeId {
         let leads = |node: &NodeId, map: &MapHandle| {
             let (node, mut leadership) = (*node, map.leadership());
@@ -235,7 +236,7 @@ async fn a_cluster_forms_and_every_node_can_propose_and_read() {
         assert!(matches!(applied, Applied::Server(_)));
         let refused = cluster.map(node).propose(server(&name)).await;
         assert!(matches!(refused, Err(MapError::Refused(Refusal::AlreadyExists(_)))), "{refused:?}");
-        // Whoever reads behind a barrier sees it, at any node.
+        // A read after a barrier sees the change on every node.
         for reader in (1..=4).map(NodeId) {
             cluster.map(reader).read_barrier().await.unwrap();
             assert!(
@@ -339,7 +340,7 @@ async fn without_a_quorum_nothing_is_done_and_a_leader_alone_is_none() {
     let proposing = tokio::spawn(async move { map.propose(server("late")).await });
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(cluster.map(leader).watch().borrow().server_named("late").is_none());
-    // It is carried out, once, when there is a quorum again.
+    // The command is applied once when the quorum returns.
     for node in &others {
         cluster.restart(*node).await;
     }
@@ -354,7 +355,7 @@ async fn a_node_far_behind_is_brought_up_by_a_snapshot() {
     cluster.halt(follower).await;
     let map = cluster.map(leader).clone();
     map.propose(server("s")).await.unwrap();
-    // More entries than are kept behind a snapshot: each its own, because each waits for the one before.
+    // More entries than are kept after a snapshot. Sequential proposals are not batched.
     for i in 1..=2400 {
         let option = ServerOption::ClientCa(i.to_string());
         map.propose(Command::SetServerOption { server: "s".to_owned(), option }).await.unwrap();
@@ -366,7 +367,7 @@ async fn a_node_far_behind_is_brought_up_by_a_snapshot() {
     };
     cluster.restart(follower).await;
     assert_eq!(last(&cluster).await, ["2400"]);
-    // And it survives that too.
+    // The snapshot survives a restart.
     cluster.halt(follower).await;
     cluster.restart(follower).await;
     assert_eq!(last(&cluster).await, ["2400"]);
@@ -380,4 +381,14 @@ async fn a_burst_of_proposals_is_applied_once_each() {
     futures::future::try_join_all((0..300).map(|i| map.propose(server(&format!("s{i}"))))).await.unwrap();
     map.read_barrier().await.unwrap();
     assert_eq!(map.watch().borrow().servers.len(), 300);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_is_elected_when_round_trips_exceed_the_first_poll_timeout() {
+    let mut cluster = super::voters::three_led_by_the_first().await;
+    cluster.links().poll_delay = Some(Duration::from_millis(100));
+    cluster.halt(NodeId(1)).await;
+    cluster.links().candidate = None;
+    let leader = cluster.leader().await;
+    cluster.map(leader).propose(server("after")).await.unwrap();
 }

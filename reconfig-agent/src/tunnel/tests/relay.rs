@@ -1,15 +1,17 @@
 //! The relay between two pipes: every byte arrives, in order, whatever the sizes of reads and writes.
 
+use super::nodes::LONG;
+use crate::tunnel::parser::Sighting;
 use crate::tunnel::relay::{End, Observe, Relay, Side};
-use crate::tunnel::tap::Sighting;
 use crate::tunnel::telemetry::{self, Traffic};
+use parking_lot::Mutex;
 use quorate_model::Lsn;
 use quorate_transport::LocalStream;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -22,11 +24,11 @@ impl Side for DuplexStream {}
 struct Seen(Arc<Mutex<(Vec<Sighting>, u32)>>);
 
 impl Observe for Seen {
-    fn saw(&mut self, sighting: Sighting) {
-        self.0.lock().unwrap().0.push(sighting);
+    fn saw(&mut self, event: Sighting) {
+        self.0.lock().0.push(event);
     }
     fn delivered_to_primary(&mut self) {
-        self.0.lock().unwrap().1 += 1;
+        self.0.lock().1 += 1;
     }
 }
 
@@ -73,7 +75,7 @@ async fn bytes_arrive_as_they_were_sent() {
         let pipe = rng.random_range(1..100_000);
         let ((standby, standby_end), (primary, primary_end)) = (duplex(pipe), duplex(pipe));
         let seen = Seen::default();
-        // The instance's first words were read before the relay began.
+        // The instance's greeting was read before the relay started.
         let first = rng.random_range(1..20);
         let relay = Relay::new(
             standby_end,
@@ -95,7 +97,7 @@ async fn bytes_arrive_as_they_were_sent() {
         up_out.read_exact(&mut received).await.unwrap();
         assert!(received == up, "seed {seed}");
         let _to_relay = acknowledging.await.unwrap();
-        // What one side said last arrives although it has gone.
+        // The last bytes of a closed side are delivered.
         let mut down_in = writing.await.unwrap();
         down_in.write_all(b"E\0\0\0\x04").await.unwrap();
         drop((down_in, up_out));
@@ -103,32 +105,47 @@ async fn bytes_arrive_as_they_were_sent() {
         from_relay.read_to_end(&mut last).await.unwrap();
         assert_eq!(last, b"E\0\0\0\x04");
         assert!(matches!(relay.await.unwrap(), End::Primary));
-        let (sightings, delivered) = std::mem::take(&mut *seen.0.lock().unwrap());
+        let (events, delivered) = std::mem::take(&mut *seen.0.lock());
         let heard: Vec<_> =
-            sightings.iter().filter(|s| !matches!(s, Sighting::Flushed { .. })).copied().collect();
+            events.iter().filter(|s| !matches!(s, Sighting::Flushed { .. })).copied().collect();
         expected.push(Sighting::CopyBothEnded);
         assert_eq!(heard, expected);
-        assert_eq!(sightings.iter().filter(|s| matches!(s, Sighting::Flushed { .. })).count(), 59);
+        assert_eq!(events.iter().filter(|s| matches!(s, Sighting::Flushed { .. })).count(), 59);
         assert!(delivered > 0);
     }
 }
 
-/// Lets the primary wait until a moment.
-struct Waits(Instant);
+/// Pauses reads from the primary until a given time.
+#[derive(Clone)]
+struct Waits(Arc<Mutex<Instant>>);
+
+impl Waits {
+    fn indefinitely() -> Waits {
+        Waits(Arc::new(Mutex::new(Instant::now() + LONG * 100)))
+    }
+
+    /// Moves the end of the pause to the near future and returns it. The report makes the relay reset its timer.
+    async fn end_soon(&self, standby: &mut DuplexStream) -> Instant {
+        let due = Instant::now() + Duration::from_millis(20);
+        *self.0.lock() = due;
+        standby.write_all(&status(1)).await.unwrap();
+        due
+    }
+}
 
 impl Observe for Waits {
-    fn saw(&mut self, _sighting: Sighting) {}
+    fn saw(&mut self, _event: Sighting) {}
     fn waits_until(&self) -> Option<Instant> {
-        (self.0 > Instant::now()).then_some(self.0)
+        Some(*self.0.lock()).filter(|until| *until > Instant::now())
     }
 }
 
 #[tokio::test]
-async fn what_may_wait_comes_in_one_piece_when_its_turn_has_come() {
+async fn batched_wal_arrives_in_one_piece_when_due() {
     let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(100_000), duplex(100_000));
-    let turn = Instant::now() + Duration::from_secs(1);
+    let waits = Waits::indefinitely();
     let relay =
-        Relay::new(standby_end, primary_end, Waits(turn), &[], Traffic::new(telemetry::Side::Upstream))
+        Relay::new(standby_end, primary_end, waits.clone(), &[], Traffic::new(telemetry::Side::Upstream))
             .unwrap();
     let relay = tokio::spawn(relay);
     let mut rng = StdRng::seed_from_u64(1);
@@ -138,12 +155,12 @@ async fn what_may_wait_comes_in_one_piece_when_its_turn_has_come() {
         tokio::task::yield_now().await;
     }
     standby.write_all(&status(1)).await.unwrap();
-    let mut told = vec![0; status(1).len()];
-    primary.read_exact(&mut told).await.unwrap();
-    assert!(Instant::now() < turn, "the other direction does not wait");
+    let mut report = vec![0; status(1).len()];
+    timeout(LONG, primary.read_exact(&mut report)).await.expect("the other direction does not wait").unwrap();
     let mut received = vec![0; 1000];
     let early = timeout(Duration::from_millis(50), standby.read(&mut received)).await;
-    assert!(early.is_err() || Instant::now() >= turn, "before its turn: {early:?}");
+    assert!(early.is_err(), "before it is due: {early:?}");
+    let turn = waits.end_soon(&mut standby).await;
     let length = standby.read(&mut received).await.unwrap();
     assert!(Instant::now() >= turn);
     assert!(received[..length] == pieces.concat(), "{length} bytes at once");
@@ -155,8 +172,8 @@ async fn what_may_wait_comes_in_one_piece_when_its_turn_has_come() {
 struct Holds(Arc<AtomicU64>, Option<Lsn>);
 
 impl Observe for Holds {
-    fn saw(&mut self, sighting: Sighting) {
-        if let Sighting::Heard { shipped: Some(shipped), .. } = sighting {
+    fn saw(&mut self, event: Sighting) {
+        if let Sighting::Heard { shipped: Some(shipped), .. } = event {
             self.1 = Some(shipped);
         }
     }
@@ -167,7 +184,7 @@ impl Observe for Holds {
 }
 
 #[tokio::test]
-async fn what_is_held_back_passes_whole_when_it_may_and_the_other_direction_meanwhile() {
+async fn held_wal_arrives_complete_and_does_not_block_reports() {
     let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(500_000), duplex(500_000));
     let reached = Arc::new(AtomicU64::new(0));
     let holds = Holds(reached.clone(), None);
@@ -179,8 +196,8 @@ async fn what_is_held_back_passes_whole_when_it_may_and_the_other_direction_mean
     let pieces = [message(b'W', &[0, 0, 0]), wal(1, 100, &mut rng), wal(2, 200_000, &mut rng)].concat();
     primary.write_all(&pieces).await.unwrap();
     standby.write_all(&status(1)).await.unwrap();
-    let mut told = vec![0; status(1).len()];
-    primary.read_exact(&mut told).await.unwrap();
+    let mut report = vec![0; status(1).len()];
+    primary.read_exact(&mut report).await.unwrap();
     let mut received = vec![0; pieces.len()];
     let early = timeout(Duration::from_millis(100), standby.read(&mut received)).await;
     assert!(early.is_err(), "before it may: {early:?}");
@@ -191,11 +208,11 @@ async fn what_is_held_back_passes_whole_when_it_may_and_the_other_direction_mean
     relay.await.unwrap();
 }
 
-/// Reports pass as from a standby's node.
+/// Filters reports as the standby's end does.
 struct Thins;
 
 impl Observe for Thins {
-    fn saw(&mut self, _sighting: Sighting) {}
+    fn saw(&mut self, _event: Sighting) {}
     fn thins_reports(&self) -> bool {
         true
     }
@@ -214,24 +231,24 @@ async fn a_report_of_what_was_applied_waits_for_the_next_one_a_moment() {
     let relay = tokio::spawn(relay);
     primary.write_all(&message(b'W', &[0, 0, 0])).await.unwrap();
     standby.read_exact(&mut [0; 8]).await.unwrap();
-    let mut told = vec![0; applied(0, 0).len()];
+    let mut report = vec![0; applied(0, 0).len()];
     standby.write_all(&applied(100, 50)).await.unwrap();
-    primary.read_exact(&mut told).await.unwrap();
-    assert!(told == applied(100, 50), "a flush goes at once");
-    // By itself when nothing else comes.
+    primary.read_exact(&mut report).await.unwrap();
+    assert!(report == applied(100, 50), "a flush goes at once");
+    // The report is sent when its delay expires.
     standby.write_all(&applied(100, 100)).await.unwrap();
     let limit = Duration::from_secs(10);
-    timeout(limit, primary.read_exact(&mut told)).await.expect("it never comes").unwrap();
-    assert!(told == applied(100, 100));
+    timeout(limit, primary.read_exact(&mut report)).await.expect("it never comes").unwrap();
+    assert!(report == applied(100, 100));
     let mut superseded = 0;
     for flush in 101..1000 {
         standby.write_all(&applied(flush, flush - 1)).await.unwrap();
-        primary.read_exact(&mut told).await.unwrap();
-        if told != applied(flush, flush - 1) {
-            // That one was taken off the processor for longer than it may wait.
-            assert!(told == applied(flush - 1, flush - 1));
-            primary.read_exact(&mut told).await.unwrap();
-            assert!(told == applied(flush, flush - 1));
+        primary.read_exact(&mut report).await.unwrap();
+        if report != applied(flush, flush - 1) {
+            // The test was descheduled for longer than the delay.
+            assert!(report == applied(flush - 1, flush - 1));
+            primary.read_exact(&mut report).await.unwrap();
+            assert!(report == applied(flush, flush - 1));
         } else if flush > 101 {
             superseded += 1;
         }
@@ -241,8 +258,8 @@ async fn a_report_of_what_was_applied_waits_for_the_next_one_a_moment() {
         }
     }
     assert!(superseded > 0);
-    timeout(limit, primary.read_exact(&mut told)).await.expect("it never comes").unwrap();
-    assert!(told == applied(999, 999), "the last one comes");
+    timeout(limit, primary.read_exact(&mut report)).await.expect("it never comes").unwrap();
+    assert!(report == applied(999, 999), "the last one comes");
     drop((standby, primary));
     relay.await.unwrap();
 }
@@ -258,31 +275,31 @@ impl<F: Future + Unpin> Future for Counted<F> {
     }
 }
 
-/// Reads reports up to one of this flush: one before it may have been put aside for longer than that may take.
-async fn told_of(primary: &mut DuplexStream, flush: u64) -> Vec<u8> {
-    let mut told = vec![0; applied(0, 0).len()];
-    while told[14..22] != flush.to_be_bytes() {
-        timeout(Duration::from_secs(10), primary.read_exact(&mut told))
+/// Reads up to the report of this flush, skipping earlier reports whose delay expired.
+async fn read_report(primary: &mut DuplexStream, flush: u64) -> Vec<u8> {
+    let mut report = vec![0; applied(0, 0).len()];
+    while report[14..22] != flush.to_be_bytes() {
+        timeout(Duration::from_secs(10), primary.read_exact(&mut report))
             .await
             .expect("it never comes")
             .unwrap();
     }
-    told
+    report
 }
 
-/// How often something wakes `woken` within a millisecond; `None` when this was itself kept waiting for longer.
+/// Counts wake-ups within a millisecond. `None` if the test was descheduled and a timer may have caused them.
 async fn wakes(woken: &AtomicU32, act: impl AsyncFnOnce()) -> Option<u32> {
-    // What was done before has had its effect.
+    // Let earlier wake-ups finish.
     sleep(Duration::from_millis(1)).await;
     let (began, before) = (Instant::now(), woken.load(Ordering::SeqCst));
     act().await;
     sleep(Duration::from_millis(1)).await;
     let more = woken.load(Ordering::SeqCst) - before;
-    (began.elapsed() < Duration::from_millis(3)).then_some(more)
+    (more == 0 || began.elapsed() < Duration::from_millis(3)).then_some(more)
 }
 
 #[tokio::test]
-async fn a_standby_that_has_flushed_all_wakes_nobody_until_more_goes_to_it() {
+async fn a_fully_flushed_standby_does_not_wake_the_relay() {
     let ((mut primary, primary_end), (mut standby, standby_end)) =
         (duplex(100_000), UnixStream::pair().unwrap());
     let standby_end = LocalStream::try_from(standby_end).unwrap();
@@ -294,53 +311,55 @@ async fn a_standby_that_has_flushed_all_wakes_nobody_until_more_goes_to_it() {
     standby.read_exact(&mut [0; 8]).await.unwrap();
     let mut log = vec![0; wal(0, 100, &mut rng).len()];
     let (mut silent, mut heard) = (0, 0);
-    for _ in 0..50 {
-        // Always the same piece of log, and each is flushed anew.
+    let begun = Instant::now();
+    while heard == 0 || silent == 0 {
+        assert!(begun.elapsed() < LONG, "{heard} and {silent}");
+        // Each round sends and flushes the same WAL.
         primary.write_all(&wal(100, 100, &mut rng)).await.unwrap();
         standby.read_exact(&mut log).await.unwrap();
-        // Not all of it: it is listened to.
+        // After a partial flush, reads continue.
         standby.write_all(&applied(99, 0)).await.unwrap();
-        told_of(&mut primary, 99).await;
+        read_report(&mut primary, 99).await;
         heard += u32::from(
             wakes(&woken, async || standby.write_all(&applied(99, 1)).await.unwrap()).await > Some(0),
         );
         standby.write_all(&applied(100, 1)).await.unwrap();
-        told_of(&mut primary, 100).await;
+        read_report(&mut primary, 100).await;
         silent += u32::from(
             wakes(&woken, async || standby.write_all(&applied(100, 100)).await.unwrap()).await == Some(0),
         );
     }
-    assert!(heard > 0 && silent > 0, "{heard} and {silent}");
-    assert!(told_of(&mut primary, 100).await == applied(100, 100), "the last one comes");
+    assert!(read_report(&mut primary, 100).await == applied(100, 100), "the last one comes");
     drop((standby, primary));
     relay.await.unwrap();
 }
 
 #[tokio::test]
-async fn log_that_waits_its_turn_wakes_nobody() {
+async fn batched_wal_does_not_wake_the_relay() {
     let ((mut standby, standby_end), (mut primary, primary_end)) =
         (duplex(100_000), UnixStream::pair().unwrap());
-    let turn = Instant::now() + Duration::from_millis(200);
+    let waits = Waits::indefinitely();
     let primary_end = LocalStream::try_from(primary_end).unwrap();
     let relay =
-        Relay::new(standby_end, primary_end, Waits(turn), &[], Traffic::new(telemetry::Side::Upstream));
+        Relay::new(standby_end, primary_end, waits.clone(), &[], Traffic::new(telemetry::Side::Upstream));
     let woken = Arc::new(AtomicU32::new(0));
     let relay = tokio::spawn(Counted(relay.unwrap(), woken.clone()));
     let mut rng = StdRng::seed_from_u64(4);
     let mut sent = message(b'W', &[0, 0, 0]);
     primary.write_all(&sent).await.unwrap();
     let mut silent = 0;
-    while Instant::now() + Duration::from_millis(20) < turn {
+    for _ in 0..20 {
         let piece = wal(1, 100, &mut rng);
         silent +=
             u32::from(wakes(&woken, async || primary.write_all(&piece).await.unwrap()).await == Some(0));
         sent.extend(piece);
     }
     assert!(silent > 0);
+    let turn = waits.end_soon(&mut standby).await;
     let mut received = vec![0; sent.len()];
     standby.read_exact(&mut received).await.unwrap();
     assert!(Instant::now() >= turn && received == sent);
-    // It is listened to again.
+    // Reads have resumed.
     let piece = wal(2, 100, &mut rng);
     primary.write_all(&piece).await.unwrap();
     timeout(Duration::from_secs(10), standby.read_exact(&mut received[..piece.len()]))

@@ -1,15 +1,14 @@
 //! One connection of a standby, from its startup packet to its end.
 //!
-//! A walreceiver that finds no primary gives up, and its server tries again after a pause. So it finds one: the
-//! connection is taken and held without an answer, through a fence and for as long as the new primary is not there yet,
-//! and goes on the moment that it is. Each attempt has its own stream between the nodes; only the accepted one is joined to
-//! the standby's connection.
+//! A walreceiver that cannot connect exits, and PostgreSQL pauses before the next attempt. To avoid that
+//! pause, the tunnel holds the connection unanswered until a primary is ready. Each attempt opens its own
+//! stream between the nodes, and only the accepted one is joined to the standby's connection.
 
-use super::downstream::{Shared, Ticket};
-use super::hello::{ANSWER_LIMIT_BYTES, Answer, Purpose, Refusal};
-use super::relay::Relay;
-use super::startup::{self, Request, StartupError};
-use super::telemetry::{Side, Traffic};
+use super::{Shared, Ticket};
+use crate::tunnel::handshake::{ANSWER_LIMIT_BYTES, Answer, Purpose, Refusal};
+use crate::tunnel::relay::Relay;
+use crate::tunnel::startup::{self, Request, StartupError};
+use crate::tunnel::telemetry::{Side, Traffic};
 use quorate_transport::{CallError, LocalStream, PeerStream, StreamKind, decode, encode, read_frame};
 use std::io;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ const STARTUP_LIMIT: Duration = Duration::from_secs(5);
 /// Requests before the startup packet: one for each kind of encryption.
 const MAX_ENCRYPTION_REQUESTS: u32 = 2;
 
-/// How long a connection is held at most, without a route and in vain attempts together.
+/// How long a connection is held in total, without a route or during failed attempts.
 const HOLD_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long the stream to the primary's node may take to open.
@@ -48,7 +47,7 @@ enum Attempt {
     Refused(#[from] Refusal),
 }
 
-/// Serves one connection. Cancelled at any point, it ends the connection.
+/// Serves one connection. Cancelling it closes the connection.
 pub(super) async fn serve_standby(shared: Arc<Shared>, mut connection: UnixStream) {
     let (database, replica) = (shared.database, shared.replica);
     let purpose = match timeout(STARTUP_LIMIT, start(&mut connection)).await {
@@ -57,24 +56,24 @@ pub(super) async fn serve_standby(shared: Arc<Shared>, mut connection: UnixStrea
         Ok(Err(error)) => return tracing::debug!(%database, %replica, %error, "no startup packet"),
         Err(_) => return tracing::debug!(%database, %replica, "no startup packet in time"),
     };
-    let Some((ticket, peer)) = reach(&shared, &mut connection, purpose).await else { return };
-    let route = &ticket.route;
+    let Some((guard, peer)) = reach(&shared, &mut connection, purpose).await else { return };
+    let route = &guard.route;
     let connection = match LocalStream::try_from(connection) {
         Ok(connection) => connection,
         Err(error) => return tracing::warn!(%database, %replica, %error, "a tunnel cannot be watched"),
     };
-    let relay = Relay::new(connection, peer, ticket.clerk(), &[], Traffic::new(Side::Downstream));
+    let relay = Relay::new(connection, peer, guard.clerk(), &[], Traffic::new(Side::Downstream));
     let end = match relay {
         Ok(relay) => {
             tracing::info!(%database, %replica, primary = %route.primary, epoch = %route.epoch, ?purpose, "tunnel open");
-            ticket.leash.run(relay).await
+            guard.leash.run(relay).await
         }
         Err(malformed) => malformed.into(),
     };
     tracing::info!(%database, %replica, primary = %route.primary, epoch = %route.epoch, ?purpose, reason = %end, "tunnel closed");
 }
 
-/// Reads up to the startup packet. `None`: the connection has had its answer.
+/// Reads up to the startup packet. `None` for a refused connection or a cancel request.
 async fn start(connection: &mut UnixStream) -> io::Result<Option<Purpose>> {
     for _ in 0..=MAX_ENCRYPTION_REQUESTS {
         let mut word = [0; 4];
@@ -101,7 +100,7 @@ async fn refuse(connection: &mut UnixStream, error: &StartupError) -> io::Result
     connection.write_all(&startup::fatal(error.sqlstate(), &error.to_string())).await
 }
 
-/// Holds the connection until a primary takes it. `None`: the standby went away, or waited too long.
+/// Holds the connection until a primary accepts it. `None` if the standby disconnects or time runs out.
 async fn reach(
     shared: &Arc<Shared>,
     connection: &mut UnixStream,
@@ -119,32 +118,32 @@ async fn reach(
                 lane.ok()?.as_ref()?.route.clone()
             }
         };
-        let Some(ticket) = shared.enter(route, purpose) else { continue };
+        let Some(guard) = shared.enter(route, purpose) else { continue };
         tokio::select! {
             biased;
-            () = ticket.leash.was_cut() => {}
+            () = guard.leash.was_cut() => {}
             () = gone(connection) => return None,
             () = sleep_until(deadline) => break "the primary cannot be reached",
-            peer = persist(shared, &ticket) => return Some((ticket, peer)),
+            peer = persist(shared, &guard) => return Some((guard, peer)),
         }
     };
     let _ = timeout(STARTUP_LIMIT, connection.write_all(&startup::fatal("57P03", too_long))).await;
     None
 }
 
-/// Tries to reach the primary of the ticket's route until it is reached. The caller bounds it.
-async fn persist(shared: &Shared, ticket: &Ticket) -> PeerStream {
-    let (database, replica, route) = (shared.database, shared.replica, &ticket.route);
+/// Retries until the primary accepts. The caller sets the time limit.
+async fn persist(shared: &Shared, guard: &Ticket) -> PeerStream {
+    let (database, replica, route) = (shared.database, shared.replica, &guard.route);
     let mut pause = FIRST_PAUSE;
-    let mut told = None;
+    let mut logged = None;
     loop {
-        match attempt(shared, ticket).await {
+        match attempt(shared, guard).await {
             Ok(peer) => return peer,
             Err(error) => {
-                // Refusals repeat until the primary is ready; each is told once.
-                if told.as_ref() != Some(&error) {
+                // Refusals repeat until the primary is ready, so log only changes.
+                if logged.as_ref() != Some(&error) {
                     tracing::info!(%database, %replica, node = %route.node, epoch = %route.epoch, reason = %error, "tunnel waits for the primary");
-                    told = Some(error);
+                    logged = Some(error);
                 }
             }
         }
@@ -153,9 +152,9 @@ async fn persist(shared: &Shared, ticket: &Ticket) -> PeerStream {
     }
 }
 
-async fn attempt(shared: &Shared, ticket: &Ticket) -> Result<PeerStream, Attempt> {
-    let hello = encode(&ticket.hello());
-    let mut peer = shared.peers.open(ticket.route.node, StreamKind::Tunnel, hello, OPEN_LIMIT).await?;
+async fn attempt(shared: &Shared, guard: &Ticket) -> Result<PeerStream, Attempt> {
+    let hello = encode(&guard.hello());
+    let mut peer = shared.peers.open(guard.route.node, StreamKind::Tunnel, hello, OPEN_LIMIT).await?;
     let frame = match timeout(ANSWER_LIMIT, read_frame(&mut peer, ANSWER_LIMIT_BYTES)).await {
         Ok(Ok(frame)) => frame,
         Ok(Err(error)) => return Err(Attempt::NoAnswer(error.to_string())),
@@ -168,7 +167,7 @@ async fn attempt(shared: &Shared, ticket: &Ticket) -> Result<PeerStream, Attempt
     }
 }
 
-/// Resolves when the standby has closed its connection, or says something before it was answered.
+/// Resolves when the standby disconnects or sends data prematurely.
 async fn gone(connection: &UnixStream) {
     loop {
         if connection.readable().await.is_err() {

@@ -1,10 +1,12 @@
-//! What a primary's end of the tunnel knows of one standby: how far it acknowledged the log.
+//! Tracks the acknowledgements of each standby at the primary's end.
 
-use super::hold::{Hold, Quorum};
+use super::batched_feed::{Lead, Turns};
+use super::learner_delay::Hold;
+use super::parser::Sighting;
 use super::relay::Observe;
-use super::tap::Sighting;
-use super::turns::{Lead, Turns};
+use parking_lot::Mutex;
 use quorate_model::{Lsn, ReplicaId};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
@@ -19,12 +21,13 @@ pub struct Flush {
     pub streaming: bool,
 }
 
-/// One standby in one reign. Written on the path of every commit: atomics only, and nobody is woken unless somebody waits.
+/// One standby in one term. Every commit updates it, so it uses only atomics and notifies only if there are
+/// waiters.
 pub struct Standby {
     replica: ReplicaId,
     lead: Arc<Lead>,
     quorum: Weak<Quorum>,
-    /// One of several voters of which a commit waits for one.
+    /// Whether it is one of several voters of which a commit needs only one.
     takes_turns: AtomicBool,
     flushed: AtomicU64,
     streams: AtomicU32,
@@ -34,7 +37,6 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// `quorum` is that of the database, which knows its voters.
     pub fn new(replica: ReplicaId, lead: Arc<Lead>, quorum: &Arc<Quorum>, takes_turns: bool) -> Standby {
         Standby {
             replica,
@@ -60,7 +62,7 @@ impl Standby {
         self.takes_turns.load(Ordering::Relaxed)
     }
 
-    /// Another one is first to acknowledge, and this one may wait.
+    /// Whether its WAL may be batched, because another voter is the fastest.
     fn may_wait(&self) -> bool {
         self.takes_turns() && self.lead.is_another(self.replica)
     }
@@ -72,7 +74,7 @@ impl Standby {
         }
     }
 
-    /// The reign is over, or the replica has left it: waiting for it is in vain.
+    /// Fails all waits, because the term has ended or the replica was removed.
     pub fn retire(&self) {
         self.retired.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
@@ -115,14 +117,49 @@ impl Drop for Waiter<'_> {
     }
 }
 
-/// Records what one relay hands to the primary. A base backup has no standby: it acknowledges nothing (I11).
+/// Finds how much WAL is on a write quorum, for one database and term.
+#[derive(Default)]
+pub struct Quorum(Mutex<Voters>);
+
+#[derive(Default)]
+struct Voters {
+    k: usize,
+    voters: BTreeMap<ReplicaId, Arc<Standby>>,
+}
+
+impl Quorum {
+    pub fn set(&self, k: usize, voters: BTreeMap<ReplicaId, Arc<Standby>>) {
+        *self.0.lock() = Voters { k, voters };
+    }
+
+    fn counts(&self, replica: ReplicaId) -> bool {
+        self.0.lock().voters.contains_key(&replica)
+    }
+
+    /// The position that `k` streaming voters have acknowledged. `None` if fewer stream or no voters are
+    /// known.
+    fn position(&self) -> Option<Lsn> {
+        let voters = self.0.lock();
+        let streaming = voters.voters.values().map(|v| v.flush()).filter(|flush| flush.streaming);
+        kth(voters.k, streaming.map(|flush| flush.lsn).collect())
+    }
+}
+
+/// The `k`th highest; none where there are fewer, or `k` is zero.
+fn kth(k: usize, mut flushed: Vec<Lsn>) -> Option<Lsn> {
+    flushed.sort_unstable_by(|a, b| b.cmp(a));
+    flushed.get(k.checked_sub(1)?).copied()
+}
+
+/// Records the acknowledgements that one relay forwards. A base backup has no standby and acknowledges
+/// nothing (I11).
 pub struct Sentry {
     standby: Option<Arc<Standby>>,
-    /// Seen, and not yet handed on.
+    /// A flush position that was read but not yet forwarded.
     pending: Option<Lsn>,
     streaming: bool,
     turns: Turns,
-    /// The end of the log that has come from the primary.
+    /// The end of the WAL received from the primary.
     shipped: Option<Lsn>,
     hold: Hold,
 }
@@ -154,8 +191,8 @@ impl Sentry {
 }
 
 impl Observe for Sentry {
-    fn saw(&mut self, sighting: Sighting) {
-        match sighting {
+    fn saw(&mut self, event: Sighting) {
+        match event {
             Sighting::CopyBothBegan => self.set_streaming(true),
             Sighting::CopyBothEnded => self.set_streaming(false),
             Sighting::LogGone => {}
@@ -180,11 +217,12 @@ impl Observe for Sentry {
 
     fn holds_until(&mut self) -> Option<Instant> {
         let (standby, shipped) = (self.standby.as_ref()?, self.shipped?);
-        // A voter that takes turns is known to count.
+        // Only voters are batched, so the quorum's lock can be skipped.
         if standby.takes_turns() {
             return None;
         }
-        self.hold.until(standby.replica, shipped, &*standby.quorum.upgrade()?, Instant::now())
+        let quorum = standby.quorum.upgrade().filter(|quorum| !quorum.counts(standby.replica))?;
+        self.hold.until(shipped, quorum.position(), Instant::now())
     }
 
     fn took_from_primary(&mut self, bytes: usize) {
@@ -212,6 +250,15 @@ mod tests {
     use super::*;
     use std::time::Duration;
     use tokio::time::timeout;
+
+    #[test]
+    fn a_quorum_is_what_enough_voters_have() {
+        let flushed = || vec![Lsn(10), Lsn(30), Lsn(20)];
+        assert_eq!(kth(1, flushed()), Some(Lsn(30)));
+        assert_eq!(kth(2, flushed()), Some(Lsn(20)));
+        assert_eq!(kth(4, flushed()), None, "fewer stream than a commit needs");
+        assert_eq!(kth(0, flushed()), None, "nobody is known to vote");
+    }
 
     #[tokio::test]
     async fn a_flush_counts_when_it_was_handed_on_and_wakes_who_waits() {
