@@ -1,7 +1,7 @@
 //! Typed access to the admin port. Columns are read by name, as operators' scripts read them.
 
 use crate::node::Node;
-use crate::sql::{Endpoint, Session, tell};
+use crate::sql::{Endpoint, TestSession, error_text};
 use anyhow::{Context, bail, ensure};
 use quorate_model::Lsn;
 use std::collections::BTreeMap;
@@ -13,9 +13,9 @@ const REPORT_LIMIT: Duration = Duration::from_secs(10);
 
 /// One row, each value as text under its column's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row(pub BTreeMap<String, Option<String>>);
+pub struct AdminRow(pub BTreeMap<String, Option<String>>);
 
-impl Row {
+impl AdminRow {
     pub fn text(&self, column: &str) -> anyhow::Result<String> {
         Ok(self.optional(column)?.unwrap_or_default())
     }
@@ -37,7 +37,7 @@ impl Row {
         }
     }
 
-    pub fn truth(&self, column: &str) -> anyhow::Result<bool> {
+    pub fn boolean(&self, column: &str) -> anyhow::Result<bool> {
         match self.text(column)?.as_str() {
             "t" | "true" | "yes" | "on" | "1" => Ok(true),
             "f" | "false" | "no" | "off" | "0" | "" => Ok(false),
@@ -124,7 +124,7 @@ impl DatabaseView {
 
     /// Whether the database is stable and open, with exactly `copies` replicas, all healthy and on different
     /// nodes.
-    pub fn is_whole(&self, copies: usize) -> bool {
+    pub fn is_healthy_with(&self, copies: usize) -> bool {
         let nodes: std::collections::BTreeSet<&str> = self.replicas.iter().map(|r| r.node.as_str()).collect();
         self.row.phase == "stable"
             && self.row.open
@@ -136,22 +136,22 @@ impl DatabaseView {
 }
 
 /// A session on an admin port.
-pub struct Admin {
-    pub session: Session,
+pub struct AdminClient {
+    pub session: TestSession,
 }
 
-impl Admin {
+impl AdminClient {
     pub fn endpoint(port: u16) -> Endpoint {
         Endpoint::new(port, "admin", "admin", "quorate")
     }
 
     /// Connects to the first of these nodes that answers.
-    pub async fn open<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> anyhow::Result<Admin> {
+    pub async fn open<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> anyhow::Result<AdminClient> {
         let mut last = anyhow::anyhow!("no node was given");
         for node in nodes {
-            match tokio::time::timeout(REPORT_LIMIT, Admin::endpoint(node.admin).connect()).await {
-                Ok(Ok(session)) => return Ok(Admin { session }),
-                Ok(Err(error)) => last = anyhow::anyhow!("{}: {}", node.name, tell(&error)),
+            match tokio::time::timeout(REPORT_LIMIT, AdminClient::endpoint(node.admin).connect()).await {
+                Ok(Ok(session)) => return Ok(AdminClient { session }),
+                Ok(Err(error)) => last = anyhow::anyhow!("{}: {}", node.name, error_text(&error)),
                 Err(_) => last = anyhow::anyhow!("{}: no answer within {REPORT_LIMIT:?}", node.name),
             }
         }
@@ -159,25 +159,26 @@ impl Admin {
     }
 
     /// Runs a statement and returns its rows.
-    pub async fn rows(&self, order: &str) -> anyhow::Result<Vec<Row>> {
+    pub async fn rows(&self, order: &str) -> anyhow::Result<Vec<AdminRow>> {
         let answer = tokio::time::timeout(REPORT_LIMIT, self.session.client.simple_query(order))
             .await
             .with_context(|| format!("{order}: no answer within {REPORT_LIMIT:?}"))?
-            .map_err(|error| anyhow::anyhow!("{order}: {}", tell(&error)))?;
+            .map_err(|error| anyhow::anyhow!("{order}: {}", error_text(&error)))?;
         let rows = answer.iter().filter_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some(Row(row
-                .columns()
-                .iter()
-                .enumerate()
-                .map(|(i, column)| (column.name().to_owned(), row.get(i).map(str::to_owned)))
-                .collect())),
+            SimpleQueryMessage::Row(row) => Some(AdminRow(
+                row.columns()
+                    .iter()
+                    .enumerate()
+                    .map(|(i, column)| (column.name().to_owned(), row.get(i).map(str::to_owned)))
+                    .collect(),
+            )),
             _ => None,
         });
         Ok(rows.collect())
     }
 
     pub async fn nodes(&self) -> anyhow::Result<Vec<NodeRow>> {
-        let row = |r: &Row| -> anyhow::Result<NodeRow> {
+        let row = |r: &AdminRow| -> anyhow::Result<NodeRow> {
             Ok(NodeRow {
                 node: r.text("node")?,
                 address: r.text("address")?,
@@ -192,7 +193,7 @@ impl Admin {
     }
 
     pub async fn databases(&self) -> anyhow::Result<Vec<DatabaseRow>> {
-        let row = |r: &Row| -> anyhow::Result<DatabaseRow> {
+        let row = |r: &AdminRow| -> anyhow::Result<DatabaseRow> {
             Ok(DatabaseRow {
                 server: r.text("server")?,
                 database: r.text("database")?,
@@ -201,14 +202,14 @@ impl Admin {
                 primary: r.optional("primary")?,
                 secondaries: r.text("secondaries")?,
                 k: r.number("k")?.unwrap_or(0),
-                open: r.truth("open")?,
+                open: r.boolean("open")?,
             })
         };
         self.rows("SHOW DATABASES").await?.iter().map(row).collect()
     }
 
     pub async fn replicas(&self) -> anyhow::Result<Vec<ReplicaRow>> {
-        let row = |r: &Row| -> anyhow::Result<ReplicaRow> {
+        let row = |r: &AdminRow| -> anyhow::Result<ReplicaRow> {
             Ok(ReplicaRow {
                 server: r.text("server")?,
                 database: r.text("database")?,
@@ -241,7 +242,7 @@ impl Admin {
     }
 
     /// The map without the columns that change by themselves, to check that a statement changed nothing.
-    pub async fn map(&self) -> anyhow::Result<Vec<Row>> {
+    pub async fn map(&self) -> anyhow::Result<Vec<AdminRow>> {
         const MOVING: [&str; 8] =
             ["sessions", "size_bytes", "flush_lsn", "lag_bytes", "state", "open", "pid", "last_heartbeat_ms"];
         let mut map = Vec::new();
@@ -255,7 +256,7 @@ impl Admin {
     }
 
     /// Starts an operation and waits for it to succeed.
-    pub async fn carry_out(&self, order: &str, limit: Duration) -> anyhow::Result<()> {
+    pub async fn run_operation(&self, order: &str, limit: Duration) -> anyhow::Result<()> {
         let rows = self.rows(order).await?;
         let operation = match rows.first() {
             Some(row) => row.text("operation").or_else(|_| row.text("id"))?,
@@ -268,7 +269,7 @@ impl Admin {
         let order = format!("WAIT OPERATION {operation}");
         let waited = tokio::time::timeout(limit, self.session.client.batch_execute(&order)).await;
         let waited = waited.with_context(|| format!("operation {operation} did not end within {limit:?}"))?;
-        waited.map_err(|error| anyhow::anyhow!("operation {operation}: {}", tell(&error)))
+        waited.map_err(|error| anyhow::anyhow!("operation {operation}: {}", error_text(&error)))
     }
 
     /// The last `opN` mentioned in a notice.
@@ -279,19 +280,23 @@ impl Admin {
 
     /// Returns a statement's columns from the extended protocol, without running it.
     pub async fn columns(&self, order: &str) -> anyhow::Result<Vec<String>> {
-        let statement =
-            self.session.client.prepare(order).await.map_err(|e| anyhow::anyhow!("{order}: {}", tell(&e)))?;
+        let statement = self
+            .session
+            .client
+            .prepare(order)
+            .await
+            .map_err(|e| anyhow::anyhow!("{order}: {}", error_text(&e)))?;
         Ok(statement.columns().iter().map(|c| c.name().to_owned()).collect())
     }
 
     /// Expects the statement to fail, and returns the SQLSTATE and the error text.
-    pub async fn refused(&self, order: &str) -> anyhow::Result<(String, String)> {
+    pub async fn expect_error(&self, order: &str) -> anyhow::Result<(String, String)> {
         match self.session.client.simple_query(order).await {
             Ok(_) => bail!("{order}: was not refused"),
             Err(error) => {
-                let db = error.as_db_error().with_context(|| format!("{order}: {}", tell(&error)))?;
-                ensure!(db.message().len() > 10, "{order}: refused without a reason: {}", tell(&error));
-                Ok((db.code().code().to_owned(), tell(&error)))
+                let db = error.as_db_error().with_context(|| format!("{order}: {}", error_text(&error)))?;
+                ensure!(db.message().len() > 10, "{order}: refused without a reason: {}", error_text(&error));
+                Ok((db.code().code().to_owned(), error_text(&error)))
             }
         }
     }
@@ -316,9 +321,9 @@ mod tests {
 
     #[test]
     fn a_missing_column_is_an_error_and_null_is_none() {
-        let row = Row([("pid".to_owned(), None), ("open".to_owned(), Some("t".to_owned()))].into());
+        let row = AdminRow([("pid".to_owned(), None), ("open".to_owned(), Some("t".to_owned()))].into());
         assert_eq!(row.number::<u32>("pid").unwrap(), None);
-        assert!(row.truth("open").unwrap());
+        assert!(row.boolean("open").unwrap());
         assert!(row.text("nothing").unwrap_err().to_string().contains("no column"));
     }
 }

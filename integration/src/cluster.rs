@@ -1,12 +1,12 @@
 //! A test cluster: `quorate demo` in a fresh directory on free ports. Stopping it verifies that no process
 //! remains.
 
-use crate::admin::{Admin, DatabaseView};
-use crate::disks::Disks;
+use crate::admin::{AdminClient, DatabaseView};
+use crate::disks::LoopDisks;
 use crate::links::Links;
 use crate::node::DemoJson;
 pub use crate::node::Node;
-use crate::process::{self, Process};
+use crate::process::{self, OsProcess};
 use crate::{binaries, logs, ports, wait};
 use anyhow::{Context, bail, ensure};
 use rustix::process::Signal;
@@ -26,7 +26,7 @@ pub const STOP_LIMIT: Duration = Duration::from_secs(40);
 pub const HEAL_LIMIT: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ClusterOptions {
     pub nodes: u16,
     /// Connects the nodes through links that can be cut. Costs one restart.
     pub links: bool,
@@ -42,9 +42,9 @@ pub struct Options {
     pub pg_bin: Option<PathBuf>,
 }
 
-impl Default for Options {
+impl Default for ClusterOptions {
     fn default() -> Self {
-        Options {
+        ClusterOptions {
             nodes: 4,
             links: false,
             failpoints: false,
@@ -61,7 +61,7 @@ const ORDINARY: u32 = 65534;
 
 /// Hands the directory to the ordinary user and copies the daemon into it, as only root may reach the
 /// original.
-fn lend(directory: &Path, binary: &Path) -> anyhow::Result<PathBuf> {
+fn prepare_for_user(directory: &Path, binary: &Path) -> anyhow::Result<PathBuf> {
     let copy = directory.join("quorate");
     std::fs::copy(binary, &copy).with_context(|| format!("copying {}", binary.display()))?;
     chown(directory, Some(ORDINARY), Some(ORDINARY))?;
@@ -75,28 +75,28 @@ pub struct Cluster {
     /// The daemons' uid, if it differs from the test's.
     user: Option<u32>,
     base_port: u16,
-    options: Options,
+    options: ClusterOptions,
     demo: Option<Child>,
     /// Nodes that were started again one by one.
     restarted: BTreeMap<String, Child>,
     starts: u32,
     nodes: Vec<Node>,
     links: Option<Links>,
-    disks: Option<Disks>,
+    disks: Option<LoopDisks>,
     pub url: String,
     pub admin_url: String,
     keep: bool,
 }
 
 impl Cluster {
-    pub async fn start(options: Options) -> anyhow::Result<Cluster> {
+    pub async fn start(options: ClusterOptions) -> anyhow::Result<Cluster> {
         // Unix socket paths must be short, and instances that run as `postgres` must be able to enter.
         let directory =
             tempfile::Builder::new().prefix("q-").tempdir_in("/tmp").context("a directory in /tmp")?.keep();
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
         let as_other = options.ordinary && rustix::process::geteuid().is_root();
         let binary = options.first.clone().map_or_else(binaries::quorate, Ok)?;
-        let binary = if as_other { lend(&directory, &binary)? } else { binary };
+        let binary = if as_other { prepare_for_user(&directory, &binary)? } else { binary };
         let mut cluster = Cluster {
             base_port: ports::free_base(options.nodes)?,
             directory,
@@ -140,11 +140,11 @@ impl Cluster {
     }
 
     /// Mounts a file system at each data directory that the demo will use.
-    fn mount_disks(&self) -> anyhow::Result<Option<Disks>> {
+    fn mount_disks(&self) -> anyhow::Result<Option<LoopDisks>> {
         let demo = self.demo_dir();
         let places: Vec<PathBuf> =
             (1..=self.options.nodes).map(|n| demo.join(format!("n{n}/data"))).collect();
-        let disks = Disks::mount(&self.directory, &places)?;
+        let disks = LoopDisks::mount(&self.directory, &places)?;
         // The demo refuses a non-empty directory without this marker.
         std::fs::write(demo.join("quorate-demo"), "")
             .or_else(|e| if disks.is_some() { Err(e) } else { Ok(()) })?;
@@ -266,9 +266,10 @@ impl Cluster {
     }
 
     /// The current processes of a node's daemon and instances.
-    pub fn processes_of(&self, name: &str) -> anyhow::Result<Vec<Process>> {
+    pub fn processes_of(&self, name: &str) -> anyhow::Result<Vec<OsProcess>> {
         let node = self.node(name)?;
-        let mut all: Vec<Process> = Process::of(node.pid).filter(Process::is_alive).into_iter().collect();
+        let mut all: Vec<OsProcess> =
+            OsProcess::of(node.pid).filter(OsProcess::is_alive).into_iter().collect();
         let data_dir = std::fs::canonicalize(&node.data_dir).unwrap_or_else(|_| node.data_dir.clone());
         all.extend(process::under(&data_dir).into_iter().filter(|p| {
             // The demo names every node's directory; a restarted daemon is found by its pid.
@@ -278,34 +279,34 @@ impl Cluster {
     }
 
     /// An admin session on the first node that answers.
-    pub async fn admin(&self) -> anyhow::Result<Admin> {
-        Admin::open(&self.nodes).await
+    pub async fn admin(&self) -> anyhow::Result<AdminClient> {
+        AdminClient::open(&self.nodes).await
     }
 
     /// Waits until the database is stable and open with exactly `copies` replicas, all healthy.
-    pub async fn whole(
+    pub async fn wait_healthy(
         &self,
         database: &str,
         copies: usize,
         limit: Duration,
     ) -> anyhow::Result<DatabaseView> {
         let nodes: Vec<&Node> = self.nodes.iter().collect();
-        Cluster::whole_by(&nodes, database, copies, limit).await
+        Cluster::wait_healthy_via(&nodes, database, copies, limit).await
     }
 
     /// Waits until the database is healthy and every replica has passed the primary's current position,
     /// because a running standby may still have diverged. Needs concurrent writes.
-    pub async fn following(
+    pub async fn wait_caught_up(
         &self,
         database: &str,
         copies: usize,
         limit: Duration,
     ) -> anyhow::Result<DatabaseView> {
-        let first = self.whole(database, copies, limit).await?;
+        let first = self.wait_healthy(database, copies, limit).await?;
         let goal = first.primary()?.flushed()?;
         wait::until(&format!("every copy of {database} past {goal}"), limit, async || {
             let view = self.admin().await?.database(database).await?;
-            let mut past = view.is_whole(copies);
+            let mut past = view.is_healthy_with(copies);
             for replica in &view.replicas {
                 past &= replica.flushed()? > goal;
             }
@@ -315,22 +316,22 @@ impl Cluster {
     }
 
     /// Waits until the database is healthy as seen through these nodes.
-    pub async fn whole_by(
+    pub async fn wait_healthy_via(
         nodes: &[&Node],
         database: &str,
         copies: usize,
         limit: Duration,
     ) -> anyhow::Result<DatabaseView> {
         wait::until(&format!("{database} healthy with {copies} replicas"), limit, async || {
-            let admin = Admin::open(nodes.iter().copied()).await?;
+            let admin = AdminClient::open(nodes.iter().copied()).await?;
             let view = admin.database(database).await?;
-            Ok(if view.is_whole(copies) { Ok(view) } else { Err(view) })
+            Ok(if view.is_healthy_with(copies) { Ok(view) } else { Err(view) })
         })
         .await
     }
 
     /// Waits until `database` is open with its primary on another node than `former`, as the others see it.
-    pub async fn failed_over(
+    pub async fn wait_failover(
         &self,
         database: &str,
         former: &str,
@@ -338,7 +339,7 @@ impl Cluster {
     ) -> anyhow::Result<DatabaseView> {
         let others = self.others(former);
         wait::until(&format!("{database} open away from {former}"), limit, async || {
-            let admin = Admin::open(&others).await?;
+            let admin = AdminClient::open(&others).await?;
             let view = admin.database(database).await?;
             let moved = view.row.open && view.primary().is_ok_and(|p| p.node != former && p.is_healthy());
             Ok(if moved { Ok(view) } else { Err(view) })
@@ -347,9 +348,9 @@ impl Cluster {
     }
 
     /// Sends SIGTERM to a node and waits until its daemon and instances have exited.
-    pub async fn end_node(&mut self, name: &str) -> anyhow::Result<()> {
+    pub async fn stop_node(&mut self, name: &str) -> anyhow::Result<()> {
         let pid = self.node(name)?.pid;
-        ensure!(Process::of(pid).is_some_and(|p| p.is_alive()), "{name} does not run as {pid}");
+        ensure!(OsProcess::of(pid).is_some_and(|p| p.is_alive()), "{name} does not run as {pid}");
         process::signal(pid, Signal::TERM)?;
         wait::until(&format!("{name} ended"), STOP_LIMIT, async || {
             let left = self.processes_of(name)?;
@@ -361,7 +362,7 @@ impl Cluster {
     /// Starts a stopped node and waits until it is alive.
     pub async fn start_node(&mut self, name: &str) -> anyhow::Result<()> {
         self.launch_node(name)?;
-        self.until_alive(name).await
+        self.wait_alive(name).await
     }
 
     /// As [`Cluster::start_node`], without waiting for the node.
@@ -370,7 +371,7 @@ impl Cluster {
         let log = self.directory.join(format!("{name}-{}.out", self.starts));
         let node = self.node(name)?.clone();
         ensure!(
-            Process::of(node.pid).is_none_or(|p| !p.is_alive() || !p.command.contains("node")),
+            OsProcess::of(node.pid).is_none_or(|p| !p.is_alive() || !p.command.contains("node")),
             "{name} still runs as {}",
             node.pid
         );
@@ -391,12 +392,12 @@ impl Cluster {
     }
 
     /// Waits until the node answers and the others see it.
-    pub async fn until_alive(&self, name: &str) -> anyhow::Result<()> {
+    pub async fn wait_alive(&self, name: &str) -> anyhow::Result<()> {
         let (node, others) = (self.node(name)?, self.others(name));
         wait::until(&format!("{name} alive again"), START_LIMIT, async || {
-            let rows = Admin::open(&others).await?.nodes().await?;
+            let rows = AdminClient::open(&others).await?.nodes().await?;
             let state = rows.into_iter().find(|r| r.node == name).map(|r| r.state);
-            let answers = Admin::endpoint(node.admin).connect().await.is_ok();
+            let answers = AdminClient::endpoint(node.admin).connect().await.is_ok();
             Ok(if state.as_deref() == Some("alive") && answers { Ok(()) } else { Err((state, answers)) })
         })
         .await
@@ -438,7 +439,7 @@ impl Cluster {
     }
 
     /// Stops everything. Kills and returns the processes that did not exit.
-    async fn end(&mut self, by: Signal) -> anyhow::Result<Vec<Process>> {
+    async fn end(&mut self, by: Signal) -> anyhow::Result<Vec<OsProcess>> {
         let all = process::under(&self.directory);
         process::resume(&all)?;
         if let Some(child) = &self.demo {

@@ -7,7 +7,7 @@ use std::time::Duration;
 const CHANGE_LIMIT: Duration = Duration::from_secs(180);
 
 /// Waits until `setting` has this value and this state.
-pub async fn reach(cluster: &Cluster, setting: &str, value: u64, state: &str) -> anyhow::Result<()> {
+pub async fn wait_for(cluster: &Cluster, setting: &str, value: u64, state: &str) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
     wait::until(&format!("{setting} = {value} is {state}"), CHANGE_LIMIT, async || {
         let mut rows = admin.rows("SHOW CLUSTER").await?.into_iter();

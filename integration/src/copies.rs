@@ -2,7 +2,7 @@
 
 use crate::admin::{DatabaseView, ReplicaRow};
 use crate::cluster::{Cluster, HEAL_LIMIT};
-use crate::ledger::{Ledger, Verdict};
+use crate::ledger::{Ledger, LedgerVerdict};
 use crate::{DEMO_DATABASE, wait};
 use anyhow::Context;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub async fn agree(view: &DatabaseView, sql: &str) -> anyhow::Result<String> {
     wait::until("all replicas are equal", CATCH_UP_LIMIT, async || {
         let mut answers = Vec::new();
         for replica in &view.replicas {
-            answers.push((replica.replica.clone(), ask(replica, &view.row.database, sql).await?));
+            answers.push((replica.replica.clone(), query(replica, &view.row.database, sql).await?));
         }
         let same = answers.windows(2).all(|pair| pair[0].1 == pair[1].1);
         Ok(match answers.first() {
@@ -35,17 +35,17 @@ pub async fn ledgers_agree(view: &DatabaseView) -> anyhow::Result<String> {
 }
 
 /// Waits for a healthy database, ends the ledger, verifies it and compares the replicas.
-pub async fn close(cluster: &Cluster, ledger: Ledger) -> anyhow::Result<Verdict> {
-    let whole = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+pub async fn close(cluster: &Cluster, ledger: Ledger) -> anyhow::Result<LedgerVerdict> {
+    let whole = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let verdict = ledger.end(&cluster.nodes()[0].app()).await?;
     eprintln!("{verdict}");
-    verdict.kept()?;
+    verdict.verify()?;
     eprintln!("every copy: {}", ledgers_agree(&whole).await?);
     Ok(verdict)
 }
 
 /// Returns one text value from one replica.
-pub async fn ask(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Result<String> {
+pub async fn query(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Result<String> {
     let (client, driver) = superuser(replica, database).await?;
     let row = client.query_one(sql, &[]).await.with_context(|| replica.replica.clone())?;
     let answer = row.try_get::<_, String>(0)?;
@@ -60,7 +60,7 @@ pub fn refuses_sql(error: &anyhow::Error) -> bool {
 }
 
 /// Runs statements on a replica as the superuser.
-pub async fn order(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Result<()> {
+pub async fn execute(replica: &ReplicaRow, database: &str, sql: &str) -> anyhow::Result<()> {
     let (client, driver) = superuser(replica, database).await?;
     client.batch_execute(sql).await.with_context(|| replica.replica.clone())?;
     drop(client);

@@ -15,15 +15,15 @@ const FILLER: &str = "filler";
 const ATTEMPTS: usize = 20;
 
 #[derive(Debug, Default)]
-pub struct Disks(Vec<PathBuf>);
+pub struct LoopDisks(Vec<PathBuf>);
 
-impl Disks {
+impl LoopDisks {
     /// Creates and mounts each of `places`. Returns None if mounting is not allowed.
-    pub fn mount(images: &Path, places: &[PathBuf]) -> anyhow::Result<Option<Disks>> {
+    pub fn mount(images: &Path, places: &[PathBuf]) -> anyhow::Result<Option<LoopDisks>> {
         if !crate::binaries::is_root() {
             return Ok(None);
         }
-        let mut disks = Disks::default();
+        let mut disks = LoopDisks::default();
         for (i, place) in places.iter().enumerate() {
             std::fs::create_dir_all(place)?;
             let image = images.join(format!("disk-{i}"));
@@ -40,7 +40,7 @@ impl Disks {
     }
 }
 
-impl Drop for Disks {
+impl Drop for LoopDisks {
     fn drop(&mut self) {
         for place in &self.0 {
             // Lazy, because an exiting process may still use it.
@@ -62,11 +62,11 @@ fn free(place: &Path) -> anyhow::Result<u64> {
 
 /// Keeps a disk full until dropped.
 #[derive(Debug)]
-pub struct Full(PathBuf);
+pub struct DiskFiller(PathBuf);
 
-impl Full {
-    pub fn fill(place: &Path) -> anyhow::Result<Full> {
-        let full = Full(place.join(FILLER));
+impl DiskFiller {
+    pub fn fill(place: &Path) -> anyhow::Result<DiskFiller> {
+        let full = DiskFiller(place.join(FILLER));
         let mut file = OpenOptions::new().create(true).append(true).open(&full.0)?;
         let (mut size, mut left) = (0, 0);
         // The node may delete files meanwhile.
@@ -88,7 +88,7 @@ impl Full {
     }
 }
 
-impl Drop for Full {
+impl Drop for DiskFiller {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }

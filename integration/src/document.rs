@@ -21,20 +21,20 @@ fn machine(other_versions: &str, took: Duration) -> String {
         .lines()
         .find_map(|l| l.strip_prefix("MemTotal:")?.trim().split(' ').next()?.parse().ok())
         .unwrap_or(0);
-    let version = binaries::postgres("postgres").map(|p| said(Command::new(p).arg("--version")));
+    let version = binaries::postgres("postgres").map(|p| output_of(Command::new(p).arg("--version")));
     format!(
         "{}; {cores} cores ({}), {} GiB; Linux {}; {}; {other_versions}. The run took {} minutes.",
-        said(Command::new("date").arg("+%Y-%m-%d")),
+        output_of(Command::new("date").arg("+%Y-%m-%d")),
         model.unwrap_or("unknown"),
         kib >> 20,
-        said(Command::new("uname").arg("-r")),
+        output_of(Command::new("uname").arg("-r")),
         version.unwrap_or_default(),
         took.as_secs() / 60,
     )
 }
 
 /// Returns a program's trimmed output, or the error that kept it from starting.
-pub fn said(command: &mut Command) -> String {
+pub fn output_of(command: &mut Command) -> String {
     let output = command.output();
     output.map_or_else(|e| e.to_string(), |o| String::from_utf8_lossy(&o.stdout).trim().to_owned())
 }

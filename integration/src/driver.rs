@@ -8,14 +8,14 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 #[derive(Clone, Debug)]
-pub struct Said {
+pub struct ProgramOutput {
     pub success: bool,
     pub out: String,
     pub err: String,
 }
 
 /// Runs psql with `input` on its standard input: no rc file, errors end it, SQLSTATEs shown.
-pub async fn psql(url: &str, input: &str, limit: Duration) -> anyhow::Result<Said> {
+pub async fn psql(url: &str, input: &str, limit: Duration) -> anyhow::Result<ProgramOutput> {
     let mut command = Command::new(binaries::postgres("psql")?);
     command.args(["-X", "-q", "-At", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=verbose", url]);
     without_defaults(&mut command);
@@ -41,7 +41,7 @@ pub async fn python(script: &str, args: &[&str], limit: Duration) -> anyhow::Res
     Ok(output.out)
 }
 
-pub async fn run(mut command: Command, input: &str, limit: Duration) -> anyhow::Result<Said> {
+pub async fn run(mut command: Command, input: &str, limit: Duration) -> anyhow::Result<ProgramOutput> {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let shown = format!("{:?}", command.as_std());
     let mut child = command.spawn().with_context(|| format!("starting {shown}"))?;
@@ -51,7 +51,7 @@ pub async fn run(mut command: Command, input: &str, limit: Duration) -> anyhow::
     }
     let output = tokio::time::timeout(limit, child.wait_with_output()).await;
     let output = output.with_context(|| format!("{shown} did not end within {limit:?}"))??;
-    Ok(Said {
+    Ok(ProgramOutput {
         success: output.status.success(),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),

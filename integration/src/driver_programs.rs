@@ -20,33 +20,33 @@ const NODE_PACKAGES: &str = "/usr/share/nodejs";
 const GO_PACKAGES: &str = "/usr/share/gocode";
 
 /// A driver test program. It takes a URL and the path of a file whose creation stops it.
-pub struct Program {
+pub struct DriverProgram {
     pub drivers: &'static [&'static str],
     path: PathBuf,
-    words: Vec<PathBuf>,
+    args: Vec<PathBuf>,
     variables: Vec<(&'static str, PathBuf)>,
 }
 
 /// The programs that can run on this machine.
-pub struct Programs {
-    pub all: Vec<Program>,
+pub struct DriverPrograms {
+    pub all: Vec<DriverProgram>,
     _built: tempfile::TempDir,
 }
 
-impl Program {
-    fn new(drivers: &'static [&'static str], path: impl Into<PathBuf>) -> Program {
-        Program { drivers, path: path.into(), words: Vec::new(), variables: Vec::new() }
+impl DriverProgram {
+    fn new(drivers: &'static [&'static str], path: impl Into<PathBuf>) -> DriverProgram {
+        DriverProgram { drivers, path: path.into(), args: Vec::new(), variables: Vec::new() }
     }
 
-    fn with(mut self, words: impl IntoIterator<Item = PathBuf>) -> Program {
-        self.words.extend(words);
+    fn with(mut self, words: impl IntoIterator<Item = PathBuf>) -> DriverProgram {
+        self.args.extend(words);
         self
     }
 
     /// Runs the program and returns its output.
     pub async fn run(&self, url: &str, stop: &Path, limit: Duration) -> anyhow::Result<String> {
         let mut command = Command::new(&self.path);
-        command.args(&self.words).arg(url).arg(stop).envs(self.variables.clone());
+        command.args(&self.args).arg(url).arg(stop).envs(self.variables.clone());
         driver::without_defaults(&mut command);
         let output = driver::run(command, "", limit).await?;
         ensure!(output.success, "{:?} failed:\n{}{}", self.drivers, output.out, output.err);
@@ -54,9 +54,9 @@ impl Program {
     }
 }
 
-impl Programs {
+impl DriverPrograms {
     /// A missing driver is an error where apt could install it. Elsewhere it is reported and skipped.
-    pub async fn prepare() -> anyhow::Result<Programs> {
+    pub async fn prepare() -> anyhow::Result<DriverPrograms> {
         let built = tempfile::tempdir()?;
         let sources = binaries::sources().join("drivers");
         let python = python(&sources)?;
@@ -82,38 +82,38 @@ impl Programs {
             ensure!(!must, "no {missing:?} here: run scripts/setup --drivers");
             eprintln!("left out, not installed: {missing:?}");
         }
-        Ok(Programs { all, _built: built })
+        Ok(DriverPrograms { all, _built: built })
     }
 }
 
 /// asyncpg is optional, because some systems do not package it.
-fn python(sources: &Path) -> anyhow::Result<Program> {
+fn python(sources: &Path) -> anyhow::Result<DriverProgram> {
     let python = binaries::python()?;
     let asked = std::process::Command::new(&python).args(["-c", "import asyncpg"]).output()?;
     let drivers: &[&str] =
         if asked.status.success() { &["psycopg", "pipelines", "asyncpg"] } else { &["psycopg", "pipelines"] };
-    Ok(Program::new(drivers, python).with([sources.join("sessions.py")]))
+    Ok(DriverProgram::new(drivers, python).with([sources.join("sessions.py")]))
 }
 
-fn java(sources: &Path) -> Option<Program> {
+fn java(sources: &Path) -> Option<DriverProgram> {
     // Running a source file needs the JDK.
     binaries::system("javac").ok()?;
     let java = binaries::system("java").ok()?;
     let jar = JARS.map(PathBuf::from).into_iter().find(|jar| jar.is_file())?;
     let words = ["-XX:TieredStopAtLevel=1".into(), "-cp".into(), jar, sources.join("Sessions.java")];
-    Some(Program::new(&["JDBC"], java).with(words))
+    Some(DriverProgram::new(&["JDBC"], java).with(words))
 }
 
-fn node(sources: &Path) -> Option<Program> {
+fn node(sources: &Path) -> Option<DriverProgram> {
     let node = binaries::system("node").ok()?;
     let candidates = [binaries::cache().map(|c| c.join("node")), Some(NODE_PACKAGES.into())];
     let packages = candidates.into_iter().flatten().find(|c| c.join("pg").is_dir())?;
-    let mut program = Program::new(&["node-pg"], node).with([sources.join("sessions.js")]);
+    let mut program = DriverProgram::new(&["node-pg"], node).with([sources.join("sessions.js")]);
     program.variables.push(("NODE_PATH", packages));
     Some(program)
 }
 
-async fn go(sources: &Path, built: &Path) -> anyhow::Result<Option<Program>> {
+async fn go(sources: &Path, built: &Path) -> anyhow::Result<Option<DriverProgram>> {
     let Ok(go) = binaries::system("go") else { return Ok(None) };
     if !Path::new(GO_PACKAGES).join("src/github.com/lib/pq").is_dir() {
         return Ok(None);
@@ -124,11 +124,11 @@ async fn go(sources: &Path, built: &Path) -> anyhow::Result<Option<Program>> {
     command.env("GO111MODULE", "off").env("GOPATH", GO_PACKAGES);
     command.args(["build", "-o"]).arg(&program).arg(sources.join("sessions.go"));
     build(command).await?;
-    Ok(Some(Program::new(&["pq"], program)))
+    Ok(Some(DriverProgram::new(&["pq"], program)))
 }
 
 /// Builds within the workspace's target directory, which clones may share.
-async fn rust(sources: &Path) -> anyhow::Result<Program> {
+async fn rust(sources: &Path) -> anyhow::Result<DriverProgram> {
     let me = std::env::current_exe().context("where is this program?")?;
     // target/debug/deps/promises-…
     let target = me.ancestors().nth(3).context("a directory of Cargo's output")?.join("drivers");
@@ -136,7 +136,7 @@ async fn rust(sources: &Path) -> anyhow::Result<Program> {
     command.args(["build", "--quiet", "--locked", "--manifest-path"]).arg(sources.join("rust/Cargo.toml"));
     command.arg("--target-dir").arg(&target);
     build(command).await?;
-    Ok(Program::new(&["tokio-postgres", "sqlx"], target.join("debug/sessions")))
+    Ok(DriverProgram::new(&["tokio-postgres", "sqlx"], target.join("debug/sessions")))
 }
 
 async fn build(command: Command) -> anyhow::Result<()> {

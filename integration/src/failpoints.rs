@@ -2,9 +2,9 @@
 //!
 //! Names omit the prefix `coordinator::`. With the suffix `*2`, the daemon dies on its second visit.
 
-use crate::admin::Admin;
+use crate::admin::AdminClient;
 use crate::cluster::{Cluster, Node};
-use crate::process::Process;
+use crate::process::OsProcess;
 use crate::wait;
 use anyhow::{Context, ensure};
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ pub async fn leader_of(nodes: &[Node]) -> anyhow::Result<Node> {
     wait::until("one node leads", LEADER_LIMIT, async || {
         let mut leaders = Vec::new();
         for node in nodes {
-            let Ok(admin) = Admin::open([node]).await else { continue };
+            let Ok(admin) = AdminClient::open([node]).await else { continue };
             let rows = admin.nodes().await?;
             leaders.extend(
                 rows.into_iter().find(|r| r.node == node.name && r.raft == "leader").map(|_| node.clone()),
@@ -46,14 +46,14 @@ pub async fn arm(node: &Node, point: &str) -> anyhow::Result<()> {
         None => (point, "return".to_owned()),
         Some((name, time)) => (name, format!("{}*off->return", time.parse::<u32>()?.saturating_sub(1))),
     };
-    let admin = Admin::open([node]).await?;
+    let admin = AdminClient::open([node]).await?;
     admin.rows(&format!("FAILPOINT 'coordinator::{name}' '{action}'")).await.map(drop)
 }
 
 /// Waits until the daemon has died, and its instances with it.
-pub async fn died(cluster: &Cluster, node: &Node, point: &str) -> anyhow::Result<()> {
+pub async fn wait_dead(cluster: &Cluster, node: &Node, point: &str) -> anyhow::Result<()> {
     wait::until_true(&format!("{} dead at {point}", node.name), DEATH_LIMIT, || {
-        Process::of(node.pid).is_none_or(|p| !p.is_alive())
+        OsProcess::of(node.pid).is_none_or(|p| !p.is_alive())
     })
     .await
     .context("the failpoint had no effect")?;
@@ -67,13 +67,13 @@ pub async fn died(cluster: &Cluster, node: &Node, point: &str) -> anyhow::Result
 /// The steps that coordinators have passed. A daemon's list dies with it, so tests collect it after each
 /// round.
 #[derive(Debug, Default)]
-pub struct Passed(BTreeSet<String>);
+pub struct PassedSteps(BTreeSet<String>);
 
-impl Passed {
+impl PassedSteps {
     /// Adds the steps that these daemons have passed.
-    pub async fn look(&mut self, nodes: &[Node]) -> anyhow::Result<()> {
+    pub async fn collect(&mut self, nodes: &[Node]) -> anyhow::Result<()> {
         for node in nodes {
-            for row in Admin::open([node]).await?.rows("SHOW FAILPOINTS").await? {
+            for row in AdminClient::open([node]).await?.rows("SHOW FAILPOINTS").await? {
                 self.0.insert(step_of(row.text("name")?.trim_start_matches("coordinator::")));
             }
         }
@@ -81,7 +81,7 @@ impl Passed {
     }
 
     /// Checks that `tried` covers every passed step within `scopes`, so that a new step cannot go untested.
-    pub fn none_forgotten(&self, scopes: &[&str], tried: &[&[&str]]) -> anyhow::Result<()> {
+    pub fn check_covered(&self, scopes: &[&str], tried: &[&[&str]]) -> anyhow::Result<()> {
         let tried: BTreeSet<String> = tried.iter().copied().flatten().map(|point| step_of(point)).collect();
         let within = |step: &&String| step.split("::").next().is_some_and(|scope| scopes.contains(&scope));
         let forgotten: Vec<&String> = self.0.difference(&tried).filter(within).collect();

@@ -1,6 +1,6 @@
 //! Setup and teardown of a cluster test.
 
-use crate::cluster::{Cluster, Options};
+use crate::cluster::{Cluster, ClusterOptions};
 use anyhow::Context;
 use futures::FutureExt;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -18,7 +18,7 @@ pub fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resul
 ///
 /// # Panics
 /// When the body fails, takes longer than [`BODY_LIMIT`], or the cluster leaves a process behind.
-pub fn with_cluster(options: Options, body: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
+pub fn with_cluster(options: ClusterOptions, body: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
     let outcome = block_on(async {
         let started = Instant::now();
         let mut cluster = Cluster::start(options).await.context("starting the cluster")?;

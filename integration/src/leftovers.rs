@@ -11,7 +11,7 @@ const SWEEP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Waits until every node holds exactly the replicas that the map assigns to it, and every primary has
 /// exactly one slot per standby.
-pub async fn none(cluster: &Cluster) -> anyhow::Result<()> {
+pub async fn wait_clean(cluster: &Cluster) -> anyhow::Result<()> {
     wait::until("nothing is left behind", SWEEP_LIMIT, async || {
         let admin = cluster.admin().await?;
         let replicas = admin.replicas().await?;
@@ -45,7 +45,7 @@ fn directories(cluster: &Cluster, replicas: &[ReplicaRow]) -> anyhow::Result<Vec
 async fn slots(primary: &ReplicaRow, replicas: &[ReplicaRow]) -> anyhow::Result<Option<String>> {
     const SLOTS: &str = "SELECT coalesce(string_agg(slot_name, ',' ORDER BY slot_name), '') \
         FROM pg_replication_slots WHERE NOT temporary";
-    let found = copies::ask(primary, "postgres", SLOTS).await?;
+    let found = copies::query(primary, "postgres", SLOTS).await?;
     let found: BTreeSet<String> = found.split(',').filter(|s| !s.is_empty()).map(str::to_owned).collect();
     let others = replicas.iter().filter(|r| r.server == primary.server && r.database == primary.database);
     let expected: BTreeSet<String> =

@@ -35,11 +35,11 @@ pub mod sessions;
 pub mod sql;
 pub mod wait;
 
-pub use admin::Admin;
-pub use cluster::{Cluster, Options};
+pub use admin::AdminClient;
+pub use cluster::{Cluster, ClusterOptions};
 pub use harness::with_cluster;
 pub use ledger::Ledger;
-pub use sql::{Endpoint, Session};
+pub use sql::{Endpoint, TestSession};
 
 /// The database that `quorate demo` makes.
 pub const DEMO_DATABASE: &str = "demo.app";

@@ -24,7 +24,7 @@ const DATAGRAM_BYTES: usize = 4 * 1024;
 const PORT_TRIES: u32 = 100;
 
 /// From one node to another, by name.
-pub type Way = (String, String);
+pub type DirectedLink = (String, String);
 
 /// One direction between two nodes.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ struct Switch {
 
 impl Switch {
     /// Waits until the link is not cut.
-    async fn whole(&self) {
+    async fn wait_uncut(&self) {
         // The sender lives in `self`, so the wait cannot fail.
         let _ = self.is_cut.subscribe().wait_for(|cut| !cut).await;
     }
@@ -52,8 +52,8 @@ pub struct Count {
 
 /// All links of a cluster. Dropping this stops the relays.
 pub struct Links {
-    switches: BTreeMap<Way, Arc<Switch>>,
-    ports: BTreeMap<Way, u16>,
+    switches: BTreeMap<DirectedLink, Arc<Switch>>,
+    ports: BTreeMap<DirectedLink, u16>,
     _relays: JoinSet<()>,
 }
 
@@ -97,31 +97,31 @@ impl Links {
     }
 
     /// Both directions between a node and every other.
-    pub fn of(&self, node: &str) -> Vec<Way> {
+    pub fn of(&self, node: &str) -> Vec<DirectedLink> {
         self.switches.keys().filter(|(from, to)| from == node || to == node).cloned().collect()
     }
 
-    pub fn cut(&self, ways: &[Way]) -> anyhow::Result<()> {
+    pub fn cut(&self, ways: &[DirectedLink]) -> anyhow::Result<()> {
         self.set(ways, true)
     }
 
-    pub fn heal(&self, ways: &[Way]) -> anyhow::Result<()> {
+    pub fn heal(&self, ways: &[DirectedLink]) -> anyhow::Result<()> {
         self.set(ways, false)
     }
 
-    fn set(&self, ways: &[Way], cut: bool) -> anyhow::Result<()> {
+    fn set(&self, ways: &[DirectedLink], cut: bool) -> anyhow::Result<()> {
         for way in ways {
             self.switch(way)?.is_cut.send_replace(cut);
         }
         Ok(())
     }
 
-    pub fn count(&self, way: &Way) -> anyhow::Result<Count> {
+    pub fn count(&self, way: &DirectedLink) -> anyhow::Result<Count> {
         let switch = self.switch(way)?;
         Ok(Count { passed: switch.passed.load(Ordering::SeqCst), lost: switch.lost.load(Ordering::SeqCst) })
     }
 
-    fn switch(&self, way: &Way) -> anyhow::Result<&Arc<Switch>> {
+    fn switch(&self, way: &DirectedLink) -> anyhow::Result<&Arc<Switch>> {
         self.switches.get(way).with_context(|| format!("no link from {} to {}", way.0, way.1))
     }
 }
@@ -165,7 +165,7 @@ async fn streams(listener: TcpListener, target: SocketAddrV4, there: Arc<Switch>
 
 /// Relays one connection until an error, or until both sides have closed.
 async fn stream_between(near: TcpStream, target: SocketAddrV4, there: Arc<Switch>, back: Arc<Switch>) {
-    there.whole().await;
+    there.wait_uncut().await;
     let Ok(far) = TcpStream::connect(target).await else { return };
     let _ = near.set_nodelay(true);
     let _ = far.set_nodelay(true);
@@ -179,7 +179,7 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, switch: &Switch) 
     loop {
         let length = from.read(&mut buffer).await?;
         // A cut delays the FIN too.
-        switch.whole().await;
+        switch.wait_uncut().await;
         if length == 0 {
             return to.shutdown().await;
         }
@@ -189,11 +189,11 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, switch: &Switch) 
 
 /// Links that are cut, with their counters at the start.
 pub struct Cut {
-    before: Vec<(Way, Count)>,
+    before: Vec<(DirectedLink, Count)>,
 }
 
 impl Cut {
-    pub fn begin(links: &Links, ways: &[Way]) -> anyhow::Result<Cut> {
+    pub fn begin(links: &Links, ways: &[DirectedLink]) -> anyhow::Result<Cut> {
         links.cut(ways)?;
         let before = ways.iter().map(|way| Ok((way.clone(), links.count(way)?)));
         Ok(Cut { before: before.collect::<anyhow::Result<_>>()? })
@@ -203,7 +203,7 @@ impl Cut {
     pub fn end(self, links: &Links) -> anyhow::Result<()> {
         let after: Vec<Count> =
             self.before.iter().map(|(way, _)| links.count(way)).collect::<anyhow::Result<_>>()?;
-        let ways: Vec<Way> = self.before.iter().map(|(way, _)| way.clone()).collect();
+        let ways: Vec<DirectedLink> = self.before.iter().map(|(way, _)| way.clone()).collect();
         links.heal(&ways)?;
         let lost: u64 = self.before.iter().zip(&after).map(|((_, b), a)| a.lost - b.lost).sum();
         ensure!(lost > 0, "no datagram was lost: the nodes do not use {ways:?}");

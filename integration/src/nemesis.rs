@@ -2,7 +2,7 @@
 
 use crate::admin::ReplicaRow;
 use crate::cluster::Cluster;
-use crate::process::{self, Process};
+use crate::process::{self, OsProcess};
 use anyhow::{Context, ensure};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,21 +23,21 @@ impl std::fmt::Display for FaultMissed {
 
 /// The time of a fault and the processes that it hit.
 #[derive(Debug)]
-pub struct Harm {
+pub struct ProcessFault {
     pub at: Instant,
-    pub victims: Vec<Process>,
+    pub victims: Vec<OsProcess>,
 }
 
 /// `kill -9` of a replica's postmaster.
-pub fn kill_postmaster(replica: &ReplicaRow) -> anyhow::Result<Harm> {
+pub fn kill_postmaster(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
     let victims = vec![postmaster(replica).context(FaultMissed)?];
     let at = Instant::now();
     process::kill(&victims)?;
-    Ok(Harm { at, victims })
+    Ok(ProcessFault { at, victims })
 }
 
 /// Simulates a lost disk: removes all files of a replica, including its promise, and kills its instance.
-pub fn lose_disk(replica: &ReplicaRow) -> anyhow::Result<Harm> {
+pub fn lose_disk(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
     let directory = Path::new(&replica.data_directory).parent().context("a replica's directory")?;
     let aside = directory.with_extension("lost");
     let mut victims = vec![postmaster(replica).context(FaultMissed)?];
@@ -50,7 +50,7 @@ pub fn lose_disk(replica: &ReplicaRow) -> anyhow::Result<Harm> {
     process::kill(&children)?;
     victims.extend(children);
     std::fs::remove_dir_all(&aside).with_context(|| aside.display().to_string())?;
-    Ok(Harm { at, victims })
+    Ok(ProcessFault { at, victims })
 }
 
 /// Empties a directory without removing it, as it may be a mount point.
@@ -65,9 +65,9 @@ pub fn empty(directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns the process that SHOW REPLICAS names, after verifying that it is the replica's postmaster.
-fn postmaster(replica: &ReplicaRow) -> anyhow::Result<Process> {
+fn postmaster(replica: &ReplicaRow) -> anyhow::Result<OsProcess> {
     let pid = replica.pid.with_context(|| format!("SHOW REPLICAS gives no pid for {}", replica.replica))?;
-    let found = Process::of(pid).filter(Process::is_alive);
+    let found = OsProcess::of(pid).filter(OsProcess::is_alive);
     let found = found.with_context(|| format!("no process {pid}, the postmaster of {}", replica.replica))?;
     let directory = std::fs::canonicalize(&replica.data_directory)?;
     ensure!(
@@ -86,7 +86,7 @@ fn postmaster(replica: &ReplicaRow) -> anyhow::Result<Process> {
 }
 
 /// `kill -9` of a node: its daemon first, so that it cannot react, then every process of its instances.
-pub fn kill_node(cluster: &Cluster, name: &str) -> anyhow::Result<Harm> {
+pub fn kill_node(cluster: &Cluster, name: &str) -> anyhow::Result<ProcessFault> {
     let mut victims = cluster.processes_of(name)?;
     let daemon = cluster.node(name)?.pid;
     ensure!(victims.iter().any(|p| p.pid == daemon), "the daemon of {name}, {daemon}, does not run");
@@ -96,7 +96,7 @@ pub fn kill_node(cluster: &Cluster, name: &str) -> anyhow::Result<Harm> {
     for _ in 0..ROUNDS {
         let more = cluster.processes_of(name)?;
         if more.is_empty() {
-            return Ok(Harm { at, victims });
+            return Ok(ProcessFault { at, victims });
         }
         process::kill(&more)?;
         victims.extend(more);
@@ -114,21 +114,23 @@ pub enum Pause {
 }
 
 /// SIGSTOP.
-pub fn pause_node(cluster: &Cluster, name: &str, pause: Pause) -> anyhow::Result<Harm> {
+pub fn pause_node(cluster: &Cluster, name: &str, pause: Pause) -> anyhow::Result<ProcessFault> {
     let daemon = cluster.node(name)?.pid;
     let at = Instant::now();
-    let mut victims: Vec<Process> = Process::of(daemon).filter(Process::is_alive).into_iter().collect();
+    let mut victims: Vec<OsProcess> = OsProcess::of(daemon).filter(OsProcess::is_alive).into_iter().collect();
     ensure!(!victims.is_empty(), "the daemon of {name}, {daemon}, does not run");
     process::stop(&victims)?;
     if pause == Pause::Whole {
         stop_all(&mut victims, || cluster.processes_of(name))?;
     }
     ensure!(process::not_stopped(&victims).is_empty(), "{name} is not stopped");
-    Ok(Harm { at, victims })
+    Ok(ProcessFault { at, victims })
 }
 
 /// SIGSTOP to every process of these instances.
-pub fn stop_instances<'a>(replicas: impl IntoIterator<Item = &'a ReplicaRow>) -> anyhow::Result<Harm> {
+pub fn stop_instances<'a>(
+    replicas: impl IntoIterator<Item = &'a ReplicaRow>,
+) -> anyhow::Result<ProcessFault> {
     let at = Instant::now();
     let mut victims = Vec::new();
     for replica in replicas {
@@ -137,17 +139,17 @@ pub fn stop_instances<'a>(replicas: impl IntoIterator<Item = &'a ReplicaRow>) ->
         stop_all(&mut victims, || Ok(process::of_instance(&directory)))?;
         ensure!(victims.len() > before, "{} has no process in {}", replica.replica, directory.display());
     }
-    Ok(Harm { at, victims })
+    Ok(ProcessFault { at, victims })
 }
 
 /// SIGSTOP to the postmaster only: sessions continue, new connections hang.
-pub fn stop_postmaster(replica: &ReplicaRow) -> anyhow::Result<Harm> {
+pub fn stop_postmaster(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
     let victim = postmaster(replica).context(FaultMissed)?;
     stop_one(victim)
 }
 
 /// SIGSTOP to a secondary's WAL receiver.
-pub fn stop_walreceiver(replica: &ReplicaRow) -> anyhow::Result<Harm> {
+pub fn stop_walreceiver(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
     let directory = std::fs::canonicalize(&replica.data_directory)?;
     let receiver = process::of_instance(&directory).into_iter().find(|p| p.command.contains("walreceiver"));
     stop_one(
@@ -156,41 +158,41 @@ pub fn stop_walreceiver(replica: &ReplicaRow) -> anyhow::Result<Harm> {
 }
 
 /// Blocks until `program` runs with `directory` in its arguments, and kills it.
-pub fn kill_as_it_starts(program: &str, directory: &Path, limit: Duration) -> anyhow::Result<Harm> {
+pub fn kill_as_it_starts(program: &str, directory: &Path, limit: Duration) -> anyhow::Result<ProcessFault> {
     let (directory, began) = (directory.to_string_lossy(), Instant::now());
     loop {
         ensure!(began.elapsed() < limit, "{program} did not run on {directory} within {limit:?}");
-        let is_it = |p: &Process| p.command.contains(program) && p.command.contains(&*directory);
-        let victims: Vec<Process> =
+        let is_it = |p: &OsProcess| p.command.contains(program) && p.command.contains(&*directory);
+        let victims: Vec<OsProcess> =
             process::all().into_iter().filter(|p| p.is_alive() && is_it(p)).take(1).collect();
         if !victims.is_empty() {
             let at = Instant::now();
             process::kill(&victims)?;
-            return Ok(Harm { at, victims });
+            return Ok(ProcessFault { at, victims });
         }
         std::thread::sleep(Duration::from_millis(1));
     }
 }
 
 /// SIGSTOP to a replica's checkpointer.
-pub fn stop_checkpointer(replica: &ReplicaRow) -> anyhow::Result<Harm> {
+pub fn stop_checkpointer(replica: &ReplicaRow) -> anyhow::Result<ProcessFault> {
     let directory = std::fs::canonicalize(&replica.data_directory)?;
     let found = process::of_instance(&directory).into_iter().find(|p| p.command.contains("checkpointer"));
     stop_one(found.with_context(|| format!("{} has no checkpointer", replica.replica))?)
 }
 
-fn stop_one(victim: Process) -> anyhow::Result<Harm> {
+fn stop_one(victim: OsProcess) -> anyhow::Result<ProcessFault> {
     let at = Instant::now();
     let victims = vec![victim];
     process::stop(&victims)?;
     ensure!(process::living(&victims).len() == 1, "it ended instead of stopping: {victims:?}");
-    Ok(Harm { at, victims })
+    Ok(ProcessFault { at, victims })
 }
 
 /// Stops the processes that `look` finds, until none of them runs.
 fn stop_all(
-    victims: &mut Vec<Process>,
-    look: impl Fn() -> anyhow::Result<Vec<Process>>,
+    victims: &mut Vec<OsProcess>,
+    look: impl Fn() -> anyhow::Result<Vec<OsProcess>>,
 ) -> anyhow::Result<()> {
     for _ in 0..ROUNDS {
         let running = process::not_stopped(&look()?);
@@ -203,7 +205,7 @@ fn stop_all(
     anyhow::bail!("processes keep appearing: {:?}", look()?)
 }
 
-impl Harm {
+impl ProcessFault {
     /// Resumes the stopped processes.
     pub fn undo(&self) -> anyhow::Result<()> {
         process::resume(&self.victims)
@@ -222,10 +224,10 @@ impl Harm {
     }
 }
 
-impl Drop for Harm {
+impl Drop for ProcessFault {
     /// A test that fails in the middle leaves nothing stopped.
     fn drop(&mut self) {
-        let stopped: Vec<Process> =
+        let stopped: Vec<OsProcess> =
             process::living(&self.victims).into_iter().filter(|p| matches!(p.state, 'T' | 't')).collect();
         let _ = process::resume(&stopped);
     }

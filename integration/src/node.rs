@@ -1,6 +1,6 @@
 //! The ports and paths of one node of a test cluster, read from `demo.json`.
 
-use crate::process::Process;
+use crate::process::OsProcess;
 use crate::sql::Endpoint;
 use anyhow::{Context, ensure};
 use serde::Deserialize;
@@ -48,7 +48,7 @@ pub(crate) struct DemoJsonNode {
 
 impl DemoJsonNode {
     pub fn node(&self, demo_dir: &Path) -> anyhow::Result<Node> {
-        let process = Process::of(self.pid).filter(Process::is_alive);
+        let process = OsProcess::of(self.pid).filter(OsProcess::is_alive);
         let process =
             process.with_context(|| format!("{}: pid {} of demo.json is not alive", self.name, self.pid))?;
         let named = process.command.split(' ').skip_while(|word| *word != "--config").nth(1);

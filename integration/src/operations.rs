@@ -1,6 +1,6 @@
 //! Starts and cancels operations, and runs them through the death of their coordinator.
 
-use crate::admin::{Admin, Row};
+use crate::admin::{AdminClient, AdminRow};
 use crate::cluster::{Cluster, Node};
 use crate::sql::expect_sqlstate;
 use crate::{failpoints, wait};
@@ -13,7 +13,7 @@ pub const OPERATION_LIMIT: Duration = Duration::from_secs(90);
 const BEGIN_LIMIT: Duration = Duration::from_secs(40);
 
 /// Returns an operation's row of SHOW OPERATIONS.
-pub async fn row(admin: &Admin, id: &str) -> anyhow::Result<Row> {
+pub async fn row(admin: &AdminClient, id: &str) -> anyhow::Result<AdminRow> {
     let rows = admin.rows("SHOW OPERATIONS").await?;
     let row = rows.into_iter().find(|r| r.text("operation").is_ok_and(|o| o == id));
     row.ok_or_else(|| anyhow::anyhow!("{id} is not in SHOW OPERATIONS"))
@@ -23,20 +23,20 @@ pub async fn row(admin: &Admin, id: &str) -> anyhow::Result<Row> {
 pub async fn begin(nodes: &[Node], order: &str, key: &str) -> anyhow::Result<String> {
     let order = format!("{order} KEY '{key}'");
     wait::until(&order, BEGIN_LIMIT, async || {
-        let begun = Admin::open(nodes).await?.rows(&order).await?;
+        let begun = AdminClient::open(nodes).await?.rows(&order).await?;
         Ok(begun.first().map(|row| row.text("operation")).transpose()?.ok_or("no operation"))
     })
     .await
 }
 
 /// Cancels an operation and waits for its rollback.
-pub async fn take_back(admin: &Admin, operation: &str, limit: Duration) -> anyhow::Result<()> {
+pub async fn cancel(admin: &AdminClient, operation: &str, limit: Duration) -> anyhow::Result<()> {
     admin.rows(&format!("CANCEL OPERATION {operation}")).await?;
-    ended_cancelled(admin, operation, limit).await
+    wait_cancelled(admin, operation, limit).await
 }
 
 /// Waits for the end of an operation that was cancelled.
-pub async fn ended_cancelled(admin: &Admin, operation: &str, limit: Duration) -> anyhow::Result<()> {
+pub async fn wait_cancelled(admin: &AdminClient, operation: &str, limit: Duration) -> anyhow::Result<()> {
     let wait = format!("WAIT OPERATION {operation}");
     let waited = tokio::time::timeout(limit, admin.session.client.simple_query(&wait)).await;
     let waited = waited.with_context(|| format!("{operation} does not end"))?;
@@ -48,7 +48,12 @@ pub async fn ended_cancelled(admin: &Admin, operation: &str, limit: Duration) ->
 ///
 /// The leader restarts after another is elected. If the nodes in `lost` are down too, the rest may lack a
 /// majority, so it restarts at once.
-pub async fn lose(cluster: &mut Cluster, lost: &[String], order: &str, point: &str) -> anyhow::Result<Row> {
+pub async fn run_with_crash(
+    cluster: &mut Cluster,
+    lost: &[String],
+    order: &str,
+    point: &str,
+) -> anyhow::Result<AdminRow> {
     let began = Instant::now();
     let alive: Vec<Node> = cluster.nodes().iter().filter(|n| !lost.contains(&n.name)).cloned().collect();
     let leader = failpoints::leader_of(&alive).await?;
@@ -58,7 +63,7 @@ pub async fn lose(cluster: &mut Cluster, lost: &[String], order: &str, point: &s
     let key = format!("{order} {point} {}", leader.pid);
     // Concurrently, because the statement may get no reply until the leader is back.
     let (operation, died) = tokio::try_join!(begin(&others, order, &key), async {
-        failpoints::died(cluster, &leader, point).await.with_context(|| order.to_owned())?;
+        failpoints::wait_dead(cluster, &leader, point).await.with_context(|| order.to_owned())?;
         let died = Instant::now();
         if lost.is_empty() {
             failpoints::leader_of(&others).await?;
@@ -66,7 +71,7 @@ pub async fn lose(cluster: &mut Cluster, lost: &[String], order: &str, point: &s
         cluster.start_node(&leader.name).await?;
         anyhow::Ok(died)
     })?;
-    let admin = Admin::open(&others).await?;
+    let admin = AdminClient::open(&others).await?;
     let ended = admin.wait_operation(&operation, OPERATION_LIMIT).await;
     let row = row(&admin, &operation).await?;
     ended.with_context(|| format!("{order}, lost at {point}: {row:?}"))?;

@@ -3,7 +3,7 @@
 //!
 //! Its clients know all three hosts and connect to the one that takes writes, as Patroni's documentation advises.
 
-use crate::process::{self, Process};
+use crate::process::{self, OsProcess};
 use crate::service::{self, ACCOUNT};
 use crate::sql::Endpoint;
 use crate::{binaries, driver, ports, wait};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 const NODES: usize = 3;
 /// Limit for starting, and for healing with Patroni's default timers.
-const WHOLE_LIMIT: Duration = Duration::from_secs(180);
+const HEAL_LIMIT: Duration = Duration::from_secs(180);
 const ORDER_LIMIT: Duration = Duration::from_secs(60);
 const SCOPE: &str = "bench";
 
@@ -93,7 +93,7 @@ impl Patroni {
         for i in 0..NODES {
             cluster.start_patroni(i)?;
         }
-        cluster.whole().await?;
+        cluster.wait_healthy().await?;
         let super_user =
             Endpoint { user: "postgres".to_owned(), database: "postgres".to_owned(), ..cluster.app() };
         let session = super_user.session().await?;
@@ -123,8 +123,8 @@ impl Patroni {
     }
 
     /// Waits until one leads, the two others stream and count toward the quorum. Returns the leader's name.
-    pub async fn whole(&self) -> anyhow::Result<String> {
-        wait::until("Patroni healthy", WHOLE_LIMIT, async || {
+    pub async fn wait_healthy(&self) -> anyhow::Result<String> {
+        wait::until("Patroni healthy", HEAL_LIMIT, async || {
             let mut seen = Vec::new();
             for node in &self.nodes {
                 let Ok((_, body)) = driver::http_get(node.rest, "/cluster").await else { continue };
@@ -150,7 +150,7 @@ impl Patroni {
         let data = self.nodes[self.index(name)?].directory.join("data");
         let pid = std::fs::read_to_string(data.join("postmaster.pid"))?;
         let pid: u32 = pid.lines().next().and_then(|l| l.parse().ok()).context("no pid")?;
-        let victim = Process::of(pid).filter(Process::is_alive).context("the postmaster does not run")?;
+        let victim = OsProcess::of(pid).filter(OsProcess::is_alive).context("the postmaster does not run")?;
         ensure!(
             victim.directory == Some(std::fs::canonicalize(&data)?),
             "{pid} is not the postmaster of {name}"
@@ -184,13 +184,13 @@ impl Patroni {
 
     /// `patronictl switchover` away from the leader, to whichever it chooses.
     pub async fn switch_over(&self, leader: &str) -> anyhow::Result<()> {
-        self.order(&["switchover", SCOPE, "--leader", leader, "--force"]).await?;
-        let now = self.whole().await?;
+        self.patronictl(&["switchover", SCOPE, "--leader", leader, "--force"]).await?;
+        let now = self.wait_healthy().await?;
         ensure!(now != leader, "the leader stayed on {leader}");
         Ok(())
     }
 
-    async fn order(&self, args: &[&str]) -> anyhow::Result<()> {
+    async fn patronictl(&self, args: &[&str]) -> anyhow::Result<()> {
         let mut command = tokio::process::Command::new(binaries::patroni()?.join("patronictl"));
         command.arg("-c").arg(self.nodes[0].directory.join("patroni.yml")).args(args);
         let output = driver::run(command, "", ORDER_LIMIT).await?;

@@ -10,7 +10,7 @@ const GRACE: Duration = Duration::from_secs(60);
 const FILL_LIMIT: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug)]
-pub struct Run {
+pub struct PgbenchResult {
     pub transactions: f64,
     pub tps: f64,
     pub p50_us: f64,
@@ -43,7 +43,7 @@ pub async fn once(url: &str, args: &[&str], clients: usize) -> anyhow::Result<()
 }
 
 /// `args` are the workload's arguments, such as `-S`.
-pub async fn run(url: &str, args: &[&str], clients: usize, seconds: u64) -> anyhow::Result<Run> {
+pub async fn run(url: &str, args: &[&str], clients: usize, seconds: u64) -> anyhow::Result<PgbenchResult> {
     let logs = tempfile::tempdir()?;
     let mut command = command()?;
     let (count, jobs) = (clients.to_string(), clients.min(2).to_string());
@@ -70,7 +70,7 @@ pub async fn run(url: &str, args: &[&str], clients: usize, seconds: u64) -> anyh
     latencies.sort_by(f64::total_cmp);
     let at =
         |share: f64| latencies.get((latencies.len() as f64 * share) as usize).copied().unwrap_or(f64::NAN);
-    Ok(Run {
+    Ok(PgbenchResult {
         transactions: number("number of transactions actually processed:")?,
         tps: number("tps =")?,
         p50_us: at(0.5),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 const EFFECT_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Process {
+pub struct OsProcess {
     pub pid: u32,
     pub parent: u32,
     /// R, S, D, T, Z, …
@@ -20,14 +20,14 @@ pub struct Process {
     pub directory: Option<PathBuf>,
 }
 
-impl Process {
-    pub fn of(pid: u32) -> Option<Process> {
+impl OsProcess {
+    pub fn of(pid: u32) -> Option<OsProcess> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (parent, state, started) = parse_stat(&stat)?;
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let command = String::from_utf8_lossy(&command).replace('\0', " ").trim_end().to_owned();
         let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).ok();
-        Some(Process { pid, parent, state, started, command, directory })
+        Some(OsProcess { pid, parent, state, started, command, directory })
     }
 
     /// False for a zombie.
@@ -35,8 +35,8 @@ impl Process {
         !matches!(self.state, 'Z' | 'X')
     }
 
-    fn now(&self) -> Option<Process> {
-        Process::of(self.pid).filter(|p| p.started == self.started && p.is_alive())
+    fn now(&self) -> Option<OsProcess> {
+        OsProcess::of(self.pid).filter(|p| p.started == self.started && p.is_alive())
     }
 }
 
@@ -50,7 +50,7 @@ fn parse_stat(stat: &str) -> Option<(u32, char, u64)> {
 }
 
 /// Live processes whose working directory or arguments lie under `directory`.
-pub fn under(directory: &Path) -> Vec<Process> {
+pub fn under(directory: &Path) -> Vec<OsProcess> {
     let me = std::process::id();
     let name = directory.to_string_lossy().into_owned();
     all()
@@ -70,13 +70,13 @@ fn names(command: &str, directory: &str) -> bool {
 }
 
 /// Living processes whose working directory is exactly this: those of one PostgreSQL instance.
-pub fn of_instance(data_directory: &Path) -> Vec<Process> {
+pub fn of_instance(data_directory: &Path) -> Vec<OsProcess> {
     all().into_iter().filter(|p| p.is_alive() && p.directory.as_deref() == Some(data_directory)).collect()
 }
 
-pub fn all() -> Vec<Process> {
+pub fn all() -> Vec<OsProcess> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-    entries.flatten().filter_map(|e| Process::of(e.file_name().to_str()?.parse().ok()?)).collect()
+    entries.flatten().filter_map(|e| OsProcess::of(e.file_name().to_str()?.parse().ok()?)).collect()
 }
 
 pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
@@ -85,7 +85,7 @@ pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
 }
 
 /// Sends SIGKILL and waits until all are dead.
-pub fn kill(victims: &[Process]) -> anyhow::Result<()> {
+pub fn kill(victims: &[OsProcess]) -> anyhow::Result<()> {
     for victim in victims {
         if victim.now().is_some() {
             // The process may exit before the signal.
@@ -96,7 +96,7 @@ pub fn kill(victims: &[Process]) -> anyhow::Result<()> {
 }
 
 /// Sends SIGSTOP and waits until all are stopped.
-pub fn stop(victims: &[Process]) -> anyhow::Result<()> {
+pub fn stop(victims: &[OsProcess]) -> anyhow::Result<()> {
     for victim in victims {
         let _ = signal(victim.pid, Signal::STOP);
     }
@@ -104,7 +104,7 @@ pub fn stop(victims: &[Process]) -> anyhow::Result<()> {
 }
 
 /// Sends SIGCONT and waits until none is stopped.
-pub fn resume(victims: &[Process]) -> anyhow::Result<()> {
+pub fn resume(victims: &[OsProcess]) -> anyhow::Result<()> {
     for victim in victims {
         let _ = signal(victim.pid, Signal::CONT);
     }
@@ -112,19 +112,19 @@ pub fn resume(victims: &[Process]) -> anyhow::Result<()> {
 }
 
 /// Those of `processes` that live and are not stopped: empty while a pause lasts.
-pub fn not_stopped(processes: &[Process]) -> Vec<Process> {
-    processes.iter().filter_map(Process::now).filter(|p| !matches!(p.state, 'T' | 't')).collect()
+pub fn not_stopped(processes: &[OsProcess]) -> Vec<OsProcess> {
+    processes.iter().filter_map(OsProcess::now).filter(|p| !matches!(p.state, 'T' | 't')).collect()
 }
 
 /// Those of `processes` that still live.
-pub fn living(processes: &[Process]) -> Vec<Process> {
-    processes.iter().filter_map(Process::now).collect()
+pub fn living(processes: &[OsProcess]) -> Vec<OsProcess> {
+    processes.iter().filter_map(OsProcess::now).collect()
 }
 
 fn wait_all(
-    victims: &[Process],
+    victims: &[OsProcess],
     what: &str,
-    reached: impl Fn(Option<&Process>) -> bool,
+    reached: impl Fn(Option<&OsProcess>) -> bool,
 ) -> anyhow::Result<()> {
     let started = Instant::now();
     loop {
@@ -170,7 +170,7 @@ mod tests {
         let found = under(directory.path());
         assert_eq!(found.len(), 1);
         // The state may differ between two scans.
-        let pids = |found: &[Process]| found.iter().map(|p| p.pid).collect::<Vec<_>>();
+        let pids = |found: &[OsProcess]| found.iter().map(|p| p.pid).collect::<Vec<_>>();
         assert_eq!(pids(&found), pids(&of_instance(&std::fs::canonicalize(directory.path()).unwrap())));
         stop(&found).unwrap();
         assert!(not_stopped(&found).is_empty());

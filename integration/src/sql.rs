@@ -71,7 +71,7 @@ impl Endpoint {
     }
 
     /// Starts a session. The error is the driver's own, so that a test can look at its SQLSTATE.
-    pub async fn connect(&self) -> Result<Session, Error> {
+    pub async fn connect(&self) -> Result<TestSession, Error> {
         let (client, mut connection) = self.config().connect(NoTls).await?;
         let notices: Arc<Mutex<Vec<DbError>>> = Arc::default();
         let (end, ended) = watch::channel(None);
@@ -86,46 +86,46 @@ impl Endpoint {
                         }
                     }
                     Some(Ok(_)) => {}
-                    Some(Err(error)) => break End::from(&error),
-                    None => break End { code: None, text: "closed".to_owned() },
+                    Some(Err(error)) => break DisconnectReason::from(&error),
+                    None => break DisconnectReason { code: None, text: "closed".to_owned() },
                 }
             };
             let _ = end.send(Some(reason));
         });
-        Ok(Session { client, notices, ended })
+        Ok(TestSession { client, notices, ended })
     }
 
     /// Connects with a time limit and a readable error.
-    pub async fn session(&self) -> anyhow::Result<Session> {
+    pub async fn session(&self) -> anyhow::Result<TestSession> {
         let limit = CONNECT_LIMIT + Duration::from_secs(5);
         let connected = tokio::time::timeout(limit, self.connect()).await;
         connected
             .with_context(|| format!("no answer from port {} within {limit:?}", self.port))?
-            .map_err(|error| anyhow::anyhow!("port {}: {}", self.port, tell(&error)))
+            .map_err(|error| anyhow::anyhow!("port {}: {}", self.port, error_text(&error)))
     }
 }
 
 /// How a session ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct End {
+pub struct DisconnectReason {
     /// The SQLSTATE of the final error, if any.
     pub code: Option<String>,
     pub text: String,
 }
 
-impl From<&Error> for End {
+impl From<&Error> for DisconnectReason {
     fn from(error: &Error) -> Self {
-        End { code: sqlstate(error).map(str::to_owned), text: tell(error) }
+        DisconnectReason { code: sqlstate(error).map(str::to_owned), text: error_text(error) }
     }
 }
 
-pub struct Session {
+pub struct TestSession {
     pub client: Client,
     notices: Arc<Mutex<Vec<DbError>>>,
-    ended: watch::Receiver<Option<End>>,
+    ended: watch::Receiver<Option<DisconnectReason>>,
 }
 
-impl Session {
+impl TestSession {
     /// Simple protocol, every value as text.
     pub async fn rows(&self, sql: &str) -> Result<Vec<Vec<Option<String>>>, Error> {
         let messages = self.client.simple_query(sql).await?;
@@ -147,7 +147,7 @@ impl Session {
 
     /// Runs statements and discards their rows.
     pub async fn run(&self, sql: &str) -> anyhow::Result<()> {
-        self.client.batch_execute(sql).await.map_err(|error| anyhow::anyhow!("{sql}: {}", tell(&error)))
+        self.client.batch_execute(sql).await.map_err(|error| anyhow::anyhow!("{sql}: {}", error_text(&error)))
     }
 
     pub fn notices(&self) -> Vec<DbError> {
@@ -159,12 +159,12 @@ impl Session {
     }
 
     /// Why the session is over, if it is.
-    pub fn end(&self) -> Option<End> {
+    pub fn end(&self) -> Option<DisconnectReason> {
         self.ended.borrow().clone()
     }
 
     /// Waits for the session to end.
-    pub async fn wait_end(&self, limit: Duration) -> anyhow::Result<End> {
+    pub async fn wait_end(&self, limit: Duration) -> anyhow::Result<DisconnectReason> {
         let mut ended = self.ended.clone();
         let end = tokio::time::timeout(limit, ended.wait_for(Option::is_some)).await;
         let end = end.with_context(|| format!("the session did not end within {limit:?}"))?;
@@ -177,7 +177,7 @@ pub fn sqlstate(error: &Error) -> Option<&str> {
 }
 
 /// Formats an error with severity, SQLSTATE, message, detail and hint.
-pub fn tell(error: &Error) -> String {
+pub fn error_text(error: &Error) -> String {
     let Some(db) = error.as_db_error() else {
         let mut text = error.to_string();
         let mut source = std::error::Error::source(error);
@@ -200,7 +200,7 @@ pub fn tell(error: &Error) -> String {
 pub fn expect_sqlstate<T>(result: Result<T, Error>, expected: &str, doing: &str) -> anyhow::Result<String> {
     match result {
         Ok(_) => anyhow::bail!("{doing}: succeeded, expected {expected}"),
-        Err(error) if sqlstate(&error) == Some(expected) => Ok(tell(&error)),
-        Err(error) => anyhow::bail!("{doing}: expected {expected}, got {}", tell(&error)),
+        Err(error) if sqlstate(&error) == Some(expected) => Ok(error_text(&error)),
+        Err(error) => anyhow::bail!("{doing}: expected {expected}, got {}", error_text(&error)),
     }
 }

@@ -1,8 +1,8 @@
 //! The commands of the partition map, their results and their errors.
 
 use crate::{
-    ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, Lineage, NodeId, NodeRecord,
-    OperationId, OperationState, ReplicaId, ReplicaState, ServerId, ServerOption, Step,
+    ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, HistoryEntry, NodeId, NodeRecord,
+    OperationId, OperationState, OperationStep, ReplicaId, ReplicaState, ServerId, ServerOption,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -76,13 +76,13 @@ pub enum Command {
         now_ms: u64,
     },
     /// Records an operation's next step atomically with that step's change of the database. Refused if the
-    /// operation has ended or has a later attempt (I13).
+    /// operation has ended or has a later attempt (safety:steps-once).
     Advance {
         operation: OperationId,
         attempt: u32,
-        step: Step,
+        step: OperationStep,
         /// Compare-and-set on this version of the record.
-        change: Option<(u64, Change)>,
+        change: Option<(u64, DatabaseChange)>,
         now_ms: u64,
     },
     /// Refused like [`Command::Advance`]. The end of a drop, or of a rolled-back create, removes the
@@ -103,14 +103,14 @@ pub enum Command {
     Reconfigure {
         database: DatabaseId,
         version: u64,
-        change: Change,
+        change: DatabaseChange,
     },
     /// Independent commands in one log entry, so that the databases of a lost node fail over together.
     Batch(Vec<Command>),
     /// An event without a command. Only logs written by earlier releases contain it.
     Record(Event),
     /// A command and its event, atomically. The event gets the epoch that the database has after the command.
-    Noted {
+    WithEvent {
         command: Box<Command>,
         event: Event,
     },
@@ -140,7 +140,7 @@ pub enum Command {
 
 /// A change of one database's record, compare-and-set on its version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum DatabaseChange {
     /// Adds a learner on `node`; its id is in [`CommandResult::Replica`].
     AllocateReplica {
         node: NodeId,
@@ -153,13 +153,14 @@ pub enum Change {
         replica: ReplicaId,
         state: ReplicaState,
     },
-    /// Stable -> Joint, towards `current`. Recorded before any new voter's flush may count (R1).
+    /// Stable -> Joint, towards `current`. Recorded before any new voter's flush may count
+    /// (safety:record-before-count).
     Join {
         current: Configuration,
     },
     /// Creating, Joint or Promoting -> Stable, once the barrier of `current` has passed.
     Stabilize {
-        lineage: Option<Lineage>,
+        lineage: Option<HistoryEntry>,
     },
     /// Any phase but Creating and Dropping -> Electing, with the next primary epoch.
     Elect {
@@ -181,7 +182,7 @@ pub enum Change {
         to: Option<ReplicaId>,
     },
     /// QuorumLost -> Electing in the next data-loss epoch, on an operator's order. Only `survivor` counts,
-    /// `quarantined` never counts again, and older configurations need no cover (I10).
+    /// `quarantined` never counts again, and older configurations need no cover (safety:loss-by-order-only).
     Recover {
         coordinator: NodeId,
         survivor: ReplicaId,
@@ -193,7 +194,7 @@ pub enum Change {
 
 /// What a command did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Applied {
+pub enum CommandResult {
     Done,
     Server(ServerId),
     /// An operation was recorded for this database.
@@ -206,12 +207,12 @@ pub enum Applied {
     Attempt(u32),
     /// The database's new version.
     Version(u64),
-    Batch(Vec<Result<Applied, Refusal>>),
+    Batch(Vec<Result<CommandResult, CommandError>>),
 }
 
 /// Why a command changed nothing. The text is safe to show to users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum CommandError {
     #[error("server \"{0}\" does not exist")]
     NoSuchServer(String),
     #[error("database \"{0}\" does not exist")]

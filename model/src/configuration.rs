@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 pub struct Configuration {
     pub primary: ReplicaId,
     /// Standbys whose flushes count; never the primary. Empty only after a forced recovery, when no commit
-    /// can be acknowledged until a second replica exists (I9).
+    /// can be acknowledged until a second replica exists (safety:valid-configuration).
     pub voters: BTreeSet<ReplicaId>,
-    /// How many voters a commit needs beside the primary; 1 <= k, and k <= voters when there are any (I9).
+    /// How many voters a commit needs beside the primary; 1 <= k, and k <= voters when there are any
+    /// (safety:valid-configuration).
     pub k: u32,
 }
 
@@ -33,7 +34,8 @@ impl Configuration {
         self.voters.is_empty()
     }
 
-    /// Checks the part of the membership invariant that concerns a single configuration (I9).
+    /// Checks the part of the membership invariant that concerns a single configuration
+    /// (safety:valid-configuration).
     pub fn is_valid(&self) -> bool {
         let enough = self.k as usize <= self.voters.len() || self.is_lone() && self.k == 1;
         self.k >= 1 && enough && !self.voters.contains(&self.primary)
@@ -78,8 +80,8 @@ impl Configuration {
         values.get((self.k as usize).checked_sub(1)?).copied()
     }
 
-    /// The primary's `synchronous_standby_names`. Never empty (R5): a lone primary gets a name that no
-    /// walreceiver uses, so its commits wait.
+    /// The primary's `synchronous_standby_names`. Never empty (safety:explicit-sync-names): a lone primary
+    /// gets a name that no walreceiver uses, so its commits wait.
     pub fn sync_names(&self) -> String {
         if self.is_lone() {
             return SENTINEL_SYNC_NAMES.to_owned();
@@ -90,7 +92,8 @@ impl Configuration {
 }
 
 /// What a replica uses for `synchronous_standby_names` when no configuration names it primary: a sentinel that
-/// no tunnel ever presents, so that a stray commit waits instead of being acknowledged (R5).
+/// no tunnel ever presents, so that a stray commit waits instead of being acknowledged
+/// (safety:explicit-sync-names).
 pub const SENTINEL_SYNC_NAMES: &str = "ANY 1 (quorate_nobody)";
 
 /// Revokes `UPDATE` on `pg_settings` in the current database. PostgreSQL grants it to `PUBLIC`, and such an
@@ -143,7 +146,8 @@ mod tests {
         assert!(!Configuration::new(ReplicaId(1), [], 2).is_valid());
     }
 
-    /// Checks by brute force that a set covers exactly when it meets every write quorum (I3).
+    /// Checks by brute force that a set covers exactly when it meets every write quorum
+    /// (safety:quorum-intersection).
     #[test]
     fn cover_meets_every_write_quorum() {
         for voters in 1..=4u64 {

@@ -1,6 +1,8 @@
 //! The map's record of a database.
 
-use crate::{Configuration, DatabaseId, Epoch, Lineage, NodeId, OperationId, Position, ReplicaId, ServerId};
+use crate::{
+    Configuration, DatabaseId, Epoch, HistoryEntry, NodeId, OperationId, Position, ReplicaId, ServerId,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +12,7 @@ pub struct Database {
     pub server: ServerId,
     pub name: String,
     /// Compare-and-set token: bumped by every change, so that a decision is carried out only against the record
-    /// it was made from (R4).
+    /// it was made from (safety:compare-and-set).
     pub version: u64,
     pub epoch: Epoch,
     pub phase: Phase,
@@ -18,35 +20,36 @@ pub struct Database {
     pub current: Configuration,
     /// The term since which `current.primary` has been the primary or the candidate without interruption.
     pub primary_since: Epoch,
-    /// Configurations that a fence set must cover besides `current` (R3): set in Joint, Electing, Promoting and
-    /// QuorumLost, empty in Stable. More than one, when an election interrupted a change before its barrier.
+    /// Configurations that a fence set must cover besides `current` (safety:fence-covers-all): set in Joint,
+    /// Electing, Promoting and QuorumLost, empty in Stable. More than one, when an election interrupted a
+    /// change before its barrier.
     pub previous: Vec<Configuration>,
     /// All replicas. Those in no configuration are learners, unless they are quarantined.
     pub replicas: BTreeMap<ReplicaId, Replica>,
-    pub lineage: Vec<Lineage>,
+    pub lineage: Vec<HistoryEntry>,
     pub operation: Option<OperationId>,
     /// The number of replicas to keep, including the primary.
     pub copies: u32,
-    pub options: Options,
+    pub options: DatabaseOptions,
 }
 
 /// The options of `ALTER DATABASE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Options {
+pub struct DatabaseOptions {
     pub reads: Reads,
     pub commits: Commits,
-    pub outcomes: Outcomes,
+    pub outcomes: OutcomeTracking,
     pub pool_mode: PoolMode,
     /// Server connections that the sessions of one node may share, in transaction mode.
     pub pool_size: u16,
 }
 
-impl Default for Options {
+impl Default for DatabaseOptions {
     fn default() -> Self {
-        Options {
+        DatabaseOptions {
             reads: Reads::default(),
             commits: Commits::default(),
-            outcomes: Outcomes::default(),
+            outcomes: OutcomeTracking::default(),
             pool_mode: PoolMode::default(),
             pool_size: DEFAULT_POOL_SIZE,
         }
@@ -57,7 +60,7 @@ impl Default for Options {
 /// fit into an instance's default `max_connections`.
 pub const DEFAULT_POOL_SIZE: u16 = 20;
 
-impl Options {
+impl DatabaseOptions {
     pub fn set(&mut self, option: DatabaseOption) {
         match option {
             DatabaseOption::Reads(reads) => self.reads = reads,
@@ -117,23 +120,23 @@ impl Commits {
 
 /// Whether the proxy asks the next primary for the outcome of a commit whose reply was lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Outcomes {
+pub enum OutcomeTracking {
     /// The proxy reads the transaction id before each commit.
     #[default]
     Tracked,
     Untracked,
 }
 
-impl Outcomes {
+impl OutcomeTracking {
     pub fn name(self) -> &'static str {
         match self {
-            Outcomes::Tracked => "tracked",
-            Outcomes::Untracked => "untracked",
+            OutcomeTracking::Tracked => "tracked",
+            OutcomeTracking::Untracked => "untracked",
         }
     }
 
-    pub fn named(name: &str) -> Option<Outcomes> {
-        [Outcomes::Tracked, Outcomes::Untracked].into_iter().find(|o| o.name() == name)
+    pub fn named(name: &str) -> Option<OutcomeTracking> {
+        [OutcomeTracking::Tracked, OutcomeTracking::Untracked].into_iter().find(|o| o.name() == name)
     }
 }
 
@@ -166,7 +169,7 @@ impl PoolMode {
 pub enum DatabaseOption {
     Reads(Reads),
     Commits(Commits),
-    Outcomes(Outcomes),
+    Outcomes(OutcomeTracking),
     PoolMode(PoolMode),
     /// At least 1.
     PoolSize(u16),
@@ -202,14 +205,15 @@ pub enum ReplicaState {
     /// operator drops it.
     Quarantined,
     /// It discards WAL that is not in the history. It may lack commits that it acknowledged until it is past
-    /// `floor`, the former end of its WAL (I12).
+    /// `floor`, the former end of its WAL (safety:rewound-past-floor).
     Incomplete {
         floor: Position,
     },
 }
 
 impl ReplicaState {
-    /// Whether a replica in this state may be a member of a configuration or of a fence set (I11, I12).
+    /// Whether a replica in this state may be a member of a configuration or of a fence set
+    /// (safety:only-voters-count, safety:rewound-past-floor).
     pub fn may_count(self) -> bool {
         !matches!(self, ReplicaState::Incomplete { .. } | ReplicaState::Quarantined)
     }
@@ -285,17 +289,18 @@ impl Database {
         self.node_of(self.primary()?)
     }
 
-    /// All configurations that a fence set must cover (R3).
+    /// All configurations that a fence set must cover (safety:fence-covers-all).
     pub fn configurations(&self) -> impl Iterator<Item = &Configuration> {
         std::iter::once(&self.current).chain(self.previous.iter())
     }
 
-    /// Members of any configuration in force. Only their flushes count (I9, I11).
+    /// Members of any configuration in force. Only their flushes count (safety:valid-configuration,
+    /// safety:only-voters-count).
     pub fn members(&self) -> BTreeSet<ReplicaId> {
         self.configurations().flat_map(|c| c.members()).collect()
     }
 
-    /// Whether the fence set covers every configuration in force (R3).
+    /// Whether the fence set covers every configuration in force (safety:fence-covers-all).
     pub fn is_covered_by(&self, fenced: &BTreeSet<ReplicaId>) -> bool {
         self.configurations().all(|c| c.is_covered_by(fenced))
     }
@@ -342,7 +347,7 @@ impl Database {
         self.current.is_lone()
     }
 
-    /// Invariants of the record itself (I9). Checked after every change.
+    /// Invariants of the record itself (safety:valid-configuration). Checked after every change.
     pub fn check(&self) -> Result<(), &'static str> {
         for c in self.configurations() {
             if !c.is_valid() {

@@ -7,7 +7,7 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskReport {
     pub directory: String,
-    pub keeps: Vec<Kept>,
+    pub keeps: Vec<DiskContent>,
     /// Zero, like `free_bytes`, until the first measurement.
     pub total_bytes: u64,
     pub free_bytes: u64,
@@ -16,7 +16,7 @@ pub struct DiskReport {
 
 /// What a node keeps on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kept {
+pub enum DiskContent {
     /// Replicas of databases.
     Copies,
     /// The node's copy of the partition map.
@@ -29,7 +29,7 @@ pub enum Kept {
 /// Ordered from best to worst.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DiskState {
-    Well,
+    Healthy,
     NearlyFull,
     /// No work that needs space can start.
     Full,
@@ -38,20 +38,20 @@ pub enum DiskState {
 }
 
 impl DiskState {
-    pub fn takes_nothing(&self) -> bool {
+    pub fn is_unwritable(&self) -> bool {
         matches!(self, DiskState::Full | DiskState::Failing(_))
     }
 }
 
 impl DiskReport {
-    pub fn keeps(&self, what: Kept) -> bool {
+    pub fn keeps(&self, what: DiskContent) -> bool {
         self.keeps.contains(&what)
     }
 }
 
 /// The disk that holds the replicas.
-pub fn of_copies(disks: &[DiskReport]) -> Option<&DiskReport> {
-    disks.iter().find(|disk| disk.keeps(Kept::Copies))
+pub fn replica_disk(disks: &[DiskReport]) -> Option<&DiskReport> {
+    disks.iter().find(|disk| disk.keeps(DiskContent::Copies))
 }
 
 impl fmt::Display for DiskReport {
@@ -59,7 +59,7 @@ impl fmt::Display for DiskReport {
         let DiskReport { directory, total_bytes, free_bytes, state, .. } = self;
         let room = format!("{} of {} free", Size(*free_bytes), Size(*total_bytes));
         match state {
-            DiskState::Well => write!(f, "{directory}: {room}"),
+            DiskState::Healthy => write!(f, "{directory}: {room}"),
             DiskState::NearlyFull => write!(f, "the disk of {directory} is nearly full: {room}"),
             DiskState::Full => write!(f, "the disk of {directory} is full: {room}"),
             DiskState::Failing(error) => write!(f, "the disk of {directory} fails: {error}"),

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The number of a reconfiguration, ordered lexicographically. A replica that promised an epoch accepts no
-/// order and no traffic of an older one. Epochs and promises never decrease (I5).
+/// order and no traffic of an older one. Epochs and promises never decrease (safety:one-primary).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Epoch {
     /// Bumped only when an operator accepts the loss of acknowledged data.
@@ -37,12 +37,12 @@ impl Epoch {
     }
 
     /// Whether both belong to one primary's term. Tunnels and gates stay open between such epochs.
-    pub const fn same_reign(self, other: Epoch) -> bool {
+    pub const fn same_term(self, other: Epoch) -> bool {
         self.data_loss == other.data_loss && self.primary == other.primary
     }
 
     /// The epoch without its configuration number. Tunnels, gates, leases and promises belong to a term.
-    pub const fn reign(self) -> Self {
+    pub const fn term(self) -> Self {
         Epoch { config: 0, ..self }
     }
 }
@@ -82,8 +82,8 @@ mod tests {
         assert!(e < e.next_config());
         assert!(e.next_config() < e.next_primary());
         assert!(e.next_primary() < Epoch::new(1, 0, 0));
-        assert!(e.same_reign(e.next_config()));
-        assert!(!e.same_reign(e.next_primary()));
+        assert!(e.same_term(e.next_config()));
+        assert!(!e.same_term(e.next_primary()));
         assert_eq!(e.to_string().parse(), Ok(e));
     }
 }

@@ -36,7 +36,7 @@ pub enum EventKind {
     /// An operator accepted the loss of data.
     ForcedRecovery,
     /// An operation was cancelled or aborted, and has been rolled back.
-    TakenBack,
+    RolledBack,
     Dropped,
     /// A copy is placed on a node whose collation libraries are not the database's. Since 0.3.
     CollationsDiffer,
@@ -55,7 +55,7 @@ impl EventKind {
             EventKind::ReplicaBuilt => "replica built",
             EventKind::QuorumLost => "quorum lost",
             EventKind::ForcedRecovery => "forced recovery",
-            EventKind::TakenBack => "taken back",
+            EventKind::RolledBack => "taken back",
             EventKind::Dropped => "dropped",
             EventKind::CollationsDiffer => "collations differ",
         }

@@ -31,13 +31,13 @@ pub mod server;
 
 pub use allow::{AllowError, AllowList};
 pub use capacity::{Capacity, CapacityGoal, ClusterSetting};
-pub use command::{Applied, Change, Command, Refusal};
+pub use command::{Command, CommandError, CommandResult, DatabaseChange};
 pub use configuration::Configuration;
 pub use database::{
-    Commits, DEFAULT_POOL_SIZE, Database, DatabaseOption, Options, Outcomes, Phase, PoolMode, Reads, Replica,
-    ReplicaState,
+    Commits, DEFAULT_POOL_SIZE, Database, DatabaseOption, DatabaseOptions, OutcomeTracking, Phase, PoolMode,
+    Reads, Replica, ReplicaState,
 };
-pub use disk::{DiskReport, DiskState, Kept};
+pub use disk::{DiskContent, DiskReport, DiskState};
 pub use epoch::Epoch;
 pub use event::{Event, EventKind, StepTime};
 pub use facts::Facts;
@@ -46,8 +46,8 @@ pub use lease::LeaseTargets;
 pub use lsn::{Lsn, Timeline};
 pub use map::PartitionMap;
 pub use node::NodeRecord;
-pub use operation::{Operation, OperationKind, OperationState, Step};
-pub use position::{Lineage, Position, Relation};
+pub use operation::{Operation, OperationKind, OperationState, OperationStep};
+pub use position::{HistoryEntry, Position, Relation};
 pub use release::Release;
 pub use report::{GateReport, InstanceRole, ReplicaReport, RunState};
 pub use server::{ClientAuth, Server, ServerOption};

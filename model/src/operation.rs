@@ -1,8 +1,8 @@
 //! Long-running changes, recorded step by step so that any node can take one over.
 //!
 //! One coordinator at a time, the *owner*, runs an operation. A takeover increments `attempt`, after which
-//! the map refuses commands of older attempts (I13). A step and its change of the database's record are one
-//! log entry, so each step takes effect once.
+//! the map refuses commands of older attempts (safety:steps-once). A step and its change of the database's
+//! record are one log entry, so each step takes effect once.
 
 use crate::{Database, DatabaseId, NodeId, OperationId, Phase, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub struct Operation {
     pub database: DatabaseId,
     /// `server.database`, kept because the record outlives a dropped database.
     pub target: String,
-    pub step: Step,
+    pub step: OperationStep,
     /// The number of claims; 0 until the first coordinator claims it.
     pub attempt: u32,
     /// The node whose coordinator carries it out.
@@ -60,7 +60,7 @@ pub enum OperationKind {
 
 /// The progress of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Step {
+pub enum OperationStep {
     /// Nothing was done yet.
     Recorded,
     /// create: the first primary is being initialised.
@@ -85,7 +85,7 @@ pub enum Step {
     /// recover: the loss is recorded and the survivor is being promoted. It can no longer be cancelled.
     Recovering { survivor: ReplicaId },
     /// The rollback of move.
-    TakingBack { replica: ReplicaId },
+    RollingBack { replica: ReplicaId },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -107,19 +107,19 @@ impl Operation {
             (OperationState::Cancelling { .. }, ..) => Err("it is being cancelled already"),
             (state, ..) if state.is_over() => Err("it has already ended"),
             (_, OperationKind::DropDatabase, _) => Err("a drop cannot be taken back: data is being deleted"),
-            (_, _, Step::Switching { .. }) => {
+            (_, _, OperationStep::Switching { .. }) => {
                 Err("the sessions are frozen already; the switchover ends in a moment, one way or the other")
             }
-            (_, _, Step::Exchanging | Step::Discarding { .. }) => {
+            (_, _, OperationStep::Exchanging | OperationStep::Discarding { .. }) => {
                 Err("the new copy counts already; the move ends in a moment")
             }
-            (_, _, Step::Recovering { .. }) => Err("the loss is recorded already"),
+            (_, _, OperationStep::Recovering { .. }) => Err("the loss is recorded already"),
             _ => Ok(()),
         }
     }
 
     /// The final state of a cancelled or aborted operation.
-    pub fn end_of_way_back(&self) -> OperationState {
+    pub fn state_after_rollback(&self) -> OperationState {
         match &self.state {
             OperationState::Cancelling { because: Some(reason) } => OperationState::Failed(reason.clone()),
             _ => OperationState::Cancelled,
@@ -139,7 +139,7 @@ impl OperationKind {
     }
 
     /// One word, for the names of failpoints.
-    pub fn word(&self) -> &'static str {
+    pub fn failpoint_name(&self) -> &'static str {
         match self {
             OperationKind::CreateDatabase => "create",
             OperationKind::DropDatabase => "drop",
@@ -163,41 +163,41 @@ impl OperationKind {
     }
 }
 
-impl Step {
+impl OperationStep {
     /// One word, for the names of failpoints.
-    pub fn word(&self) -> &'static str {
+    pub fn failpoint_name(&self) -> &'static str {
         match self {
-            Step::Recorded => "recorded",
-            Step::Initialising { .. } => "initialising",
-            Step::Copying { .. } => "copying",
-            Step::Opening => "opening",
-            Step::Checkpointing => "checkpointing",
-            Step::Switching { .. } => "switching",
-            Step::Exchanging => "exchanging",
-            Step::Discarding { .. } => "discarding",
-            Step::Deleting { .. } => "deleting",
-            Step::Asking => "asking",
-            Step::Recovering { .. } => "recovering",
-            Step::TakingBack { .. } => "taking_back",
+            OperationStep::Recorded => "recorded",
+            OperationStep::Initialising { .. } => "initialising",
+            OperationStep::Copying { .. } => "copying",
+            OperationStep::Opening => "opening",
+            OperationStep::Checkpointing => "checkpointing",
+            OperationStep::Switching { .. } => "switching",
+            OperationStep::Exchanging => "exchanging",
+            OperationStep::Discarding { .. } => "discarding",
+            OperationStep::Deleting { .. } => "deleting",
+            OperationStep::Asking => "asking",
+            OperationStep::Recovering { .. } => "recovering",
+            OperationStep::RollingBack { .. } => "taking_back",
         }
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for OperationStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::Recorded => f.write_str("recorded"),
-            Step::Initialising { replica } => write!(f, "initialising {replica}"),
-            Step::Copying { ready, of } => write!(f, "copying: {ready} of {of} ready"),
-            Step::Opening => f.write_str("passing the first barrier"),
-            Step::Checkpointing => f.write_str("writing a checkpoint"),
-            Step::Switching { from, .. } => write!(f, "switching from {from}"),
-            Step::Exchanging => f.write_str("exchanging the old copy for the new"),
-            Step::Discarding { replica } => write!(f, "discarding {replica}"),
-            Step::Deleting { left } => write!(f, "deleting, {left} replicas left"),
-            Step::Asking => f.write_str("asking who answers"),
-            Step::Recovering { survivor } => write!(f, "recovering with {survivor}"),
-            Step::TakingBack { replica } => write!(f, "taking back {replica}"),
+            OperationStep::Recorded => f.write_str("recorded"),
+            OperationStep::Initialising { replica } => write!(f, "initialising {replica}"),
+            OperationStep::Copying { ready, of } => write!(f, "copying: {ready} of {of} ready"),
+            OperationStep::Opening => f.write_str("passing the first barrier"),
+            OperationStep::Checkpointing => f.write_str("writing a checkpoint"),
+            OperationStep::Switching { from, .. } => write!(f, "switching from {from}"),
+            OperationStep::Exchanging => f.write_str("exchanging the old copy for the new"),
+            OperationStep::Discarding { replica } => write!(f, "discarding {replica}"),
+            OperationStep::Deleting { left } => write!(f, "deleting, {left} replicas left"),
+            OperationStep::Asking => f.write_str("asking who answers"),
+            OperationStep::Recovering { survivor } => write!(f, "recovering with {survivor}"),
+            OperationStep::RollingBack { replica } => write!(f, "taking back {replica}"),
         }
     }
 }

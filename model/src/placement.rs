@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Too few nodes are usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{needed} nodes in different fault domains are needed, {found} are usable")]
-pub struct NoPlace {
+pub struct PlacementError {
     pub needed: usize,
     pub found: usize,
 }
@@ -35,7 +35,7 @@ pub fn place_database(
     usable: &BTreeSet<NodeId>,
     scarce: &BTreeSet<NodeId>,
     copies: usize,
-) -> Result<Vec<NodeId>, NoPlace> {
+) -> Result<Vec<NodeId>, PlacementError> {
     spread(map, usable, copies, |node| scarce.contains(&node))
 }
 
@@ -75,7 +75,7 @@ fn spread<P: Ord>(
     usable: &BTreeSet<NodeId>,
     copies: usize,
     penalty: impl Fn(NodeId) -> P,
-) -> Result<Vec<NodeId>, NoPlace> {
+) -> Result<Vec<NodeId>, PlacementError> {
     let loads = loads(map);
     let candidates: Vec<NodeId> = map.nodes.keys().copied().filter(|n| usable.contains(n)).collect();
     let mut chosen = Vec::new();
@@ -95,7 +95,7 @@ fn spread<P: Ord>(
                 domains.insert(map.nodes[&node].fault_domain.clone());
                 chosen.push(node);
             }
-            None => return Err(NoPlace { needed: copies, found: chosen.len() }),
+            None => return Err(PlacementError { needed: copies, found: chosen.len() }),
         }
     }
     Ok(chosen)

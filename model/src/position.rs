@@ -1,10 +1,11 @@
-//! Orders the WAL positions of replicas (R8) and detects divergence (I4).
+//! Orders the WAL positions of replicas (safety:epoch-before-lsn) and detects divergence (safety:log-matching).
 
 use crate::{Epoch, Lsn, Timeline};
 use serde::{Deserialize, Serialize};
 
 /// The highest epoch row in a replica's WAL, and the end of its valid WAL. The epoch is compared first,
-/// because the extra WAL of an older term holds only commits that were never acknowledged (R8).
+/// because the extra WAL of an older term holds only commits that were never acknowledged
+/// (safety:epoch-before-lsn).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
     pub epoch: Epoch,
@@ -23,7 +24,7 @@ impl Position {
 /// One part of a database's history. From `start_lsn` on, the WAL was written on `timeline` by the primary
 /// elected in `epoch`, including later terms in which it was re-elected without a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Lineage {
+pub struct HistoryEntry {
     pub epoch: Epoch,
     pub timeline: Timeline,
     /// Where this timeline forked from that of the previous entry. WAL beyond this point on the previous
@@ -48,22 +49,22 @@ pub enum Relation {
 /// that ends on another timeline either comes from a promotion that never passed its barrier, or stops in the
 /// few records before the next epoch row. Timelines are not unique, so these cases look the same and both are
 /// rebuilt. An empty history accepts every position.
-pub fn relate(lineage: &[Lineage], position: &Position) -> Relation {
-    let reign = position.epoch.reign();
-    let Some(own) = lineage.iter().rfind(|l| l.epoch.reign() <= reign) else {
+pub fn relate(lineage: &[HistoryEntry], position: &Position) -> Relation {
+    let term = position.epoch.term();
+    let Some(own) = lineage.iter().rfind(|l| l.epoch.term() <= term) else {
         return if lineage.is_empty() { Relation::Prefix } else { Relation::Divergent };
     };
     if own.timeline != position.timeline {
         return Relation::Divergent;
     }
-    match lineage.iter().find(|l| l.epoch.reign() > reign) {
+    match lineage.iter().find(|l| l.epoch.term() > term) {
         Some(next) if position.lsn > next.start_lsn => Relation::Divergent,
         _ => Relation::Prefix,
     }
 }
 
 /// Marks terms whose WAL is not in a history. PostgreSQL never uses timeline 0.
-const NOWHERE: Timeline = Timeline(0);
+const NO_TIMELINE: Timeline = Timeline(0);
 
 /// The history of a primary's WAL, including promotions that the map never recorded.
 ///
@@ -75,23 +76,23 @@ const NOWHERE: Timeline = Timeline(0);
 ///
 /// `rows` are the primary's epoch rows with their timelines, and `left` has the fork point of each older
 /// timeline. The primary now writes in `term`, on `timeline`.
-pub fn written_out(
-    recorded: &[Lineage],
+pub fn full_history(
+    recorded: &[HistoryEntry],
     rows: &[(Epoch, Timeline)],
     left: &[(Timeline, Lsn)],
-    reign: Epoch,
+    term: Epoch,
     timeline: Timeline,
-) -> Vec<Lineage> {
+) -> Vec<HistoryEntry> {
     let mut history = recorded.to_vec();
-    let known = recorded.last().map(|l| l.epoch.reign());
+    let known = recorded.last().map(|l| l.epoch.term());
     let mut rows: Vec<(Epoch, Timeline)> = rows
         .iter()
-        .map(|(row, on)| (row.reign(), *on))
-        .filter(|(row, _)| Some(*row) > known && *row < reign)
+        .map(|(row, on)| (row.term(), *on))
+        .filter(|(row, _)| Some(*row) > known && *row < term)
         .collect();
     rows.sort_unstable();
-    if Some(reign) > known {
-        rows.push((reign, timeline));
+    if Some(term) > known {
+        rows.push((term, timeline));
     }
     let end_of = |on: Timeline| match left.iter().find(|(t, _)| *t == on) {
         Some((_, end)) => *end,
@@ -100,12 +101,12 @@ pub fn written_out(
     };
     for (row, on) in rows {
         let start_lsn =
-            history.iter().rfind(|l| l.timeline != NOWHERE).map_or(Lsn(0), |l| end_of(l.timeline));
-        let entry = |epoch, timeline| Lineage { epoch, timeline, start_lsn, uuid: uuid::Uuid::nil() };
-        if let Some(next) = history.last().map(|l| l.epoch.reign().next_primary())
+            history.iter().rfind(|l| l.timeline != NO_TIMELINE).map_or(Lsn(0), |l| end_of(l.timeline));
+        let entry = |epoch, timeline| HistoryEntry { epoch, timeline, start_lsn, uuid: uuid::Uuid::nil() };
+        if let Some(next) = history.last().map(|l| l.epoch.term().next_primary())
             && next < row
         {
-            history.push(entry(next, NOWHERE));
+            history.push(entry(next, NO_TIMELINE));
         }
         history.push(entry(row, on));
     }
@@ -117,10 +118,10 @@ pub fn written_out(
 /// There is none if the WAL ends on a different timeline from its epoch row. It then comes from a promotion
 /// that never passed its barrier and may share its timeline number with a recorded one, in which case
 /// pg_rewind wrongly finds nothing to do. The same holds if its timeline number recurs later in the history.
-pub fn fork(lineage: &[Lineage], position: &Position) -> Option<Lsn> {
-    let reign = position.epoch.reign();
-    let own = lineage.iter().rfind(|l| l.epoch.reign() <= reign)?;
-    let mut later = lineage.iter().filter(|l| l.epoch.reign() > reign);
+pub fn fork(lineage: &[HistoryEntry], position: &Position) -> Option<Lsn> {
+    let term = position.epoch.term();
+    let own = lineage.iter().rfind(|l| l.epoch.term() <= term)?;
+    let mut later = lineage.iter().filter(|l| l.epoch.term() > term);
     let next = later.next()?;
     let again = next.timeline == own.timeline || later.any(|l| l.timeline == own.timeline);
     (own.timeline == position.timeline && !again && position.lsn > next.start_lsn).then_some(next.start_lsn)
@@ -130,8 +131,8 @@ pub fn fork(lineage: &[Lineage], position: &Position) -> Option<Lsn> {
 mod tests {
     use super::*;
 
-    fn entry(primary: u64, timeline: u32, start: u64) -> Lineage {
-        Lineage {
+    fn entry(primary: u64, timeline: u32, start: u64) -> HistoryEntry {
+        HistoryEntry {
             epoch: Epoch::new(0, primary, 0),
             timeline: Timeline(timeline),
             start_lsn: Lsn(start),
@@ -173,15 +174,11 @@ mod tests {
     #[test]
     fn epoch_rows_distinguish_unrecorded_promotions() {
         let recorded = [entry(1, 1, 0), entry(2, 2, 100)];
-        let reign = |primary| Epoch::new(0, primary, 0);
-        let rows = [
-            (reign(1), Timeline(1)),
-            (reign(2), Timeline(2)),
-            (reign(3), Timeline(3)),
-            (reign(4), Timeline(3)),
-        ];
+        let term = |primary| Epoch::new(0, primary, 0);
+        let rows =
+            [(term(1), Timeline(1)), (term(2), Timeline(2)), (term(3), Timeline(3)), (term(4), Timeline(3))];
         let left = [(Timeline(1), Lsn(100)), (Timeline(2), Lsn(200)), (Timeline(3), Lsn(300))];
-        let history = written_out(&recorded, &rows, &left, reign(6), Timeline(4));
+        let history = full_history(&recorded, &rows, &left, term(6), Timeline(4));
         assert_eq!(relate(&recorded, &at(3, 3, 250)), Relation::Divergent, "the record does not know");
         for prefix in [at(2, 2, 200), at(3, 3, 250), at(4, 3, 300), at(6, 4, 9000)] {
             assert_eq!(relate(&history, &prefix), Relation::Prefix, "{prefix:?}");
@@ -198,7 +195,7 @@ mod tests {
         let recorded = [entry(1, 1, 0)];
         let rows = [(Epoch::new(0, 1, 0), Timeline(1)), (Epoch::new(0, 3, 0), Timeline(2))];
         let history =
-            written_out(&recorded, &rows, &[(Timeline(1), Lsn(100))], Epoch::new(0, 5, 0), Timeline(2));
+            full_history(&recorded, &rows, &[(Timeline(1), Lsn(100))], Epoch::new(0, 5, 0), Timeline(2));
         assert_eq!(relate(&history, &at(3, 2, 150)), Relation::Prefix);
         assert_eq!(relate(&history, &at(4, 2, 150)), Relation::Divergent);
         assert_eq!(relate(&history, &at(1, 1, 100)), Relation::Prefix);

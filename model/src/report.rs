@@ -128,7 +128,7 @@ impl RunState {
     }
 
     /// Whether it answers queries.
-    pub fn answers(&self) -> bool {
+    pub fn is_responsive(&self) -> bool {
         matches!(self, RunState::Running | RunState::Impaired(_))
     }
 }

@@ -21,5 +21,5 @@ pub enum CliCommand {
         config: PathBuf,
     },
     /// Run a cluster on this machine, with a sample database.
-    Demo(demo::Options),
+    Demo(demo::DemoArgs),
 }

@@ -37,7 +37,7 @@ pub struct Config {
     /// The addresses to listen on, each as `"IP:port"`. All four must differ.
     pub listen: Listen,
     /// The admin port's login.
-    pub admin: Admin,
+    pub admin: AdminConfig,
     /// Every node of the cluster, this one included.
     pub peers: Vec<Peer>,
     /// Timeouts and intervals.
@@ -46,7 +46,7 @@ pub struct Config {
     /// Resource limits. A cluster setting is equal in all instances: the largest value in any node's file applies
     /// until `ALTER CLUSTER` sets one.
     #[serde(default)]
-    pub limits: Limits,
+    pub limits: LimitsConfig,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ pub struct Listen {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Admin {
+pub struct AdminConfig {
     /// The user name.
     pub user: String,
     /// Absolute path of the file with the password. Only its owner may have access (mode 600).
@@ -121,7 +121,7 @@ impl Default for Timings {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Limits {
+pub struct LimitsConfig {
     /// Client sessions on this node.
     pub max_sessions: u32,
     /// Client sessions of one logical server on this node.
@@ -146,9 +146,9 @@ pub struct Limits {
     pub workers: usize,
 }
 
-impl Default for Limits {
+impl Default for LimitsConfig {
     fn default() -> Self {
-        Limits {
+        LimitsConfig {
             max_sessions: 20_000,
             max_sessions_per_server: 10_000,
             max_logins_per_second_per_server: 1_000,
@@ -164,7 +164,7 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl LimitsConfig {
     /// The cluster's settings for which this file has a value.
     pub fn cluster_settings(&self) -> Vec<(ClusterSetting, u32)> {
         let values = [

@@ -7,7 +7,7 @@
 //! A full or failing disk is only a warning: its replicas are replaced elsewhere or wait for space.
 
 use crate::admin::AdminContext;
-use quorate_model::{DiskReport, DiskState, Kept};
+use quorate_model::{DiskContent, DiskReport, DiskState};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -15,14 +15,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// How often the map is confirmed.
-const EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one confirmation may take.
-const ONE: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Must exceed the time that the map needs to elect a leader.
-const TOO_LONG: Duration = Duration::from_secs(5);
+const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Readiness {
     /// The map has not been read yet.
     Starting,
     Serving,
@@ -30,16 +30,16 @@ pub enum Standing {
     CutOff(Duration),
 }
 
-impl Standing {
+impl Readiness {
     /// Why the node is not ready. `map_fault` is the error of the local map store, if any.
     pub fn reason(self, map_fault: Option<&str>) -> Option<String> {
         match self {
-            Standing::Serving => None,
-            Standing::Starting => {
+            Readiness::Serving => None,
+            Readiness::Starting => {
                 let why = map_fault.unwrap_or("the partition map has not been read yet");
                 Some(format!("starting: {why}"))
             }
-            Standing::CutOff(since) => Some(format!(
+            Readiness::CutOff(since) => Some(format!(
                 "cut off: the majority of nodes has not confirmed the partition map for {} s; hint: look at SHOW RING here and on another node",
                 since.as_secs()
             )),
@@ -54,9 +54,9 @@ pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
     });
     let disks = disks.iter().filter_map(|disk| {
         let hint = match disk.state {
-            DiskState::Well => return None,
+            DiskState::Healthy => return None,
             DiskState::NearlyFull => "make room there, or give it a larger disk",
-            DiskState::Full if disk.keeps(Kept::Copies) => {
+            DiskState::Full if disk.keeps(DiskContent::Copies) => {
                 "make room there: copies of databases on this node wait for it, and go on by themselves"
             }
             DiskState::Full => "make room there",
@@ -68,22 +68,22 @@ pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
 }
 
 /// `answering` and `nodes` both include this node.
-fn judge(unconfirmed: Duration, answering: usize, nodes: usize) -> Standing {
-    if unconfirmed >= TOO_LONG && 2 * answering <= nodes {
-        return Standing::CutOff(unconfirmed);
+fn decide_readiness(unconfirmed: Duration, answering: usize, nodes: usize) -> Readiness {
+    if unconfirmed >= CUT_OFF_AFTER && 2 * answering <= nodes {
+        return Readiness::CutOff(unconfirmed);
     }
-    Standing::Serving
+    Readiness::Serving
 }
 
 /// Updates the readiness until `stop`. Call it just after the map was read.
 pub async fn follow(
     context: Arc<dyn AdminContext>,
-    standing: watch::Sender<Standing>,
+    standing: watch::Sender<Readiness>,
     stop: CancellationToken,
 ) {
     let mut confirmed = Instant::now();
-    standing.send_replace(Standing::Serving);
-    let mut ticks = interval(EVERY);
+    standing.send_replace(Readiness::Serving);
+    let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -91,19 +91,19 @@ pub async fn follow(
             _ = ticks.tick() => {}
         }
         let asked = Instant::now();
-        if matches!(timeout(ONE, context.read_barrier()).await, Ok(Ok(()))) {
+        if matches!(timeout(CHECK_TIMEOUT, context.read_barrier()).await, Ok(Ok(()))) {
             confirmed = asked;
         }
         let unconfirmed = confirmed.elapsed();
         let nodes = context.map().nodes.len();
-        let answering = if unconfirmed < TOO_LONG { nodes } else { context.answering().await };
-        let now = judge(unconfirmed, answering, nodes);
+        let answering = if unconfirmed < CUT_OFF_AFTER { nodes } else { context.reachable_nodes().await };
+        let now = decide_readiness(unconfirmed, answering, nodes);
         let former = standing.send_replace(now);
         match (former, now) {
-            (Standing::Serving, Standing::CutOff(_)) => {
+            (Readiness::Serving, Readiness::CutOff(_)) => {
                 tracing::warn!("this node is cut off: /healthz reports it as unavailable");
             }
-            (Standing::CutOff(_), Standing::Serving) => tracing::info!("this node is not cut off any more"),
+            (Readiness::CutOff(_), Readiness::Serving) => tracing::info!("this node is not cut off any more"),
             _ => {}
         }
     }
@@ -113,42 +113,42 @@ pub async fn follow(
 mod tests {
     use super::*;
 
-    fn of(unconfirmed: u64, answering: usize) -> Standing {
-        judge(Duration::from_secs(unconfirmed), answering, 4)
+    fn of(unconfirmed: u64, answering: usize) -> Readiness {
+        decide_readiness(Duration::from_secs(unconfirmed), answering, 4)
     }
 
     #[test]
     fn a_disk_is_warned_of_with_its_path_and_what_to_do() {
         let disk = |state| DiskReport {
             directory: "/data".to_owned(),
-            keeps: vec![Kept::Copies],
+            keeps: vec![DiskContent::Copies],
             total_bytes: 300_000_000,
             free_bytes: 12_000_000,
             state,
         };
-        let reported = warnings(&[disk(DiskState::Well), disk(DiskState::Full)], None);
+        let reported = warnings(&[disk(DiskState::Healthy), disk(DiskState::Full)], None);
         let [reported] = reported.as_slice() else { panic!("{reported:?}") };
         assert!(
             reported.starts_with("the disk of /data is full: 12 MB of 300 MB free; hint: make room"),
             "{reported}"
         );
-        let reported = warnings(&[disk(DiskState::Well)], Some("no space left"));
+        let reported = warnings(&[disk(DiskState::Healthy)], Some("no space left"));
         assert!(reported.len() == 1 && reported[0].contains("no space left"), "{reported:?}");
-        assert!(Standing::Starting.reason(Some("no space left")).unwrap().contains("no space left"));
+        assert!(Readiness::Starting.reason(Some("no space left")).unwrap().contains("no space left"));
     }
 
     #[test]
     fn a_confirmed_map_is_sufficient() {
-        assert_eq!(of(4, 1), Standing::Serving);
+        assert_eq!(of(4, 1), Readiness::Serving);
     }
 
     #[test]
     fn a_node_without_a_majority_is_cut_off() {
-        assert_eq!(of(5, 2), Standing::CutOff(Duration::from_secs(5)));
+        assert_eq!(of(5, 2), Readiness::CutOff(Duration::from_secs(5)));
     }
 
     #[test]
     fn a_reachable_majority_is_sufficient() {
-        assert_eq!(of(60, 3), Standing::Serving);
+        assert_eq!(of(60, 3), Readiness::Serving);
     }
 }

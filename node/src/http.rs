@@ -2,7 +2,7 @@
 
 mod limits;
 
-use crate::health::{Standing, warnings};
+use crate::health::{Readiness, warnings};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use limits::LimitedListener;
 use metrics_exporter_prometheus::PrometheusHandle;
-use quorate_reconfig_agent::agent::Disks;
+use quorate_reconfig_agent::agent::DiskMonitor;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -23,14 +23,14 @@ const IDLE_LIMIT: Duration = Duration::from_secs(30);
 
 /// The state behind the endpoints, available from the beginning of startup.
 #[derive(Clone)]
-pub struct Health {
+pub struct HealthPage {
     pub node: String,
-    pub standing: watch::Receiver<Standing>,
-    pub disks: Arc<Disks>,
+    pub readiness: watch::Receiver<Readiness>,
+    pub disks: Arc<DiskMonitor>,
     pub metrics: PrometheusHandle,
 }
 
-pub async fn serve(listener: TcpListener, health: Health, stop: CancellationToken) {
+pub async fn serve(listener: TcpListener, health: HealthPage, stop: CancellationToken) {
     let router = Router::new()
         .route("/", get(index))
         .route("/healthz", get(healthz))
@@ -42,7 +42,7 @@ pub async fn serve(listener: TcpListener, health: Health, stop: CancellationToke
     }
 }
 
-async fn index(State(health): State<Health>) -> String {
+async fn index(State(health): State<HealthPage>) -> String {
     format!(
         "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, or is cut off) 503 and why; with warnings of its disks\n/metrics  for Prometheus\n",
         crate::VERSION,
@@ -50,9 +50,9 @@ async fn index(State(health): State<Health>) -> String {
     )
 }
 
-async fn healthz(State(health): State<Health>) -> Response {
+async fn healthz(State(health): State<HealthPage>) -> Response {
     let fault = health.disks.map_fault();
-    let reason = health.standing.borrow().reason(fault.as_deref());
+    let reason = health.readiness.borrow().reason(fault.as_deref());
     let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = serde_json::json!({
         "node": health.node,
@@ -64,7 +64,7 @@ async fn healthz(State(health): State<Health>) -> Response {
     (status, axum::Json(body)).into_response()
 }
 
-async fn metrics(State(health): State<Health>) -> Response {
+async fn metrics(State(health): State<HealthPage>) -> Response {
     let headers = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     (headers, health.metrics.render()).into_response()
 }

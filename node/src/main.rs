@@ -18,15 +18,17 @@ const BAD_CONFIG: u8 = 78;
 fn main() -> ExitCode {
     let cli = Cli::parse();
     telemetry::init();
-    allow_descriptors();
+    raise_descriptor_limit();
     let outcome = match cli.command {
         CliCommand::Node { config } => match config::Config::load(&config) {
             Ok(config) => ExclusiveUse::acquire(&config)
-                .and_then(|_held| on(tokio::runtime::Builder::new_multi_thread(), app::run(config))),
+                .and_then(|_held| block_on(tokio::runtime::Builder::new_multi_thread(), app::run(config))),
             Err(error) => return fail(&error.into(), BAD_CONFIG),
         },
         // Single-threaded: the parent-death signal fires when the thread that spawned a node exits.
-        CliCommand::Demo(options) => on(tokio::runtime::Builder::new_current_thread(), demo::run(options)),
+        CliCommand::Demo(options) => {
+            block_on(tokio::runtime::Builder::new_current_thread(), demo::run(options))
+        }
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -35,7 +37,7 @@ fn main() -> ExitCode {
 }
 
 /// Raises the descriptor limit to its maximum, because each client needs a descriptor.
-fn allow_descriptors() {
+fn raise_descriptor_limit() {
     let limit = rustix::process::getrlimit(Resource::Nofile);
     let wanted = Rlimit { current: limit.maximum, maximum: limit.maximum };
     if let Err(error) = rustix::process::setrlimit(Resource::Nofile, wanted) {
@@ -43,7 +45,7 @@ fn allow_descriptors() {
     }
 }
 
-fn on(
+fn block_on(
     mut runtime: tokio::runtime::Builder,
     work: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
@@ -54,8 +56,8 @@ fn on(
 fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
     let text = format!("{error:#}");
     match text.split_once("; hint: ") {
-        Some((message, hint)) => telemetry::tell(&format!("error: {message}\nhint: {hint}")),
-        None => telemetry::tell(&format!("error: {text}")),
+        Some((message, hint)) => telemetry::print_line(&format!("error: {message}\nhint: {hint}")),
+        None => telemetry::print_line(&format!("error: {text}")),
     }
     ExitCode::from(code)
 }

@@ -8,7 +8,7 @@ use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogra
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use quorate_model::{Event, EventKind, NodeId, PartitionMap, RunState};
 use quorate_proxy::LOST_ANSWERS;
-use quorate_reconfig_agent::agent::Disks;
+use quorate_reconfig_agent::agent::DiskMonitor;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -92,7 +92,7 @@ pub async fn follow(context: Arc<dyn AdminContext>, stop: CancellationToken) {
 }
 
 /// Updates the disk gauges until `stop`. Needs no map, so it also works while startup is stuck.
-pub async fn follow_disks(disks: Arc<Disks>, stop: CancellationToken) {
+pub async fn follow_disks(disks: Arc<DiskMonitor>, stop: CancellationToken) {
     let mut observing = tokio::time::interval(OBSERVE);
     while stop.run_until_cancelled(observing.tick()).await.is_some() {
         for disk in disks.reports() {

@@ -32,7 +32,7 @@ pub fn init() {
 }
 
 /// Writes a line to stderr and ignores write errors.
-pub fn tell(text: &str) {
+pub fn print_line(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
@@ -65,7 +65,7 @@ mod tests {
         if std::env::var_os(INSIDE).is_some() {
             init();
             tracing::error!("nobody reads this");
-            tell("nor this");
+            print_line("nor this");
             return;
         }
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();

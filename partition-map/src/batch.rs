@@ -1,7 +1,7 @@
 //! Batches proposals. Those that arrive while an entry is written and replicated share the next entry, so a
 //! burst costs few flushes and a single proposal is not delayed.
 
-use crate::types::{Outcome, Proposal, Proposals, Raft};
+use crate::types::{MapProposal, ProposalResult, Proposals, Raft};
 use openraft::error::{ClientWriteError, RaftError};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -17,19 +17,19 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub(crate) enum Submitted {
-    Outcome(Outcome),
+    Outcome(ProposalResult),
     NotLeader(Option<u64>),
     /// The proposal may still be applied.
     Uncertain,
 }
 
-struct Waiting {
-    proposal: Proposal,
+struct QueuedProposal {
+    proposal: MapProposal,
     reply: oneshot::Sender<Submitted>,
 }
 
 #[derive(Clone)]
-pub(crate) struct Batcher(mpsc::Sender<Waiting>);
+pub(crate) struct Batcher(mpsc::Sender<QueuedProposal>);
 
 impl Batcher {
     /// The batcher, and the task that it needs.
@@ -38,16 +38,16 @@ impl Batcher {
         (Batcher(sender), run(raft, queue))
     }
 
-    pub(crate) async fn submit(&self, proposal: Proposal) -> Submitted {
+    pub(crate) async fn submit(&self, proposal: MapProposal) -> Submitted {
         let (reply, submitted) = oneshot::channel();
-        if self.0.send(Waiting { proposal, reply }).await.is_err() {
+        if self.0.send(QueuedProposal { proposal, reply }).await.is_err() {
             return Submitted::NotLeader(None);
         }
         submitted.await.unwrap_or(Submitted::Uncertain)
     }
 }
 
-async fn run(raft: Raft, mut queue: mpsc::Receiver<Waiting>) {
+async fn run(raft: Raft, mut queue: mpsc::Receiver<QueuedProposal>) {
     let mut in_flight = tokio::task::JoinSet::new();
     loop {
         while in_flight.len() >= ENTRIES_IN_FLIGHT {
@@ -61,7 +61,7 @@ async fn run(raft: Raft, mut queue: mpsc::Receiver<Waiting>) {
     }
 }
 
-async fn write(raft: Raft, batch: Vec<Waiting>) {
+async fn write(raft: Raft, batch: Vec<QueuedProposal>) {
     let (proposals, replies): (Vec<_>, Vec<_>) = batch.into_iter().map(|w| (w.proposal, w.reply)).unzip();
     let submitted = match timeout(COMMIT_TIMEOUT, raft.client_write(Proposals(proposals))).await {
         Ok(Ok(response)) => {

@@ -1,7 +1,7 @@
 //! Creates the Raft group at the first start of a cluster.
 
 use crate::types::Raft;
-use crate::wire::{Answer, Question};
+use crate::wire::{MapRequest, MapResponse};
 use openraft::EmptyNode;
 use openraft::error::{InitializeError, RaftError};
 use quorate_model::NodeId;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::time::{Duration, Instant, sleep};
 
 /// The pause between checks for an existing group.
-const FOUND_PAUSE: Duration = Duration::from_millis(50);
+const CHECK_PAUSE: Duration = Duration::from_millis(50);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the first start of a cluster waits for nodes that do not answer.
 const SILENT_GRACE: Duration = Duration::from_secs(5);
@@ -20,7 +20,7 @@ const SILENT_GRACE: Duration = Duration::from_secs(5);
 /// voters and all other reachable nodes report no group. A majority knows of any existing group, so a founder
 /// that lost its disk cannot create a second one. Nodes emptied together could while the others are down,
 /// hence [`SILENT_GRACE`].
-pub(crate) async fn found(
+pub(crate) async fn create_group(
     raft: Raft,
     peers: Arc<dyn PeerNetwork>,
     node: NodeId,
@@ -37,14 +37,14 @@ pub(crate) async fn found(
             Ok(true) | Err(_) => return,
         }
         // If a group exists, its leader initializes this node.
-        if let Some(fresh) = ask_all(peers.as_ref(), node, &nodes).await {
+        if let Some(fresh) = uninitialised_nodes(peers.as_ref(), node, &nodes).await {
             let fresh_voters = voters.iter().filter(|id| fresh.contains(id)).count();
             let all_answered = fresh.len() == nodes.len();
             if fresh_voters * 2 > voters.len() && (all_answered || begun.elapsed() >= SILENT_GRACE) {
                 break;
             }
         }
-        sleep(FOUND_PAUSE).await;
+        sleep(CHECK_PAUSE).await;
     }
     let members: BTreeMap<u64, EmptyNode> = voters.iter().map(|id| (id.0, EmptyNode {})).collect();
     match raft.initialize(members).await {
@@ -56,19 +56,19 @@ pub(crate) async fn found(
 }
 
 /// The nodes that know of no group, including this one. `None` if any node knows of one.
-async fn ask_all(
+async fn uninitialised_nodes(
     peers: &dyn PeerNetwork,
     node: NodeId,
     nodes: &BTreeSet<NodeId>,
 ) -> Option<BTreeSet<NodeId>> {
-    let question = encode(&Question::Status);
+    let question = encode(&MapRequest::Status);
     let others: Vec<NodeId> = nodes.iter().copied().filter(|id| *id != node).collect();
     let answers = others.iter().map(|id| peers.call(*id, Service::Map, question.clone(), STATUS_TIMEOUT));
     let mut fresh = BTreeSet::from([node]);
     for (other, answer) in others.iter().zip(futures::future::join_all(answers).await) {
         match answer.ok().and_then(|body| decode(&body).ok()) {
-            Some(Answer::Status { initialised: true }) => return None,
-            Some(Answer::Status { initialised: false }) => drop(fresh.insert(*other)),
+            Some(MapResponse::Status { initialised: true }) => return None,
+            Some(MapResponse::Status { initialised: false }) => drop(fresh.insert(*other)),
             _ => {}
         }
     }

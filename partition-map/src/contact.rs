@@ -17,11 +17,11 @@ pub struct Leadership {
 }
 
 /// A leader that has not reached a quorum for this long stops reporting itself as the leader.
-pub(crate) const LEADER_ALONE: Duration = Duration::from_secs(1);
+pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
-struct Seen {
-    heard_at: Instant,
+struct ContactState {
+    last_contact: Instant,
     reported_at: Instant,
     vote: Vote,
     leads: bool,
@@ -29,36 +29,42 @@ struct Seen {
 }
 
 /// Written by the Raft service and the metrics task, and read for elections.
-pub(crate) struct Contact(Mutex<Seen>);
+pub(crate) struct LeaderContact(Mutex<ContactState>);
 
-impl Contact {
+impl LeaderContact {
     pub(crate) fn new(now: Instant) -> Self {
         let vote = Vote::default();
-        Contact(Mutex::new(Seen { heard_at: now, reported_at: now, vote, leads: false, since_quorum: None }))
+        LeaderContact(Mutex::new(ContactState {
+            last_contact: now,
+            reported_at: now,
+            vote,
+            leads: false,
+            since_quorum: None,
+        }))
     }
 
     /// Records a leader's request, unless that leader was deposed.
-    pub(crate) fn heard(&self, leader: &Vote, now: Instant) {
+    pub(crate) fn record_request(&self, leader: &Vote, now: Instant) {
         let mut seen = self.0.lock();
         if *leader >= seen.vote {
-            seen.heard_at = now;
+            seen.last_contact = now;
         }
     }
 
-    pub(crate) fn reported(&self, metrics: &Metrics, now: Instant) {
+    pub(crate) fn record_metrics(&self, metrics: &Metrics, now: Instant) {
         let mut seen = self.0.lock();
         seen.reported_at = now;
         seen.vote = metrics.vote;
         seen.leads = metrics.state == ServerState::Leader;
         if seen.leads {
             // A deposed leader must not start an election immediately.
-            seen.heard_at = now;
+            seen.last_contact = now;
         }
         seen.since_quorum = metrics.millis_since_quorum_ack.map(Duration::from_millis);
     }
 
-    pub(crate) fn heard_at(&self) -> Instant {
-        self.0.lock().heard_at
+    pub(crate) fn last_contact(&self) -> Instant {
+        self.0.lock().last_contact
     }
 
     /// The answer to a poll. `is_current`: the asker's log is at least as recent as this node's.
@@ -66,7 +72,7 @@ impl Contact {
         if self.leads(now) {
             return Poll::Leading;
         }
-        let misses_leader = now.saturating_duration_since(self.heard_at()) >= lease;
+        let misses_leader = now.saturating_duration_since(self.last_contact()) >= lease;
         if misses_leader && is_current { Poll::Yes } else { Poll::No }
     }
 
@@ -75,14 +81,14 @@ impl Contact {
     pub(crate) fn leads(&self, now: Instant) -> bool {
         let seen = *self.0.lock();
         let silent = now.saturating_duration_since(seen.reported_at);
-        seen.leads && seen.since_quorum.is_some_and(|since| since + silent < LEADER_ALONE)
+        seen.leads && seen.since_quorum.is_some_and(|since| since + silent < QUORUM_TIMEOUT)
     }
 }
 
 pub(crate) fn leadership(metrics: &Metrics) -> Leadership {
     let leads = metrics.state == ServerState::Leader;
     let alone =
-        leads && metrics.millis_since_quorum_ack.is_none_or(|ms| Duration::from_millis(ms) >= LEADER_ALONE);
+        leads && metrics.millis_since_quorum_ack.is_none_or(|ms| Duration::from_millis(ms) >= QUORUM_TIMEOUT);
     // A new leader begins its term with an entry of its own; once that is applied, everything before it is.
     let caught_up = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
     Leadership {
@@ -121,34 +127,34 @@ mod tests {
     #[test]
     fn a_leader_that_waits_for_its_disk_leads_for_a_while() {
         let start = Instant::now();
-        let contact = Contact::new(start);
-        contact.reported(&report(ServerState::Leader, Some(100)), start);
+        let contact = LeaderContact::new(start);
+        contact.record_metrics(&report(ServerState::Leader, Some(100)), start);
         assert!(contact.leads(start + Duration::from_millis(899)));
         assert!(!contact.leads(start + Duration::from_millis(900)));
-        contact.reported(&report(ServerState::Follower, None), start);
+        contact.record_metrics(&report(ServerState::Follower, None), start);
         assert!(!contact.leads(start));
     }
 
     #[test]
     fn a_deposed_leader_is_not_heard() {
         let start = Instant::now();
-        let contact = Contact::new(start);
-        contact.reported(&report(ServerState::Follower, None), start);
+        let contact = LeaderContact::new(start);
+        contact.record_metrics(&report(ServerState::Follower, None), start);
         let later = start + Duration::from_millis(5);
-        contact.heard(&Vote::new_committed(2, 2), later);
-        assert_eq!(contact.heard_at(), start);
-        contact.heard(&Vote::new_committed(3, 1), later);
-        assert_eq!(contact.heard_at(), later);
+        contact.record_request(&Vote::new_committed(2, 2), later);
+        assert_eq!(contact.last_contact(), start);
+        contact.record_request(&Vote::new_committed(3, 1), later);
+        assert_eq!(contact.last_contact(), later);
     }
 
     #[test]
     fn only_a_voter_that_misses_the_leader_agrees_to_an_election() {
         let (start, lease) = (Instant::now(), Duration::from_millis(250));
-        let contact = Contact::new(start);
+        let contact = LeaderContact::new(start);
         assert_eq!(contact.would_vote(true, lease, start + lease / 2), Poll::No);
         assert_eq!(contact.would_vote(true, lease, start + lease), Poll::Yes);
         assert_eq!(contact.would_vote(false, lease, start + lease), Poll::No);
-        contact.reported(&report(ServerState::Leader, Some(0)), start);
+        contact.record_metrics(&report(ServerState::Leader, Some(0)), start);
         assert_eq!(contact.would_vote(true, lease, start + lease), Poll::Leading);
     }
 }

@@ -1,6 +1,6 @@
 //! Errors of starting and using the map.
 
-use quorate_model::Refusal;
+use quorate_model::CommandError;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub enum StartError {
 pub enum MapError {
     /// The map refused the command. Nothing has changed.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] CommandError),
     /// No leader was found. Nothing has changed.
     #[error("the partition map has no leader")]
     NoLeader,

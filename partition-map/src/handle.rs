@@ -2,13 +2,13 @@
 
 use crate::contact::Leadership;
 use crate::rollback::Acknowledgements;
-use crate::store::{MemoryDisk, Place, Shown, Store};
-use crate::supervisor::{Ground, Run};
-use crate::types::{LogId, Proposal, ProposalId};
-use crate::wire::{Answer, Question};
+use crate::store::{MemoryDisk, PublishedMap, Store, StoreLocation};
+use crate::supervisor::{RaftHandles, RaftSupervisor};
+use crate::types::{LogId, MapProposal, ProposalId};
+use crate::wire::{MapRequest, MapResponse};
 use crate::{MapConfig, MapError, StartError};
 use openraft::ServerState;
-use quorate_model::{Applied, Command, NodeId, PartitionMap};
+use quorate_model::{Command, CommandResult, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const FILE: &str = "map.redb";
 /// The limit of a whole proposal or barrier.
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit of one request to one node.
-const QUESTION_TIMEOUT: Duration = Duration::from_millis(2_500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The pause after a failed request.
 const ASK_PAUSE: Duration = Duration::from_millis(15);
 /// The largest command, encoded.
@@ -37,12 +37,12 @@ struct Inner {
     first_voters: BTreeSet<NodeId>,
     peers: Arc<dyn PeerNetwork>,
     /// `None` until Raft first starts.
-    run: watch::Receiver<Option<Run>>,
+    run: watch::Receiver<Option<RaftHandles>>,
     map: watch::Receiver<Arc<PartitionMap>>,
     applied: watch::Receiver<Option<LogId>>,
     leadership: watch::Receiver<Leadership>,
     fault: watch::Receiver<Option<String>>,
-    life: u64,
+    incarnation: u64,
     next_number: AtomicU64,
     stop: CancellationToken,
     ended: CancellationToken,
@@ -58,7 +58,7 @@ impl Drop for Inner {
 impl MapHandle {
     /// Opens the log. In the background, registers `Service::Raft` and `Service::Map` and joins the group.
     pub async fn start(config: MapConfig, peers: Arc<dyn PeerNetwork>) -> Result<MapHandle, StartError> {
-        let place = Place::File(config.dir.join(FILE));
+        let place = StoreLocation::File(config.dir.join(FILE));
         MapHandle::start_at(place, config, peers).await
     }
 
@@ -68,21 +68,21 @@ impl MapHandle {
         disk: MemoryDisk,
         peers: Arc<dyn PeerNetwork>,
     ) -> Result<MapHandle, StartError> {
-        MapHandle::start_at(Place::Memory(disk), config, peers).await
+        MapHandle::start_at(StoreLocation::Memory(disk), config, peers).await
     }
 
     async fn start_at(
-        place: Place,
+        place: StoreLocation,
         config: MapConfig,
         peers: Arc<dyn PeerNetwork>,
     ) -> Result<MapHandle, StartError> {
         config.check()?;
         let (node, first_voters) = (config.node, config.voters.clone());
         let path = config.dir.join(FILE);
-        let supervisor = Ground {
+        let supervisor = RaftSupervisor {
             config,
             peers: peers.clone(),
-            shown: Shown::new(),
+            shown: PublishedMap::new(),
             acknowledged: Acknowledgements::default(),
             leadership: watch::Sender::default(),
             fault: watch::Sender::default(),
@@ -91,7 +91,7 @@ impl MapHandle {
             .await
             .map_err(|e| StartError::Storage { path, reason: e.to_string() })?;
         let (present, run) = watch::channel(None);
-        let life = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64);
+        let incarnation = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64);
         let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
         let handle = MapHandle(Arc::new(Inner {
             node,
@@ -102,7 +102,7 @@ impl MapHandle {
             applied: supervisor.shown.applied.subscribe(),
             leadership: supervisor.leadership.subscribe(),
             fault: supervisor.fault.subscribe(),
-            life,
+            incarnation,
             next_number: AtomicU64::new(0),
             stop: stop.clone(),
             ended: ended.clone(),
@@ -110,7 +110,7 @@ impl MapHandle {
         tokio::spawn(async move {
             // Also signals after a panic.
             let _ended = ended.drop_guard();
-            supervisor.keep(opened, life, present, stop).await;
+            supervisor.supervise(opened, incarnation, present, stop).await;
         });
         Ok(handle)
     }
@@ -146,12 +146,12 @@ impl MapHandle {
     }
 
     /// Has the leader apply a command once, and returns the result. Retries across leader changes.
-    pub async fn propose(&self, command: Command) -> Result<Applied, MapError> {
+    pub async fn propose(&self, command: Command) -> Result<CommandResult, MapError> {
         let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
-        let id = ProposalId { node: self.0.node, life: self.0.life, number };
-        let question = Question::Propose(Box::new(Proposal { id, command }));
+        let id = ProposalId { node: self.0.node, incarnation: self.0.incarnation, number };
+        let question = MapRequest::Propose(Box::new(MapProposal { id, command }));
         match self.ask(question).await? {
-            Answer::Outcome(outcome) => Ok(outcome?),
+            MapResponse::Outcome(outcome) => Ok(outcome?),
             _ => Err(MapError::NoLeader),
         }
     }
@@ -159,7 +159,7 @@ impl MapHandle {
     /// Returns once the local map is at least as new as what was committed when this was called.
     pub async fn read_barrier(&self) -> Result<(), MapError> {
         let begun = Instant::now();
-        let Answer::Index(index) = self.ask(Question::ReadIndex).await? else {
+        let MapResponse::Index(index) = self.ask(MapRequest::ReadIndex).await? else {
             return Err(MapError::NoLeader);
         };
         let left = ASK_TIMEOUT.saturating_sub(begun.elapsed());
@@ -178,7 +178,7 @@ impl MapHandle {
     }
 
     /// Retries until a leader responds or [`ASK_TIMEOUT`] has passed.
-    async fn ask(&self, question: Question) -> Result<Answer, MapError> {
+    async fn ask(&self, question: MapRequest) -> Result<MapResponse, MapError> {
         let body = encode(&question);
         if body.len() > MAX_COMMAND_BYTES {
             return Err(MapError::TooLarge(body.len()));
@@ -200,13 +200,13 @@ impl MapHandle {
                 continue;
             };
             let answer =
-                self.0.peers.call(target, Service::Map, body.clone(), QUESTION_TIMEOUT.min(left)).await;
+                self.0.peers.call(target, Service::Map, body.clone(), REQUEST_TIMEOUT.min(left)).await;
             match answer.map(|body| decode(&body)) {
-                Ok(Ok(Answer::NotLeader { leader: Some(leader) })) if leader != target.0 => {
+                Ok(Ok(MapResponse::NotLeader { leader: Some(leader) })) if leader != target.0 => {
                     hint = Some(NodeId(leader));
                 }
-                Ok(Ok(Answer::NotLeader { .. })) => {}
-                Ok(Ok(Answer::Uncertain)) | Err(_) => asked_leader = true,
+                Ok(Ok(MapResponse::NotLeader { .. })) => {}
+                Ok(Ok(MapResponse::Uncertain)) | Err(_) => asked_leader = true,
                 Ok(Ok(answer)) => return Ok(answer),
                 // A node that does not offer the service (yet), or not in this version.
                 Ok(Err(_)) => {}

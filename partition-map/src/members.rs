@@ -1,10 +1,10 @@
 //! The leader's membership changes: adding new nodes, removing outdated ones and replacing lost voters.
 
-use crate::replies::Answers;
+use crate::replies::LastReplies;
 use crate::rollback::Acknowledgements;
-use crate::types::{Metrics, Proposal, ProposalId, Proposals, Raft};
-use crate::voters::{self, Change, Member};
-use crate::wire::Question;
+use crate::types::{MapProposal, Metrics, ProposalId, Proposals, Raft};
+use crate::voters::{self, RaftMember, VoterChange};
+use crate::wire::MapRequest;
 use openraft::{ChangeMembers, EmptyNode};
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, Command, NodeId, PartitionMap, Release};
@@ -25,17 +25,17 @@ const NEARLY_CURRENT: u64 = 100;
 /// Removal requests of nodes that lost their state: the incarnation to rejoin with, and whether the removal
 /// is done. A node that loses its state again must be removed again.
 #[derive(Clone, Default)]
-pub(crate) struct Departures(Arc<Mutex<BTreeMap<NodeId, (u64, bool)>>>);
+pub(crate) struct RemovalRequests(Arc<Mutex<BTreeMap<NodeId, (u64, bool)>>>);
 
-impl Departures {
+impl RemovalRequests {
     /// Returns true if the node has been removed, and otherwise queues the removal.
-    pub(crate) fn request(&self, node: NodeId, life: u64) -> bool {
+    pub(crate) fn request(&self, node: NodeId, incarnation: u64) -> bool {
         let mut all = self.0.lock();
-        if all.get(&node) == Some(&(life, true)) {
+        if all.get(&node) == Some(&(incarnation, true)) {
             all.remove(&node);
             return true;
         }
-        all.insert(node, (life, false));
+        all.insert(node, (incarnation, false));
         false
     }
 
@@ -45,33 +45,37 @@ impl Departures {
     }
 
     fn next(&self) -> Option<(NodeId, u64)> {
-        self.0.lock().iter().find(|(_, (_, is_out))| !is_out).map(|(node, (life, _))| (*node, *life))
+        self.0
+            .lock()
+            .iter()
+            .find(|(_, (_, is_out))| !is_out)
+            .map(|(node, (incarnation, _))| (*node, *incarnation))
     }
 
-    fn done(&self, node: NodeId, life: u64) {
-        if let Some(asked) = self.0.lock().get_mut(&node).filter(|asked| asked.0 == life) {
+    fn done(&self, node: NodeId, incarnation: u64) {
+        if let Some(asked) = self.0.lock().get_mut(&node).filter(|asked| asked.0 == incarnation) {
             asked.1 = true;
         }
     }
 }
 
 /// Makes one membership change at a time while this node leads.
-pub(crate) struct Tending {
+pub(crate) struct MembershipManager {
     pub(crate) raft: Raft,
     pub(crate) node: NodeId,
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) map: watch::Receiver<Arc<PartitionMap>>,
-    pub(crate) answers: Answers,
-    pub(crate) departures: Departures,
+    pub(crate) replies: LastReplies,
+    pub(crate) removals: RemovalRequests,
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) peers: Arc<dyn PeerNetwork>,
     /// The target number of voters.
-    pub(crate) votes: usize,
+    pub(crate) voter_count: usize,
     pub(crate) replace_after: Duration,
 }
 
-impl Tending {
+impl MembershipManager {
     pub(crate) async fn run(self) {
         let mut leads_since = None;
         loop {
@@ -86,46 +90,47 @@ impl Tending {
             };
             if seen.current_leader != Some(self.node.0) || seen.membership_config.log_id().is_none() {
                 leads_since = None;
-                self.departures.forget();
+                self.removals.forget();
                 continue;
             }
             let now = Instant::now();
             let since = *leads_since.get_or_insert(now);
             let membership = seen.membership_config.membership();
-            if let Some((node, life)) = self.departures.next() {
-                if self.take_out(node, &seen).await {
-                    self.departures.done(node, life);
+            if let Some((node, incarnation)) = self.removals.next() {
+                if self.remove(node, &seen).await {
+                    self.removals.done(node, incarnation);
                 }
                 continue;
             }
             if let Some(&node) = self.acknowledged.rolled_back(seen.vote.leader_id).first() {
                 // This keeps the node from voting meanwhile. It is removed even if it does not understand the
                 // request.
-                let _ = self.peers.call(node, Service::Map, encode(&Question::Reenter), NOTIFY_TIMEOUT).await;
-                self.take_out(node, &seen).await;
+                let _ =
+                    self.peers.call(node, Service::Map, encode(&MapRequest::Rejoin), NOTIFY_TIMEOUT).await;
+                self.remove(node, &seen).await;
                 continue;
             }
             let missing = self.nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
             if let Some(learner) = missing {
                 self.add(learner).await;
-            } else if self.is_nameless() {
-                self.name().await;
+            } else if self.needs_cluster_id() {
+                self.assign_cluster_id().await;
             } else if membership.get_joint_config().len() > 1 {
                 // Complete the joint change of a previous leader first.
                 let last: BTreeSet<u64> = membership.get_joint_config().last().cloned().unwrap_or_default();
                 self.change(ChangeMembers::ReplaceAllVoters(last), true, "completed a change of voters")
                     .await;
             } else if let Some(change) =
-                voters::next(&self.members(&seen, since, now), self.votes, self.replace_after)
+                voters::next(&self.members(&seen, since, now), self.voter_count, self.replace_after)
             {
-                self.give(change).await;
+                self.change_voters(change).await;
             }
         }
     }
 
     /// Removes a node that lost state, which also resets its replication progress. True once that is
     /// committed.
-    async fn take_out(&self, node: NodeId, seen: &Metrics) -> bool {
+    async fn remove(&self, node: NodeId, seen: &Metrics) -> bool {
         let membership = seen.membership_config.membership();
         let votes = membership.voter_ids().any(|id| id == node.0);
         let is_out = if membership.get_node(&node.0).is_some() {
@@ -146,17 +151,19 @@ impl Tending {
     }
 
     /// Whether the cluster has no id yet and every node supports ids.
-    fn is_nameless(&self) -> bool {
+    fn needs_cluster_id(&self) -> bool {
         let map = self.map.borrow();
         map.cluster.is_none() && !map.nodes.is_empty() && map.all_understand(Release::V0_2)
     }
 
-    async fn name(&self) {
+    async fn assign_cluster_id(&self) {
         // The id is unique to this leader, and the map keeps only the first.
-        let id = ClusterId(u128::from(self.life) << 64 | u128::from(self.node.0));
+        let id = ClusterId(u128::from(self.incarnation) << 64 | u128::from(self.node.0));
         let command = Command::NameCluster(id);
-        let proposal =
-            Proposal { id: ProposalId { node: self.node, life: self.life, number: u64::MAX }, command };
+        let proposal = MapProposal {
+            id: ProposalId { node: self.node, incarnation: self.incarnation, number: u64::MAX },
+            command,
+        };
         match timeout(CHANGE_TIMEOUT, self.raft.client_write(Proposals(vec![proposal]))).await {
             Ok(Ok(_)) => tracing::info!(node = %self.node, %id, "named the cluster"),
             _ => tracing::info!(node = %self.node, "cannot name the cluster yet"),
@@ -173,7 +180,7 @@ impl Tending {
         }
     }
 
-    fn members(&self, seen: &Metrics, since: Instant, now: Instant) -> Vec<Member> {
+    fn members(&self, seen: &Metrics, since: Instant, now: Instant) -> Vec<RaftMember> {
         let map = self.map.borrow().clone();
         let membership = seen.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -186,24 +193,24 @@ impl Tending {
             let me = *id == self.node.0;
             // An unregistered node counts as a fault domain of its own.
             let record = map.nodes.get(&NodeId(*id));
-            Member {
+            RaftMember {
                 node: NodeId(*id),
                 fault_domain: record.map_or_else(|| format!("node {id}"), |r| r.fault_domain.clone()),
                 votes: voters.contains(id),
-                silent: if me { Duration::ZERO } else { self.answers.silence(*id, since, now) },
+                silent: if me { Duration::ZERO } else { self.replies.silence(*id, since, now) },
                 is_current: me || (record.is_some() && replicated(id)),
             }
         };
         membership.nodes().map(|(id, _)| member(id)).collect()
     }
 
-    async fn give(&self, change: Change) {
+    async fn change_voters(&self, change: VoterChange) {
         match change {
-            Change::Add(node) => {
+            VoterChange::Add(node) => {
                 let added = ChangeMembers::AddVoterIds([node.0].into());
                 self.change(added, true, &format!("{node} votes on the partition map now")).await;
             }
-            Change::Replace { gone, by } => {
+            VoterChange::Replace { gone, by } => {
                 let membership = self.raft.metrics().borrow().membership_config.clone();
                 let mut voters: BTreeSet<u64> = membership.membership().voter_ids().collect();
                 voters.remove(&gone.0);
@@ -235,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_second_loss_needs_a_second_removal() {
-        let (departures, node) = (Departures::default(), NodeId(1));
+        let (departures, node) = (RemovalRequests::default(), NodeId(1));
         assert!(!departures.request(node, 7));
         departures.done(node, 7);
         // The node missed the confirmation and rejoined under another leader.

@@ -1,6 +1,6 @@
 //! Raft's requests to other nodes, over the transport.
 
-use crate::replies::Answers;
+use crate::replies::LastReplies;
 use crate::rollback::{Acknowledgements, DurableMark};
 use crate::types::{LeaderId, Types};
 use crate::wire::{AppendReply, RaftRequest, SnapshotReply, VoteReply};
@@ -23,17 +23,17 @@ const BACKOFF_MS: [u64; 4] = [20, 40, 80, 100];
 
 pub(crate) struct Network {
     pub(crate) peers: Arc<dyn PeerNetwork>,
-    pub(crate) answers: Answers,
+    pub(crate) replies: LastReplies,
     pub(crate) acknowledged: Acknowledgements,
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Link;
+    type Network = RaftLink;
 
-    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Link {
-        Link {
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> RaftLink {
+        RaftLink {
             peers: self.peers.clone(),
-            answers: self.answers.clone(),
+            replies: self.replies.clone(),
             acknowledged: self.acknowledged.clone(),
             target,
         }
@@ -41,16 +41,16 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 /// Raft's client for one node.
-pub(crate) struct Link {
+pub(crate) struct RaftLink {
     peers: Arc<dyn PeerNetwork>,
-    answers: Answers,
+    replies: LastReplies,
     acknowledged: Acknowledgements,
     target: u64,
 }
 
-type Failure<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
+type RaftCallError<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
 
-impl Link {
+impl RaftLink {
     /// openraft must not see replies from a log that was rolled back: it panics with debug assertions, and without them
     /// goes on counting entries that the node has lost.
     fn check_log(&self, leader: LeaderId) -> Result<(), Unreachable> {
@@ -65,7 +65,7 @@ impl Link {
         request: &RaftRequest,
         action: RPCTypes,
         deadline: Duration,
-    ) -> Result<T, Failure<E>>
+    ) -> Result<T, RaftCallError<E>>
     where
         T: DeserializeOwned,
         E: std::error::Error,
@@ -73,7 +73,7 @@ impl Link {
         let answer = self.peers.call(NodeId(self.target), Service::Raft, encode(request), deadline).await;
         match answer {
             Ok(body) => {
-                self.answers.heard(self.target, Instant::now());
+                self.replies.record(self.target, Instant::now());
                 decode(&body).map_err(|fault| RPCError::Network(NetworkError::new(&fault)))
             }
             Err(CallError::Timeout(timeout)) => Err(RPCError::Timeout(Timeout {
@@ -88,12 +88,12 @@ impl Link {
     }
 }
 
-impl RaftNetwork<Types> for Link {
+impl RaftNetwork<Types> for RaftLink {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendReply, Failure> {
+    ) -> Result<AppendReply, RaftCallError> {
         let (node, vote) = (NodeId(self.target), rpc.vote.leader_id);
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         // Read before sending: requests run concurrently, so a later acknowledgement proves nothing about this one.
@@ -113,7 +113,7 @@ impl RaftNetwork<Types> for Link {
         &mut self,
         rpc: InstallSnapshotRequest<Types>,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+    ) -> Result<InstallSnapshotResponse<u64>, RaftCallError<InstallSnapshotError>> {
         let (vote, last, done) = (rpc.vote.leader_id, rpc.meta.last_log_id, rpc.done);
         let request = RaftRequest::Snapshot(rpc);
         let reply: SnapshotReply = self.ask(&request, RPCTypes::InstallSnapshot, option.hard_ttl()).await?;
@@ -124,7 +124,7 @@ impl RaftNetwork<Types> for Link {
         reply.map_err(|error| RemoteError::new(self.target, RaftError::APIError(error)).into())
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteReply, Failure> {
+    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteReply, RaftCallError> {
         self.ask(&RaftRequest::Vote(rpc), RPCTypes::Vote, option.hard_ttl()).await
     }
 

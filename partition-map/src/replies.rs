@@ -6,14 +6,14 @@ use std::sync::Arc;
 use tokio::time::{Duration, Instant};
 
 #[derive(Clone)]
-pub(crate) struct Answers(Arc<Mutex<BTreeMap<u64, Instant>>>);
+pub(crate) struct LastReplies(Arc<Mutex<BTreeMap<u64, Instant>>>);
 
-impl Answers {
-    pub(crate) fn new() -> Answers {
-        Answers(Arc::default())
+impl LastReplies {
+    pub(crate) fn new() -> LastReplies {
+        LastReplies(Arc::default())
     }
 
-    pub(crate) fn heard(&self, node: u64, now: Instant) {
+    pub(crate) fn record(&self, node: u64, now: Instant) {
         self.0.lock().insert(node, now);
     }
 

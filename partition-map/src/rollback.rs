@@ -37,8 +37,8 @@ impl KnownVoters {
 
 /// A summary of this node's store.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Own {
-    pub(crate) life: Option<u64>,
+pub(crate) struct StoreSummary {
+    pub(crate) incarnation: Option<u64>,
     /// No log, no vote, no snapshot.
     pub(crate) is_empty: bool,
     pub(crate) durable: DurableMark,

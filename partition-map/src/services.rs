@@ -1,18 +1,18 @@
 //! Handlers for `Service::Raft` and `Service::Map`.
 
 use crate::batch::{Batcher, Submitted};
-use crate::contact::Contact;
-use crate::members::Departures;
+use crate::contact::LeaderContact;
+use crate::members::RemovalRequests;
 use crate::rejoin::responder;
 use crate::rollback::{Acknowledgements, KnownVoters};
-use crate::store::{LogStore, Shown};
+use crate::store::{LogStore, PublishedMap};
 use crate::types::Raft;
-use crate::wire::{Answer, Question, RaftRequest, SnapshotReply};
+use crate::wire::{MapRequest, MapResponse, RaftRequest, SnapshotReply};
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use quorate_model::NodeId;
-use quorate_transport::{Fault, Handler, decode, encode};
+use quorate_transport::{Handler, RpcError, decode, encode};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -20,15 +20,15 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) struct RaftService {
     pub(crate) raft: Raft,
-    pub(crate) contact: Arc<Contact>,
+    pub(crate) contact: Arc<LeaderContact>,
 }
 
 #[async_trait]
 impl Handler for RaftService {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, Fault> {
+    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
         match decode(&body)? {
             RaftRequest::Append(rpc) => {
-                self.contact.heard(&rpc.vote, Instant::now());
+                self.contact.record_request(&rpc.vote, Instant::now());
                 let reply = self.raft.append_entries(rpc).await.map_err(|e| fault(&e))?;
                 Ok(encode(&reply))
             }
@@ -37,7 +37,7 @@ impl Handler for RaftService {
                 Ok(encode(&reply))
             }
             RaftRequest::Snapshot(rpc) => {
-                self.contact.heard(&rpc.vote, Instant::now());
+                self.contact.record_request(&rpc.vote, Instant::now());
                 let reply: SnapshotReply = match self.raft.install_snapshot(rpc).await {
                     Ok(reply) => Ok(reply),
                     Err(RaftError::APIError(error)) => Err(error),
@@ -49,8 +49,8 @@ impl Handler for RaftService {
     }
 }
 
-fn fault(error: &impl std::fmt::Display) -> Fault {
-    Fault::new(error.to_string())
+fn fault(error: &impl std::fmt::Display) -> RpcError {
+    RpcError::new(error.to_string())
 }
 
 /// Serves `Service::Map`, for the local node too.
@@ -59,44 +59,54 @@ pub(crate) struct MapService {
     pub(crate) raft: Raft,
     pub(crate) batcher: Batcher,
     pub(crate) store: LogStore,
-    pub(crate) contact: Arc<Contact>,
+    pub(crate) contact: Arc<LeaderContact>,
     pub(crate) lease: Duration,
-    pub(crate) shown: Shown,
-    pub(crate) departures: Departures,
+    pub(crate) shown: PublishedMap,
+    pub(crate) removals: RemovalRequests,
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) reenter: CancellationToken,
 }
 
 #[async_trait]
 impl Handler for MapService {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, Fault> {
+    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
         Ok(encode(&self.answer(from, decode(&body)?).await))
     }
 }
 
 impl MapService {
-    async fn answer(&self, from: NodeId, question: Question) -> Answer {
+    async fn answer(&self, from: NodeId, question: MapRequest) -> MapResponse {
         match question {
-            Question::Propose(proposal) => match self.batcher.submit(*proposal).await {
-                Submitted::Outcome(outcome) => Answer::Outcome(outcome),
-                Submitted::NotLeader(leader) => Answer::NotLeader { leader },
-                Submitted::Uncertain => Answer::Uncertain,
+            MapRequest::Propose(proposal) => match self.batcher.submit(*proposal).await {
+                Submitted::Outcome(outcome) => MapResponse::Outcome(outcome),
+                Submitted::NotLeader(leader) => MapResponse::NotLeader { leader },
+                Submitted::Uncertain => MapResponse::Uncertain,
             },
-            Question::ReadIndex => self.read_index().await,
-            Question::WouldVote { last } => {
-                Answer::Poll(self.contact.would_vote(last >= self.store.last(), self.lease, Instant::now()))
-            }
-            Question::Status => match self.raft.is_initialized().await {
-                Ok(initialised) => Answer::Status { initialised },
-                Err(_) => Answer::Uncertain,
+            MapRequest::ReadIndex => self.read_index().await,
+            MapRequest::WouldVote { last } => MapResponse::Poll(self.contact.would_vote(
+                last >= self.store.last(),
+                self.lease,
+                Instant::now(),
+            )),
+            MapRequest::Status => match self.raft.is_initialized().await {
+                Ok(initialised) => MapResponse::Status { initialised },
+                Err(_) => MapResponse::Uncertain,
             },
-            Question::Recall => {
+            MapRequest::LastIncarnation => {
                 let leads = self.contact.leads(Instant::now());
-                responder::recall(&self.store, &self.shown, from, self.store.last().is_some(), leads)
+                responder::last_incarnation(
+                    &self.store,
+                    &self.shown,
+                    from,
+                    self.store.last().is_some(),
+                    leads,
+                )
             }
-            Question::Live { life } => responder::note(&self.store, from, life).await,
-            Question::Leave { life } => self.let_out(from, life),
-            Question::Evidence => {
+            MapRequest::Announce { incarnation } => {
+                responder::record_incarnation(&self.store, from, incarnation).await
+            }
+            MapRequest::Leave { incarnation } => self.request_removal(from, incarnation),
+            MapRequest::Evidence => {
                 let membership = self.raft.metrics().borrow().membership_config.clone();
                 let configs = membership.membership().get_joint_config().clone();
                 // Metrics can lag behind the log.
@@ -104,32 +114,32 @@ impl MapService {
                 let voters = KnownVoters { as_of: self.store.last(), configs };
                 responder::evidence(&self.store, &self.acknowledged, from, voters)
             }
-            Question::Reenter => {
+            MapRequest::Rejoin => {
                 self.reenter.cancel();
-                Answer::Noted
+                MapResponse::Recorded
             }
         }
     }
 
-    fn let_out(&self, node: NodeId, life: u64) -> Answer {
+    fn request_removal(&self, node: NodeId, incarnation: u64) -> MapResponse {
         // The request is stale: the node has already rejoined.
-        if self.store.life_of(node) >= Some(life) {
-            return Answer::Uncertain;
+        if self.store.incarnation_of(node) >= Some(incarnation) {
+            return MapResponse::Uncertain;
         }
         if !self.contact.leads(Instant::now()) {
-            return Answer::NotLeader { leader: None };
+            return MapResponse::NotLeader { leader: None };
         }
-        if self.departures.request(node, life) { Answer::Left } else { Answer::Uncertain }
+        if self.removals.request(node, incarnation) { MapResponse::Left } else { MapResponse::Uncertain }
     }
 
     /// Raft confirms with a quorum that this node still leads.
-    async fn read_index(&self) -> Answer {
+    async fn read_index(&self) -> MapResponse {
         match self.raft.get_read_log_id().await {
-            Ok((index, _)) => Answer::Index(index),
+            Ok((index, _)) => MapResponse::Index(index),
             Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward))) => {
-                Answer::NotLeader { leader: forward.leader_id }
+                MapResponse::NotLeader { leader: forward.leader_id }
             }
-            Err(_) => Answer::Uncertain,
+            Err(_) => MapResponse::Uncertain,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The replicated state: the map and the results of recent proposals. It is a pure function of the log.
 
-use crate::types::{LogId, Membership, Outcome, Proposal, ProposalId};
+use crate::types::{LogId, MapProposal, Membership, ProposalId, ProposalResult};
 use quorate_model::{ClusterId, PartitionMap};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -18,12 +18,12 @@ const FORMAT_WITH_FACTS: u8 = 4;
 /// Results of recent proposals. A repeated proposal gets its first result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Recent {
-    outcomes: BTreeMap<ProposalId, Outcome>,
+    outcomes: BTreeMap<ProposalId, ProposalResult>,
     order: VecDeque<ProposalId>,
 }
 
 impl Recent {
-    fn remember(&mut self, id: ProposalId, outcome: Outcome) {
+    fn remember(&mut self, id: ProposalId, outcome: ProposalResult) {
         self.outcomes.insert(id, outcome);
         self.order.push_back(id);
         while self.order.len() > OUTCOMES_KEPT {
@@ -44,7 +44,7 @@ pub(crate) struct MapState {
 
 impl MapState {
     /// Applies a proposal, unless it is a duplicate.
-    pub(crate) fn apply(&mut self, proposal: Proposal) -> Outcome {
+    pub(crate) fn apply(&mut self, proposal: MapProposal) -> ProposalResult {
         if let Some(outcome) = self.recent.outcomes.get(&proposal.id) {
             return outcome.clone();
         }
@@ -92,11 +92,11 @@ impl MapState {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use quorate_model::{Applied, Command, NodeId};
+    use quorate_model::{Command, CommandResult, NodeId};
 
-    fn proposal(number: u64, name: &str) -> Proposal {
-        Proposal {
-            id: ProposalId { node: NodeId(1), life: 7, number },
+    fn proposal(number: u64, name: &str) -> MapProposal {
+        MapProposal {
+            id: ProposalId { node: NodeId(1), incarnation: 7, number },
             command: Command::CreateServer {
                 name: name.to_owned(),
                 admin: "boss".to_owned(),
@@ -109,7 +109,7 @@ mod tests {
     fn a_proposal_that_comes_twice_is_carried_out_once() {
         let mut state = MapState::default();
         let first = state.apply(proposal(1, "acme"));
-        assert!(matches!(first, Ok(Applied::Server(_))));
+        assert!(matches!(first, Ok(CommandResult::Server(_))));
         assert_eq!(state.apply(proposal(1, "acme")), first);
         assert!(state.apply(proposal(2, "acme")).is_err(), "another proposal of the same is refused");
         assert_eq!(state.map.servers.len(), 1);

@@ -5,16 +5,16 @@ use crate::MapConfig;
 use crate::StartError;
 use crate::batch::Batcher;
 use crate::bootstrap;
-use crate::contact::{Contact, Leadership, leadership};
+use crate::contact::{LeaderContact, Leadership, leadership};
 use crate::election::{self, Campaign};
-use crate::members::{Departures, Tending};
+use crate::members::{MembershipManager, RemovalRequests};
 use crate::network::Network;
-use crate::rejoin::Visitor;
-use crate::rejoin::responder::Entrance;
-use crate::replies::Answers;
+use crate::rejoin::StartupCheck;
+use crate::rejoin::responder::StartupResponder;
+use crate::replies::LastReplies;
 use crate::rollback::Acknowledgements;
 use crate::services::{MapService, RaftService};
-use crate::store::{LogStore, Machine, Shown, Store};
+use crate::store::{LogStore, MapStateMachine, PublishedMap, Store};
 use crate::types::{Metrics, Raft};
 use futures::future::BoxFuture;
 use openraft::ServerState;
@@ -31,14 +31,14 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// How long an announcement runs before the store is checked for writability again.
 const ANNOUNCE_ROUND: Duration = Duration::from_secs(2);
 /// The incarnation that marks a store as outdated: lower than any that a peer has recorded.
-const OUTDATED_LIFE: u64 = 0;
+const OUTDATED_INCARNATION: u64 = 0;
 
 /// Holds the state that outlives restarts of Raft.
 #[derive(Clone)]
-pub(crate) struct Ground {
+pub(crate) struct RaftSupervisor {
     pub(crate) config: MapConfig,
     pub(crate) peers: Arc<dyn PeerNetwork>,
-    pub(crate) shown: Shown,
+    pub(crate) shown: PublishedMap,
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) leadership: watch::Sender<Leadership>,
     /// Why the store is unusable, if it is.
@@ -47,7 +47,7 @@ pub(crate) struct Ground {
 
 /// Handles to the current Raft instance.
 #[derive(Clone)]
-pub(crate) struct Run {
+pub(crate) struct RaftHandles {
     pub(crate) raft: Raft,
     pub(crate) metrics: watch::Receiver<Metrics>,
     /// Cancelled when the leader has found this node's log rolled back.
@@ -56,27 +56,27 @@ pub(crate) struct Run {
 
 /// The current Raft instance with its store and tasks.
 struct Running {
-    run: Run,
+    run: RaftHandles,
     store: Store,
     tasks: JoinSet<()>,
 }
 
-impl Ground {
+impl RaftSupervisor {
     /// Not an `async fn`: those are compiled in the crate that awaits them, which would compile all of Raft
     /// again for every binary and test.
     fn start(
         &self,
         log: LogStore,
-        machine: Machine,
-    ) -> BoxFuture<'static, Result<(Run, JoinSet<()>), StartError>> {
-        let Ground { config, peers, leadership, shown, acknowledged, .. } = self.clone();
+        machine: MapStateMachine,
+    ) -> BoxFuture<'static, Result<(RaftHandles, JoinSet<()>), StartError>> {
+        let RaftSupervisor { config, peers, leadership, shown, acknowledged, .. } = self.clone();
         Box::pin(async move {
             let raft_config = Arc::new(config.raft()?);
-            let contact = Arc::new(Contact::new(Instant::now()));
-            let (answers, departures) = (Answers::new(), Departures::default());
+            let contact = Arc::new(LeaderContact::new(Instant::now()));
+            let (answers, removals) = (LastReplies::new(), RemovalRequests::default());
             let network = Network {
                 peers: peers.clone(),
-                answers: answers.clone(),
+                replies: answers.clone(),
                 acknowledged: acknowledged.clone(),
             };
             let reenter = CancellationToken::new();
@@ -91,7 +91,7 @@ impl Ground {
                 contact: contact.clone(),
                 lease: config.lease(),
                 shown: shown.clone(),
-                departures: departures.clone(),
+                removals: removals.clone(),
                 acknowledged: acknowledged.clone(),
                 reenter: reenter.clone(),
             };
@@ -109,47 +109,47 @@ impl Ground {
             let mut tasks = JoinSet::new();
             tasks.spawn(batching);
             tasks.spawn(observe(raft.metrics(), contact, leadership, config.node));
-            tasks.spawn(beat(raft.clone(), config.heartbeat()));
+            tasks.spawn(send_heartbeats(raft.clone(), config.heartbeat()));
             tasks.spawn(election::run(campaign));
-            tasks.spawn(bootstrap::found(
+            tasks.spawn(bootstrap::create_group(
                 raft.clone(),
                 peers.clone(),
                 config.node,
                 config.voters.clone(),
                 config.nodes.clone(),
             ));
-            let manager = Tending {
+            let manager = MembershipManager {
                 raft: raft.clone(),
                 node: config.node,
-                life: log.life().unwrap_or_default(),
+                incarnation: log.incarnation().unwrap_or_default(),
                 nodes: config.nodes.clone(),
                 map: shown.map.subscribe(),
-                answers,
-                departures,
+                replies: answers,
+                removals,
                 acknowledged,
                 peers: peers.clone(),
-                votes: config.voters.len(),
+                voter_count: config.voters.len(),
                 replace_after: config.replace_after,
             };
             tasks.spawn(manager.run());
-            tasks.spawn(belong(shown.map.subscribe(), log, peers.clone()));
-            Ok((Run { metrics: raft.metrics(), raft, reenter }, tasks))
+            tasks.spawn(store_cluster_id(shown.map.subscribe(), log, peers.clone()));
+            Ok((RaftHandles { metrics: raft.metrics(), raft, reenter }, tasks))
         })
     }
 
     /// Keeps Raft running until `stop`, then closes the log. The incarnation is higher than that of any
     /// earlier start.
-    pub(crate) async fn keep(
+    pub(crate) async fn supervise(
         self,
-        (store, machine): (Store, Machine),
-        life: u64,
-        present: watch::Sender<Option<Run>>,
+        (store, machine): (Store, MapStateMachine),
+        incarnation: u64,
+        present: watch::Sender<Option<RaftHandles>>,
         stop: CancellationToken,
     ) {
         let log = store.log.clone();
         let mut running = tokio::select! {
             () = stop.cancelled() => return log.close().await,
-            running = self.enter(store, machine, life) => running,
+            running = self.check_and_start(store, machine, incarnation) => running,
         };
         loop {
             present.send_replace(Some(running.run.clone()));
@@ -168,10 +168,10 @@ impl Ground {
                 }),
             };
             let store = running.end(&self).await;
-            let next_life = store.log.life().map_or(life, |last| last + 1);
+            let next_life = store.log.incarnation().map_or(incarnation, |last| last + 1);
             if reenter.is_cancelled() {
                 // The leader may be unreachable at the next check. If this write fails, reopening stores the mark.
-                let _ = store.log.begin_life(OUTDATED_LIFE).await;
+                let _ = store.log.set_incarnation(OUTDATED_INCARNATION).await;
             }
             let Some(reason) = reason else { return store.log.close().await };
             tracing::error!(node = %self.config.node, reason, "this node's copy of the map has stopped; it is opened again");
@@ -185,12 +185,17 @@ impl Ground {
     }
 
     /// Runs the startup check, discards the store if it is outdated, and starts Raft.
-    async fn enter(&self, mut store: Store, mut machine: Machine, life: u64) -> Running {
-        let own = store.own().await;
+    async fn check_and_start(
+        &self,
+        mut store: Store,
+        mut machine: MapStateMachine,
+        incarnation: u64,
+    ) -> Running {
+        let own = store.summary().await;
         if let Some(cluster) = store.log.cluster() {
             self.peers.join(cluster);
         }
-        self.answer(&store).await;
+        self.register_responder(&store).await;
         let mut voters = store.voters().await;
         if voters.configs.is_empty() {
             voters.configs.push(self.config.voters.iter().map(|node| node.0).collect());
@@ -198,37 +203,39 @@ impl Ground {
         let me = self.config.node;
         let all = voters.configs.iter().flatten().copied().map(NodeId).chain(self.config.nodes.clone());
         let others = all.filter(|node| *node != me).collect();
-        let mut check = Visitor { me, others, own, voters, peers: self.peers.as_ref(), fault: &self.fault };
-        let mut life = life.max(own.life.map_or(0, |last| last + 1));
-        if own.life == Some(OUTDATED_LIFE) || !check.is_welcome().await || store.has_gap().await {
+        let mut check =
+            StartupCheck { me, others, own, voters, peers: self.peers.as_ref(), fault: &self.fault };
+        let mut incarnation = incarnation.max(own.incarnation.map_or(0, |last| last + 1));
+        if own.incarnation == Some(OUTDATED_INCARNATION) || !check.is_intact().await || store.has_gap().await
+        {
             // The only node that knows may be down at the next start. If this write fails, leaving is still right.
             if !own.is_empty {
-                let _ = store.log.begin_life(OUTDATED_LIFE).await;
+                let _ = store.log.set_incarnation(OUTDATED_INCARNATION).await;
             }
-            life = check.leave(life).await;
+            incarnation = check.leave(incarnation).await;
             (store, machine) = self.until_written(&store, true).await;
-            self.answer(&store).await;
+            self.register_responder(&store).await;
         }
         loop {
             // Written in every round to detect a failed store. That would record no announcements, so this
             // node and its peers would wait for each other.
-            while let Err(error) = store.log.begin_life(life).await {
-                self.say(&error.to_string());
+            while let Err(error) = store.log.set_incarnation(incarnation).await {
+                self.report_fault(&error.to_string());
                 (store, machine) = self.reopen(&store).await;
-                self.answer(&store).await;
+                self.register_responder(&store).await;
             }
-            if timeout(ANNOUNCE_ROUND, check.announce(life)).await.is_ok() {
+            if timeout(ANNOUNCE_ROUND, check.announce(incarnation)).await.is_ok() {
                 return self.run(store, machine).await;
             }
         }
     }
 
     /// Answers peers from this store until Raft runs.
-    async fn answer(&self, store: &Store) {
-        let responder = Entrance {
+    async fn register_responder(&self, store: &Store) {
+        let responder = StartupResponder {
             log: store.log.clone(),
             shown: self.shown.clone(),
-            is_empty: store.own().await.is_empty,
+            is_empty: store.summary().await.is_empty,
             acknowledged: self.acknowledged.clone(),
             voters: store.voters().await,
         };
@@ -239,22 +246,22 @@ impl Ground {
         // The failure may recur immediately.
         sleep(REOPEN_PAUSE).await;
         let (store, machine) = self.reopen(store).await;
-        if store.log.life() == Some(OUTDATED_LIFE) {
-            return self.enter(store, machine, next_life).await;
+        if store.log.incarnation() == Some(OUTDATED_INCARNATION) {
+            return self.check_and_start(store, machine, next_life).await;
         }
         self.run(store, machine).await
     }
 
-    async fn reopen(&self, store: &Store) -> (Store, Machine) {
+    async fn reopen(&self, store: &Store) -> (Store, MapStateMachine) {
         self.until_written(store, false).await
     }
 
     /// Starts Raft, reopening the store after each failure.
-    async fn run(&self, mut store: Store, mut machine: Machine) -> Running {
+    async fn run(&self, mut store: Store, mut machine: MapStateMachine) -> Running {
         loop {
             match self.start(store.log.clone(), machine).await {
                 Ok((run, tasks)) => return Running { run, store, tasks },
-                Err(error) => self.say(&error.to_string()),
+                Err(error) => self.report_fault(&error.to_string()),
             }
             sleep(REOPEN_PAUSE).await;
             (store, machine) = self.reopen(&store).await;
@@ -262,19 +269,19 @@ impl Ground {
     }
 
     /// Retries until the store is rewritten, with its contents or empty.
-    async fn until_written(&self, store: &Store, reset: bool) -> (Store, Machine) {
+    async fn until_written(&self, store: &Store, reset: bool) -> (Store, MapStateMachine) {
         loop {
             let shown = self.shown.clone();
-            let written = if reset { store.begin_anew(shown).await } else { store.reopen(shown).await };
+            let written = if reset { store.reset(shown).await } else { store.reopen(shown).await };
             match written {
                 Ok(written) => return written,
-                Err(error) => self.say(&error.to_string()),
+                Err(error) => self.report_fault(&error.to_string()),
             }
             sleep(REOPEN_PAUSE).await;
         }
     }
 
-    fn say(&self, fault: &str) {
+    fn report_fault(&self, fault: &str) {
         self.fault.send_if_modified(|known| {
             let is_new = known.as_deref() != Some(fault);
             if is_new {
@@ -287,7 +294,7 @@ impl Ground {
 }
 
 impl Running {
-    async fn end(mut self, supervisor: &Ground) -> Store {
+    async fn end(mut self, supervisor: &RaftSupervisor) -> Store {
         let node = supervisor.config.node;
         self.tasks.shutdown().await;
         // `observe` may have been aborted before it saw Raft stop.
@@ -302,10 +309,14 @@ impl Running {
 }
 
 /// Stores the cluster's id once the map has one, and restricts the transport to that cluster.
-async fn belong(mut map: watch::Receiver<Arc<PartitionMap>>, log: LogStore, peers: Arc<dyn PeerNetwork>) {
+async fn store_cluster_id(
+    mut map: watch::Receiver<Arc<PartitionMap>>,
+    log: LogStore,
+    peers: Arc<dyn PeerNetwork>,
+) {
     let Ok(id) = map.wait_for(|map| map.cluster.is_some()).await.map(|map| map.cluster) else { return };
     if let Some(id) = id.filter(|id| log.cluster() != Some(*id))
-        && log.belong_to(id).await.is_err()
+        && log.set_cluster(id).await.is_err()
     {
         // The store has failed. This task runs again after the reopen.
         return;
@@ -318,14 +329,14 @@ async fn belong(mut map: watch::Receiver<Arc<PartitionMap>>, log: LogStore, peer
 /// Publishes the leadership from Raft's metrics.
 async fn observe(
     mut metrics: watch::Receiver<Metrics>,
-    contact: Arc<Contact>,
+    contact: Arc<LeaderContact>,
     leader: watch::Sender<Leadership>,
     node: NodeId,
 ) {
     loop {
         let (next, stopped) = {
             let seen = metrics.borrow_and_update();
-            contact.reported(&seen, Instant::now());
+            contact.record_metrics(&seen, Instant::now());
             (leadership(&seen), seen.running_state.is_err())
         };
         let next = if stopped { Leadership { term: next.term, ..Leadership::default() } } else { next };
@@ -345,7 +356,7 @@ async fn observe(
 }
 
 /// Sends heartbeats while this node leads.
-async fn beat(raft: Raft, every: Duration) {
+async fn send_heartbeats(raft: Raft, every: Duration) {
     let mut metrics = raft.metrics();
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

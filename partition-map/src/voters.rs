@@ -12,7 +12,7 @@ const PRESENT: Duration = Duration::from_secs(2);
 
 /// A node of the group, as its leader sees it.
 #[derive(Clone, Debug)]
-pub(crate) struct Member {
+pub(crate) struct RaftMember {
     pub(crate) node: NodeId,
     pub(crate) fault_domain: String,
     pub(crate) votes: bool,
@@ -23,13 +23,13 @@ pub(crate) struct Member {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum VoterChange {
     Add(NodeId),
     Replace { gone: NodeId, by: NodeId },
 }
 
 /// The next change towards `wanted` voters, replacing any that has been silent for `replace_after`.
-pub(crate) fn next(members: &[Member], wanted: usize, replace_after: Duration) -> Option<Change> {
+pub(crate) fn next(members: &[RaftMember], wanted: usize, replace_after: Duration) -> Option<VoterChange> {
     let gone = members.iter().filter(|m| m.votes && m.silent >= replace_after).max_by_key(|m| m.silent);
     let stay = members.iter().filter(|m| m.votes && gone.is_none_or(|gone| gone.node != m.node));
     let domains: BTreeSet<&str> = stay.map(|m| m.fault_domain.as_str()).collect();
@@ -39,9 +39,9 @@ pub(crate) fn next(members: &[Member], wanted: usize, replace_after: Duration) -
         // Prefer another fault domain: voters that fail together add no tolerance.
         .min_by_key(|m| (domains.contains(m.fault_domain.as_str()), m.node))?;
     if let Some(gone) = gone {
-        return Some(Change::Replace { gone: gone.node, by: newcomer.node });
+        return Some(VoterChange::Replace { gone: gone.node, by: newcomer.node });
     }
-    (members.iter().filter(|m| m.votes).count() < wanted).then_some(Change::Add(newcomer.node))
+    (members.iter().filter(|m| m.votes).count() < wanted).then_some(VoterChange::Add(newcomer.node))
 }
 
 #[cfg(test)]
@@ -50,9 +50,9 @@ mod tests {
 
     const AFTER: Duration = Duration::from_secs(300);
 
-    fn member(node: u64, domain: &str, votes: bool, silent_s: u64) -> Member {
+    fn member(node: u64, domain: &str, votes: bool, silent_s: u64) -> RaftMember {
         let silent = Duration::from_secs(silent_s);
-        Member { node: NodeId(node), fault_domain: domain.to_owned(), votes, silent, is_current: true }
+        RaftMember { node: NodeId(node), fault_domain: domain.to_owned(), votes, silent, is_current: true }
     }
 
     #[test]
@@ -64,9 +64,9 @@ mod tests {
             member(4, "b", false, 0),
             member(5, "d", false, 0),
         ];
-        assert_eq!(next(&members, 3, AFTER), Some(Change::Replace { gone: NodeId(1), by: NodeId(5) }));
+        assert_eq!(next(&members, 3, AFTER), Some(VoterChange::Replace { gone: NodeId(1), by: NodeId(5) }));
         members[4].silent = Duration::from_secs(3);
-        assert_eq!(next(&members, 3, AFTER), Some(Change::Replace { gone: NodeId(1), by: NodeId(4) }));
+        assert_eq!(next(&members, 3, AFTER), Some(VoterChange::Replace { gone: NodeId(1), by: NodeId(4) }));
         members[3].is_current = false;
         assert_eq!(next(&members, 3, AFTER), None, "nobody is fit to take its place");
     }
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn missing_voters_are_added() {
         let members = [member(1, "a", true, 0), member(2, "b", true, 0), member(3, "c", false, 0)];
-        assert_eq!(next(&members, 3, AFTER), Some(Change::Add(NodeId(3))));
+        assert_eq!(next(&members, 3, AFTER), Some(VoterChange::Add(NodeId(3))));
         assert_eq!(next(&members, 2, AFTER), None);
     }
 }

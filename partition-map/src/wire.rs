@@ -1,7 +1,7 @@
 //! Messages between nodes about the map.
 
 use crate::rollback::{DurableMark, KnownVoters};
-use crate::types::{LogId, Outcome, Proposal, Types};
+use crate::types::{LogId, MapProposal, ProposalResult, Types};
 use openraft::error::InstallSnapshotError;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
@@ -24,8 +24,8 @@ pub(crate) type SnapshotReply = Result<InstallSnapshotResponse<u64>, InstallSnap
 
 /// `Service::Map`: all other requests.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
-    Propose(Box<Proposal>),
+pub(crate) enum MapRequest {
+    Propose(Box<MapProposal>),
     /// Asks for the index that a linearizable read must wait for.
     ReadIndex,
     /// The pre-vote poll of a candidate whose log ends at `last`.
@@ -35,25 +35,25 @@ pub(crate) enum Question {
     Status,
     // Since 0.2; earlier releases refuse what follows.
     /// Asks for the sender's latest known incarnation.
-    Recall,
+    LastIncarnation,
     /// Announces the sender's new incarnation.
-    Live {
-        life: u64,
+    Announce {
+        incarnation: u64,
     },
     /// The sender has lost its state and asks for removal from the group, to rejoin with this incarnation.
     Leave {
-        life: u64,
+        incarnation: u64,
     },
     // Since 0.3.
     /// Asks what the sender has had on disk, and which nodes vote.
     Evidence,
     /// The leader has found the receiver's log rolled back. The receiver stops Raft and rejoins.
-    Reenter,
+    Rejoin,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
-    Outcome(Outcome),
+pub(crate) enum MapResponse {
+    Outcome(ProposalResult),
     Index(Option<LogId>),
     Poll(Poll),
     Status {
@@ -66,13 +66,13 @@ pub(crate) enum Answer {
     /// The request did not complete, but may still take effect.
     Uncertain,
     // Since 0.2.
-    Recalled {
-        life: Option<u64>,
+    LastIncarnation {
+        incarnation: Option<u64>,
         registered: bool,
         initialised: bool,
         leads: bool,
     },
-    Noted,
+    Recorded,
     Left,
     // Since 0.3.
     Evidence {

@@ -7,9 +7,9 @@
 //! knows where its backend is now and whether a request is in flight.
 
 use crate::gate::Gates;
-use crate::neighbours::Neighbours;
-use crate::rpc::Question;
-use crate::session_handle::{Backend, Slot};
+use crate::neighbours::ProxyPeers;
+use crate::rpc::ProxyRequest;
+use crate::session_handle::{BackendId, SessionHandle};
 use parking_lot::Mutex;
 use quorate_model::NodeId;
 use quorate_transport::{Service, encode};
@@ -23,17 +23,17 @@ const NODE_MASK: u32 = (1 << NODE_BITS) - 1;
 /// How long the cancelling client waits. A held cancel continues afterwards.
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// Interval between checks for a change of the session's backend.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A session that neither has nor awaits a backend for this many polls has ended.
-const MAX_LOOKS: u32 = 5;
+const MAX_POLLS: u32 = 5;
 /// Random bytes that follow in a long secret.
 const LONG_TAIL_BYTES: usize = 28;
 /// Attempts to draw an unused secret.
 const MAX_DRAWS: usize = 16;
 
 /// This node's sessions by cancel key. Admission control bounds its size.
-pub struct Cancels {
-    peers: Arc<dyn Neighbours>,
+pub struct CancelRegistry {
+    peers: Arc<dyn ProxyPeers>,
     gates: Arc<Gates>,
     keys: Mutex<HashMap<(i32, u32), Registered>>,
 }
@@ -41,24 +41,24 @@ pub struct Cancels {
 struct Registered {
     /// The rest of a long secret.
     tail: Vec<u8>,
-    slot: Arc<Slot>,
+    slot: Arc<SessionHandle>,
 }
 
 /// A session's key, unregistered on drop.
 pub struct CancelKey {
-    cancels: Arc<Cancels>,
+    cancels: Arc<CancelRegistry>,
     pub pid: i32,
     head: u32,
     /// As sent to the client.
     pub secret: Vec<u8>,
 }
 
-fn cut(secret: &[u8]) -> Option<(u32, &[u8])> {
+fn split_secret(secret: &[u8]) -> Option<(u32, &[u8])> {
     let (head, tail) = secret.split_first_chunk::<4>()?;
     Some((u32::from_be_bytes(*head), tail))
 }
 
-fn same(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0u8, |differ, (a, b)| differ | (a ^ b)) == 0
 }
 
@@ -66,13 +66,13 @@ fn node_part(node: NodeId) -> u32 {
     node.0 as u32 & NODE_MASK
 }
 
-impl Cancels {
-    pub fn new(peers: Arc<dyn Neighbours>, gates: Arc<Gates>) -> Arc<Cancels> {
-        Arc::new(Cancels { peers, gates, keys: Mutex::default() })
+impl CancelRegistry {
+    pub fn new(peers: Arc<dyn ProxyPeers>, gates: Arc<Gates>) -> Arc<CancelRegistry> {
+        Arc::new(CancelRegistry { peers, gates, keys: Mutex::default() })
     }
 
     /// Creates a key; `long` if the client's protocol version allows it.
-    pub fn register(self: &Arc<Self>, pid: i32, long: bool, slot: &Arc<Slot>) -> CancelKey {
+    pub fn register(self: &Arc<Self>, pid: i32, long: bool, slot: &Arc<SessionHandle>) -> CancelKey {
         let mut keys = self.keys.lock();
         let draw = || rand::random::<u32>() & !NODE_MASK | node_part(self.peers.me());
         let mut head = draw();
@@ -91,25 +91,25 @@ impl Cancels {
 
     /// Handles a client's CancelRequest. The client never learns whether it had an effect.
     pub async fn cancel(&self, pid: i32, secret: &[u8]) {
-        let Some((head, _)) = cut(secret) else { return };
+        let Some((head, _)) = split_secret(secret) else { return };
         if node_part(self.peers.me()) == head & NODE_MASK && self.cancel_here(pid, secret).await {
             return;
         }
         let nodes = self.peers.nodes();
         let others = nodes.into_iter().filter(|n| *n != self.peers.me() && node_part(*n) == head & NODE_MASK);
         for node in others {
-            self.tell(node, &Question::Cancel { pid, secret: secret.to_vec() }).await;
+            self.forward(node, &ProxyRequest::Cancel { pid, secret: secret.to_vec() }).await;
         }
     }
 
     /// Cancels the session's request, wherever its backend is. Returns false for an unknown key.
     pub async fn cancel_here(&self, pid: i32, secret: &[u8]) -> bool {
-        let Some((head, tail)) = cut(secret) else { return false };
+        let Some((head, tail)) = split_secret(secret) else { return false };
         let known = self
             .keys
             .lock()
             .get(&(pid, head))
-            .filter(|known| same(&known.tail, tail))
+            .filter(|known| constant_time_eq(&known.tail, tail))
             .map(|known| Arc::clone(&known.slot));
         let Some(slot) = known else { return false };
         self.cancel_session(&slot).await;
@@ -117,7 +117,7 @@ impl Cancels {
     }
 
     /// Cancels the request of a session that entered at this node.
-    pub async fn cancel_session(&self, slot: &Slot) {
+    pub async fn cancel_session(&self, slot: &SessionHandle) {
         if slot.cancel_waiting() {
             return;
         }
@@ -133,10 +133,10 @@ impl Cancels {
             let Some(backend) = slot.backend() else {
                 // The session is changing backends or ending.
                 looks += 1;
-                if slot.cancel_waiting() || looks > MAX_LOOKS {
+                if slot.cancel_waiting() || looks > MAX_POLLS {
                     return;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
             // A pooled session keeps this backend until the cancel completes.
@@ -151,7 +151,7 @@ impl Cancels {
         }
     }
 
-    async fn cancel_backend(&self, backend: Backend) {
+    async fn cancel_backend(&self, backend: BackendId) {
         if backend.node == self.peers.me() {
             if let Some(gate) = self.gates.find(backend.database) {
                 let cancelling = tokio::spawn(async move { gate.cancel(backend.pid, backend.secret).await });
@@ -159,16 +159,16 @@ impl Cancels {
                 let _ = tokio::time::timeout(CALL_DEADLINE, cancelling).await;
             }
         } else {
-            let question = Question::CancelBackend {
+            let question = ProxyRequest::CancelBackend {
                 database: backend.database,
                 pid: backend.pid,
                 secret: backend.secret,
             };
-            self.tell(backend.node, &question).await;
+            self.forward(backend.node, &question).await;
         }
     }
 
-    async fn tell(&self, node: NodeId, question: &Question) {
+    async fn forward(&self, node: NodeId, question: &ProxyRequest) {
         let told = self.peers.call(node, Service::Proxy, encode(question), CALL_DEADLINE).await;
         if let Err(error) = told {
             tracing::info!(%node, %error, "a cancel request was passed on without an answer");
@@ -176,9 +176,9 @@ impl Cancels {
     }
 }
 
-async fn has_left(slot: &Slot, backend: Backend) {
+async fn has_left(slot: &SessionHandle, backend: BackendId) {
     while slot.backend() == Some(backend) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -83,7 +83,7 @@ impl ClientAuthorities {
     }
 
     /// Like PostgreSQL's `verify-full`: the chain is trusted and the common name is the role.
-    fn vouch_for(
+    fn verify_role(
         &self,
         role: &str,
         chain: &[CertificateDer<'_>],
@@ -115,7 +115,7 @@ pub fn needs_password(
     let shown = || {
         let authorities = ClientAuthorities::parse(client_ca)
             .map_err(|error| BadCertificate::NotTrusted(format!("client_ca: {error}")))?;
-        authorities.vouch_for(role, chain, now)
+        authorities.verify_role(role, chain, now)
     };
     match auth {
         ClientAuth::Password => Ok(true),
@@ -244,7 +244,7 @@ mod tests {
         let (ours, theirs) = (ca("ours"), ca("theirs"));
         let authorities = ClientAuthorities::parse(&ours.pem).unwrap();
         assert!(authorities.names()[0].starts_with("CN=ours (until "), "{:?}", authorities.names());
-        let vouch = |chain: &[CertificateDer<'_>]| authorities.vouch_for("app", chain, now());
+        let vouch = |chain: &[CertificateDer<'_>]| authorities.verify_role("app", chain, now());
         assert_eq!(vouch(&[ours.signs(&["app"], |_| ())]), Ok(()));
         assert_eq!(vouch(&[]), Err(BadCertificate::None));
         assert_eq!(vouch(&[ours.signs(&["App"], |_| ())]), Err(BadCertificate::OtherRole("App".into())));
@@ -257,7 +257,7 @@ mod tests {
         // rcgen's certificates begin in 1975 and end in 4096.
         let early = UnixTime::since_unix_epoch(Duration::from_secs(1));
         let chain = [ours.signs(&["app"], |_| ())];
-        assert!(matches!(authorities.vouch_for("app", &chain, early), Err(BadCertificate::NotTrusted(_))));
+        assert!(matches!(authorities.verify_role("app", &chain, early), Err(BadCertificate::NotTrusted(_))));
     }
 
     #[test]

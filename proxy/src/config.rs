@@ -35,7 +35,7 @@ impl ProxyConfig {
         ProxyConfig {
             node,
             listen,
-            workers: usual_workers(),
+            workers: default_workers(),
             hold: Duration::from_secs(30),
             max_held_bytes: 256 * 1024 * 1024,
             logins_per_second: 1_000,
@@ -49,7 +49,7 @@ impl ProxyConfig {
 
 /// One worker per two processors. A backend needs at least twice as long for a message as the relay, and
 /// fewer threads handle more messages per wake-up.
-pub fn usual_workers() -> usize {
+pub fn default_workers() -> usize {
     (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1)
 }
 
@@ -68,15 +68,15 @@ pub const MAX_SASL_BYTES: usize = 4 * 1024;
 pub const GATE_WAIT: Duration = Duration::from_secs(2);
 /// How long a former primary's gate may take to report how much it delivered. It usually takes milliseconds;
 /// a partitioned node never reports.
-pub const LAST_WORD: Duration = Duration::from_millis(500);
+pub const FINAL_REPORT_WAIT: Duration = Duration::from_millis(500);
 /// Idle time before the session's state is queried, so that consecutive SETs need only one query.
-pub const INQUIRE_AFTER: Duration = Duration::from_millis(20);
+pub const STATE_QUERY_DELAY: Duration = Duration::from_millis(20);
 /// How long a session waits for the first catalog read after its gate opened.
 pub const CATALOG_WAIT: Duration = Duration::from_millis(500);
 /// How long a deferred BEGIN waits for a statement before it is sent alone.
-pub const OPEN_AFTER: Duration = Duration::from_millis(2);
+pub const BEGIN_DELAY: Duration = Duration::from_millis(2);
 /// Wait for a pooled connection after which the client gets a notice.
-pub const TELL_WAIT_AFTER: Duration = Duration::from_secs(5);
+pub const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// One tenant may use 1/n of a node's places for waiting clients.
 pub const HOLD_PARTS: usize = 4;
 /// Between attempts to find a server for a client that only listens.
@@ -90,16 +90,16 @@ pub const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// Longest wait for a barrier after a cancelled commit.
 pub const BARRIER_DEADLINE: Duration = Duration::from_secs(30);
 /// The same for an outcome query. Shorter than [`CALL_DEADLINE`].
-pub const FATE_BARRIER_DEADLINE: Duration = Duration::from_secs(3);
+pub const XACT_STATUS_BARRIER_DEADLINE: Duration = Duration::from_secs(3);
 /// Limit of a lost backend's withheld output that is searched for replies to the proxy's queries.
 pub const MAX_REST_BYTES: usize = 16 * 1024;
 /// Limit for the last write before a connection closes.
-pub const FAREWELL_DEADLINE: Duration = Duration::from_secs(5);
+pub const FINAL_WRITE_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a client's input is discarded after the proxy closed its side.
 pub const LINGER: Duration = Duration::from_secs(1);
 /// Largest answer of a server to a startup message.
-pub const MAX_ANSWER_BYTES: usize = 64 * 1024;
+pub const MAX_GREETING_BYTES: usize = 64 * 1024;
 /// Largest total reply to the statements that restore a session.
-pub const MAX_REBUILD_ANSWER_BYTES: usize = 4 * 1024 * 1024;
+pub const MAX_RESTORE_REPLY_BYTES: usize = 4 * 1024 * 1024;
 /// How long sessions have to end when the node stops.
 pub const STOP_GRACE: Duration = Duration::from_secs(2);

@@ -3,41 +3,45 @@
 
 use crate::config::{MAX_LOGINS, ProxyConfig};
 use crate::gate::Gates;
-use crate::listener::{look_after, share};
-use crate::neighbours::Neighbours;
+use crate::listener::{build_context, spawn_background_tasks};
+use crate::neighbours::ProxyPeers;
 use crate::pipe::simulated::MemoryStream;
 use crate::pipe::stream::Stream;
-use crate::session::context::Shared;
+use crate::session::context::ProxyContext;
 use crate::session::login::serve;
 use crate::session::remote::GateServer;
 use bytes::Bytes;
 use quorate_model::{NodeId, PartitionMap};
-use quorate_throttle::Admission;
+use quorate_throttle::SessionLimiter;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-pub struct Entry {
-    shared: Arc<Shared>,
+pub struct InMemoryProxy {
+    shared: Arc<ProxyContext>,
     gates: GateServer,
     logins: Arc<Semaphore>,
 }
 
-impl Entry {
+impl InMemoryProxy {
     /// Runs on the current runtime.
     pub fn start(
         config: ProxyConfig,
         map: watch::Receiver<Arc<PartitionMap>>,
-        peers: Arc<dyn Neighbours>,
+        peers: Arc<dyn ProxyPeers>,
         gates: Arc<Gates>,
         stop: CancellationToken,
-    ) -> Entry {
+    ) -> InMemoryProxy {
         let node = config.node;
         // No session limit.
-        let admission = Admission::new(u32::MAX, u32::MAX);
-        let shared = share(config, map, peers, Arc::clone(&gates), admission, stop);
-        look_after(&shared);
-        Entry { shared, gates: GateServer { node, gates }, logins: Arc::new(Semaphore::new(MAX_LOGINS)) }
+        let admission = SessionLimiter::new(u32::MAX, u32::MAX);
+        let shared = build_context(config, map, peers, Arc::clone(&gates), admission, stop);
+        spawn_background_tasks(&shared);
+        InMemoryProxy {
+            shared,
+            gates: GateServer { node, gates },
+            logins: Arc::new(Semaphore::new(MAX_LOGINS)),
+        }
     }
 
     /// Serves a client to its end.

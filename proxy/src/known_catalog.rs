@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 /// The last catalog read, plus the variables that DDL has mentioned since.
 #[derive(Debug, Default)]
-pub struct Presumed {
+pub struct PresumedCatalog {
     pub catalog: Arc<Catalog>,
     /// Custom variables that database objects may set. PostgreSQL does not list them.
     pub variables: Vec<Box<[u8]>>,
@@ -23,7 +23,7 @@ pub struct Presumed {
 struct Known {
     number: u64,
     catalog: Option<Arc<Catalog>>,
-    presumed: Arc<Presumed>,
+    presumed: Arc<PresumedCatalog>,
 }
 
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ struct Inner {
     changes: u64,
     /// The generation of the gate whose database is read.
     generation: u64,
-    presumed: Arc<Presumed>,
+    presumed: Arc<PresumedCatalog>,
 }
 
 /// The catalog of a gate's database, for all its sessions.
@@ -50,9 +50,9 @@ pub struct KnownCatalog {
 
 /// Marks DDL in progress. The catalog is unknown until this is dropped and it was read again.
 #[derive(Debug)]
-pub struct Defining(Arc<KnownCatalog>);
+pub struct DdlGuard(Arc<KnownCatalog>);
 
-impl Drop for Defining {
+impl Drop for DdlGuard {
     fn drop(&mut self) {
         let mut inner = self.0.inner.lock();
         inner.defining -= 1;
@@ -70,7 +70,7 @@ impl KnownCatalog {
     }
 
     /// The best guess while [`KnownCatalog::current`] has no catalog.
-    pub fn presumed(&self) -> Arc<Presumed> {
+    pub fn presumed(&self) -> Arc<PresumedCatalog> {
         Arc::clone(&self.known.load().presumed)
     }
 
@@ -83,17 +83,17 @@ impl KnownCatalog {
 
     /// Called when possible DDL, or the end of its transaction, is sent. `mentions`: the variables in its
     /// text.
-    pub fn define(self: &Arc<Self>, mentions: &[Box<[u8]>]) -> Defining {
+    pub fn define(self: &Arc<Self>, mentions: &[Box<[u8]>]) -> DdlGuard {
         let mut inner = self.inner.lock();
         inner.defining += 1;
         let known = &inner.presumed.variables;
         let new: Vec<_> = mentions.iter().filter(|name| !known.contains(name)).cloned().collect();
         if !new.is_empty() {
             let catalog = Arc::clone(&inner.presumed.catalog);
-            inner.presumed = Arc::new(Presumed { catalog, variables: [&**known, &new].concat() });
+            inner.presumed = Arc::new(PresumedCatalog { catalog, variables: [&**known, &new].concat() });
         }
         self.forget(&mut inner);
-        Defining(Arc::clone(self))
+        DdlGuard(Arc::clone(self))
     }
 
     /// Discards the catalog, because the instance changed.
@@ -147,7 +147,7 @@ impl KnownCatalog {
             variables.sort_unstable();
             variables.dedup();
         }
-        inner.presumed = Arc::new(Presumed { catalog: Arc::clone(&catalog), variables });
+        inner.presumed = Arc::new(PresumedCatalog { catalog: Arc::clone(&catalog), variables });
         self.publish(&inner, holds.then_some(catalog));
         self.begun.send_replace(generation);
         holds

@@ -40,13 +40,15 @@ mod session_handle;
 pub mod sql;
 mod tls;
 
-pub use config::{ProxyConfig, usual_workers};
-pub use entry::Entry;
-pub use gate::{Commits, Door, Evidence, Gate, Gates, NotOpen, Parked, Pass, Reads, read_catalog};
-pub use known_catalog::{Defining, KnownCatalog};
+pub use config::{ProxyConfig, default_workers};
+pub use entry::InMemoryProxy;
+pub use gate::{
+    Commits, DrainResult, Gate, GateView, Gates, NotOpen, QuorumChecks, Reads, SessionPermit, read_catalog,
+};
+pub use known_catalog::{DdlGuard, KnownCatalog};
 pub use listener::Proxy;
-pub use neighbours::Neighbours;
+pub use neighbours::ProxyPeers;
 pub use pool::PoolRow;
 pub use session::commit_outcome::LOST_ANSWERS;
-pub use session_handle::Slot;
+pub use session_handle::SessionHandle;
 pub use tls::{ALPN, ClientTls, TlsError};

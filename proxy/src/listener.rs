@@ -1,22 +1,22 @@
 //! The client port. Each worker thread has its own listener and runtime, so a session's sockets stay on one
 //! thread.
 
-use crate::cancel::Cancels;
+use crate::cancel::CancelRegistry;
 use crate::codec::reply::ErrorReply;
 use crate::config::{KEEPALIVE_AFTER, KEEPALIVE_EVERY, MAX_LOGINS, ProxyConfig, STOP_GRACE};
 use crate::gate::{Gates, audit};
-use crate::neighbours::Neighbours;
+use crate::neighbours::ProxyPeers;
 use crate::pool::{PoolRow, SWEEP_EVERY, set_worker};
 use crate::rpc_service::ProxyService;
 use crate::scheduling::{busy_poll, priority};
-use crate::session::context::Shared;
+use crate::session::context::ProxyContext;
 use crate::session::login::serve;
 use crate::session::remote::GateServer;
 use crate::session::startup::end;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::{DatabaseId, NodeId, PartitionMap};
-use quorate_throttle::Admission;
+use quorate_throttle::SessionLimiter;
 use quorate_transport::{Peers, Service, StreamKind};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::io;
@@ -33,12 +33,12 @@ use tokio_util::sync::CancellationToken;
 const BACKLOG: i32 = 1024;
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-const STOP_LOOK: Duration = Duration::from_millis(20);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The proxy of a node: it serves until its token is cancelled.
 pub struct Proxy {
     address: SocketAddr,
-    shared: Arc<Shared>,
+    shared: Arc<ProxyContext>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -49,7 +49,7 @@ impl Proxy {
         map: watch::Receiver<Arc<PartitionMap>>,
         peers: Arc<Peers>,
         gates: Arc<Gates>,
-        admission: Arc<Admission>,
+        admission: Arc<SessionLimiter>,
         stop: CancellationToken,
     ) -> io::Result<Proxy> {
         let node = config.node;
@@ -62,7 +62,7 @@ impl Proxy {
             listeners.push(listener);
         }
         peers.register_stream(StreamKind::Gate, Arc::new(GateServer { node, gates: Arc::clone(&gates) }));
-        let shared = share(config, map, peers, gates, admission, stop);
+        let shared = build_context(config, map, peers, gates, admission, stop);
         let mut threads = Vec::new();
         for (number, listener) in listeners.into_iter().enumerate() {
             let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -87,20 +87,20 @@ impl Proxy {
 
     /// Clients with a session on this node.
     pub fn sessions(&self) -> usize {
-        self.shared.routes.sessions()
+        self.shared.sessions.sessions()
     }
 
     /// This node's pools, and the reason of each pinned session.
     pub fn pools(&self) -> (Vec<PoolRow>, Vec<(DatabaseId, Box<str>)>) {
-        self.pools_teller()()
+        self.pools_reporter()()
     }
 
     /// [`Proxy::pools`] as a closure.
-    pub fn pools_teller(
+    pub fn pools_reporter(
         &self,
     ) -> impl Fn() -> (Vec<PoolRow>, Vec<(DatabaseId, Box<str>)>) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
-        move || (shared.pools.rows(), shared.routes.pinned())
+        move || (shared.pools.rows(), shared.sessions.pinned())
     }
 
     /// A closure that makes all nodes transparently replace a database's server connections. It returns the
@@ -126,16 +126,16 @@ impl Proxy {
 }
 
 /// Also registers the service for other nodes' requests.
-pub fn share(
+pub fn build_context(
     config: ProxyConfig,
     map: watch::Receiver<Arc<PartitionMap>>,
-    peers: Arc<dyn Neighbours>,
+    peers: Arc<dyn ProxyPeers>,
     gates: Arc<Gates>,
-    admission: Arc<Admission>,
+    admission: Arc<SessionLimiter>,
     stop: CancellationToken,
-) -> Arc<Shared> {
-    let cancels = Cancels::new(Arc::clone(&peers), Arc::clone(&gates));
-    let shared = Shared::new(
+) -> Arc<ProxyContext> {
+    let cancels = CancelRegistry::new(Arc::clone(&peers), Arc::clone(&gates));
+    let shared = ProxyContext::new(
         config,
         map,
         Arc::clone(&peers),
@@ -150,8 +150,8 @@ pub fn share(
 }
 
 /// Starts the per-node tasks: following the map, auditing gates and sweeping pools.
-pub fn look_after(shared: &Arc<Shared>) {
-    let (routes, map, stop) = (Arc::clone(&shared.routes), shared.map.clone(), shared.stop.clone());
+pub fn spawn_background_tasks(shared: &Arc<ProxyContext>) {
+    let (routes, map, stop) = (Arc::clone(&shared.sessions), shared.map.clone(), shared.stop.clone());
     tokio::spawn(audit::run(Arc::clone(&shared.gates), map.clone(), stop.clone()));
     tokio::spawn(async move { routes.run(map, stop).await });
     let shared = Arc::clone(shared);
@@ -175,9 +175,9 @@ fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 }
 
 /// A worker's accept loop. The first worker also runs the background tasks.
-async fn work(shared: Arc<Shared>, listener: std::net::TcpListener, is_first: bool) {
+async fn work(shared: Arc<ProxyContext>, listener: std::net::TcpListener, is_first: bool) {
     if is_first {
-        look_after(&shared);
+        spawn_background_tasks(&shared);
     }
     let listener = match TcpListener::from_std(listener) {
         Ok(listener) => listener,
@@ -198,12 +198,12 @@ async fn work(shared: Arc<Shared>, listener: std::net::TcpListener, is_first: bo
     }
     drop(listener);
     let until = Instant::now() + STOP_GRACE;
-    while shared.routes.sessions() > 0 && Instant::now() < until {
-        tokio::time::sleep(STOP_LOOK).await;
+    while shared.sessions.sessions() > 0 && Instant::now() < until {
+        tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
 }
 
-fn accept(shared: &Arc<Shared>, logins: &Arc<Semaphore>, tcp: TcpStream) {
+fn accept(shared: &Arc<ProxyContext>, logins: &Arc<Semaphore>, tcp: TcpStream) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
     // Nagle's algorithm would delay replies.
     let set = tcp.set_nodelay(true).and_then(|()| SockRef::from(&tcp).set_tcp_keepalive(&keepalive));

@@ -8,7 +8,7 @@ use quorate_transport::{CallError, PeerNetwork, Peers, StreamKind};
 use std::time::Duration;
 
 #[async_trait]
-pub trait Neighbours: PeerNetwork {
+pub trait ProxyPeers: PeerNetwork {
     /// Opens a stream to the gates of a node, as [`Peers::open_shared`] does.
     async fn open_gate(&self, to: NodeId, hello: Bytes, deadline: Duration) -> Result<Stream, CallError>;
     /// As [`Peers::give_up_shared`].
@@ -16,12 +16,12 @@ pub trait Neighbours: PeerNetwork {
 }
 
 #[async_trait]
-impl Neighbours for Peers {
+impl ProxyPeers for Peers {
     async fn open_gate(&self, to: NodeId, hello: Bytes, deadline: Duration) -> Result<Stream, CallError> {
         self.open_shared(to, StreamKind::Gate, hello, deadline).await.map(Stream::from)
     }
 
     fn give_up_gates(&self, node: NodeId) {
-        self.give_up_shared(node);
+        self.retire_shared(node);
     }
 }

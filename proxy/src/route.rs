@@ -125,7 +125,7 @@ fn target(map: &PartitionMap, database: &Database, user: &str) -> Target {
 
 /// Where the primary of a database is, as far as the map knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum PrimaryLocation {
     At {
         node: NodeId,
         replica: ReplicaId,
@@ -137,14 +137,14 @@ pub enum Place {
     Gone,
 }
 
-pub fn place(map: &PartitionMap, database: DatabaseId) -> Place {
-    let Some(database) = map.databases.get(&database) else { return Place::Gone };
+pub fn locate_primary(map: &PartitionMap, database: DatabaseId) -> PrimaryLocation {
+    let Some(database) = map.databases.get(&database) else { return PrimaryLocation::Gone };
     if database.phase == Phase::Dropping {
-        return Place::Gone;
+        return PrimaryLocation::Gone;
     }
     match database.primary().and_then(|replica| Some((replica, database.node_of(replica)?))) {
-        Some((replica, node)) => Place::At { node, replica, epoch: database.epoch },
-        None => Place::Nowhere(database.phase.name()),
+        Some((replica, node)) => PrimaryLocation::At { node, replica, epoch: database.epoch },
+        None => PrimaryLocation::Nowhere(database.phase.name()),
     }
 }
 
@@ -247,7 +247,7 @@ mod tests {
     fn a_database_being_made_is_nowhere() {
         let map = map();
         let id = *map.databases.keys().next().unwrap();
-        assert_eq!(place(&map, id), Place::Nowhere("creating"));
-        assert_eq!(place(&map, DatabaseId(999)), Place::Gone);
+        assert_eq!(locate_primary(&map, id), PrimaryLocation::Nowhere("creating"));
+        assert_eq!(locate_primary(&map, DatabaseId(999)), PrimaryLocation::Gone);
     }
 }

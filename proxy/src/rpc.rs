@@ -1,15 +1,15 @@
 //! Requests between proxies (`Service::Proxy`), and a gate's answers to them.
 
-use crate::config::FATE_BARRIER_DEADLINE;
-use crate::gate::queries::{Fate, RoleRecord};
-use crate::gate::{Gate, Gates, Passing};
+use crate::config::XACT_STATUS_BARRIER_DEADLINE;
+use crate::gate::queries::{RoleRecord, XactStatus};
+use crate::gate::{Gate, Gates, OpenGate};
 use quorate_model::{DatabaseId, Epoch};
-use quorate_transport::{Fault, decode, encode};
+use quorate_transport::{RpcError, decode, encode};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Question {
+pub enum ProxyRequest {
     /// Reads a login role. `name` is the database's name inside its instance.
     Role { database: DatabaseId, role: String, name: String },
     /// A client asked another node to cancel a session that entered here.
@@ -18,78 +18,81 @@ pub enum Question {
     CancelBackend { database: DatabaseId, pid: i32, secret: u32 },
     /// The outcome of a transaction from the term of `since`. The primary must be in the term of `epoch` or
     /// later.
-    Fate { database: DatabaseId, epoch: Epoch, since: Epoch, id: u64 },
+    XactStatus { database: DatabaseId, epoch: Epoch, since: Epoch, id: u64 },
     /// Replaces this node's server connections to the database.
     Reconnect { database: DatabaseId },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Reply {
+pub enum ProxyResponse {
     Role(Option<RoleRecord>),
     /// The gate is not open here.
     NotOpen(String),
     Done,
-    Fate(Fate),
+    XactStatus(XactStatus),
 }
 
-impl Reply {
-    pub fn parse(bytes: &[u8]) -> Result<Reply, Fault> {
+impl ProxyResponse {
+    pub fn parse(bytes: &[u8]) -> Result<ProxyResponse, RpcError> {
         // Older nodes omit the settings at the end of a role record.
         decode(bytes).or_else(|fault| decode(&[bytes, &encode(&"")].concat()).map_err(|_| fault))
     }
 }
 
 /// Answers from the local primary. Like any result, the answer needs a lease or confirmation.
-pub async fn answer(gates: &Gates, question: Question) -> Reply {
+pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
     let database = match &question {
-        Question::Role { database, .. } | Question::Fate { database, .. } => *database,
-        Question::Cancel { .. } | Question::CancelBackend { .. } | Question::Reconnect { .. } => {
-            return Reply::Done;
+        ProxyRequest::Role { database, .. } | ProxyRequest::XactStatus { database, .. } => *database,
+        ProxyRequest::Cancel { .. } | ProxyRequest::CancelBackend { .. } | ProxyRequest::Reconnect { .. } => {
+            return ProxyResponse::Done;
         }
     };
     let Some(gate) = gates.find(database) else {
-        return Reply::NotOpen("there is no replica of this database here".to_owned());
+        return ProxyResponse::NotOpen("there is no replica of this database here".to_owned());
     };
     let passing = match gate.passing() {
         Ok(passing) => passing,
-        Err(why) => return Reply::NotOpen(why.to_string()),
+        Err(why) => return ProxyResponse::NotOpen(why.to_string()),
     };
     let generation = passing.generation;
     match ask(&gate, passing, question).await {
-        Ok(reply) if gate.vouches(generation, Instant::now()).await => reply,
-        Ok(_) => {
-            Reply::NotOpen("the primary has neither a lease nor a confirmation from its voters".to_owned())
-        }
-        Err(why) => Reply::NotOpen(why),
+        Ok(reply) if gate.wait_until_releasable(generation, Instant::now()).await => reply,
+        Ok(_) => ProxyResponse::NotOpen(
+            "the primary has neither a lease nor a confirmation from its voters".to_owned(),
+        ),
+        Err(why) => ProxyResponse::NotOpen(why),
     }
 }
 
-async fn ask(gate: &Gate, passing: Passing, question: Question) -> Result<Reply, String> {
-    let Passing { generation, epoch: open, socket } = passing;
+async fn ask(gate: &Gate, passing: OpenGate, question: ProxyRequest) -> Result<ProxyResponse, String> {
+    let OpenGate { generation, epoch: open, socket } = passing;
     let silent = |error| {
         tracing::info!(database = %gate.database(), %error, "a primary did not answer its gate");
         "the server does not answer".to_owned()
     };
     match question {
-        Question::Role { role, name, .. } => {
-            gate.control.role(generation, &socket, &role, &name).await.map(Reply::Role).map_err(silent)
-        }
-        Question::Fate { epoch, .. } if open.reign() < epoch.reign() => {
+        ProxyRequest::Role { role, name, .. } => gate
+            .queries
+            .role(generation, &socket, &role, &name)
+            .await
+            .map(ProxyResponse::Role)
+            .map_err(silent),
+        ProxyRequest::XactStatus { epoch, .. } if open.term() < epoch.term() => {
             Err("the gate is open in an older epoch only".to_owned())
         }
-        Question::Fate { since, id, .. } => {
-            let fate = gate.control.fate(generation, &socket, since, id).await.map_err(silent)?;
+        ProxyRequest::XactStatus { since, id, .. } => {
+            let fate = gate.queries.xact_status(generation, &socket, since, id).await.map_err(silent)?;
             // Commits from before a promotion were on a quorum when the gate opened. Barriers for them would
             // serialise the many sessions that ask after a failover.
-            if fate == Fate::CommittedHere
-                && !gate.control.barrier(generation, &socket, FATE_BARRIER_DEADLINE).await
+            if fate == XactStatus::CommittedHere
+                && !gate.queries.barrier(generation, &socket, XACT_STATUS_BARRIER_DEADLINE).await
             {
                 return Err("a barrier behind the transaction did not pass".to_owned());
             }
-            Ok(Reply::Fate(fate))
+            Ok(ProxyResponse::XactStatus(fate))
         }
-        Question::Cancel { .. } | Question::CancelBackend { .. } | Question::Reconnect { .. } => {
-            Ok(Reply::Done)
+        ProxyRequest::Cancel { .. } | ProxyRequest::CancelBackend { .. } | ProxyRequest::Reconnect { .. } => {
+            Ok(ProxyResponse::Done)
         }
     }
 }
@@ -114,12 +117,12 @@ mod tests {
             may_connect: true,
             settings: settings.into(),
         };
-        let is = |reply: Result<Reply, Fault>, expected: Option<RoleRecord>| matches!(reply, Ok(Reply::Role(r)) if r == expected);
-        let ours = encode(&Reply::Role(Some(record("a"))));
+        let is = |reply: Result<ProxyResponse, RpcError>, expected: Option<RoleRecord>| matches!(reply, Ok(ProxyResponse::Role(r)) if r == expected);
+        let ours = encode(&ProxyResponse::Role(Some(record("a"))));
         assert_eq!(decode(&ours), Ok(former()));
-        assert!(is(Reply::parse(&ours), Some(record("a"))));
-        assert!(is(Reply::parse(&encode(&former())), Some(record(""))));
-        assert!(is(Reply::parse(&encode(&Former::Role(None))), None));
-        assert!(Reply::parse(&[]).is_err() && Reply::parse(&[77]).is_err());
+        assert!(is(ProxyResponse::parse(&ours), Some(record("a"))));
+        assert!(is(ProxyResponse::parse(&encode(&former())), Some(record(""))));
+        assert!(is(ProxyResponse::parse(&encode(&Former::Role(None))), None));
+        assert!(ProxyResponse::parse(&[]).is_err() && ProxyResponse::parse(&[77]).is_err());
     }
 }

@@ -1,41 +1,41 @@
 //! Serves the requests of other nodes' proxies.
 
-use crate::cancel::Cancels;
+use crate::cancel::CancelRegistry;
 use crate::gate::Gates;
-use crate::rpc::{Question, Reply, answer};
-use crate::session::context::Shared;
+use crate::rpc::{ProxyRequest, ProxyResponse, answer};
+use crate::session::context::ProxyContext;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_model::NodeId;
-use quorate_transport::{Fault, Handler, decode, encode};
+use quorate_transport::{Handler, RpcError, decode, encode};
 use std::sync::{Arc, Weak};
 
 pub struct ProxyService {
     pub gates: Arc<Gates>,
-    pub cancels: Arc<Cancels>,
+    pub cancels: Arc<CancelRegistry>,
     /// While there is a client port.
-    pub shared: Weak<Shared>,
+    pub shared: Weak<ProxyContext>,
 }
 
 #[async_trait]
 impl Handler for ProxyService {
-    async fn call(&self, _from: NodeId, body: Bytes) -> Result<Bytes, Fault> {
+    async fn call(&self, _from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
         let reply = match decode(&body)? {
-            Question::Cancel { pid, secret } => {
+            ProxyRequest::Cancel { pid, secret } => {
                 self.cancels.cancel_here(pid, &secret).await;
-                Reply::Done
+                ProxyResponse::Done
             }
-            Question::CancelBackend { database, pid, secret } => {
+            ProxyRequest::CancelBackend { database, pid, secret } => {
                 if let Some(gate) = self.gates.find(database) {
                     gate.cancel(pid, secret).await;
                 }
-                Reply::Done
+                ProxyResponse::Done
             }
-            Question::Reconnect { database } => {
+            ProxyRequest::Reconnect { database } => {
                 if let Some(shared) = self.shared.upgrade() {
                     shared.reconnect_here(database);
                 }
-                Reply::Done
+                ProxyResponse::Done
             }
             question => answer(&self.gates, question).await,
         };

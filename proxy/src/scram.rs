@@ -24,7 +24,7 @@ type Key = [u8; 32];
 
 /// What a password is checked against. It does not give the password away.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Verifier {
+pub struct ScramVerifier {
     pub iterations: u32,
     pub salt: Vec<u8>,
     pub stored_key: Key,
@@ -33,7 +33,7 @@ pub struct Verifier {
     mock: bool,
 }
 
-impl std::fmt::Debug for Verifier {
+impl std::fmt::Debug for ScramVerifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Verifier")
     }
@@ -63,18 +63,18 @@ fn hmac(key: &[u8], parts: &[&[u8]]) -> Key {
     mac.finalize().into_bytes().into()
 }
 
-fn same(a: &Key, b: &Key) -> bool {
+fn constant_time_eq(a: &Key, b: &Key) -> bool {
     a.iter().zip(b).fold(0u8, |differ, (a, b)| differ | (a ^ b)) == 0
 }
 
-impl Verifier {
+impl ScramVerifier {
     /// Reads PostgreSQL's form (`pg_authid.rolpassword`).
-    pub fn parse(text: &str) -> Option<Verifier> {
+    pub fn parse(text: &str) -> Option<ScramVerifier> {
         let rest = text.strip_prefix("SCRAM-SHA-256$")?;
         let (front, keys) = rest.split_once('$')?;
         let (iterations, salt) = front.split_once(':')?;
         let (stored, server) = keys.split_once(':')?;
-        Some(Verifier {
+        Some(ScramVerifier {
             iterations: iterations.parse().ok()?,
             salt: STANDARD.decode(salt).ok()?,
             stored_key: STANDARD.decode(stored).ok()?.try_into().ok()?,
@@ -84,9 +84,9 @@ impl Verifier {
     }
 
     /// For a role without a password: always the same salt for the same role, and no password fits.
-    pub fn mock(secret: &[u8], role: &str) -> Verifier {
+    pub fn mock(secret: &[u8], role: &str) -> ScramVerifier {
         let salt = hmac(secret, &[b"mock salt", role.as_bytes()]);
-        Verifier {
+        ScramVerifier {
             iterations: DEFAULT_ITERATIONS,
             salt: salt[..MOCK_SALT_BYTES].to_vec(),
             stored_key: salt,
@@ -97,7 +97,7 @@ impl Verifier {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Channel<'a> {
+pub enum ChannelBindingMode<'a> {
     /// There is nothing to bind to: PLUS was not offered.
     Unbound,
     /// PLUS was offered, the client chose the other mechanism.
@@ -109,7 +109,7 @@ pub enum Channel<'a> {
 /// An exchange between the client's two messages.
 #[derive(Debug)]
 pub struct Exchange {
-    verifier: Verifier,
+    verifier: ScramVerifier,
     /// What the client's `c=` must say: its header, and the end point if it is bound.
     binding: Vec<u8>,
     client_first_bare: String,
@@ -120,10 +120,10 @@ pub struct Exchange {
 impl Exchange {
     /// Takes the client's first message; the second value is the answer to it. `nonce` is fresh and printable.
     pub fn begin(
-        verifier: Verifier,
+        verifier: ScramVerifier,
         client_first: &[u8],
         nonce: &str,
-        channel: Channel<'_>,
+        channel: ChannelBindingMode<'_>,
     ) -> Result<(Exchange, String), ScramError> {
         let text = std::str::from_utf8(client_first).map_err(|_| ScramError::Malformed)?;
         let mut parts = text.splitn(3, ',');
@@ -131,9 +131,10 @@ impl Exchange {
             return Err(ScramError::Malformed);
         };
         let end_point = match (binding, channel) {
-            ("n", Channel::Unbound | Channel::Declined) | ("y", Channel::Unbound) => &[][..],
-            ("y", Channel::Declined) => return Err(ScramError::Downgraded),
-            (BINDING, Channel::Bound(end_point)) => end_point,
+            ("n", ChannelBindingMode::Unbound | ChannelBindingMode::Declined)
+            | ("y", ChannelBindingMode::Unbound) => &[][..],
+            ("y", ChannelBindingMode::Declined) => return Err(ScramError::Downgraded),
+            (BINDING, ChannelBindingMode::Bound(end_point)) => end_point,
             _ if binding.starts_with("p=") => return Err(ScramError::ChannelBinding),
             _ => return Err(ScramError::Malformed),
         };
@@ -178,7 +179,7 @@ impl Exchange {
         let mut client_key = proof;
         client_key.iter_mut().zip(signature).for_each(|(k, s)| *k ^= s);
         let stored_key: Key = Sha256::digest(client_key).into();
-        if !same(&stored_key, &self.verifier.stored_key) || self.verifier.mock {
+        if !constant_time_eq(&stored_key, &self.verifier.stored_key) || self.verifier.mock {
             return Err(ScramError::WrongPassword);
         }
         let signature = hmac(&self.verifier.server_key, &[message.as_bytes()]);
@@ -192,15 +193,15 @@ mod tests {
     use super::*;
     use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 
-    fn login(verifier: Verifier, password: &str) -> Result<(), ScramError> {
-        login_by(verifier, password, ChannelBinding::unsupported(), Channel::Unbound)
+    fn login(verifier: ScramVerifier, password: &str) -> Result<(), ScramError> {
+        login_by(verifier, password, ChannelBinding::unsupported(), ChannelBindingMode::Unbound)
     }
 
     fn login_by(
-        verifier: Verifier,
+        verifier: ScramVerifier,
         password: &str,
         binding: ChannelBinding,
-        channel: Channel<'_>,
+        channel: ChannelBindingMode<'_>,
     ) -> Result<(), ScramError> {
         let mut client = ScramSha256::new(password.as_bytes(), binding);
         let (exchange, first) = Exchange::begin(verifier, client.message(), "serverNonce", channel)?;
@@ -212,45 +213,55 @@ mod tests {
 
     #[test]
     fn the_right_password_passes_both_ways() {
-        let stored = Verifier::parse(&verifier("secret")).unwrap();
+        let stored = ScramVerifier::parse(&verifier("secret")).unwrap();
         assert_eq!(login(stored.clone(), "secret"), Ok(()));
         assert_eq!(login(stored, "Secret"), Err(ScramError::WrongPassword));
     }
 
     #[test]
     fn a_bound_channel_must_be_the_one_that_the_client_sees() {
-        let stored = || Verifier::parse(&verifier("secret")).unwrap();
+        let stored = || ScramVerifier::parse(&verifier("secret")).unwrap();
         let seen = || ChannelBinding::tls_server_end_point(b"certificate".to_vec());
         let by = |binding, channel| login_by(stored(), "secret", binding, channel);
-        assert_eq!(by(seen(), Channel::Bound(b"certificate")), Ok(()));
-        assert_eq!(by(seen(), Channel::Bound(b"another")), Err(ScramError::OtherChannel));
-        assert_eq!(by(seen(), Channel::Declined), Err(ScramError::ChannelBinding));
-        assert_eq!(by(ChannelBinding::unsupported(), Channel::Declined), Ok(()));
-        assert_eq!(by(ChannelBinding::unsupported(), Channel::Bound(b"x")), Err(ScramError::Malformed));
+        assert_eq!(by(seen(), ChannelBindingMode::Bound(b"certificate")), Ok(()));
+        assert_eq!(by(seen(), ChannelBindingMode::Bound(b"another")), Err(ScramError::OtherChannel));
+        assert_eq!(by(seen(), ChannelBindingMode::Declined), Err(ScramError::ChannelBinding));
+        assert_eq!(by(ChannelBinding::unsupported(), ChannelBindingMode::Declined), Ok(()));
+        assert_eq!(
+            by(ChannelBinding::unsupported(), ChannelBindingMode::Bound(b"x")),
+            Err(ScramError::Malformed)
+        );
         // The client supports binding but saw no offer. That is a downgrade if one was made.
-        assert_eq!(by(ChannelBinding::unrequested(), Channel::Unbound), Ok(()));
-        assert_eq!(by(ChannelBinding::unrequested(), Channel::Declined), Err(ScramError::Downgraded));
+        assert_eq!(by(ChannelBinding::unrequested(), ChannelBindingMode::Unbound), Ok(()));
+        assert_eq!(
+            by(ChannelBinding::unrequested(), ChannelBindingMode::Declined),
+            Err(ScramError::Downgraded)
+        );
     }
 
     #[test]
     fn a_mock_is_stable_and_fits_nothing() {
-        let mock = Verifier::mock(b"k", "nobody");
-        assert_eq!(mock, Verifier::mock(b"k", "nobody"));
-        assert_ne!(mock, Verifier::mock(b"k", "somebody"));
+        let mock = ScramVerifier::mock(b"k", "nobody");
+        assert_eq!(mock, ScramVerifier::mock(b"k", "nobody"));
+        assert_ne!(mock, ScramVerifier::mock(b"k", "somebody"));
         assert_eq!(login(mock, "secret"), Err(ScramError::WrongPassword));
     }
 
     #[test]
     fn malformed_messages_are_refused() {
-        let stored = || Verifier::parse(&verifier("x")).unwrap();
+        let stored = || ScramVerifier::parse(&verifier("x")).unwrap();
         for first in ["", "n", "n,,", "n,,n=", "z,,n=,r=a", "n,a=b,n=,r=a", "p=tls-unique,,n=,r=a"] {
-            assert!(Exchange::begin(stored(), first.as_bytes(), "s", Channel::Unbound).is_err(), "{first}");
+            assert!(
+                Exchange::begin(stored(), first.as_bytes(), "s", ChannelBindingMode::Unbound).is_err(),
+                "{first}"
+            );
         }
         for last in ["", "c=biws,r=as", "c=biws,r=other,p=AAAA", "c=biws,r=as,p=AAAA"] {
-            let (exchange, _) = Exchange::begin(stored(), b"n,,n=,r=a", "s", Channel::Unbound).unwrap();
+            let (exchange, _) =
+                Exchange::begin(stored(), b"n,,n=,r=a", "s", ChannelBindingMode::Unbound).unwrap();
             assert_eq!(exchange.finish(last.as_bytes()), Err(ScramError::Malformed), "{last}");
         }
-        assert_eq!(Verifier::parse("md5abc"), None);
-        assert_eq!(Verifier::parse("SCRAM-SHA-256$x:AA==$AA==:AA=="), None);
+        assert_eq!(ScramVerifier::parse("md5abc"), None);
+        assert_eq!(ScramVerifier::parse("SCRAM-SHA-256$x:AA==$AA==:AA=="), None);
     }
 }

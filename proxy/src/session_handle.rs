@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::task::Waker;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Backend {
+pub struct BackendId {
     pub node: NodeId,
     pub database: DatabaseId,
     pub pid: i32,
@@ -16,7 +16,7 @@ pub struct Backend {
 }
 
 #[derive(Debug, Default)]
-pub struct Slot {
+pub struct SessionHandle {
     waker: AtomicWaker,
     /// Counts changes of the gate or route.
     signals: AtomicU32,
@@ -28,7 +28,7 @@ pub struct Slot {
     cancelling: AtomicU32,
     /// 0, `WAITS` or `IS_CANCELLED`.
     waiting: AtomicU32,
-    backend: Mutex<Option<Backend>>,
+    backend: Mutex<Option<BackendId>>,
     /// Why a pooled session is pinned to its backend.
     pinned: Mutex<Option<Box<str>>>,
 }
@@ -50,11 +50,11 @@ impl Activity {
 const WAITS: u32 = 1;
 const IS_CANCELLED: u32 = 2;
 
-impl Slot {
+impl SessionHandle {
     /// Marks the session as waiting for a backend until the value is dropped.
-    pub fn waiting(&self) -> Waiting<'_> {
+    pub fn waiting(&self) -> BackendWait<'_> {
         self.waiting.store(WAITS, Ordering::SeqCst);
-        Waiting(self)
+        BackendWait(self)
     }
 
     /// Cancels a request that waits for a server. False: none does.
@@ -98,7 +98,7 @@ impl Slot {
     }
 
     /// Only the session's own task calls this.
-    pub fn end_moment(&self) {
+    pub fn cancel_delayed_wake(&self) {
         self.moment.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -124,7 +124,7 @@ impl Slot {
         self.cancelling.load(Ordering::SeqCst) > 0
     }
 
-    pub fn set_backend(&self, backend: Option<Backend>) {
+    pub fn set_backend(&self, backend: Option<BackendId>) {
         *self.backend.lock() = backend;
     }
 
@@ -136,21 +136,21 @@ impl Slot {
         self.pinned.lock().clone()
     }
 
-    pub fn backend(&self) -> Option<Backend> {
+    pub fn backend(&self) -> Option<BackendId> {
         *self.backend.lock()
     }
 }
 
-pub struct Waiting<'a>(&'a Slot);
+pub struct BackendWait<'a>(&'a SessionHandle);
 
-impl Drop for Waiting<'_> {
+impl Drop for BackendWait<'_> {
     fn drop(&mut self) {
         self.0.waiting.store(0, Ordering::SeqCst);
     }
 }
 
 /// A cancel request on its way to a backend.
-pub struct Cancelling<'a>(&'a Slot);
+pub struct Cancelling<'a>(&'a SessionHandle);
 
 impl Drop for Cancelling<'_> {
     fn drop(&mut self) {

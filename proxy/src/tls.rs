@@ -20,7 +20,7 @@ use x509_parser::signature_algorithm::SignatureAlgorithm;
 /// What a client that begins with TLS names (PostgreSQL documentation, "SSL Session Encryption").
 pub const ALPN: &[u8] = b"postgresql";
 /// Minimum interval between checks of the files.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why there is no usable certificate.
 #[derive(Debug, thiserror::Error)]
@@ -50,9 +50,9 @@ struct Stamp {
 struct Loaded {
     served: Arc<Served>,
     stamps: [Stamp; 2],
-    looked: Instant,
+    checked_at: Instant,
     /// Avoids logging the same unusable files twice.
-    told: Option<[Stamp; 2]>,
+    logged_unusable: Option<[Stamp; 2]>,
 }
 
 /// A chain of certificates and its key, in PEM files.
@@ -65,16 +65,17 @@ pub struct ClientTls {
 impl ClientTls {
     pub fn load(chain: &Path, key: &Path) -> Result<Arc<ClientTls>, TlsError> {
         let stamps = stamps(chain, key)?;
-        let loaded = Loaded { served: serve(chain, key)?, stamps, looked: Instant::now(), told: None };
+        let loaded =
+            Loaded { served: serve(chain, key)?, stamps, checked_at: Instant::now(), logged_unusable: None };
         Ok(Arc::new(ClientTls { chain: chain.to_owned(), key: key.to_owned(), loaded: Mutex::new(loaded) }))
     }
 
     /// The configurations for a new connection.
     pub fn current(&self) -> Arc<Served> {
         let mut loaded = self.loaded.lock();
-        if loaded.looked.elapsed() >= LOOK_EVERY {
-            loaded.looked = Instant::now();
-            self.look(&mut loaded);
+        if loaded.checked_at.elapsed() >= RELOAD_INTERVAL {
+            loaded.checked_at = Instant::now();
+            self.reload_if_changed(&mut loaded);
         }
         Arc::clone(&loaded.served)
     }
@@ -84,20 +85,20 @@ impl ClientTls {
         Arc::clone(&self.current().config)
     }
 
-    fn look(&self, loaded: &mut Loaded) {
+    fn reload_if_changed(&self, loaded: &mut Loaded) {
         // A file that is being replaced may be missing for a moment.
         let Ok(stamps) = stamps(&self.chain, &self.key) else { return };
-        if stamps == loaded.stamps || loaded.told == Some(stamps) {
+        if stamps == loaded.stamps || loaded.logged_unusable == Some(stamps) {
             return;
         }
         match serve(&self.chain, &self.key) {
             Ok(served) => {
                 tracing::info!(chain = %self.chain.display(), "clients are shown a new certificate");
-                (loaded.served, loaded.stamps, loaded.told) = (served, stamps, None);
+                (loaded.served, loaded.stamps, loaded.logged_unusable) = (served, stamps, None);
             }
             Err(error) => {
                 tracing::warn!(%error, "the new certificate is not used; the former one is");
-                loaded.told = Some(stamps);
+                loaded.logged_unusable = Some(stamps);
             }
         }
     }
@@ -173,13 +174,13 @@ mod tests {
         let tls = ClientTls::load(&chain, &key).unwrap();
         let first = tls.current();
         assert_eq!(first.end_point.as_ref().unwrap().len(), 32);
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(RELOAD_INTERVAL);
         assert!(Arc::ptr_eq(&first, &tls.current()), "nothing has changed");
         std::fs::write(&chain, "no certificate").unwrap();
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(RELOAD_INTERVAL);
         assert!(Arc::ptr_eq(&first, &tls.current()), "the former one goes on");
         authority.issue(NodeId(2), directory.path()).unwrap();
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(RELOAD_INTERVAL);
         let second = tls.current();
         assert_ne!(first.end_point, second.end_point);
     }

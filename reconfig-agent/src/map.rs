@@ -1,6 +1,6 @@
 //! The agents' interface to the partition map.
 
-use quorate_model::{Applied, Command, PartitionMap, Refusal};
+use quorate_model::{Command, CommandError, CommandResult, PartitionMap};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 pub enum ProposeError {
     /// The map's rules refuse it; nothing was changed.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] CommandError),
     /// No leader could be reached in time; the command may or may not take effect later.
     #[error("the partition map cannot be changed now: {0}")]
     Unavailable(String),
@@ -16,11 +16,11 @@ pub enum ProposeError {
 
 /// Reads and changes the replicated map.
 #[async_trait::async_trait]
-pub trait Map: Send + Sync + 'static {
+pub trait MapAccess: Send + Sync + 'static {
     /// The state applied on this node, which may lag behind.
     fn watch(&self) -> watch::Receiver<Arc<PartitionMap>>;
     /// Proposes a change and waits until it is applied.
-    async fn propose(&self, command: Command) -> Result<Applied, ProposeError>;
+    async fn propose(&self, command: Command) -> Result<CommandResult, ProposeError>;
 }
 
 /// The map's Raft leader, as far as this node knows.

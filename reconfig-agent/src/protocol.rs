@@ -1,7 +1,7 @@
 //! The messages that agents and the coordinator exchange over `Service::Agent`.
 
 use crate::decide::rollout::{CapacityReport, CapacityReports};
-use crate::decide::{Failure, Order, Reply};
+use crate::decide::{Order, OrderError, OrderReply};
 use quorate_model::{
     Capacity, CapacityGoal, DiskReport, Epoch, NodeId, PartitionMap, Release, ReplicaId, ReplicaReport,
 };
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Request {
+pub enum AgentRequest {
     /// Checks that the node's runtime responds.
     Ping,
     /// From the coordinator to a replica's node.
@@ -33,9 +33,9 @@ pub enum Request {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Response {
+pub enum AgentResponse {
     Done,
-    Obeyed(Result<Reply, Failure>),
+    OrderResult(Result<OrderReply, OrderError>),
     Reports(Vec<ReplicaReport>),
     Confirmed(bool),
     Disks(Vec<DiskReport>),
@@ -67,9 +67,9 @@ pub enum CapacityAction {
 async fn broadcast(
     peers: &dyn PeerNetwork,
     nodes: Vec<NodeId>,
-    request: Request,
+    request: AgentRequest,
     deadline: Duration,
-) -> impl Iterator<Item = (NodeId, Response)> {
+) -> impl Iterator<Item = (NodeId, AgentResponse)> {
     let body = &encode(&request);
     let calls = nodes.into_iter().map(|node| async move {
         let answer = peers.call(node, Service::Agent, body.clone(), deadline).await.ok()?;
@@ -83,10 +83,10 @@ pub async fn ask_reports(
     peers: &dyn PeerNetwork,
     deadline: Duration,
 ) -> BTreeMap<NodeId, Vec<ReplicaReport>> {
-    let responses = broadcast(peers, peers.nodes(), Request::Reports, deadline).await;
+    let responses = broadcast(peers, peers.nodes(), AgentRequest::Reports, deadline).await;
     responses
         .filter_map(|(node, response)| match response {
-            Response::Reports(reports) => Some((node, reports)),
+            AgentResponse::Reports(reports) => Some((node, reports)),
             _ => None,
         })
         .collect()
@@ -106,10 +106,10 @@ pub async fn ask_disks(
     deadline: Duration,
 ) -> BTreeMap<NodeId, Vec<DiskReport>> {
     let nodes = peers.nodes().into_iter().filter(|node| map.understands(*node, Release::V0_2)).collect();
-    let responses = broadcast(peers, nodes, Request::Disks, deadline).await;
+    let responses = broadcast(peers, nodes, AgentRequest::Disks, deadline).await;
     responses
         .filter_map(|(node, response)| match response {
-            Response::Disks(disks) => Some((node, disks)),
+            AgentResponse::Disks(disks) => Some((node, disks)),
             _ => None,
         })
         .collect()
@@ -123,8 +123,8 @@ pub async fn ask_capacities(
 ) -> CapacityReports {
     let nodes = map.nodes.keys().copied().filter(|node| map.understands(*node, Release::V0_3)).collect();
     let mut all = CapacityReports::new();
-    for (_, response) in broadcast(peers, nodes, Request::Capacities, deadline).await {
-        if let Response::Capacities(reports) = response {
+    for (_, response) in broadcast(peers, nodes, AgentRequest::Capacities, deadline).await {
+        if let AgentResponse::Capacities(reports) = response {
             all.extend(reports.into_iter().map(|copy| (copy.report.replica, copy)));
         }
     }

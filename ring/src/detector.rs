@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Windows allowed for a node's first datagram after this process starts.
 pub const FIRST_WINDOWS: u64 = 10;
 /// Divides the window of a probed node.
-pub const DOUBT_DIVISOR: u64 = 2;
+pub const PROBE_DIVISOR: u64 = 2;
 
 /// A node that has been silent for its whole window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ enum State {
     /// A neighbour, with its deadline.
     Expected(BootTime),
     /// A probed node, not necessarily a neighbour, with its deadline.
-    Doubted(BootTime),
+    Probed(BootTime),
     /// Missed its deadline. Stays watched until its next datagram, even if the neighbours change.
     Suspect,
 }
@@ -76,15 +76,15 @@ impl Detector {
     }
 
     /// Shortens a node's deadline, unless it is already suspect or was never seen.
-    pub fn doubt(&mut self, now: BootTime, node: NodeId) {
+    pub fn probe(&mut self, now: BootTime, node: NodeId) {
         if !self.heard.contains_key(&node) {
             return;
         }
-        let soon = now.saturating_add(self.suspect_after / DOUBT_DIVISOR);
+        let soon = now.saturating_add(self.suspect_after / PROBE_DIVISOR);
         let watch =
-            self.watched.entry(node).or_insert(Watch { since: now, state: State::Doubted(BootTime::MAX) });
-        if let State::Expected(deadline) | State::Doubted(deadline) = watch.state {
-            watch.state = State::Doubted(deadline.min(soon));
+            self.watched.entry(node).or_insert(Watch { since: now, state: State::Probed(BootTime::MAX) });
+        if let State::Expected(deadline) | State::Probed(deadline) = watch.state {
+            watch.state = State::Probed(deadline.min(soon));
         }
     }
 
@@ -92,7 +92,7 @@ impl Detector {
     pub fn tick(&mut self, now: BootTime) -> Vec<Silent> {
         let mut silent = Vec::new();
         for (&node, watch) in &mut self.watched {
-            if let State::Expected(deadline) | State::Doubted(deadline) = watch.state
+            if let State::Expected(deadline) | State::Probed(deadline) = watch.state
                 && deadline <= now
             {
                 watch.state = State::Suspect;
@@ -107,7 +107,7 @@ impl Detector {
     pub fn gap(&mut self, now: BootTime) {
         let fresh = now.saturating_add(self.suspect_after);
         for watch in self.watched.values_mut() {
-            if let State::Expected(deadline) | State::Doubted(deadline) = watch.state {
+            if let State::Expected(deadline) | State::Probed(deadline) = watch.state {
                 watch.state = State::Expected(deadline.max(fresh));
             }
         }
@@ -122,7 +122,7 @@ impl Detector {
         self.watched.contains_key(&node)
     }
 
-    pub fn last_heard(&self, node: NodeId) -> Option<BootTime> {
+    pub fn last_seen(&self, node: NodeId) -> Option<BootTime> {
         self.heard.get(&node).copied()
     }
 
@@ -131,7 +131,7 @@ impl Detector {
         self.watched
             .values()
             .filter_map(|watch| match watch.state {
-                State::Expected(deadline) | State::Doubted(deadline) => Some(deadline),
+                State::Expected(deadline) | State::Probed(deadline) => Some(deadline),
                 State::Suspect => None,
             })
             .min()
@@ -237,18 +237,18 @@ mod tests {
     #[test]
     fn doubt_shortens_the_window_and_an_answer_restores_it() {
         let mut detector = watching(&[A]);
-        detector.doubt(10 * MS, A);
+        detector.probe(10 * MS, A);
         assert_eq!(reported(&mut detector, 159), []);
         assert_eq!(reported(&mut detector, 160), [(A, 160)]);
         detector.heard(170 * MS, A);
-        detector.doubt(180 * MS, A);
+        detector.probe(180 * MS, A);
         detector.heard(190 * MS, A);
         assert_eq!(reported(&mut detector, 489), []);
 
-        detector.doubt(490 * MS, B);
+        detector.probe(490 * MS, B);
         assert!(!detector.watches(B), "nothing is expected of a node that was never heard");
         detector.heard(495 * MS, B);
-        detector.doubt(500 * MS, B);
+        detector.probe(500 * MS, B);
         detector.set_neighbours(510 * MS, &BTreeSet::from([A]));
         assert!(detector.watches(B), "a doubt is followed to its end");
         assert!(reported(&mut detector, 650).contains(&(B, 155)));

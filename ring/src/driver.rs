@@ -6,15 +6,15 @@
 
 use crate::config::RingConfig;
 use crate::event::RingEvent;
-use crate::freshness::{Freshness, Session};
+use crate::freshness::{Freshness, PeerRuns};
 use crate::gossip::{Gossip, GossipOutput};
-use crate::lease::{self, Leases, Requests};
+use crate::lease::{self, LeaseAgent, Requests};
 use crate::metric;
 use crate::packet::{
     Body, Codec, Envelope, LeaseAnswer, LeaseEntry, LeaseRequest, MAX_DATAGRAM, NodeLeaseEntry, PacketError,
 };
-use crate::shared::{Shared, Snapshot};
-use crate::state::{Output, Watch};
+use crate::shared::{RingShared, Snapshot};
+use crate::state::{RingAction, RingState};
 use crate::udp::Datagrams;
 use quorate_clock::{BootTime, boot_now, nanos};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
@@ -35,16 +35,16 @@ pub struct Driver<D> {
     udp: D,
     incarnation: u64,
     sequence: u64,
-    sessions: BTreeMap<NodeId, Session>,
-    watch: Watch,
+    sessions: BTreeMap<NodeId, PeerRuns>,
+    watch: RingState,
     gossip: Gossip,
     requests: Requests,
     next_renewal: BootTime,
     next_snapshot: BootTime,
     /// The time up to which the process was running or sleeping on purpose.
-    present: BootTime,
-    leases: Arc<dyn Leases>,
-    shared: Arc<Shared>,
+    running_until: BootTime,
+    leases: Arc<dyn LeaseAgent>,
+    shared: Arc<RingShared>,
     /// Dropped last, so that the port is free when the channel closes.
     events: mpsc::Sender<RingEvent>,
 }
@@ -53,15 +53,21 @@ impl<D: Datagrams> Driver<D> {
     pub fn new(
         config: RingConfig,
         udp: D,
-        leases: Arc<dyn Leases>,
+        leases: Arc<dyn LeaseAgent>,
         events: mpsc::Sender<RingEvent>,
-        shared: Arc<Shared>,
+        shared: Arc<RingShared>,
     ) -> Driver<D> {
         let now = boot_now();
         let nodes: BTreeSet<NodeId> = config.peers.keys().copied().collect();
         let incarnation = incarnation();
-        let watch =
-            Watch::new(now, config.node, nodes.clone(), incarnation, config.heartbeat, config.suspect_after);
+        let watch = RingState::new(
+            now,
+            config.node,
+            nodes.clone(),
+            incarnation,
+            config.heartbeat,
+            config.suspect_after,
+        );
         let mut driver = Driver {
             codec: Codec::new(&config.key),
             udp,
@@ -70,14 +76,14 @@ impl<D: Datagrams> Driver<D> {
             sessions: nodes
                 .iter()
                 .filter(|node| **node != config.node)
-                .map(|&node| (node, Session::default()))
+                .map(|&node| (node, PeerRuns::default()))
                 .collect(),
             watch,
             gossip: Gossip::new(now, config.node, &nodes, incarnation, rand_for_foca::random()),
             requests: Requests::new(config.node, config.lease, rand_for_foca::random()),
             next_renewal: now,
             next_snapshot: now,
-            present: now,
+            running_until: now,
             leases,
             shared,
             events,
@@ -91,10 +97,10 @@ impl<D: Datagrams> Driver<D> {
         let node = self.config.node;
         tracing::info!(%node, nodes = self.config.peers.len(), "ring started");
         loop {
-            let now = self.look();
+            let now = self.check_clock();
             let due = self.next_deadline().max(now);
             let sleep = Duration::from_nanos(due - now);
-            self.present = due;
+            self.running_until = due;
             let mut doubt = None;
             tokio::select! {
                 biased;
@@ -104,10 +110,10 @@ impl<D: Datagrams> Driver<D> {
                 () = self.udp.readable() => {}
                 () = tokio::time::sleep(sleep) => {}
             }
-            self.look();
+            self.check_clock();
             self.read();
             if let Some(node) = doubt {
-                self.with_watch(|watch, now, out| watch.doubt(now, node, out));
+                self.with_watch(|watch, now, out| watch.probe(now, node, out));
             }
             self.tick();
         }
@@ -125,10 +131,10 @@ impl<D: Datagrams> Driver<D> {
 
     /// Reads the clock and handles a scheduling gap: the process was stopped, starved or blocked since the
     /// last reading.
-    fn look(&mut self) -> BootTime {
+    fn check_clock(&mut self) -> BootTime {
         let now = boot_now();
-        let gap = Duration::from_nanos(now.saturating_sub(self.present));
-        self.present = now;
+        let gap = Duration::from_nanos(now.saturating_sub(self.running_until));
+        self.running_until = now;
         if gap >= SCHEDULING_GAP {
             tracing::warn!(node = %self.config.node, gap_ms = gap.as_millis(), "this process did not run");
             metric::gap();
@@ -165,9 +171,9 @@ impl<D: Datagrams> Driver<D> {
             return;
         }
         match session.check(incarnation, sequence) {
-            Freshness::Fresh => self.fresh(now, from, body),
+            Freshness::Fresh => self.handle_fresh(now, from, body),
             Freshness::Stale => metric::dropped("stale"),
-            Freshness::Stranger => {
+            Freshness::UnknownRun => {
                 metric::dropped("stranger");
                 if let Some(nonce) = session.challenge(now, rand_for_foca::random()) {
                     self.send(from, &Body::Challenge { nonce });
@@ -180,7 +186,7 @@ impl<D: Datagrams> Driver<D> {
         }
     }
 
-    fn fresh(&mut self, now: BootTime, from: NodeId, body: &Body) {
+    fn handle_fresh(&mut self, now: BootTime, from: NodeId, body: &Body) {
         self.with_watch(|watch, now, out| watch.receive(now, from, body, out));
         match body {
             Body::LeaseRequest(request) => {
@@ -226,8 +232,8 @@ impl<D: Datagrams> Driver<D> {
 
     fn tick(&mut self) {
         // Silence counts only up to a time at which this node is known to have been listening.
-        let now = self.look();
-        self.act(now, Watch::tick);
+        let now = self.check_clock();
+        self.act(now, RingState::tick);
         if self.gossip.next_deadline() <= now {
             self.with_gossip(|gossip, out| gossip.tick(now, out));
         }
@@ -247,31 +253,31 @@ impl<D: Datagrams> Driver<D> {
         }
     }
 
-    fn with_watch(&mut self, act: impl FnOnce(&mut Watch, BootTime, &mut Vec<Output>)) {
+    fn with_watch(&mut self, act: impl FnOnce(&mut RingState, BootTime, &mut Vec<RingAction>)) {
         self.act(boot_now(), act);
     }
 
-    fn act(&mut self, now: BootTime, act: impl FnOnce(&mut Watch, BootTime, &mut Vec<Output>)) {
+    fn act(&mut self, now: BootTime, act: impl FnOnce(&mut RingState, BootTime, &mut Vec<RingAction>)) {
         let mut out = Vec::new();
         act(&mut self.watch, now, &mut out);
-        if out.iter().any(|output| matches!(output, Output::Event(_))) {
+        if out.iter().any(|output| matches!(output, RingAction::Event(_))) {
             // The view must reflect an event before the event is delivered.
             self.snapshot(now);
         }
         self.carry_out(now, out);
     }
 
-    fn carry_out(&mut self, now: BootTime, out: Vec<Output>) {
+    fn carry_out(&mut self, now: BootTime, out: Vec<RingAction>) {
         for output in out {
             match output {
-                Output::Send { to, body } => {
+                RingAction::Send { to, body } => {
                     if matches!(body, Body::Heartbeat { .. }) {
                         metric::heartbeat_sent();
                     }
                     self.send(to, &body);
                 }
-                Output::Event(event) => self.tell(event),
-                Output::Publish(verdict) => {
+                RingAction::Event(event) => self.emit(event),
+                RingAction::Publish(verdict) => {
                     self.with_gossip(|gossip, out| gossip.publish(now, &verdict, out))
                 }
             }
@@ -295,7 +301,7 @@ impl<D: Datagrams> Driver<D> {
         }
     }
 
-    fn tell(&mut self, event: RingEvent) {
+    fn emit(&mut self, event: RingEvent) {
         metric::event(&event);
         let me = self.config.node;
         match event {

@@ -23,12 +23,12 @@ pub enum Freshness {
     /// From the current run, but a duplicate or older than the window.
     Stale,
     /// From a run that has not answered a challenge.
-    Stranger,
+    UnknownRun,
 }
 
 /// Replay protection for one peer.
 #[derive(Debug, Default)]
-pub struct Session {
+pub struct PeerRuns {
     current: Option<Run>,
     challenge: Option<Challenge>,
 }
@@ -48,12 +48,12 @@ struct Challenge {
     sent: BootTime,
 }
 
-impl Session {
+impl PeerRuns {
     /// Classifies a datagram and marks it as seen.
     pub fn check(&mut self, incarnation: u64, sequence: u64) -> Freshness {
         match &mut self.current {
             Some(run) if run.incarnation == incarnation => run.check(sequence),
-            Some(_) | None => Freshness::Stranger,
+            Some(_) | None => Freshness::UnknownRun,
         }
     }
 
@@ -112,14 +112,14 @@ fn is_over(since: BootTime, now: BootTime, limit: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Freshness::{Fresh, Stale, Stranger};
+    use Freshness::{Fresh, Stale, UnknownRun};
 
     const MS: u64 = 1_000_000;
 
     /// A peer whose current run is 9, which answered with datagram 100.
-    fn session() -> Session {
-        let mut session = Session::default();
-        assert_eq!(session.check(9, 99), Stranger);
+    fn session() -> PeerRuns {
+        let mut session = PeerRuns::default();
+        assert_eq!(session.check(9, 99), UnknownRun);
         assert_eq!(session.challenge(0, 5), Some(5));
         assert!(session.answer(MS, 5, 9, 100));
         session
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn an_old_run_replayed_is_challenged_and_changes_nothing() {
         let mut session = session();
-        assert_eq!(session.check(8, 500), Stranger);
+        assert_eq!(session.check(8, 500), UnknownRun);
         assert_eq!(session.challenge(10 * MS, 77), Some(77));
         assert!(!session.answer(11 * MS, 5, 8, 501), "the answer to an earlier challenge");
         assert_eq!(session.check(9, 101), Fresh, "the current run is still the current one");
@@ -157,18 +157,18 @@ mod tests {
     #[test]
     fn a_restarted_peer_is_current_after_its_answer() {
         let mut session = session();
-        assert_eq!(session.check(3, 1), Stranger, "incarnations need not grow");
+        assert_eq!(session.check(3, 1), UnknownRun, "incarnations need not grow");
         assert_eq!(session.challenge(10 * MS, 77), Some(77));
         assert!(session.answer(11 * MS, 77, 3, 2));
         assert!(!session.answer(11 * MS, 77, 3, 2), "a challenge is answered once");
         assert_eq!(session.check(3, 3), Fresh);
         assert_eq!(session.check(3, 1), Stale, "sent before it had proven anything");
-        assert_eq!(session.check(9, 102), Stranger);
+        assert_eq!(session.check(9, 102), UnknownRun);
     }
 
     #[test]
     fn challenges_are_rare_and_end() {
-        let mut session = Session::default();
+        let mut session = PeerRuns::default();
         assert_eq!(session.challenge(0, 1), Some(1));
         assert_eq!(session.challenge(19 * MS, 2), None);
         assert_eq!(session.challenge(20 * MS, 3), Some(1), "sent again, so that a slow answer still fits");

@@ -4,7 +4,7 @@
 //! reports around broken links. Pure: the caller supplies packets and the time.
 
 use crate::packet::MAX_GOSSIP;
-use crate::suspicion::Verdict;
+use crate::suspicion::SuspicionReport;
 use bytes::Bytes;
 use foca::{
     AccumulatingRuntime, BroadcastHandler, Config, Foca, Identity, Invalidates, OwnedNotification,
@@ -31,21 +31,21 @@ const MAX_TIMERS: usize = 4_096;
 
 /// One run of a node's process. A later run replaces an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct RingIdentity {
     node: NodeId,
     incarnation: u64,
     /// How often it has rejoined under a new identity.
     renewals: u8,
 }
 
-impl Identity for Member {
+impl Identity for RingIdentity {
     type Addr = NodeId;
 
     /// The step doubles, so a node whose wall clock was set back overtakes its former incarnation within a
     /// few dozen renewals.
     fn renew(&self) -> Option<Self> {
         let step = 1_u64 << (30 + u32::from(self.renewals).min(32));
-        Some(Member {
+        Some(RingIdentity {
             node: self.node,
             incarnation: self.incarnation.saturating_add(step),
             renewals: self.renewals.saturating_add(1),
@@ -68,15 +68,15 @@ pub enum GossipOutput {
         bytes: Bytes,
     },
     /// A report received for the first time.
-    Verdict(Verdict),
+    Verdict(SuspicionReport),
 }
 
 pub struct Gossip {
-    foca: Foca<Member, PostcardCodec, StdRng, Handler>,
-    runtime: AccumulatingRuntime<Member>,
-    timers: BTreeMap<(BootTime, u64), Timer<Member>>,
+    foca: Foca<RingIdentity, PostcardCodec, StdRng, Handler>,
+    runtime: AccumulatingRuntime<RingIdentity>,
+    timers: BTreeMap<(BootTime, u64), Timer<RingIdentity>>,
     timer_count: u64,
-    verdicts: mpsc::Receiver<Verdict>,
+    verdicts: mpsc::Receiver<SuspicionReport>,
     others: BTreeSet<NodeId>,
     members: BTreeSet<NodeId>,
     next_announce: BootTime,
@@ -86,7 +86,7 @@ impl Gossip {
     pub fn new(now: BootTime, node: NodeId, nodes: &BTreeSet<NodeId>, incarnation: u64, seed: u64) -> Self {
         let (verdict_tx, verdicts) = mpsc::sync_channel(INBOX);
         let handler = Handler { nodes: nodes.clone(), newest: BTreeMap::new(), verdicts: verdict_tx };
-        let me = Member { node, incarnation, renewals: 0 };
+        let me = RingIdentity { node, incarnation, renewals: 0 };
         let rng = StdRng::seed_from_u64(seed);
         Gossip {
             foca: Foca::with_custom_broadcast(me, config(), rng, PostcardCodec, handler),
@@ -103,16 +103,16 @@ impl Gossip {
     /// Processes another node's gossip packet.
     pub fn receive(&mut self, now: BootTime, bytes: &[u8], out: &mut Vec<GossipOutput>) {
         let result = self.foca.handle_data(bytes, &mut self.runtime);
-        self.settle(now, result, out);
+        self.collect_outputs(now, result, out);
     }
 
     /// Broadcasts a report of this node.
-    pub fn publish(&mut self, now: BootTime, verdict: &Verdict, out: &mut Vec<GossipOutput>) {
+    pub fn publish(&mut self, now: BootTime, verdict: &SuspicionReport, out: &mut Vec<GossipOutput>) {
         let Ok(bytes) = postcard::to_allocvec(verdict) else { return };
         let result = self.foca.add_broadcast(&bytes).and_then(|_| self.foca.gossip(&mut self.runtime));
         // The handler queues this node's own report too; discard it.
         while self.verdicts.try_recv().is_ok() {}
-        self.settle(now, result, out);
+        self.collect_outputs(now, result, out);
     }
 
     /// Runs the announcements and timers that are due.
@@ -120,9 +120,9 @@ impl Gossip {
         if self.next_announce <= now {
             self.next_announce = now.saturating_add(nanos(ANNOUNCE_EVERY));
             for node in self.others.difference(&self.members).copied().collect::<Vec<_>>() {
-                let unknown_run = Member { node, incarnation: 0, renewals: 0 };
+                let unknown_run = RingIdentity { node, incarnation: 0, renewals: 0 };
                 let result = self.foca.announce(unknown_run, &mut self.runtime);
-                self.settle(now, result, out);
+                self.collect_outputs(now, result, out);
             }
         }
         // Counted beforehand, because each timer schedules another.
@@ -130,14 +130,14 @@ impl Gossip {
         for _ in 0..due {
             let Some((_, timer)) = self.timers.pop_first() else { break };
             let result = self.foca.handle_timer(timer, &mut self.runtime);
-            self.settle(now, result, out);
+            self.collect_outputs(now, result, out);
         }
     }
 
     /// Announces this node's departure, so that the others need not detect it.
     pub fn leave(&mut self, now: BootTime, out: &mut Vec<GossipOutput>) {
         let result = self.foca.leave_cluster(&mut self.runtime);
-        self.settle(now, result, out);
+        self.collect_outputs(now, result, out);
     }
 
     /// The other known members.
@@ -151,7 +151,12 @@ impl Gossip {
         timer.min(self.next_announce)
     }
 
-    fn settle(&mut self, now: BootTime, result: Result<(), foca::Error>, out: &mut Vec<GossipOutput>) {
+    fn collect_outputs(
+        &mut self,
+        now: BootTime,
+        result: Result<(), foca::Error>,
+        out: &mut Vec<GossipOutput>,
+    ) {
         if let Err(error) = result {
             tracing::debug!(%error, "gossip");
         }
@@ -202,46 +207,50 @@ struct Handler {
     nodes: BTreeSet<NodeId>,
     /// The newest version seen, by subject and reporter.
     newest: BTreeMap<(NodeId, NodeId), (u64, u64)>,
-    verdicts: mpsc::SyncSender<Verdict>,
+    verdicts: mpsc::SyncSender<SuspicionReport>,
 }
 
 /// A newer report replaces one with the same subject and reporter.
-struct About {
+struct ReportKey {
     pair: (NodeId, NodeId),
-    age: (u64, u64),
+    version: (u64, u64),
 }
 
-impl Invalidates for About {
+impl Invalidates for ReportKey {
     fn invalidates(&self, other: &Self) -> bool {
-        self.pair == other.pair && self.age >= other.age
+        self.pair == other.pair && self.version >= other.version
     }
 }
 
-impl BroadcastHandler<Member> for Handler {
-    type Key = About;
+impl BroadcastHandler<RingIdentity> for Handler {
+    type Key = ReportKey;
     type Error = postcard::Error;
 
-    fn receive_item(&mut self, data: &[u8], _: Option<&Member>) -> Result<Option<About>, postcard::Error> {
-        let verdict: Verdict = postcard::from_bytes(data)?;
+    fn receive_item(
+        &mut self,
+        data: &[u8],
+        _: Option<&RingIdentity>,
+    ) -> Result<Option<ReportKey>, postcard::Error> {
+        let verdict: SuspicionReport = postcard::from_bytes(data)?;
         let pair = (verdict.subject, verdict.reporter);
-        let age = verdict.age();
+        let version = verdict.version();
         let is_known = self.nodes.contains(&pair.0) && self.nodes.contains(&pair.1);
-        if !is_known || self.newest.get(&pair).is_some_and(|newest| *newest >= age) {
+        if !is_known || self.newest.get(&pair).is_some_and(|newest| *newest >= version) {
             return Ok(None);
         }
         // With a full queue, the report is dropped until its reporter repeats it.
         if self.verdicts.try_send(verdict).is_err() {
             return Ok(None);
         }
-        self.newest.insert(pair, age);
-        Ok(Some(About { pair, age }))
+        self.newest.insert(pair, version);
+        Ok(Some(ReportKey { pair, version }))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::suspicion::Word;
+    use crate::suspicion::NodeStatus;
 
     const MS: u64 = 1_000_000;
 
@@ -249,7 +258,7 @@ mod tests {
     struct Net {
         now: BootTime,
         nodes: BTreeMap<NodeId, Gossip>,
-        heard: Vec<(NodeId, Verdict)>,
+        heard: Vec<(NodeId, SuspicionReport)>,
     }
 
     impl Net {
@@ -333,12 +342,12 @@ mod tests {
     fn a_report_reaches_every_node_once() {
         let mut net = Net::new(5);
         net.run(1_500);
-        let verdict = Verdict {
+        let verdict = SuspicionReport {
             subject: NodeId(5),
             reporter: NodeId(1),
             incarnation: 100,
             number: 1,
-            word: Word::Suspect { silent_ms: 300 },
+            status: NodeStatus::Suspect { silent_ms: 300 },
         };
         let mut out = Vec::new();
         if let Some(node) = net.nodes.get_mut(&NodeId(1)) {

@@ -1,4 +1,5 @@
-//! Leases bound the time during which a primary may return results (R9). See docs/internals/safety.md.
+//! Leases bound the time during which a primary may return results (safety:bounded-clock-drift). See
+//! docs/internals/safety.md.
 //!
 //! A voter promises not to take part in a takeover for the lease's duration. The requester counts from when
 //! it *sent* the request and subtracts 0.1 %. The granter counts from when it *received* it. The requester's
@@ -25,7 +26,7 @@ pub const MAX_OPEN: usize = 4_096;
 const REQUEST_OVERHEAD: usize = 1 + 10 + 5 + 3;
 
 /// The replica agent's side of leases. Called on the ring's thread: it must not block.
-pub trait Leases: Send + Sync + 'static {
+pub trait LeaseAgent: Send + Sync + 'static {
     /// The voters to ask, for each primary on this node.
     fn wants(&self) -> Vec<LeaseTargets>;
     /// Whether that node understands requests that name a replica. Release 0.1 does not.

@@ -26,7 +26,7 @@ mod udp;
 
 pub use config::RingConfig;
 pub use event::{RingEvent, RingMember};
-pub use lease::Leases;
+pub use lease::LeaseAgent;
 pub use packet::{LeaseAnswer, LeaseEntry, LeaseRequest, MAX_DATAGRAM};
 pub use ring::Ring;
 pub use udp::Datagrams;

@@ -7,7 +7,7 @@ use quorate_model::NodeId;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Neighbours {
+pub struct RingNeighbours {
     /// The nearest live node before this one; the node itself when there is no other.
     pub predecessor: NodeId,
     /// The nearest live node after this one; the node itself when there is no other.
@@ -16,7 +16,7 @@ pub struct Neighbours {
     pub skipped: BTreeSet<NodeId>,
 }
 
-impl Neighbours {
+impl RingNeighbours {
     /// The nodes that this node watches.
     pub fn targets(&self, me: NodeId) -> BTreeSet<NodeId> {
         let mut targets = self.skipped.clone();
@@ -27,7 +27,11 @@ impl Neighbours {
 }
 
 /// The neighbours of `me` among `nodes`, skipping suspects.
-pub fn neighbours(me: NodeId, nodes: &BTreeSet<NodeId>, is_suspect: impl Fn(NodeId) -> bool) -> Neighbours {
+pub fn neighbours(
+    me: NodeId,
+    nodes: &BTreeSet<NodeId>,
+    is_suspect: impl Fn(NodeId) -> bool,
+) -> RingNeighbours {
     let mut skipped = BTreeSet::new();
     let after = nodes.range(me..).chain(nodes.range(..me)).copied().filter(|n| *n != me);
     let before = nodes.range(..me).rev().chain(nodes.range(me..).rev()).copied().filter(|n| *n != me);
@@ -42,7 +46,7 @@ pub fn neighbours(me: NodeId, nodes: &BTreeSet<NodeId>, is_suspect: impl Fn(Node
     };
     let successor = nearest(&mut after.into_iter());
     let predecessor = nearest(&mut before.into_iter());
-    Neighbours { predecessor, successor, skipped }
+    RingNeighbours { predecessor, successor, skipped }
 }
 
 #[cfg(test)]

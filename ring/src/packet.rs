@@ -15,7 +15,7 @@
 //! The tag is verified first, so unauthenticated bytes reach no parser. [`crate::freshness`] detects replays
 //! from `incarnation` and `sequence`.
 
-use crate::suspicion::Verdict;
+use crate::suspicion::SuspicionReport;
 use hmac::{Hmac, Mac};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub enum Body {
     /// With `reply`, a receiver that does not already send heartbeats to the sender answers with one.
     Heartbeat { reply: bool },
     /// The sender's report about another node.
-    Verdict(Verdict),
+    Verdict(SuspicionReport),
     /// A lease request as of release 0.1, addressed to the node's newest replica of each database.
     NodeLeaseRequest(LeaseRequest<NodeLeaseEntry>),
     /// Answers either kind of request.
@@ -204,7 +204,7 @@ impl Codec {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::suspicion::Word;
+    use crate::suspicion::NodeStatus;
     use proptest::prelude::*;
 
     const ENVELOPE: Envelope = Envelope { from: NodeId(1), to: NodeId(2), incarnation: 3, sequence: 4 };
@@ -221,15 +221,17 @@ mod tests {
         });
         let request = (any::<u64>(), any::<u32>(), proptest::collection::vec(entry, 0..20))
             .prop_map(|(nonce, lease_us, entries)| LeaseRequest { nonce, lease_us, entries });
-        let word =
-            prop_oneof![Just(Word::Alive), any::<u64>().prop_map(|silent_ms| Word::Suspect { silent_ms })];
+        let word = prop_oneof![
+            Just(NodeStatus::Alive),
+            any::<u64>().prop_map(|silent_ms| NodeStatus::Suspect { silent_ms })
+        ];
         prop_oneof![
             any::<u64>().prop_map(|nonce| Body::Challenge { nonce }),
             any::<u64>().prop_map(|nonce| Body::Answer { nonce }),
             any::<bool>().prop_map(|reply| Body::Heartbeat { reply }),
             (any::<[u64; 4]>(), word).prop_map(|([subject, reporter, incarnation, number], word)| {
                 let (subject, reporter) = (NodeId(subject), NodeId(reporter));
-                Body::Verdict(Verdict { subject, reporter, incarnation, number, word })
+                Body::Verdict(SuspicionReport { subject, reporter, incarnation, number, status: word })
             }),
             request.clone().prop_map(|request| Body::NodeLeaseRequest(request.to_node())),
             request.prop_map(Body::LeaseRequest),

@@ -3,8 +3,8 @@
 use crate::config::{RingConfig, check};
 use crate::driver::Driver;
 use crate::event::{RingEvent, RingMember};
-use crate::lease::Leases;
-use crate::shared::Shared;
+use crate::lease::LeaseAgent;
+use crate::shared::RingShared;
 use crate::udp::{self, Datagrams, Udp};
 use quorate_clock::{boot_now, millis_between};
 use quorate_model::NodeId;
@@ -18,20 +18,20 @@ use tokio_util::sync::CancellationToken;
 /// Events queued for the daemon; further ones are logged and dropped.
 const MAX_EVENTS: usize = 1_024;
 /// Probe requests queued for the ring; further ones are dropped.
-const MAX_DOUBTS: usize = 64;
+const MAX_PROBES: usize = 64;
 
 /// A cheaply cloned handle. The ring stops when its token is cancelled, not when its handles are dropped.
 #[derive(Clone)]
 pub struct Ring {
-    shared: Arc<Shared>,
-    doubts: mpsc::Sender<NodeId>,
+    shared: Arc<RingShared>,
+    probes: mpsc::Sender<NodeId>,
 }
 
 impl Ring {
     /// Binds the port and starts the ring's thread. The event channel closes when the ring stops.
     pub async fn start(
         config: RingConfig,
-        leases: Arc<dyn Leases>,
+        leases: Arc<dyn LeaseAgent>,
         stop: CancellationToken,
     ) -> io::Result<(Ring, mpsc::Receiver<RingEvent>)> {
         check(&config)?;
@@ -42,16 +42,16 @@ impl Ring {
     pub(crate) async fn start_on(
         socket: UdpSocket,
         config: RingConfig,
-        leases: Arc<dyn Leases>,
+        leases: Arc<dyn LeaseAgent>,
         stop: CancellationToken,
     ) -> io::Result<(Ring, mpsc::Receiver<RingEvent>)> {
         let (event_tx, events) = mpsc::channel(MAX_EVENTS);
-        let (doubts, doubt_rx) = mpsc::channel(MAX_DOUBTS);
-        let shared = Arc::new(Shared::default());
+        let (probes, doubt_rx) = mpsc::channel(MAX_PROBES);
+        let shared = Arc::new(RingShared::default());
         let (started_tx, started) = oneshot::channel();
         let of_thread = Arc::clone(&shared);
         std::thread::Builder::new().name("ring".into()).spawn(move || {
-            hurry();
+            raise_priority();
             match attach(socket) {
                 Ok((runtime, udp)) => {
                     let driver = Driver::new(config, udp, leases, event_tx, of_thread);
@@ -64,22 +64,22 @@ impl Ring {
             }
         })?;
         started.await.map_err(io::Error::other)??;
-        Ok((Ring { shared, doubts }, events))
+        Ok((Ring { shared, probes }, events))
     }
 
     /// Creates a ring on any datagram transport. The caller runs the returned future.
     pub fn over(
         datagrams: impl Datagrams,
         config: RingConfig,
-        leases: Arc<dyn Leases>,
+        leases: Arc<dyn LeaseAgent>,
         stop: CancellationToken,
     ) -> io::Result<(Ring, mpsc::Receiver<RingEvent>, impl Future<Output = ()> + Send)> {
         check(&config)?;
         let (event_tx, events) = mpsc::channel(MAX_EVENTS);
-        let (doubts, doubt_rx) = mpsc::channel(MAX_DOUBTS);
-        let shared = Arc::new(Shared::default());
+        let (probes, doubt_rx) = mpsc::channel(MAX_PROBES);
+        let shared = Arc::new(RingShared::default());
         let driver = Driver::new(config, datagrams, leases, event_tx, Arc::clone(&shared));
-        Ok((Ring { shared, doubts }, events, driver.run(doubt_rx, stop)))
+        Ok((Ring { shared, probes }, events, driver.run(doubt_rx, stop)))
     }
 
     /// The whole ring as this node sees it.
@@ -110,9 +110,9 @@ impl Ring {
 
     /// Probes a node after a hint such as a broken connection. Without a reply it is suspected in half the
     /// usual time.
-    pub fn doubt(&self, node: NodeId) {
+    pub fn probe(&self, node: NodeId) {
         // Losing the hint is harmless: heartbeats detect the failure too.
-        let _ = self.doubts.try_send(node);
+        let _ = self.probes.try_send(node);
     }
 }
 
@@ -126,7 +126,7 @@ fn attach(socket: UdpSocket) -> io::Result<(Runtime, Udp)> {
 }
 
 /// Raises the thread's priority if permitted. The ring needs little CPU but is sensitive to delay.
-fn hurry() {
+fn raise_priority() {
     const NICE: i32 = -10;
     if let Err(error) = rustix::process::nice(NICE) {
         tracing::debug!(%error, "the ring's thread keeps its priority");

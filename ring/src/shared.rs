@@ -16,7 +16,7 @@ pub struct Snapshot {
 }
 
 #[derive(Default)]
-pub(crate) struct Shared {
+pub(crate) struct RingShared {
     pub snapshot: Mutex<Snapshot>,
     /// Asks the driver to renew leases now.
     pub renew: Notify,

@@ -7,9 +7,11 @@
 
 use crate::detector::Detector;
 use crate::event::{RingEvent, RingMember};
-use crate::neighbours::{Neighbours, neighbours};
+use crate::neighbours::{RingNeighbours, neighbours};
 use crate::packet::Body;
-use crate::suspicion::{Book, REPEAT_EVERY, Source, VERDICT_LIFETIME, Verdict, Word};
+use crate::suspicion::{
+    NodeStatus, REPEAT_EVERY, ReportSource, SUSPICION_LIFETIME, SuspicionReport, SuspicionTable,
+};
 use quorate_clock::{BootTime, millis_between, nanos};
 use quorate_model::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,25 +24,25 @@ pub const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
+pub enum RingAction {
     Send {
         to: NodeId,
         body: Body,
     },
     /// Broadcast by gossip.
-    Publish(Verdict),
+    Publish(SuspicionReport),
     Event(RingEvent),
 }
 
 #[derive(Debug)]
-pub struct Watch {
+pub struct RingState {
     me: NodeId,
     nodes: BTreeSet<NodeId>,
     incarnation: u64,
     heartbeat: u64,
     detector: Detector,
-    book: Book,
-    said: BTreeMap<NodeId, Said>,
+    suspicions: SuspicionTable,
+    sent: BTreeMap<NodeId, SentReport>,
     number: u64,
     next_heartbeat: BootTime,
     next_repeat: BootTime,
@@ -48,13 +50,13 @@ pub struct Watch {
 
 /// This node's latest report about another.
 #[derive(Clone, Copy, Debug)]
-struct Said {
-    word: Word,
+struct SentReport {
+    status: NodeStatus,
     /// Repetitions left. A suspicion is repeated until it is withdrawn.
     repeats: u32,
 }
 
-impl Watch {
+impl RingState {
     pub fn new(
         now: BootTime,
         me: NodeId,
@@ -63,24 +65,24 @@ impl Watch {
         heartbeat: Duration,
         suspect_after: Duration,
     ) -> Self {
-        let mut watch = Watch {
+        let mut watch = RingState {
             me,
             incarnation,
             heartbeat: nanos(heartbeat),
             detector: Detector::new(now, nanos(suspect_after)),
-            book: Book::new(me, nodes.clone(), nanos(VERDICT_LIFETIME)),
+            suspicions: SuspicionTable::new(me, nodes.clone(), nanos(SUSPICION_LIFETIME)),
             nodes,
-            said: BTreeMap::new(),
+            sent: BTreeMap::new(),
             number: 0,
             next_heartbeat: now,
             next_repeat: now,
         };
-        watch.look_around(now);
+        watch.update_neighbours(now);
         watch
     }
 
     /// Processes a fresh datagram. Any kind counts as a heartbeat.
-    pub fn receive(&mut self, now: BootTime, from: NodeId, body: &Body, out: &mut Vec<Output>) {
+    pub fn receive(&mut self, now: BootTime, from: NodeId, body: &Body, out: &mut Vec<RingAction>) {
         if from == self.me || !self.nodes.contains(&from) {
             return;
         }
@@ -89,50 +91,52 @@ impl Watch {
         if let Body::Verdict(verdict) = body
             && verdict.reporter == from
         {
-            self.verdict(now, verdict, Source::Direct, out);
+            self.apply_report(now, verdict, ReportSource::Direct, out);
         }
         if self.detector.heard(now, from) {
-            self.say(now, from, Word::Alive, out);
+            self.report(now, from, NodeStatus::Alive, out);
         }
         if *body == (Body::Heartbeat { reply: true }) && !self.detector.watches(from) {
-            out.push(Output::Send { to: from, body: Body::Heartbeat { reply: false } });
+            out.push(RingAction::Send { to: from, body: Body::Heartbeat { reply: false } });
         }
     }
 
     /// Processes a report that arrived by gossip.
-    pub fn gossiped(&mut self, now: BootTime, verdict: &Verdict, out: &mut Vec<Output>) {
-        self.verdict(now, verdict, Source::Gossip, out);
+    pub fn gossiped(&mut self, now: BootTime, verdict: &SuspicionReport, out: &mut Vec<RingAction>) {
+        self.apply_report(now, verdict, ReportSource::Gossip, out);
     }
 
     /// Sends the node a heartbeat at once and shortens its deadline.
-    pub fn doubt(&mut self, now: BootTime, node: NodeId, out: &mut Vec<Output>) {
+    pub fn probe(&mut self, now: BootTime, node: NodeId, out: &mut Vec<RingAction>) {
         if node == self.me || !self.nodes.contains(&node) {
             return;
         }
-        self.detector.doubt(now, node);
+        self.detector.probe(now, node);
         if self.detector.watches(node) {
-            out.push(Output::Send { to: node, body: Body::Heartbeat { reply: true } });
+            out.push(RingAction::Send { to: node, body: Body::Heartbeat { reply: true } });
         }
     }
 
     /// Sends the heartbeats and reports that are due.
-    pub fn tick(&mut self, now: BootTime, out: &mut Vec<Output>) {
+    pub fn tick(&mut self, now: BootTime, out: &mut Vec<RingAction>) {
         if self.next_heartbeat <= now {
             self.next_heartbeat = next_beat(self.next_heartbeat, now, self.heartbeat);
             out.extend(
-                self.detector.watched().map(|to| Output::Send { to, body: Body::Heartbeat { reply: true } }),
+                self.detector
+                    .watched()
+                    .map(|to| RingAction::Send { to, body: Body::Heartbeat { reply: true } }),
             );
         }
         for silent in self.detector.tick(now) {
-            self.say(now, silent.node, Word::Suspect { silent_ms: silent.silent_ms }, out);
+            self.report(now, silent.node, NodeStatus::Suspect { silent_ms: silent.silent_ms }, out);
         }
         if self.next_repeat <= now {
             self.next_repeat = now.saturating_add(nanos(REPEAT_EVERY));
             self.repeat(now, out);
-            let lapsed = self.book.lapse(now);
+            let lapsed = self.suspicions.expire(now);
             if !lapsed.is_empty() {
-                out.extend(lapsed.into_iter().map(Output::Event));
-                self.look_around(now);
+                out.extend(lapsed.into_iter().map(RingAction::Event));
+                self.update_neighbours(now);
             }
         }
     }
@@ -140,7 +144,7 @@ impl Watch {
     /// Handles a scheduling gap, which must not count as silence of other nodes.
     pub fn gap(&mut self, now: BootTime) {
         self.detector.gap(now);
-        self.book.gap(now);
+        self.suspicions.gap(now);
         self.next_heartbeat = now;
         // This node's reports may be outdated, so it listens before repeating them.
         self.next_repeat = now.saturating_add(nanos(REPEAT_EVERY));
@@ -153,7 +157,7 @@ impl Watch {
     }
 
     pub fn is_suspect(&self, node: NodeId) -> bool {
-        node != self.me && self.book.is_suspect(node)
+        node != self.me && self.suspicions.is_suspect(node)
     }
 
     pub fn suspects(&self) -> BTreeSet<NodeId> {
@@ -163,15 +167,15 @@ impl Watch {
     /// The whole ring as this node sees it. `members` comes from gossip.
     pub fn view(&self, now: BootTime, members: &BTreeSet<NodeId>) -> Vec<RingMember> {
         let row = |(at, &node): (usize, &NodeId)| {
-            let Neighbours { predecessor, successor, .. } = self.neighbours(node);
+            let RingNeighbours { predecessor, successor, .. } = self.neighbours(node);
             RingMember {
                 position: at + 1,
                 node,
                 predecessor,
                 successor,
                 state: self.state(now, node, members),
-                last_heartbeat_ms: self.detector.last_heard(node).map(|heard| millis_between(heard, now)),
-                reported_by: self.book.first_report(node).map(|(reporter, _)| reporter),
+                last_heartbeat_ms: self.detector.last_seen(node).map(|heard| millis_between(heard, now)),
+                reported_by: self.suspicions.first_report(node).map(|(reporter, _)| reporter),
             }
         };
         self.nodes.iter().enumerate().map(row).collect()
@@ -181,8 +185,8 @@ impl Watch {
         if node == self.me {
             return "alive";
         }
-        let was_seen = members.contains(&node) || self.detector.last_heard(node).is_some();
-        match self.book.first_report(node) {
+        let was_seen = members.contains(&node) || self.detector.last_seen(node).is_some();
+        match self.suspicions.first_report(node) {
             Some((_, since)) if was_seen && now.saturating_sub(since) < nanos(DOWN_AFTER) => "suspect",
             Some(_) => "down",
             None if was_seen => "alive",
@@ -190,56 +194,72 @@ impl Watch {
         }
     }
 
-    fn verdict(&mut self, now: BootTime, verdict: &Verdict, source: Source, out: &mut Vec<Output>) {
-        if let Some(event) = self.book.apply(now, verdict, source) {
-            out.push(Output::Event(event));
-            self.look_around(now);
+    fn apply_report(
+        &mut self,
+        now: BootTime,
+        verdict: &SuspicionReport,
+        source: ReportSource,
+        out: &mut Vec<RingAction>,
+    ) {
+        if let Some(event) = self.suspicions.apply(now, verdict, source) {
+            out.push(RingAction::Event(event));
+            self.update_neighbours(now);
         }
     }
 
-    fn neighbours(&self, of: NodeId) -> Neighbours {
+    fn neighbours(&self, of: NodeId) -> RingNeighbours {
         neighbours(of, &self.nodes, |node| self.is_suspect(node))
     }
 
-    fn look_around(&mut self, now: BootTime) {
+    fn update_neighbours(&mut self, now: BootTime) {
         let targets = self.neighbours(self.me).targets(self.me);
         self.detector.set_neighbours(now, &targets);
     }
 
-    fn say(&mut self, now: BootTime, subject: NodeId, word: Word, out: &mut Vec<Output>) {
-        self.said.insert(subject, Said { word, repeats: ALIVE_REPEATS });
-        let verdict = self.pronounce(subject, word, out);
-        if let Some(event) = self.book.apply(now, &verdict, Source::Own) {
-            out.push(Output::Event(event));
+    fn report(&mut self, now: BootTime, subject: NodeId, status: NodeStatus, out: &mut Vec<RingAction>) {
+        self.sent.insert(subject, SentReport { status, repeats: ALIVE_REPEATS });
+        let verdict = self.broadcast(subject, status, out);
+        if let Some(event) = self.suspicions.apply(now, &verdict, ReportSource::Own) {
+            out.push(RingAction::Event(event));
         }
-        self.look_around(now);
+        self.update_neighbours(now);
     }
 
-    fn repeat(&mut self, now: BootTime, out: &mut Vec<Output>) {
-        self.said.retain(|_, said| matches!(said.word, Word::Suspect { .. }) || said.repeats > 0);
-        for (subject, Said { word, .. }) in self.said.clone() {
-            let silent_ms = self.detector.last_heard(subject).map(|heard| millis_between(heard, now));
-            let word = match (word, silent_ms) {
-                (Word::Suspect { .. }, Some(silent_ms)) => Word::Suspect { silent_ms },
-                (word, _) => word,
+    fn repeat(&mut self, now: BootTime, out: &mut Vec<RingAction>) {
+        self.sent.retain(|_, said| matches!(said.status, NodeStatus::Suspect { .. }) || said.repeats > 0);
+        for (subject, SentReport { status, .. }) in self.sent.clone() {
+            let silent_ms = self.detector.last_seen(subject).map(|heard| millis_between(heard, now));
+            let status = match (status, silent_ms) {
+                (NodeStatus::Suspect { .. }, Some(silent_ms)) => NodeStatus::Suspect { silent_ms },
+                (status, _) => status,
             };
-            let verdict = self.pronounce(subject, word, out);
+            let verdict = self.broadcast(subject, status, out);
             // Only updates the report's number.
-            self.book.apply(now, &verdict, Source::Own);
+            self.suspicions.apply(now, &verdict, ReportSource::Own);
         }
-        for said in self.said.values_mut() {
+        for said in self.sent.values_mut() {
             said.repeats = said.repeats.saturating_sub(1);
         }
     }
 
     /// Sends a report directly for speed, and by gossip for reliability.
-    fn pronounce(&mut self, subject: NodeId, word: Word, out: &mut Vec<Output>) -> Verdict {
+    fn broadcast(
+        &mut self,
+        subject: NodeId,
+        status: NodeStatus,
+        out: &mut Vec<RingAction>,
+    ) -> SuspicionReport {
         self.number += 1;
-        let verdict =
-            Verdict { subject, reporter: self.me, incarnation: self.incarnation, number: self.number, word };
+        let verdict = SuspicionReport {
+            subject,
+            reporter: self.me,
+            incarnation: self.incarnation,
+            number: self.number,
+            status,
+        };
         let others = self.nodes.iter().copied().filter(|node| *node != self.me && *node != subject);
-        out.extend(others.map(|to| Output::Send { to, body: Body::Verdict(verdict) }));
-        out.push(Output::Publish(verdict));
+        out.extend(others.map(|to| RingAction::Send { to, body: Body::Verdict(verdict) }));
+        out.push(RingAction::Publish(verdict));
         verdict
     }
 }

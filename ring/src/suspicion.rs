@@ -17,39 +17,39 @@ use std::time::Duration;
 /// Interval between repetitions of a report.
 pub const REPEAT_EVERY: Duration = Duration::from_millis(500);
 /// Lifetime of an unrepeated suspicion; longer than the first window of a restarted reporter.
-pub const VERDICT_LIFETIME: Duration = Duration::from_secs(5);
+pub const SUSPICION_LIFETIME: Duration = Duration::from_secs(5);
 
 /// How long a former suspect's reports are ignored: enough heartbeats for it to see the others again.
 pub const PROBATION: Duration = Duration::from_millis(400);
 
 /// One node's report about another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct SuspicionReport {
     pub subject: NodeId,
     pub reporter: NodeId,
     /// The reporter's run.
     pub incarnation: u64,
     /// Sequence number within that run.
     pub number: u64,
-    pub word: Word,
+    pub status: NodeStatus,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Word {
+pub enum NodeStatus {
     Suspect { silent_ms: u64 },
     Alive,
 }
 
-impl Verdict {
+impl SuspicionReport {
     /// Orders gossiped reports with the same subject and reporter.
-    pub fn age(&self) -> (u64, u64) {
+    pub fn version(&self) -> (u64, u64) {
         (self.incarnation, self.number)
     }
 }
 
 /// How a report arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum ReportSource {
     /// Made by this node.
     Own,
     /// In a fresh datagram from the reporter's current run.
@@ -60,7 +60,7 @@ pub enum Source {
 
 /// The latest report for each subject and reporter; bounded by the square of the number of nodes.
 #[derive(Debug)]
-pub struct Book {
+pub struct SuspicionTable {
     me: NodeId,
     nodes: BTreeSet<NodeId>,
     lifetime: u64,
@@ -71,61 +71,69 @@ pub struct Book {
 
 #[derive(Debug)]
 struct Entry {
-    age: (u64, u64),
-    standing: Option<Standing>,
+    version: (u64, u64),
+    active: Option<ActiveSuspicion>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Standing {
+struct ActiveSuspicion {
     since: BootTime,
     repeated: BootTime,
 }
 
-impl Book {
+impl SuspicionTable {
     pub fn new(me: NodeId, nodes: BTreeSet<NodeId>, lifetime: u64) -> Self {
-        Book { me, nodes, lifetime, entries: BTreeMap::new(), cleared: BTreeMap::new() }
+        SuspicionTable { me, nodes, lifetime, entries: BTreeMap::new(), cleared: BTreeMap::new() }
     }
 
     /// Applies a report and returns the resulting change, if any.
-    pub fn apply(&mut self, now: BootTime, verdict: &Verdict, source: Source) -> Option<RingEvent> {
-        let Verdict { subject, reporter, .. } = *verdict;
+    pub fn apply(
+        &mut self,
+        now: BootTime,
+        verdict: &SuspicionReport,
+        source: ReportSource,
+    ) -> Option<RingEvent> {
+        let SuspicionReport { subject, reporter, .. } = *verdict;
         if !self.is_credible(now, verdict, source) {
             return None;
         }
         let was_suspect = self.is_suspect(subject);
-        let entry = self.entries.entry((subject, reporter)).or_insert(Entry { age: (0, 0), standing: None });
+        let entry =
+            self.entries.entry((subject, reporter)).or_insert(Entry { version: (0, 0), active: None });
         let is_news = match source {
-            Source::Own => true,
-            Source::Direct => verdict.incarnation != entry.age.0 || verdict.number > entry.age.1,
-            Source::Gossip => verdict.age() > entry.age,
+            ReportSource::Own => true,
+            ReportSource::Direct => {
+                verdict.incarnation != entry.version.0 || verdict.number > entry.version.1
+            }
+            ReportSource::Gossip => verdict.version() > entry.version,
         };
         if !is_news {
             return None;
         }
-        entry.age = verdict.age();
-        match verdict.word {
-            Word::Suspect { silent_ms } => {
-                let before = entry.standing;
+        entry.version = verdict.version();
+        match verdict.status {
+            NodeStatus::Suspect { silent_ms } => {
+                let before = entry.active;
                 let since = before.map_or(now, |standing| standing.since);
-                entry.standing = Some(Standing { since, repeated: now });
+                entry.active = Some(ActiveSuspicion { since, repeated: now });
                 before.is_none().then_some(RingEvent::Suspect { node: subject, reporter, silent_ms })
             }
-            Word::Alive => {
-                entry.standing = None;
+            NodeStatus::Alive => {
+                entry.active = None;
                 (was_suspect && !self.is_suspect(subject)).then(|| self.clear(now, subject))
             }
         }
     }
 
     /// Expires the suspicions that other nodes have not repeated.
-    pub fn lapse(&mut self, now: BootTime) -> Vec<RingEvent> {
+    pub fn expire(&mut self, now: BootTime) -> Vec<RingEvent> {
         let mut lapsed = BTreeSet::new();
         for (&(subject, reporter), entry) in &mut self.entries {
             if reporter != self.me
-                && let Some(standing) = entry.standing
+                && let Some(standing) = entry.active
                 && now.saturating_sub(standing.repeated) >= self.lifetime
             {
-                entry.standing = None;
+                entry.active = None;
                 lapsed.insert(subject);
             }
         }
@@ -135,18 +143,18 @@ impl Book {
 
     /// Restarts all lifetimes after a scheduling gap, in which repetitions may have been missed.
     pub fn gap(&mut self, now: BootTime) {
-        for standing in self.entries.values_mut().filter_map(|entry| entry.standing.as_mut()) {
+        for standing in self.entries.values_mut().filter_map(|entry| entry.active.as_mut()) {
             standing.repeated = now;
         }
     }
 
     pub fn is_suspect(&self, node: NodeId) -> bool {
-        self.standing(node).next().is_some()
+        self.active_suspicions(node).next().is_some()
     }
 
     /// The reporter and start of the oldest active suspicion.
     pub fn first_report(&self, node: NodeId) -> Option<(NodeId, BootTime)> {
-        self.standing(node).min_by_key(|(_, since)| *since)
+        self.active_suspicions(node).min_by_key(|(_, since)| *since)
     }
 
     fn clear(&mut self, now: BootTime, node: NodeId) -> RingEvent {
@@ -158,19 +166,19 @@ impl Book {
         self.cleared.get(&node).is_some_and(|since| now.saturating_sub(*since) < nanos(PROBATION))
     }
 
-    fn standing(&self, node: NodeId) -> impl Iterator<Item = (NodeId, BootTime)> + '_ {
+    fn active_suspicions(&self, node: NodeId) -> impl Iterator<Item = (NodeId, BootTime)> + '_ {
         self.entries
             .range((node, NodeId(u64::MIN))..=(node, NodeId(u64::MAX)))
-            .filter_map(|((_, reporter), entry)| Some((*reporter, entry.standing?.since)))
+            .filter_map(|((_, reporter), entry)| Some((*reporter, entry.active?.since)))
     }
 
-    fn is_credible(&self, now: BootTime, verdict: &Verdict, source: Source) -> bool {
-        let Verdict { subject, reporter, .. } = *verdict;
-        if source == Source::Own {
+    fn is_credible(&self, now: BootTime, verdict: &SuspicionReport, source: ReportSource) -> bool {
+        let SuspicionReport { subject, reporter, .. } = *verdict;
+        if source == ReportSource::Own {
             return true;
         }
         let known = self.nodes.contains(&subject) && self.nodes.contains(&reporter);
-        let withdraws = verdict.word == Word::Alive;
+        let withdraws = verdict.status == NodeStatus::Alive;
         known
             && subject != self.me
             && subject != reporter
@@ -186,22 +194,22 @@ mod tests {
     const MS: u64 = 1_000_000;
     const ME: NodeId = NodeId(1);
 
-    fn table() -> Book {
-        Book::new(ME, (1..=5).map(NodeId).collect(), 5_000 * MS)
+    fn table() -> SuspicionTable {
+        SuspicionTable::new(ME, (1..=5).map(NodeId).collect(), 5_000 * MS)
     }
 
-    fn suspect(subject: u64, reporter: u64, number: u64) -> Verdict {
-        Verdict {
+    fn suspect(subject: u64, reporter: u64, number: u64) -> SuspicionReport {
+        SuspicionReport {
             subject: NodeId(subject),
             reporter: NodeId(reporter),
             incarnation: 7,
             number,
-            word: Word::Suspect { silent_ms: 300 },
+            status: NodeStatus::Suspect { silent_ms: 300 },
         }
     }
 
-    fn alive(subject: u64, reporter: u64, number: u64) -> Verdict {
-        Verdict { word: Word::Alive, ..suspect(subject, reporter, number) }
+    fn alive(subject: u64, reporter: u64, number: u64) -> SuspicionReport {
+        SuspicionReport { status: NodeStatus::Alive, ..suspect(subject, reporter, number) }
     }
 
     fn event(subject: u64, reporter: u64) -> Option<RingEvent> {
@@ -211,13 +219,13 @@ mod tests {
     #[test]
     fn a_suspicion_ends_when_its_last_reporter_withdraws() {
         let mut table = table();
-        assert_eq!(table.apply(0, &suspect(3, 2, 1), Source::Direct), event(3, 2));
-        assert_eq!(table.apply(1, &suspect(3, 4, 1), Source::Gossip), event(3, 4));
+        assert_eq!(table.apply(0, &suspect(3, 2, 1), ReportSource::Direct), event(3, 2));
+        assert_eq!(table.apply(1, &suspect(3, 4, 1), ReportSource::Gossip), event(3, 4));
         assert_eq!(table.first_report(NodeId(3)), Some((NodeId(2), 0)));
-        assert_eq!(table.apply(2, &alive(3, 2, 2), Source::Direct), None);
+        assert_eq!(table.apply(2, &alive(3, 2, 2), ReportSource::Direct), None);
         assert!(table.is_suspect(NodeId(3)));
         assert_eq!(
-            table.apply(3, &alive(3, 4, 2), Source::Direct),
+            table.apply(3, &alive(3, 4, 2), ReportSource::Direct),
             Some(RingEvent::Alive { node: NodeId(3) })
         );
         assert!(!table.is_suspect(NodeId(3)));
@@ -226,58 +234,58 @@ mod tests {
     #[test]
     fn a_repetition_emits_no_event() {
         let mut table = table();
-        assert_eq!(table.apply(0, &suspect(3, 2, 1), Source::Direct), event(3, 2));
-        assert_eq!(table.apply(1, &suspect(3, 2, 1), Source::Gossip), None);
-        assert_eq!(table.apply(2, &suspect(3, 2, 2), Source::Direct), None);
+        assert_eq!(table.apply(0, &suspect(3, 2, 1), ReportSource::Direct), event(3, 2));
+        assert_eq!(table.apply(1, &suspect(3, 2, 1), ReportSource::Gossip), None);
+        assert_eq!(table.apply(2, &suspect(3, 2, 2), ReportSource::Direct), None);
         assert_eq!(table.first_report(NodeId(3)), Some((NodeId(2), 0)));
     }
 
     #[test]
     fn late_gossip_does_not_undo_a_newer_report() {
         let mut table = table();
-        table.apply(0, &suspect(3, 2, 1), Source::Direct);
-        table.apply(1, &alive(3, 2, 2), Source::Direct);
-        assert_eq!(table.apply(2, &suspect(3, 2, 1), Source::Gossip), None);
+        table.apply(0, &suspect(3, 2, 1), ReportSource::Direct);
+        table.apply(1, &alive(3, 2, 2), ReportSource::Direct);
+        assert_eq!(table.apply(2, &suspect(3, 2, 1), ReportSource::Gossip), None);
         assert!(!table.is_suspect(NodeId(3)));
-        let of_an_older_run = Verdict { incarnation: 6, number: 99, ..suspect(3, 2, 0) };
-        assert_eq!(table.apply(3, &of_an_older_run, Source::Gossip), None);
-        let restarted = Verdict { incarnation: 6, number: 1, ..suspect(3, 2, 0) };
-        assert_eq!(table.apply(4, &restarted, Source::Direct), event(3, 2), "its clock was set back");
+        let of_an_older_run = SuspicionReport { incarnation: 6, number: 99, ..suspect(3, 2, 0) };
+        assert_eq!(table.apply(3, &of_an_older_run, ReportSource::Gossip), None);
+        let restarted = SuspicionReport { incarnation: 6, number: 1, ..suspect(3, 2, 0) };
+        assert_eq!(table.apply(4, &restarted, ReportSource::Direct), event(3, 2), "its clock was set back");
     }
 
     #[test]
     fn an_unrepeated_suspicion_expires() {
         let mut table = table();
-        table.apply(0, &suspect(3, 2, 1), Source::Direct);
-        table.apply(0, &suspect(3, 1, 1), Source::Own);
-        table.apply(0, &suspect(4, 2, 2), Source::Direct);
-        table.apply(4_000 * MS, &suspect(4, 2, 3), Source::Gossip);
-        assert_eq!(table.lapse(4_999 * MS), []);
-        assert_eq!(table.lapse(5_000 * MS), [], "this node still suspects 3");
+        table.apply(0, &suspect(3, 2, 1), ReportSource::Direct);
+        table.apply(0, &suspect(3, 1, 1), ReportSource::Own);
+        table.apply(0, &suspect(4, 2, 2), ReportSource::Direct);
+        table.apply(4_000 * MS, &suspect(4, 2, 3), ReportSource::Gossip);
+        assert_eq!(table.expire(4_999 * MS), []);
+        assert_eq!(table.expire(5_000 * MS), [], "this node still suspects 3");
         assert_eq!(table.first_report(NodeId(3)).map(|(reporter, _)| reporter), Some(ME));
-        assert_eq!(table.lapse(9_000 * MS), [RingEvent::Alive { node: NodeId(4) }]);
+        assert_eq!(table.expire(9_000 * MS), [RingEvent::Alive { node: NodeId(4) }]);
     }
 
     #[test]
     fn a_scheduling_gap_expires_nothing() {
         let mut table = table();
-        table.apply(0, &suspect(3, 2, 1), Source::Direct);
+        table.apply(0, &suspect(3, 2, 1), ReportSource::Direct);
         table.gap(30_000 * MS);
-        assert_eq!(table.lapse(30_001 * MS), []);
+        assert_eq!(table.expire(30_001 * MS), []);
     }
 
     #[test]
     fn a_suspect_is_not_believed() {
         let mut table = table();
-        table.apply(0, &suspect(3, 2, 1), Source::Direct);
-        assert_eq!(table.apply(1, &suspect(2, 3, 1), Source::Direct), None);
-        assert_eq!(table.apply(1, &suspect(4, 3, 2), Source::Gossip), None);
+        table.apply(0, &suspect(3, 2, 1), ReportSource::Direct);
+        assert_eq!(table.apply(1, &suspect(2, 3, 1), ReportSource::Direct), None);
+        assert_eq!(table.apply(1, &suspect(4, 3, 2), ReportSource::Gossip), None);
         assert!(!table.is_suspect(NodeId(2)));
-        table.apply(2, &alive(3, 2, 2), Source::Direct);
-        assert_eq!(table.apply(300 * MS, &suspect(4, 3, 2), Source::Direct), None, "it is just back");
-        assert_eq!(table.apply(403 * MS, &suspect(4, 3, 2), Source::Direct), event(4, 3), "now it is");
+        table.apply(2, &alive(3, 2, 2), ReportSource::Direct);
+        assert_eq!(table.apply(300 * MS, &suspect(4, 3, 2), ReportSource::Direct), None, "it is just back");
+        assert_eq!(table.apply(403 * MS, &suspect(4, 3, 2), ReportSource::Direct), event(4, 3), "now it is");
         assert_eq!(
-            table.apply(404 * MS, &alive(4, 3, 3), Source::Direct),
+            table.apply(404 * MS, &alive(4, 3, 3), ReportSource::Direct),
             Some(RingEvent::Alive { node: NodeId(4) })
         );
     }
@@ -288,9 +296,9 @@ mod tests {
         for nonsense in
             [suspect(1, 2, 1), suspect(2, 2, 1), suspect(9, 2, 1), suspect(2, 9, 1), suspect(2, 1, 1)]
         {
-            assert_eq!(table.apply(0, &nonsense, Source::Direct), None);
+            assert_eq!(table.apply(0, &nonsense, ReportSource::Direct), None);
         }
         assert!((0..10).all(|n| !table.is_suspect(NodeId(n))));
-        assert_eq!(table.apply(0, &alive(3, 2, 1), Source::Direct), None, "nobody suspected it");
+        assert_eq!(table.apply(0, &alive(3, 2, 1), ReportSource::Direct), None, "nobody suspected it");
     }
 }

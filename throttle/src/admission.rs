@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The session counts and limits of one node.
 #[derive(Debug)]
-pub struct Admission {
+pub struct SessionLimiter {
     max_node: u32,
     max_server: u32,
     counts: Mutex<Counts>,
@@ -30,7 +30,7 @@ struct Counts {
 #[derive(Debug)]
 #[must_use = "dropping the permit releases the session"]
 pub struct Permit {
-    admission: Arc<Admission>,
+    admission: Arc<SessionLimiter>,
     server: ServerId,
 }
 
@@ -57,34 +57,34 @@ impl fmt::Display for Scope {
 #[error(
     "too many connections: the limit of {limit} sessions of {scope} is reached; close idle connections or retry later"
 )]
-pub struct Full {
+pub struct SessionLimitReached {
     pub scope: Scope,
     pub limit: u32,
 }
 
-impl Full {
+impl SessionLimitReached {
     /// `too_many_connections`, as in PostgreSQL.
     pub const fn sqlstate(&self) -> &'static str {
         "53300"
     }
 }
 
-impl Admission {
+impl SessionLimiter {
     /// At most `max_node` sessions on this node, of which at most `max_server` of any one logical server.
-    pub fn new(max_node: u32, max_server: u32) -> Arc<Admission> {
-        Arc::new(Admission { max_node, max_server, counts: Mutex::default() })
+    pub fn new(max_node: u32, max_server: u32) -> Arc<SessionLimiter> {
+        Arc::new(SessionLimiter { max_node, max_server, counts: Mutex::default() })
     }
 
     /// Admits a session of `server`. The server's limit is checked first, because its owner can act on that
     /// one.
-    pub fn admit(self: &Arc<Self>, server: ServerId) -> Result<Permit, Full> {
+    pub fn admit(self: &Arc<Self>, server: ServerId) -> Result<Permit, SessionLimitReached> {
         let mut counts = self.counts.lock();
         let of_server = counts.servers.get(&server).copied().unwrap_or(0);
         if of_server >= self.max_server {
-            return Err(Full { scope: Scope::Server, limit: self.max_server });
+            return Err(SessionLimitReached { scope: Scope::Server, limit: self.max_server });
         }
         if counts.node >= self.max_node {
-            return Err(Full { scope: Scope::Node, limit: self.max_node });
+            return Err(SessionLimitReached { scope: Scope::Node, limit: self.max_node });
         }
         counts.node += 1;
         counts.servers.insert(server, of_server + 1);
@@ -130,11 +130,11 @@ mod tests {
 
     #[test]
     fn a_server_is_stopped_at_its_own_limit() {
-        let admission = Admission::new(10, 2);
+        let admission = SessionLimiter::new(10, 2);
         let first = admission.admit(A).unwrap();
         let _second = admission.admit(A).unwrap();
         let full = admission.admit(A).unwrap_err();
-        assert_eq!(full, Full { scope: Scope::Server, limit: 2 });
+        assert_eq!(full, SessionLimitReached { scope: Scope::Server, limit: 2 });
         assert_eq!(full.sqlstate(), "53300");
         assert_eq!(
             full.to_string(),
@@ -150,10 +150,10 @@ mod tests {
 
     #[test]
     fn a_node_is_stopped_at_its_limit() {
-        let admission = Admission::new(2, 2);
+        let admission = SessionLimiter::new(2, 2);
         let a = admission.admit(A).unwrap();
         let _b = admission.admit(B).unwrap();
-        assert_eq!(admission.admit(B).unwrap_err(), Full { scope: Scope::Node, limit: 2 });
+        assert_eq!(admission.admit(B).unwrap_err(), SessionLimitReached { scope: Scope::Node, limit: 2 });
         assert_eq!(admission.in_use(), 2, "a refusal changes nothing");
         drop(a);
         assert!(admission.admit(B).is_ok());
@@ -161,13 +161,13 @@ mod tests {
 
     #[test]
     fn a_limit_of_zero_admits_nobody() {
-        assert_eq!(Admission::new(0, 5).admit(A).unwrap_err().scope, Scope::Node);
-        assert_eq!(Admission::new(5, 0).admit(A).unwrap_err().scope, Scope::Server);
+        assert_eq!(SessionLimiter::new(0, 5).admit(A).unwrap_err().scope, Scope::Node);
+        assert_eq!(SessionLimiter::new(5, 0).admit(A).unwrap_err().scope, Scope::Server);
     }
 
     #[test]
     fn idle_servers_are_forgotten() {
-        let admission = Admission::new(4, 4);
+        let admission = SessionLimiter::new(4, 4);
         for server in 0..1_000 {
             let _ = admission.admit(ServerId(server)).unwrap();
         }
@@ -179,7 +179,7 @@ mod tests {
     fn threads_never_exceed_the_limits() {
         const NODE: u32 = 5;
         const SERVER: u32 = 3;
-        let admission = Admission::new(NODE, SERVER);
+        let admission = SessionLimiter::new(NODE, SERVER);
         let held = [AtomicU32::new(0), AtomicU32::new(0)];
         let admitted = AtomicU32::new(0);
         std::thread::scope(|scope| {

@@ -18,7 +18,7 @@ const FIRST_GUESS: i64 = 1_000;
 
 /// The waiting tenants and their balances.
 #[derive(Debug, Default)]
-pub struct Turns {
+pub struct FairQueue {
     /// Waiting tenants; the first is served until its balance is used up.
     ring: VecDeque<ServerId>,
     accounts: BTreeMap<ServerId, Account>,
@@ -28,12 +28,12 @@ pub struct Turns {
 struct Account {
     balance: i64,
     /// Moving average of a turn's duration.
-    usual: i64,
+    average: i64,
     /// Turns in progress.
     open: u32,
 }
 
-impl Turns {
+impl FairQueue {
     /// Marks the tenant as waiting.
     pub fn wait(&mut self, tenant: ServerId) {
         if !self.ring.contains(&tenant) {
@@ -43,7 +43,7 @@ impl Turns {
     }
 
     /// Marks the tenant as no longer waiting. Its unused credit is forfeited.
-    pub fn rest(&mut self, tenant: ServerId) {
+    pub fn stop_waiting(&mut self, tenant: ServerId) {
         self.ring.retain(|waiting| *waiting != tenant);
         if let Some(account) = self.accounts.get_mut(&tenant) {
             account.balance = account.balance.min(0);
@@ -73,7 +73,7 @@ impl Turns {
     pub fn begin(&mut self, tenant: ServerId) {
         let account = self.account(tenant);
         account.open += 1;
-        let usual = account.usual;
+        let usual = account.average;
         self.charge(tenant, usual);
     }
 
@@ -81,9 +81,9 @@ impl Turns {
     pub fn end(&mut self, tenant: ServerId, took: Duration) {
         let took = i64::try_from(took.as_micros()).unwrap_or(MAX_CHARGE).clamp(1, MAX_CHARGE);
         let account = self.account(tenant);
-        let charged = account.usual;
+        let charged = account.average;
         account.open = account.open.saturating_sub(1);
-        account.usual += (took - account.usual) / 8;
+        account.average += (took - account.average) / 8;
         let is_over = account.open == 0;
         if self.ring.is_empty() {
             if is_over {
@@ -107,7 +107,7 @@ impl Turns {
     }
 
     fn account(&mut self, tenant: ServerId) -> &mut Account {
-        self.accounts.entry(tenant).or_insert(Account { balance: 0, usual: FIRST_GUESS, open: 0 })
+        self.accounts.entry(tenant).or_insert(Account { balance: 0, average: FIRST_GUESS, open: 0 })
     }
 
     fn balance(&self, tenant: ServerId) -> i64 {
@@ -124,7 +124,7 @@ mod tests {
     const C: ServerId = ServerId(3);
 
     /// Serves `count` turns of the given milliseconds in sequence. Returns the turns per tenant.
-    fn serve(turns: &mut Turns, of: &[(ServerId, u64)], count: usize) -> BTreeMap<ServerId, u64> {
+    fn serve(turns: &mut FairQueue, of: &[(ServerId, u64)], count: usize) -> BTreeMap<ServerId, u64> {
         let mut served = BTreeMap::new();
         for _ in 0..count {
             let Some(tenant) = turns.next(|_| true) else { break };
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_tenant_with_long_turns_gets_fewer_of_them() {
-        let mut turns = Turns::default();
+        let mut turns = FairQueue::default();
         for tenant in [A, B, C] {
             turns.wait(tenant);
         }
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_waiting_tenant_is_served_within_a_round() {
-        let mut turns = Turns::default();
+        let mut turns = FairQueue::default();
         turns.wait(A);
         serve(&mut turns, &[(A, 1)], 1_000);
         turns.wait(B);
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn many_turns_at_once_are_charged_before_they_are_over() {
-        let mut turns = Turns::default();
+        let mut turns = FairQueue::default();
         turns.wait(A);
         // Its turns take long.
         serve(&mut turns, &[(A, 50)], 50);
@@ -178,15 +178,15 @@ mod tests {
 
     #[test]
     fn blocked_tenants_are_skipped_and_idle_ones_evicted() {
-        let mut turns = Turns::default();
+        let mut turns = FairQueue::default();
         assert_eq!(turns.next(|_| true), None);
         turns.wait(A);
         turns.wait(B);
         assert_eq!(turns.next(|tenant| tenant == B), Some(B));
         assert_eq!(turns.next(|_| false), None);
         turns.begin(B);
-        turns.rest(A);
-        turns.rest(B);
+        turns.stop_waiting(A);
+        turns.stop_waiting(B);
         assert_eq!(turns.next(|_| true), None);
         turns.end(B, Duration::from_secs(5));
         assert!(turns.accounts.is_empty());

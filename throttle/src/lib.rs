@@ -7,6 +7,6 @@ mod admission;
 mod fair_queue;
 mod login_rate;
 
-pub use admission::{Admission, Full, Permit, Scope};
-pub use fair_queue::Turns;
-pub use login_rate::{Logins, TooFast};
+pub use admission::{Permit, Scope, SessionLimitReached, SessionLimiter};
+pub use fair_queue::FairQueue;
+pub use login_rate::{LoginRateExceeded, LoginRateLimiter};

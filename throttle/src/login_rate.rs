@@ -16,7 +16,7 @@ const BURST: Duration = Duration::from_secs(1);
 const MAX_REMEMBERED: usize = 1024;
 
 #[derive(Debug)]
-pub struct Logins {
+pub struct LoginRateLimiter {
     per_second: u32,
     due: Mutex<BTreeMap<ServerId, Duration>>,
 }
@@ -24,28 +24,28 @@ pub struct Logins {
 /// A login that came too soon. Safe to show to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("logins come too fast: the limit of {limit} a second of this logical server on this node is reached")]
-pub struct TooFast {
+pub struct LoginRateExceeded {
     /// Logins per second.
     pub limit: u32,
     /// Time until the next login is admitted.
     pub wait: Duration,
 }
 
-impl TooFast {
+impl LoginRateExceeded {
     /// `configuration_limit_exceeded`.
     pub const fn sqlstate(&self) -> &'static str {
         "53400"
     }
 }
 
-impl Logins {
+impl LoginRateLimiter {
     /// `per_second` (at least 1) is both the rate and the burst size of each logical server.
-    pub fn new(per_second: u32) -> Logins {
-        Logins { per_second: per_second.max(1), due: Mutex::default() }
+    pub fn new(per_second: u32) -> LoginRateLimiter {
+        LoginRateLimiter { per_second: per_second.max(1), due: Mutex::default() }
     }
 
     /// Counts a login at `now`, measured from any fixed instant. Refused logins are not counted.
-    pub fn admit(&self, server: ServerId, now: Duration) -> Result<(), TooFast> {
+    pub fn admit(&self, server: ServerId, now: Duration) -> Result<(), LoginRateExceeded> {
         let mut due = self.due.lock();
         if due.len() >= MAX_REMEMBERED {
             due.retain(|_, at| *at > now);
@@ -54,7 +54,7 @@ impl Logins {
         let interval = Duration::from_secs(1) / self.per_second;
         let early = (at + interval - now).saturating_sub(BURST);
         if !early.is_zero() {
-            return Err(TooFast { limit: self.per_second, wait: early });
+            return Err(LoginRateExceeded { limit: self.per_second, wait: early });
         }
         due.insert(server, at + interval);
         Ok(())
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_rate_holds_after_a_burst() {
-        let logins = Logins::new(10);
+        let logins = LoginRateLimiter::new(10);
         let now = 5_000 * MS;
         for _ in 0..10 {
             logins.admit(A, now).unwrap();
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn idle_servers_are_evicted() {
-        let logins = Logins::new(1_000);
+        let logins = LoginRateLimiter::new(1_000);
         for server in 0..10_000 {
             logins.admit(ServerId(server), u32::try_from(server).unwrap() * MS).unwrap();
         }

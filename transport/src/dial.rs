@@ -4,7 +4,7 @@ use crate::frame::{read_frame, write_frame};
 use crate::identity::{Identity, server_name};
 use crate::message::Preface;
 use crate::read_ahead::ReadAhead;
-use crate::{CallError, Fault};
+use crate::{CallError, RpcError};
 use quorate_model::NodeId;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -47,7 +47,7 @@ pub(crate) async fn dial(
     if reply.is_empty() {
         return Ok(stream);
     }
-    Err(CallError::Refused(Fault(String::from_utf8_lossy(&reply).into_owned())))
+    Err(CallError::Refused(RpcError(String::from_utf8_lossy(&reply).into_owned())))
 }
 
 /// Sets socket options at either end. `is_shared`: the connection is multiplexed, so its peer always reads.

@@ -6,11 +6,11 @@ use std::time::Duration;
 /// A handler's error, returned to the caller. Safe to show to users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{0}")]
-pub struct Fault(pub String);
+pub struct RpcError(pub String);
 
-impl Fault {
+impl RpcError {
     pub fn new(text: impl Into<String>) -> Self {
-        Fault(text.into())
+        RpcError(text.into())
     }
 }
 
@@ -22,7 +22,7 @@ pub enum CallError {
     Unreachable(String),
     /// The other side answered with a refusal.
     #[error(transparent)]
-    Refused(Fault),
+    Refused(RpcError),
     /// The deadline passed: the call may or may not have been carried out.
     #[error("no answer within {0:?}")]
     Timeout(Duration),

@@ -1,6 +1,6 @@
 //! Length-prefixed frames, and the encoding of what is inside them.
 
-use crate::Fault;
+use crate::RpcError;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,8 +27,8 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
 }
 
 /// The inverse of [`encode`].
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
-    postcard::from_bytes(bytes).map_err(|error| Fault(format!("the message cannot be decoded: {error}")))
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RpcError> {
+    postcard::from_bytes(bytes).map_err(|error| RpcError(format!("the message cannot be decoded: {error}")))
 }
 
 /// Reads exactly one frame, so that raw bytes may follow. EOF is `UnexpectedEof` even before the first byte.

@@ -1,6 +1,6 @@
 //! The traits by which a node serves calls and streams.
 
-use crate::{Fault, PeerStream};
+use crate::{PeerStream, RpcError};
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_model::NodeId;
@@ -10,7 +10,7 @@ use quorate_model::NodeId;
 /// Each call runs to completion in its own task, even if the caller has given up.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, Fault>;
+    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError>;
 }
 
 /// Serves the streams of one kind, each in its own task. `from` is authenticated by the peer's certificate.

@@ -36,7 +36,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use error::{CallError, Fault};
+pub use error::{CallError, RpcError};
 pub use frame::{MAX_FRAME_BYTES, decode, encode, read_frame, write_frame};
 pub use handler::{Handler, StreamHandler};
 pub use identity::{Identity, IdentityError};

@@ -1,8 +1,8 @@
 //! The calling end of one multiplexed connection: many calls in flight, answers in any order.
 
 use crate::frame::{MAX_FRAME_BYTES, put_frame, read_frame};
-use crate::message::{Answer, Call};
-use crate::{CallError, Fault, Service};
+use crate::message::{RpcRequest, RpcResponse};
+use crate::{CallError, RpcError, Service};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -19,13 +19,13 @@ const WRITE_QUEUE_CALLS: usize = 256;
 /// Small frames are collected up to this size and written at once.
 pub(crate) const BUFFER_BYTES: usize = 64 * 1024;
 
-type Reply = oneshot::Sender<Result<Bytes, Fault>>;
+type Reply = oneshot::Sender<Result<Bytes, RpcError>>;
 
 /// Calls that wait for their answer; `None` once the connection is broken.
 struct Pending(Mutex<Option<HashMap<u64, Reply>>>);
 
 impl Pending {
-    fn insert(&self, id: u64) -> Option<oneshot::Receiver<Result<Bytes, Fault>>> {
+    fn insert(&self, id: u64) -> Option<oneshot::Receiver<Result<Bytes, RpcError>>> {
         let (reply, answer) = oneshot::channel();
         self.0.lock().as_mut()?.insert(id, reply);
         Some(answer)
@@ -70,30 +70,30 @@ struct Outgoing {
 }
 
 /// Why a connection ended.
-pub(crate) enum End {
+pub(crate) enum LinkEnd {
     /// All handles were dropped.
     Dropped,
     Broken(io::Error),
 }
 
-pub(crate) struct Link {
+pub(crate) struct RpcLink {
     outgoing: mpsc::Sender<Outgoing>,
     pending: Arc<Pending>,
-    turns: Semaphore,
+    permits: Semaphore,
     next_id: AtomicU64,
 }
 
-impl Link {
+impl RpcLink {
     /// Wraps an established connection. The caller must run the returned future, which does the I/O.
-    pub(crate) fn new<S>(stream: S) -> (Arc<Link>, impl Future<Output = End> + Send)
+    pub(crate) fn new<S>(stream: S) -> (Arc<RpcLink>, impl Future<Output = LinkEnd> + Send)
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
         let (outgoing, calls) = mpsc::channel(WRITE_QUEUE_CALLS);
         let pending = Arc::new(Pending(Mutex::new(Some(HashMap::new()))));
         let failing = FailAllOnDrop(pending.clone());
-        let turns = Semaphore::new(MAX_CALLS_IN_FLIGHT);
-        let link = Link { outgoing, pending, turns, next_id: AtomicU64::new(1) };
+        let permits = Semaphore::new(MAX_CALLS_IN_FLIGHT);
+        let link = RpcLink { outgoing, pending, permits, next_id: AtomicU64::new(1) };
         let driver = async move {
             let (reader, writer) = tokio::io::split(stream);
             tokio::select! {
@@ -110,7 +110,7 @@ impl Link {
 
     /// Sends a call and waits for its response. The caller sets the timeout.
     pub(crate) async fn call(&self, service: Service, body: Bytes) -> Result<Bytes, CallError> {
-        let _turn = self.turns.acquire().await.map_err(|_| broken())?;
+        let _turn = self.permits.acquire().await.map_err(|_| broken())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let answer = self.pending.insert(id).ok_or_else(broken)?;
         let _forget = ForgetOnDrop(&self.pending, id);
@@ -126,37 +126,37 @@ fn broken() -> CallError {
     CallError::Unreachable("the connection broke".to_owned())
 }
 
-async fn read_answers(reader: impl AsyncRead + Unpin, pending: &Pending) -> End {
+async fn read_answers(reader: impl AsyncRead + Unpin, pending: &Pending) -> LinkEnd {
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
     loop {
         let frame = match read_frame(&mut reader, MAX_FRAME_BYTES).await {
             Ok(frame) => frame,
-            Err(error) => return End::Broken(error),
+            Err(error) => return LinkEnd::Broken(error),
         };
-        let Some(answer) = Answer::decode(frame) else {
-            return End::Broken(io::Error::new(io::ErrorKind::InvalidData, "not an answer"));
+        let Some(answer) = RpcResponse::decode(frame) else {
+            return LinkEnd::Broken(io::Error::new(io::ErrorKind::InvalidData, "not an answer"));
         };
         // The entry is missing if the caller has given up.
         if let Some(reply) = pending.take(answer.id) {
-            let _ = reply.send(answer.result.map_err(Fault));
+            let _ = reply.send(answer.result.map_err(RpcError));
         }
     }
 }
 
-async fn write_calls(writer: impl AsyncWrite + Unpin, mut calls: mpsc::Receiver<Outgoing>) -> End {
+async fn write_calls(writer: impl AsyncWrite + Unpin, mut calls: mpsc::Receiver<Outgoing>) -> LinkEnd {
     let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
     loop {
-        let Some(first) = calls.recv().await else { return End::Dropped };
+        let Some(first) = calls.recv().await else { return LinkEnd::Dropped };
         let mut next = Some(first);
         // All queued calls share one flush.
         while let Some(Outgoing { id, service, body }) = next {
-            if let Err(error) = put_frame(&mut writer, &Call::head(id, service), &body).await {
-                return End::Broken(error);
+            if let Err(error) = put_frame(&mut writer, &RpcRequest::head(id, service), &body).await {
+                return LinkEnd::Broken(error);
             }
             next = calls.try_recv().ok();
         }
         if let Err(error) = writer.flush().await {
-            return End::Broken(error);
+            return LinkEnd::Broken(error);
         }
     }
 }

@@ -73,14 +73,14 @@ impl Preface {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Call {
+pub(crate) struct RpcRequest {
     pub(crate) id: u64,
     /// `None` for a service that this version does not know.
     pub(crate) service: Option<Service>,
     pub(crate) body: Bytes,
 }
 
-impl Call {
+impl RpcRequest {
     pub(crate) fn head(id: u64, service: Service) -> [u8; CALL_HEAD_BYTES] {
         let mut head = [0; CALL_HEAD_BYTES];
         head[0] = TAG_CALL;
@@ -95,18 +95,18 @@ impl Call {
         }
         let id = frame.try_get_u64().ok()?;
         let service = Service::from_wire(frame.try_get_u8().ok()?);
-        Some(Call { id, service, body: frame })
+        Some(RpcRequest { id, service, body: frame })
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct RpcResponse {
     pub(crate) id: u64,
     /// `Err` holds the handler's error text.
     pub(crate) result: Result<Bytes, String>,
 }
 
-impl Answer {
+impl RpcResponse {
     pub(crate) fn head(id: u64, is_fault: bool) -> [u8; 9] {
         let mut head = [0; 9];
         head[0] = if is_fault { TAG_FAULT } else { TAG_RESULT };
@@ -122,7 +122,7 @@ impl Answer {
             TAG_FAULT => Err(String::from_utf8_lossy(&frame).into_owned()),
             _ => return None,
         };
-        Some(Answer { id, result })
+        Some(RpcResponse { id, result })
     }
 }
 
@@ -148,17 +148,20 @@ mod tests {
     #[test]
     fn calls_and_answers_survive_the_wire() {
         for service in Service::ALL {
-            let frame = [&Call::head(9, service)[..], b"body"].concat();
-            let call = Call { id: 9, service: Some(service), body: Bytes::from_static(b"body") };
-            assert_eq!(Call::decode(frame.into()), Some(call));
+            let frame = [&RpcRequest::head(9, service)[..], b"body"].concat();
+            let call = RpcRequest { id: 9, service: Some(service), body: Bytes::from_static(b"body") };
+            assert_eq!(RpcRequest::decode(frame.into()), Some(call));
         }
-        let frame = [&Answer::head(3, true)[..], b"no"].concat();
-        assert_eq!(Answer::decode(frame.into()), Some(Answer { id: 3, result: Err("no".to_owned()) }));
-        let frame = [&Answer::head(4, false)[..], b"yes"].concat();
+        let frame = [&RpcResponse::head(3, true)[..], b"no"].concat();
         assert_eq!(
-            Answer::decode(frame.into()),
-            Some(Answer { id: 4, result: Ok(Bytes::from_static(b"yes")) })
+            RpcResponse::decode(frame.into()),
+            Some(RpcResponse { id: 3, result: Err("no".to_owned()) })
         );
-        assert_eq!(Answer::decode(Bytes::from_static(&[2, 0])), None);
+        let frame = [&RpcResponse::head(4, false)[..], b"yes"].concat();
+        assert_eq!(
+            RpcResponse::decode(frame.into()),
+            Some(RpcResponse { id: 4, result: Ok(Bytes::from_static(b"yes")) })
+        );
+        assert_eq!(RpcResponse::decode(Bytes::from_static(&[2, 0])), None);
     }
 }

@@ -3,7 +3,7 @@
 use crate::CallError;
 use crate::dial::dial;
 use crate::identity::Identity;
-use crate::link::{End, Link};
+use crate::link::{LinkEnd, RpcLink};
 use crate::message::Preface;
 use parking_lot::Mutex;
 use quorate_model::NodeId;
@@ -19,7 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
-type Attempt = watch::Receiver<Option<Result<Arc<Link>, CallError>>>;
+type Attempt = watch::Receiver<Option<Result<Arc<RpcLink>, CallError>>>;
 
 enum State {
     /// No connection; none is attempted before `retry_at`, and calls fail with `error` until then.
@@ -29,11 +29,11 @@ enum State {
     },
     Idle,
     Connecting(Attempt),
-    Up(Arc<Link>),
+    Up(Arc<RpcLink>),
 }
 
 /// State shared by all links of a node.
-pub(crate) struct Surroundings {
+pub(crate) struct LinkContext {
     pub(crate) identity: Arc<Identity>,
     /// Runs calls.
     pub(crate) runtime: Handle,
@@ -42,7 +42,7 @@ pub(crate) struct Surroundings {
     pub(crate) lost: broadcast::Sender<NodeId>,
 }
 
-pub(crate) struct Slot {
+pub(crate) struct PeerLink {
     node: NodeId,
     inner: Mutex<Inner>,
 }
@@ -54,9 +54,9 @@ struct Inner {
     state: State,
 }
 
-impl Slot {
-    pub(crate) fn new(node: NodeId, address: String) -> Arc<Slot> {
-        Arc::new(Slot { node, inner: Mutex::new(Inner { address, failures: 0, state: State::Idle }) })
+impl PeerLink {
+    pub(crate) fn new(node: NodeId, address: String) -> Arc<PeerLink> {
+        Arc::new(PeerLink { node, inner: Mutex::new(Inner { address, failures: 0, state: State::Idle }) })
     }
 
     pub(crate) fn address(&self) -> String {
@@ -80,7 +80,7 @@ impl Slot {
     }
 
     /// Resets the backoff.
-    pub(crate) fn forget_failures(&self) {
+    pub(crate) fn reset_backoff(&self) {
         let mut inner = self.inner.lock();
         inner.failures = 0;
         if matches!(inner.state, State::Down { .. }) {
@@ -89,7 +89,10 @@ impl Slot {
     }
 
     /// The link, connecting first if there is none. Concurrent callers share one attempt.
-    pub(crate) async fn link(self: &Arc<Self>, context: &Arc<Surroundings>) -> Result<Arc<Link>, CallError> {
+    pub(crate) async fn link(
+        self: &Arc<Self>,
+        context: &Arc<LinkContext>,
+    ) -> Result<Arc<RpcLink>, CallError> {
         let mut attempt = match self.link_or_attempt(context)? {
             Found::Link(link) => return Ok(link),
             Found::Attempt(attempt) => attempt,
@@ -98,7 +101,7 @@ impl Slot {
         outcome.unwrap_or_else(|| Err(CallError::Unreachable("connecting was given up".to_owned())))
     }
 
-    fn link_or_attempt(self: &Arc<Self>, context: &Arc<Surroundings>) -> Result<Found, CallError> {
+    fn link_or_attempt(self: &Arc<Self>, context: &Arc<LinkContext>) -> Result<Found, CallError> {
         let mut inner = self.inner.lock();
         match &inner.state {
             State::Up(link) if !link.is_broken() => return Ok(Found::Link(link.clone())),
@@ -116,13 +119,13 @@ impl Slot {
         let runtime = context.runtime.clone();
         runtime.spawn(async move {
             let outcome = connect(slot.node, &address, &context).await;
-            slot.settle(&address, &outcome);
+            slot.record_attempt(&address, &outcome);
             done.send_replace(Some(outcome));
         });
         Ok(Found::Attempt(attempt))
     }
 
-    fn settle(&self, address: &str, outcome: &Result<Arc<Link>, CallError>) {
+    fn record_attempt(&self, address: &str, outcome: &Result<Arc<RpcLink>, CallError>) {
         let mut inner = self.inner.lock();
         if inner.address != address {
             return;
@@ -143,7 +146,7 @@ impl Slot {
 }
 
 enum Found {
-    Link(Arc<Link>),
+    Link(Arc<RpcLink>),
     Attempt(Attempt),
 }
 
@@ -151,16 +154,16 @@ fn backoff(failures: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << failures.min(10)).min(BACKOFF_MAX)
 }
 
-async fn connect(node: NodeId, address: &str, context: &Arc<Surroundings>) -> Result<Arc<Link>, CallError> {
+async fn connect(node: NodeId, address: &str, context: &Arc<LinkContext>) -> Result<Arc<RpcLink>, CallError> {
     let preface = Preface::Rpc(context.identity.cluster());
     let dialing = dial(&context.identity, node, address, &preface);
     let stream = timeout(CONNECT_TIMEOUT, dialing).await.unwrap_or_else(|_| {
         Err(CallError::Unreachable(format!("no connection within {CONNECT_TIMEOUT:?}")))
     })?;
-    let (link, driver) = Link::new(stream);
+    let (link, driver) = RpcLink::new(stream);
     let (me, lost) = (context.identity.node(), context.lost.clone());
     tokio::spawn(async move {
-        if let End::Broken(error) = driver.await {
+        if let LinkEnd::Broken(error) = driver.await {
             tracing::info!(node = %me, peer = %node, %error, "lost the connection for calls");
             // There may be no subscriber.
             let _ = lost.send(node);

@@ -6,9 +6,9 @@ use crate::dial::dial;
 use crate::frame::MAX_FRAME_BYTES;
 use crate::identity::Identity;
 use crate::message::{CALL_HEAD_BYTES, MAX_PREFACE_BYTES, Preface};
-use crate::mux::Places;
-use crate::peer_link::{Slot, Surroundings};
-use crate::{CallError, Fault, Handler, PeerStream, Service, StreamHandler, StreamKind};
+use crate::mux::StreamPool;
+use crate::peer_link::{LinkContext, PeerLink};
+use crate::{CallError, Handler, PeerStream, RpcError, Service, StreamHandler, StreamKind};
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -27,9 +27,9 @@ use tokio_util::sync::CancellationToken;
 const LOST_QUEUE: usize = 256;
 
 pub struct Peers {
-    around: Arc<Surroundings>,
-    slots: Mutex<BTreeMap<NodeId, Arc<Slot>>>,
-    places: Places,
+    context: Arc<LinkContext>,
+    links: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
+    stream_pool: StreamPool,
     handlers: Mutex<BTreeMap<Service, Arc<dyn Handler>>>,
     stream_handlers: Mutex<BTreeMap<StreamKind, Arc<dyn StreamHandler>>>,
 }
@@ -47,24 +47,25 @@ impl Peers {
         streams: Handle,
     ) -> Arc<Peers> {
         let (lost, _) = broadcast::channel(LOST_QUEUE);
-        let slots = addresses.into_iter().map(|(node, address)| (node, Slot::new(node, address))).collect();
+        let slots =
+            addresses.into_iter().map(|(node, address)| (node, PeerLink::new(node, address))).collect();
         Arc::new(Peers {
-            around: Arc::new(Surroundings { identity, runtime: Handle::current(), streams, lost }),
-            slots: Mutex::new(slots),
-            places: Places::default(),
+            context: Arc::new(LinkContext { identity, runtime: Handle::current(), streams, lost }),
+            links: Mutex::new(slots),
+            stream_pool: StreamPool::default(),
             handlers: Mutex::default(),
             stream_handlers: Mutex::default(),
         })
     }
 
     pub fn me(&self) -> NodeId {
-        self.around.identity.node()
+        self.context.identity.node()
     }
 
     /// Sets this node's cluster. New connections announce it, and nodes that announce another are refused.
     pub fn join(&self, cluster: ClusterId) {
-        if self.around.identity.join(cluster) {
-            for slot in self.slots.lock().values() {
+        if self.context.identity.join(cluster) {
+            for slot in self.links.lock().values() {
                 slot.renew();
             }
         }
@@ -72,19 +73,19 @@ impl Peers {
 
     /// Adds a node or changes its address.
     pub fn set_address(&self, node: NodeId, address: String) {
-        let mut slots = self.slots.lock();
+        let mut slots = self.links.lock();
         match slots.get(&node) {
             Some(slot) if slot.address() == address => return,
             Some(slot) => slot.set_address(address),
-            None => drop(slots.insert(node, Slot::new(node, address))),
+            None => drop(slots.insert(node, PeerLink::new(node, address))),
         }
         drop(slots);
-        self.places.give_up(node);
+        self.stream_pool.retire(node);
     }
 
     /// Every node whose address is known.
     pub fn nodes(&self) -> Vec<NodeId> {
-        self.slots.lock().keys().copied().collect()
+        self.links.lock().keys().copied().collect()
     }
 
     /// Calls a node, which may be this one, and waits up to `deadline` for the response.
@@ -105,14 +106,14 @@ impl Peers {
             if to == self.me() {
                 return self.call_self(service, body).await;
             }
-            self.slot(to)?.link(&self.around).await?.call(service, body).await
+            self.link(to)?.link(&self.context).await?.call(service, body).await
         };
         timeout(deadline, asking).await.unwrap_or(Err(CallError::Timeout(deadline)))
     }
 
     /// The runtime for incoming streams, and for outgoing ones that calls must not delay.
     pub fn streams(&self) -> &Handle {
-        &self.around.streams
+        &self.context.streams
     }
 
     /// Opens a stream on a dedicated connection, bound to the caller's runtime.
@@ -125,7 +126,7 @@ impl Peers {
     ) -> Result<PeerStream, CallError> {
         let address = self.address_for(to, &hello)?;
         let preface = Preface::Stream(kind, hello);
-        let dialing = dial(&self.around.identity, to, &address, &preface);
+        let dialing = dial(&self.context.identity, to, &address, &preface);
         timeout(deadline, dialing).await.unwrap_or(Err(CallError::Timeout(deadline))).map(PeerStream::own)
     }
 
@@ -139,18 +140,18 @@ impl Peers {
         deadline: Duration,
     ) -> Result<PeerStream, CallError> {
         let address = self.address_for(to, &hello)?;
-        let opening = self.places.open(&self.around.identity, to, &address, kind as u8, &hello);
+        let opening = self.stream_pool.open(&self.context.identity, to, &address, kind as u8, &hello);
         timeout(deadline, opening).await.unwrap_or(Err(CallError::Timeout(deadline))).map(PeerStream::shared)
     }
 
     /// Makes new shared streams to an unresponsive node use a new connection. Existing streams continue.
-    pub fn give_up_shared(&self, node: NodeId) {
-        self.places.give_up(node);
+    pub fn retire_shared(&self, node: NodeId) {
+        self.stream_pool.retire(node);
     }
 
     /// Reports nodes whose incoming or outgoing RPC connection broke, as a hint for failure detection.
     pub fn on_lost(&self) -> broadcast::Receiver<NodeId> {
-        self.around.lost.subscribe()
+        self.context.lost.subscribe()
     }
 
     /// Installs the handler of `service`.
@@ -169,18 +170,18 @@ impl Peers {
     }
 
     pub(crate) fn identity(&self) -> &Identity {
-        &self.around.identity
+        &self.context.identity
     }
 
-    fn tell_lost(&self, node: NodeId) {
+    fn report_lost(&self, node: NodeId) {
         // There may be no subscriber.
-        let _ = self.around.lost.send(node);
+        let _ = self.context.lost.send(node);
     }
 
     /// Lets the next call connect at once, because the node has just connected to this one.
-    fn heard_of(&self, node: NodeId) {
-        if let Ok(slot) = self.slot(node) {
-            slot.forget_failures();
+    fn reset_backoff(&self, node: NodeId) {
+        if let Ok(slot) = self.link(node) {
+            slot.reset_backoff();
         }
     }
 
@@ -194,20 +195,21 @@ impl Peers {
         from: NodeId,
         service: Option<Service>,
         body: Bytes,
-    ) -> impl Future<Output = Result<Bytes, Fault>> + Send + 'static {
+    ) -> impl Future<Output = Result<Bytes, RpcError>> + Send + 'static {
         let handler = service.and_then(|service| self.handlers.lock().get(&service).cloned());
         async move {
-            let handler = handler.ok_or_else(|| Fault::new("this node does not offer that service (yet)"))?;
+            let handler =
+                handler.ok_or_else(|| RpcError::new("this node does not offer that service (yet)"))?;
             match AssertUnwindSafe(handler.call(from, body)).catch_unwind().await {
                 Ok(result) => result,
-                Err(_) => Err(Fault::new("the call failed inside the node; see its log")),
+                Err(_) => Err(RpcError::new("the call failed inside the node; see its log")),
             }
         }
     }
 
     /// Like a remote call, a local one runs to completion even if the caller gives up.
     async fn call_self(&self, service: Service, body: Bytes) -> Result<Bytes, CallError> {
-        let call = self.around.runtime.spawn(self.dispatch(self.me(), Some(service), body));
+        let call = self.context.runtime.spawn(self.dispatch(self.me(), Some(service), body));
         match call.await {
             Ok(result) => result.map_err(CallError::Refused),
             Err(_) => Err(CallError::Unreachable("this node is shutting down".to_owned())),
@@ -219,11 +221,11 @@ impl Peers {
         if hello.len() + 2 > MAX_PREFACE_BYTES {
             return Err(CallError::TooLarge(hello.len()));
         }
-        Ok(self.slot(to)?.address())
+        Ok(self.link(to)?.address())
     }
 
-    fn slot(&self, node: NodeId) -> Result<Arc<Slot>, CallError> {
-        let slot = self.slots.lock().get(&node).cloned();
+    fn link(&self, node: NodeId) -> Result<Arc<PeerLink>, CallError> {
+        let slot = self.links.lock().get(&node).cloned();
         slot.ok_or_else(|| CallError::Unreachable("its address is not known".to_owned()))
     }
 }

@@ -46,7 +46,7 @@ impl ReadAhead {
     }
 
     /// Moves the socket to the current runtime.
-    pub(crate) fn settle(&mut self) -> io::Result<()> {
+    pub(crate) fn move_to_current_runtime(&mut self) -> io::Result<()> {
         let socket = self.tcp.as_fd().try_clone_to_owned()?;
         self.tcp = TcpStream::from_std(socket.into())?;
         Ok(())

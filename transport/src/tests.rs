@@ -28,10 +28,10 @@ struct Echo;
 
 #[async_trait]
 impl Handler for Echo {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, Fault> {
+    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
         match &body[..] {
             b"sleep" => std::future::pending().await,
-            b"fault" => Err(Fault::new("not today")),
+            b"fault" => Err(RpcError::new("not today")),
             b"panic" => panic!("on purpose"),
             b"huge" => Ok(Bytes::from(vec![0; MAX_FRAME_BYTES])),
             _ => Ok([from.to_string().as_bytes(), b":", &body[..]].concat().into()),
@@ -112,13 +112,13 @@ async fn a_call_is_answered_and_the_caller_is_known() {
 async fn a_call_to_self_needs_no_address() {
     let (one, _two, _dir) = pair().await;
     assert_eq!(one.ask(N1, b"hello").await.unwrap(), &b"n1:hello"[..]);
-    assert_eq!(one.ask(N1, b"fault").await, Err(CallError::Refused(Fault::new("not today"))));
+    assert_eq!(one.ask(N1, b"fault").await, Err(CallError::Refused(RpcError::new("not today"))));
 }
 
 #[tokio::test]
 async fn faults_panics_and_missing_services_come_back_as_refusals() {
     let (one, _two, _dir) = pair().await;
-    assert_eq!(one.ask(N2, b"fault").await, Err(CallError::Refused(Fault::new("not today"))));
+    assert_eq!(one.ask(N2, b"fault").await, Err(CallError::Refused(RpcError::new("not today"))));
     assert!(matches!(one.ask(N2, b"panic").await, Err(CallError::Refused(_))));
     assert!(matches!(one.ask(N2, b"huge").await, Err(CallError::Refused(_))));
     let nobody = one.peers.call(N2, Service::Admin, Bytes::new(), LONG).await;

@@ -4,31 +4,33 @@
 //! it.
 
 use quorate_model::{
-    Change, Database, Epoch, InstanceRole, Phase, Position, ReplicaId, ReplicaState, RunState,
+    Database, DatabaseChange, Epoch, InstanceRole, Phase, Position, ReplicaId, ReplicaState, RunState,
 };
-use quorate_reconfig_agent::decide::{self, Act, Fenced, Note, Order, Progress, View, What};
+use quorate_reconfig_agent::decide::{
+    self, ClusterView, Decision, EventDraft, Fenced, Order, OrderAction, TermProgress,
+};
 
 #[derive(Clone, Copy)]
 pub struct Decisions {
     pub name: &'static str,
-    pub next: fn(&View<'_>, &Database, &Progress) -> Vec<Act>,
-    pub quirk: Quirk,
+    pub next: fn(&ClusterView<'_>, &Database, &TermProgress) -> Vec<Decision>,
+    pub mutation: Mutation,
 }
 
 /// A mutation of the modelled replicas or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Quirk {
+pub enum Mutation {
     None,
     /// A restarted node reopens the route stored in a local file.
     Reopens,
     /// A divergent replica discards its WAL back to the last checkpoint, without being marked incomplete.
     Rewinds,
     /// A primary accepts membership from an older record of its term.
-    Rearranges,
+    AcceptsOldMembership,
     /// A late fence closes tunnels that were opened in its own term.
     FencesAgain,
     /// The coordinator forces a recovery without an operator's order.
-    SpeaksForOperators,
+    RecoversWithoutOrder,
     /// The map accepts an operation's step from a replaced coordinator.
     ObeysReplaced,
     /// A replica that the reconciler builds and attaches makes no promise.
@@ -44,7 +46,7 @@ pub enum Quirk {
 }
 
 pub const DAEMON: Decisions =
-    Decisions { name: "the daemon's decisions", next: decide::next, quirk: Quirk::None };
+    Decisions { name: "the daemon's decisions", next: decide::next, mutation: Mutation::None };
 
 /// Each mutant must violate an invariant.
 pub const MUTANTS: [Decisions; 19] = [
@@ -53,24 +55,36 @@ pub const MUTANTS: [Decisions; 19] = [
     Decisions { name: "Stable before the barrier", next: stable_before_barrier, ..DAEMON },
     Decisions { name: "open before the barrier", next: open_before_barrier, ..DAEMON },
     Decisions { name: "elect by LSN alone", next: elect_by_lsn, ..DAEMON },
-    Decisions { name: "count a rewound replica", quirk: Quirk::Rewinds, ..DAEMON },
-    Decisions { name: "take a rewound copy for whole", next: whole_at_once, ..DAEMON },
-    Decisions { name: "reopen a tunnel from a local file", quirk: Quirk::Reopens, ..DAEMON },
-    Decisions { name: "obey a late order of the same reign", quirk: Quirk::Rearranges, ..DAEMON },
+    Decisions { name: "count a rewound replica", mutation: Mutation::Rewinds, ..DAEMON },
+    Decisions { name: "take a rewound copy for whole", next: complete_at_once, ..DAEMON },
+    Decisions { name: "reopen a tunnel from a local file", mutation: Mutation::Reopens, ..DAEMON },
+    Decisions {
+        name: "obey a late order of the same reign",
+        mutation: Mutation::AcceptsOldMembership,
+        ..DAEMON
+    },
     Decisions { name: "attach only who answered the fence", next: attach_answered, ..DAEMON },
-    Decisions { name: "a late fence cuts its own reign", quirk: Quirk::FencesAgain, ..DAEMON },
-    Decisions { name: "recover by force without a word", quirk: Quirk::SpeaksForOperators, ..DAEMON },
-    Decisions { name: "obey a replaced executor", quirk: Quirk::ObeysReplaced, ..DAEMON },
-    Decisions { name: "a new copy has promised nothing", quirk: Quirk::PromisesByOrder, ..DAEMON },
-    Decisions { name: "count voters by an old record", quirk: Quirk::CountsByAnyRecord, ..DAEMON },
-    Decisions { name: "a lease outlives a change of voters", quirk: Quirk::KeepsLeases, ..DAEMON },
-    Decisions { name: "a daemon ends with its gate open", quirk: Quirk::EndsWithOpenGate, ..DAEMON },
-    Decisions { name: "an emptied voter of the map votes", quirk: Quirk::ForgetsChanges, ..DAEMON },
-    Decisions { name: "recover by force from an incomplete copy as it is", next: recover_as_it_is, ..DAEMON },
+    Decisions { name: "a late fence cuts its own reign", mutation: Mutation::FencesAgain, ..DAEMON },
+    Decisions { name: "recover by force without a word", mutation: Mutation::RecoversWithoutOrder, ..DAEMON },
+    Decisions { name: "obey a replaced executor", mutation: Mutation::ObeysReplaced, ..DAEMON },
+    Decisions { name: "a new copy has promised nothing", mutation: Mutation::PromisesByOrder, ..DAEMON },
+    Decisions { name: "count voters by an old record", mutation: Mutation::CountsByAnyRecord, ..DAEMON },
+    Decisions { name: "a lease outlives a change of voters", mutation: Mutation::KeepsLeases, ..DAEMON },
+    Decisions { name: "a daemon ends with its gate open", mutation: Mutation::EndsWithOpenGate, ..DAEMON },
+    Decisions { name: "an emptied voter of the map votes", mutation: Mutation::ForgetsChanges, ..DAEMON },
+    Decisions {
+        name: "recover by force from an incomplete copy as it is",
+        next: recover_while_incomplete,
+        ..DAEMON
+    },
 ];
 
 /// Invents a fence reply with an empty WAL from the old primary as soon as one secondary has replied.
-fn accept_one_secondary(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn accept_one_secondary(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Vec<Decision> {
     let mut progress = progress.clone();
     if progress.fences.values().any(|f| f.position.is_some()) {
         for configuration in database.configurations() {
@@ -86,10 +100,10 @@ fn accept_one_secondary(view: &View<'_>, database: &Database, progress: &Progres
 }
 
 /// Orders the barrier, which sets the new sync names, before the change of voters is recorded.
-fn names_before_joint(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn names_before_joint(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     let mut acts = decide::next(view, database, progress);
     let joins = acts.iter().find_map(|act| match act {
-        Act::Propose { change: Change::Join { current }, .. } => Some(current.clone()),
+        Decision::Propose { change: DatabaseChange::Join { current }, .. } => Some(current.clone()),
         _ => None,
     });
     let Some(current) = joins else { return acts };
@@ -97,18 +111,22 @@ fn names_before_joint(view: &View<'_>, database: &Database, progress: &Progress)
     if progress.passed_barrier_of(database.epoch) {
         return acts;
     }
-    let What::Barrier { allowed, uuid, .. } = decide::order::barrier(database) else { return acts };
-    let what = What::Barrier { sync_names: current.sync_names(), allowed, uuid };
+    let OrderAction::Barrier { allowed, uuid, .. } = decide::order::barrier(database) else { return acts };
+    let action = OrderAction::Barrier { sync_names: current.sync_names(), allowed, uuid };
     acts.clear();
-    if progress.may_send(what.kind(), primary, view.now_ms) {
+    if progress.may_send(action.kind(), primary, view.now_ms) {
         let (database, epoch) = (database.id, database.epoch);
-        acts.push(Act::Order(Order { database, replica: primary, epoch, behalf: None, what }));
+        acts.push(Decision::Order(Order { database, replica: primary, epoch, on_behalf_of: None, action }));
     }
     acts
 }
 
 /// Records a change of voters as complete without a barrier.
-fn stable_before_barrier(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn stable_before_barrier(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Vec<Decision> {
     if database.phase != Phase::Joint {
         return decide::next(view, database, progress);
     }
@@ -116,19 +134,23 @@ fn stable_before_barrier(view: &View<'_>, database: &Database, progress: &Progre
 }
 
 /// Opens the gate after the promotion, without a barrier.
-fn open_before_barrier(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn open_before_barrier(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Vec<Decision> {
     if !matches!(database.phase, Phase::Promoting { .. }) {
         return decide::next(view, database, progress);
     }
     decide::next(view, database, &passed(database, progress))
 }
 
-fn passed(database: &Database, progress: &Progress) -> Progress {
-    Progress { barrier: Some((database.epoch, quorate_model::Lsn(0))), ..progress.clone() }
+fn passed(database: &Database, progress: &TermProgress) -> TermProgress {
+    TermProgress { barrier: Some((database.epoch, quorate_model::Lsn(0))), ..progress.clone() }
 }
 
 /// Compares positions without their epochs.
-fn elect_by_lsn(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn elect_by_lsn(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     let mut progress = progress.clone();
     for fenced in progress.fences.values_mut() {
         if let Some(position) = &mut fenced.position {
@@ -139,7 +161,7 @@ fn elect_by_lsn(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
 }
 
 /// Marks an incomplete replica as up as soon as it runs, wherever its WAL ends.
-fn whole_at_once(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn complete_at_once(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     let incomplete = |(id, r): (&ReplicaId, &quorate_model::Replica)| {
         let runs = view.report(*id).is_some_and(|report| report.run == RunState::Running);
         (runs && matches!(r.state, ReplicaState::Incomplete { .. })).then_some(*id)
@@ -147,17 +169,21 @@ fn whole_at_once(view: &View<'_>, database: &Database, progress: &Progress) -> V
     let Some(replica) = database.replicas.iter().find_map(incomplete) else {
         return decide::next(view, database, progress);
     };
-    vec![Act::Propose {
-        change: Change::MarkReplica { replica, state: ReplicaState::Up },
-        note: Note::Nothing,
+    vec![Decision::Propose {
+        change: DatabaseChange::MarkReplica { replica, state: ReplicaState::Up },
+        note: EventDraft::Nothing,
     }]
 }
 
 /// Leaves the last replica marked incomplete, so the map refuses to recover from it.
-fn recover_as_it_is(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn recover_while_incomplete(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Vec<Decision> {
     let mut acts = decide::next(view, database, progress);
     acts.retain(|act| match act {
-        Act::Advance { change: Some(Change::MarkReplica { replica, .. }), .. } => {
+        Decision::Advance { change: Some(DatabaseChange::MarkReplica { replica, .. }), .. } => {
             !database.is_barred(*replica)
         }
         _ => true,
@@ -166,10 +192,12 @@ fn recover_as_it_is(view: &View<'_>, database: &Database, progress: &Progress) -
 }
 
 /// Skips replicas whose fence failed.
-fn attach_answered(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn attach_answered(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     let mut acts = decide::next(view, database, progress);
     acts.retain(|act| match act {
-        Act::Order(Order { replica, what: What::Attach { .. }, .. }) => progress.fences.contains_key(replica),
+        Decision::Order(Order { replica, action: OrderAction::Attach { .. }, .. }) => {
+            progress.fences.contains_key(replica)
+        }
         _ => true,
     });
     acts

@@ -4,8 +4,8 @@
 
 use crate::decisions::DAEMON;
 use crate::writes::coordinator::FIRST_COORDINATOR;
-use crate::writes::state::{Letter, State, Word};
-use crate::writes::{Action, Bounds, Writes, heal, passes_by};
+use crate::writes::state::{GrantInFlight, OrderKey, WritesState};
+use crate::writes::{WriteAction, WriteBounds, WritesModel, heal, respects_isolation};
 use quorate_model::{Epoch, NodeId, Phase, ReplicaId, RunState};
 use quorate_reconfig_agent::decide::OrderKind;
 use stateright::Model;
@@ -13,73 +13,77 @@ use stateright::Model;
 const OLD: ReplicaId = ReplicaId(1);
 const NEW: ReplicaId = ReplicaId(2);
 const OTHER: ReplicaId = ReplicaId(3);
-const LOOK: Action = Action::Coordinate { zombie: false, late: false };
+const DECIDE: WriteAction = WriteAction::Coordinate { zombie: false, late: false };
 
-fn deliver(kind: OrderKind, replica: ReplicaId) -> Action {
+fn deliver(kind: OrderKind, replica: ReplicaId) -> WriteAction {
     let epoch = Epoch::new(0, 2, 0);
-    Action::Deliver(Letter { from: FIRST_COORDINATOR, epoch, replica, kind, awaited: true })
+    WriteAction::Deliver(OrderKey { from: FIRST_COORDINATOR, epoch, replica, kind, awaited: true })
 }
 
 /// The old primary is suspected; both secondaries are fenced, and the first of them is promoted.
-fn failover() -> Vec<Action> {
+fn failover() -> Vec<WriteAction> {
     vec![
-        Action::Suspect(NodeId(OLD.0)),
-        LOOK,
-        LOOK,
+        WriteAction::Suspect(NodeId(OLD.0)),
+        DECIDE,
+        DECIDE,
         deliver(OrderKind::Fence, NEW),
         deliver(OrderKind::Fence, OTHER),
-        LOOK,
-        LOOK,
+        DECIDE,
+        DECIDE,
         deliver(OrderKind::Promote, NEW),
-        Action::Finish(NEW, 0),
-        Action::Finish(NEW, 0),
+        WriteAction::Finish(NEW, 0),
+        WriteAction::Finish(NEW, 0),
     ]
 }
 
 /// The isolated old primary has an unreplicated write and the longest WAL. The new primary is open and has
 /// acknowledged a write, but the record is not Stable yet.
-pub fn reign_of_the_second() -> Vec<Action> {
-    let mut steps = vec![Action::Write(OLD)];
+pub fn term_of_the_second() -> Vec<WriteAction> {
+    let mut steps = vec![WriteAction::Write(OLD)];
     steps.extend(failover());
     steps.extend([
-        LOOK,
+        DECIDE,
         deliver(OrderKind::Attach, OTHER),
         deliver(OrderKind::Barrier, NEW),
-        Action::Finish(NEW, 0),
-        Action::Ship(NEW, OTHER),
-        Action::Finish(NEW, 0),
-        LOOK,
+        WriteAction::Finish(NEW, 0),
+        WriteAction::Ship(NEW, OTHER),
+        WriteAction::Finish(NEW, 0),
+        DECIDE,
         deliver(OrderKind::Open, NEW),
-        Action::Write(NEW),
-        Action::Ship(NEW, OTHER),
-        Action::Acknowledge(NEW),
+        WriteAction::Write(NEW),
+        WriteAction::Ship(NEW, OTHER),
+        WriteAction::Acknowledge(NEW),
     ]);
     steps
 }
 
 /// An acknowledged write is on the old and the new primary only. The old one also has an unreplicated write.
 /// The new one is promoted and has shipped nothing.
-pub fn candidate_alone_has_it() -> Vec<Action> {
-    let mut steps =
-        vec![Action::Write(OLD), Action::Ship(OLD, NEW), Action::Acknowledge(OLD), Action::Write(OLD)];
+pub fn candidate_alone_has_it() -> Vec<WriteAction> {
+    let mut steps = vec![
+        WriteAction::Write(OLD),
+        WriteAction::Ship(OLD, NEW),
+        WriteAction::Acknowledge(OLD),
+        WriteAction::Write(OLD),
+    ];
     steps.extend(failover());
     steps
 }
 
 /// The two nodes that hold an acknowledged write are powered off. The third is fenced, which does not cover
 /// the configuration, and the record shows a lost quorum.
-pub fn quorum_is_lost() -> Vec<Action> {
-    let late = Action::Coordinate { zombie: false, late: true };
+pub fn quorum_is_lost() -> Vec<WriteAction> {
+    let late = WriteAction::Coordinate { zombie: false, late: true };
     vec![
-        Action::Write(OLD),
-        Action::Ship(OLD, NEW),
-        Action::Acknowledge(OLD),
-        Action::PowerOff(NodeId(OLD.0)),
-        Action::PowerOff(NodeId(NEW.0)),
-        Action::Suspect(NodeId(OLD.0)),
-        Action::Suspect(NodeId(NEW.0)),
-        LOOK,
-        LOOK,
+        WriteAction::Write(OLD),
+        WriteAction::Ship(OLD, NEW),
+        WriteAction::Acknowledge(OLD),
+        WriteAction::PowerOff(NodeId(OLD.0)),
+        WriteAction::PowerOff(NodeId(NEW.0)),
+        WriteAction::Suspect(NodeId(OLD.0)),
+        WriteAction::Suspect(NodeId(NEW.0)),
+        DECIDE,
+        DECIDE,
         deliver(OrderKind::Fence, OTHER),
         late,
     ]
@@ -87,26 +91,26 @@ pub fn quorum_is_lost() -> Vec<Action> {
 
 /// Continues [`candidate_alone_has_it`] without faults, until the database is stable and the former primary
 /// is found divergent.
-pub fn former_primary_is_divergent(bounds: &Bounds) -> Vec<Action> {
-    let is_there = |state: &State| {
-        let divergent = state.replicas.get(&OLD).is_some_and(|r| r.standing.run == RunState::Divergent);
+pub fn former_primary_is_divergent(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let is_there = |state: &WritesState| {
+        let divergent = state.replicas.get(&OLD).is_some_and(|r| r.fencing.run == RunState::Divergent);
         divergent && is_stable(state, NEW)
     };
-    go_on(bounds, candidate_alone_has_it(), |_| true, is_there)
+    extend_until(bounds, candidate_alone_has_it(), |_| true, is_there)
 }
 
-fn is_stable(state: &State, primary: ReplicaId) -> bool {
+fn is_stable(state: &WritesState, primary: ReplicaId) -> bool {
     state.map.database().is_some_and(|d| d.phase == Phase::Stable && d.current.primary == primary)
 }
 
 /// Extends `steps` with fault-free actions that `may` allows, until `is_there` holds.
-fn go_on(
-    bounds: &Bounds,
-    mut steps: Vec<Action>,
-    may: impl Fn(&Action) -> bool,
-    is_there: impl Fn(&State) -> bool,
-) -> Vec<Action> {
-    let model = Writes { prologue: steps.clone(), ..Writes::new(bounds.clone(), DAEMON) };
+fn extend_until(
+    bounds: &WriteBounds,
+    mut steps: Vec<WriteAction>,
+    may: impl Fn(&WriteAction) -> bool,
+    is_there: impl Fn(&WritesState) -> bool,
+) -> Vec<WriteAction> {
+    let model = WritesModel { prologue: steps.clone(), ..WritesModel::new(bounds.clone(), DAEMON) };
     let way = model.init_states().pop().and_then(|state| heal::walk(bounds, DAEMON, state, may, is_there));
     // A check that starts from the wrong state would prove nothing.
     steps.extend(way.expect("a prologue comes to its end"));
@@ -115,52 +119,68 @@ fn go_on(
 
 /// Both other replicas fail permanently while the former primary is being rewound, and an operator forces a
 /// recovery. The remaining replica may have less WAL than it once acknowledged.
-pub fn incomplete_copy_is_left(bounds: &Bounds) -> Vec<Action> {
-    let is_there = |state: &State| state.replicas.get(&OLD).is_some_and(|r| r.floor.is_some());
-    let mut steps = go_on(bounds, former_primary_is_divergent(bounds), |_| true, is_there);
-    steps.extend([Action::Lose(NEW), Action::Lose(OTHER)]);
-    let is_lost =
-        |state: &State| matches!(state.map.database().map(|d| &d.phase), Some(Phase::QuorumLost { .. }));
-    let mut steps = go_on(bounds, steps, |_| true, is_lost);
-    steps.push(Action::GiveUpLost);
+pub fn incomplete_copy_is_left(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let is_there = |state: &WritesState| state.replicas.get(&OLD).is_some_and(|r| r.floor.is_some());
+    let mut steps = extend_until(bounds, former_primary_is_divergent(bounds), |_| true, is_there);
+    steps.extend([WriteAction::Lose(NEW), WriteAction::Lose(OTHER)]);
+    let is_lost = |state: &WritesState| {
+        matches!(state.map.database().map(|d| &d.phase), Some(Phase::QuorumLost { .. }))
+    };
+    let mut steps = extend_until(bounds, steps, |_| true, is_lost);
+    steps.push(WriteAction::ForceRecover);
     steps
 }
 
 /// The old primary is isolated with a stale map. A new primary is open, and a failed voter of the old one has
 /// been replaced by a new replica on the same node.
-pub fn voter_is_replaced(bounds: &Bounds) -> Vec<Action> {
-    let may = |action: &Action| passes_by(action, &[OLD].into());
+pub fn voter_is_replaced(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let may = |action: &WriteAction| respects_isolation(action, &[OLD].into());
     let node = NodeId(OLD.0);
-    let voters = |state: &State| state.map.database().map_or(0, |d| d.current.voters.len());
-    let mut steps = vec![Action::Freeze(node), Action::Suspect(node)];
-    steps = go_on(bounds, steps, may, |state| is_stable(state, NEW) && voters(state) == 2);
-    steps.push(Action::Lose(OTHER));
-    go_on(bounds, steps, may, |state| {
+    let voters = |state: &WritesState| state.map.database().map_or(0, |d| d.current.voters.len());
+    let mut steps = vec![WriteAction::Freeze(node), WriteAction::Suspect(node)];
+    steps = extend_until(bounds, steps, may, |state| is_stable(state, NEW) && voters(state) == 2);
+    steps.push(WriteAction::Lose(OTHER));
+    extend_until(bounds, steps, may, |state| {
         state.replicas.iter().any(|(id, r)| *id > OTHER && r.node == NodeId(OTHER.0))
     })
 }
 
 /// The primary was suspected and re-elected without one unreachable voter. Its node's map still shows the
 /// election.
-pub fn elected_again_unheard(bounds: &Bounds) -> Vec<Action> {
+pub fn reelected_with_stale_map(bounds: &WriteBounds) -> Vec<WriteAction> {
     let (node, silent) = (NodeId(OLD.0), NodeId(NEW.0));
-    let steps =
-        vec![Action::Suspect(silent), Action::Suspect(node), LOOK, Action::Freeze(node), Action::Trust(node)];
-    go_on(bounds, steps, |action| passes_by(action, &[NEW].into()), |state| is_stable(state, OLD))
+    let steps = vec![
+        WriteAction::Suspect(silent),
+        WriteAction::Suspect(node),
+        DECIDE,
+        WriteAction::Freeze(node),
+        WriteAction::Trust(node),
+    ];
+    extend_until(
+        bounds,
+        steps,
+        |action| respects_isolation(action, &[NEW].into()),
+        |state| is_stable(state, OLD),
+    )
 }
 
 /// An unreachable voter was removed just after it granted a lease. The map on the primary's node does not
 /// show the removal.
-pub fn voter_is_taken_out(bounds: &Bounds) -> Vec<Action> {
-    let late = Action::Coordinate { zombie: false, late: true };
-    let grant = Word { epoch: Epoch::new(0, 1, 0), by: NEW };
+pub fn voter_is_removed(bounds: &WriteBounds) -> Vec<WriteAction> {
+    let late = WriteAction::Coordinate { zombie: false, late: true };
+    let grant = GrantInFlight { epoch: Epoch::new(0, 1, 0), by: NEW };
     let steps = vec![
-        Action::Suspect(NodeId(NEW.0)),
+        WriteAction::Suspect(NodeId(NEW.0)),
         late.clone(),
-        Action::Freeze(NodeId(OLD.0)),
+        WriteAction::Freeze(NodeId(OLD.0)),
         late,
-        Action::Ask(grant),
-        Action::Hear(grant),
+        WriteAction::RequestGrant(grant),
+        WriteAction::ReceiveGrant(grant),
     ];
-    go_on(bounds, steps, |action| passes_by(action, &[NEW].into()), |state| is_stable(state, OLD))
+    extend_until(
+        bounds,
+        steps,
+        |action| respects_isolation(action, &[NEW].into()),
+        |state| is_stable(state, OLD),
+    )
 }

@@ -1,7 +1,7 @@
 //! Formats the results.
 
-use crate::run::Outcome;
-use crate::suite::{Check, Trial};
+use crate::run::SearchResult;
+use crate::suite::{ModelResult, MutantResult};
 use comfy_table::{ContentArrangement, Table, presets::UTF8_FULL_CONDENSED};
 
 fn table(header: &[&str]) -> Table {
@@ -11,7 +11,7 @@ fn table(header: &[&str]) -> Table {
     table
 }
 
-fn verdict(outcome: &Outcome) -> String {
+fn verdict(outcome: &SearchResult) -> String {
     match &outcome.broken {
         Some(broken) => format!("{} BROKEN", broken.invariant()),
         None if outcome.complete => "all hold".to_owned(),
@@ -20,12 +20,12 @@ fn verdict(outcome: &Outcome) -> String {
 }
 
 /// The progress line of a finished check.
-pub fn line(check: &Check) -> String {
+pub fn line(check: &ModelResult) -> String {
     let o = &check.outcome;
     format!("{}: {} states, {} unique, {:.1} s, {}", check.name, o.states, o.unique, o.seconds, verdict(o))
 }
 
-pub fn checks(checks: &[Check]) -> String {
+pub fn checks(checks: &[ModelResult]) -> String {
     let mut table =
         table(&["model", "bound", "states", "unique", "depth", "seconds", "healed", "properties"]);
     for check in checks {
@@ -45,14 +45,14 @@ pub fn checks(checks: &[Check]) -> String {
 }
 
 /// One row per property: how many models checked it, and whether it held.
-pub fn properties(checks: &[Check]) -> String {
+pub fn properties(checks: &[ModelResult]) -> String {
     let mut table = table(&["property", "checked in", "states", "holds"]);
     let mut named: Vec<&'static str> = Vec::new();
     for check in checks {
         named.extend(check.properties.iter().filter(|p| !named.contains(p)).copied().collect::<Vec<_>>());
     }
     for property in named {
-        let of: Vec<&Check> = checks.iter().filter(|c| c.properties.contains(&property)).collect();
+        let of: Vec<&ModelResult> = checks.iter().filter(|c| c.properties.contains(&property)).collect();
         let broken = of.iter().any(|c| c.outcome.broken.as_ref().is_some_and(|b| b.property == property));
         let states: usize = of.iter().map(|c| c.outcome.unique).sum();
         table.add_row([
@@ -65,12 +65,14 @@ pub fn properties(checks: &[Check]) -> String {
     table.to_string()
 }
 
-pub fn trials(trials: &[Trial]) -> String {
+pub fn mutants(trials: &[MutantResult]) -> String {
     let mut table = table(&["mutant", "model", "caught by", "steps", "states", "seconds"]);
     for trial in trials {
         let o = &trial.outcome;
         let (by, steps) = match &o.broken {
-            Some(broken) => (broken.property.to_owned(), (trial.before + broken.steps.len()).to_string()),
+            Some(broken) => {
+                (broken.property.to_owned(), (trial.prologue_steps + broken.steps.len()).to_string())
+            }
             None => ("NOT CAUGHT".to_owned(), String::new()),
         };
         table.add_row([
@@ -86,7 +88,7 @@ pub fn trials(trials: &[Trial]) -> String {
 }
 
 /// The counterexample, one step per line.
-pub fn way(outcome: &Outcome) -> String {
+pub fn counterexample(outcome: &SearchResult) -> String {
     let Some(broken) = &outcome.broken else { return String::new() };
     let steps = broken.steps.iter().enumerate().map(|(at, step)| format!("  {:>3} {step}\n", at + 1));
     format!("{}\n{}", broken.property, steps.collect::<String>())

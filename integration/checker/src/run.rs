@@ -6,7 +6,7 @@ use std::hash::Hash;
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct SearchLimits {
     pub threads: usize,
     /// A run that takes longer ends incomplete.
     pub time: Duration,
@@ -27,7 +27,7 @@ impl Counterexample {
 }
 
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct SearchResult {
     /// Visited states, including repeats.
     pub states: usize,
     pub unique: usize,
@@ -39,7 +39,7 @@ pub struct Outcome {
 }
 
 /// Searches breadth first until a property is violated, no state is left, or the time limit passes.
-pub fn run<M>(model: M, limits: Limits) -> Outcome
+pub fn run<M>(model: M, limits: SearchLimits) -> SearchResult
 where
     M: Model + Send + Sync + 'static,
     M::State: Debug + Hash + Send + Sync + Clone + PartialEq,
@@ -61,7 +61,7 @@ where
                 steps: path.into_actions().iter().map(|action| format!("{action:?}")).collect(),
             }
         });
-    Outcome {
+    SearchResult {
         states: checker.state_count(),
         unique: checker.unique_state_count(),
         depth: checker.max_depth(),

@@ -1,11 +1,11 @@
 //! The suite: each model at each size, and each mutant within the smallest bounds that expose it.
 
 use crate::decisions::{self, Decisions};
-use crate::leases::{self, Leases, rules};
+use crate::leases::{self, LeasesModel, rules};
 use crate::prologue;
 use crate::property;
-use crate::run::{Limits, Outcome, run};
-use crate::writes::{Action, Bounds, Fault, PASSING_FAULTS, Writes, invariants};
+use crate::run::{SearchLimits, SearchResult, run};
+use crate::writes::{ModelFault, TRANSIENT_FAULTS, WriteAction, WriteBounds, WritesModel, invariants};
 use quorate_model::ReplicaId;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ const LAST_COPY: &str = "the last copy";
 
 /// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub enum Size {
+pub enum BoundSize {
     /// Part of every test run: a minute and a half on two idle cores.
     Small,
     /// A quarter of an hour.
@@ -30,40 +30,40 @@ pub enum Size {
     Large,
 }
 
-impl Size {
+impl BoundSize {
     /// The time limit of one model.
     fn time(self) -> Duration {
         Duration::from_secs(match self {
-            Size::Small => 400,
-            Size::Medium => 1_200,
-            Size::Large => 36_000,
+            BoundSize::Small => 400,
+            BoundSize::Medium => 1_200,
+            BoundSize::Large => 36_000,
         })
     }
 }
 
 /// One model at one bound, with the daemon's decisions.
-pub struct Check {
+pub struct ModelResult {
     pub name: &'static str,
     /// The bound in words.
     pub bound: String,
     pub properties: Vec<&'static str>,
-    pub outcome: Outcome,
+    pub outcome: SearchResult,
     /// States from which recovery was checked (safety:eventual-recovery).
     pub healed: u64,
 }
 
 /// The result of one mutant.
-pub struct Trial {
+pub struct MutantResult {
     pub mutant: &'static str,
     pub model: &'static str,
     /// Length of the prologue that precedes the counterexample.
-    pub before: usize,
-    pub outcome: Outcome,
+    pub prologue_steps: usize,
+    pub outcome: SearchResult,
 }
 
 /// Three replicas, without faults or operations.
-fn quiet() -> Bounds {
-    Bounds {
+fn quiet() -> WriteBounds {
+    WriteBounds {
         voters: 2,
         learners: 0,
         copies: 3,
@@ -73,10 +73,10 @@ fn quiet() -> Bounds {
         built: 0,
         switchovers: 0,
         moves: 0,
-        words: 0,
+        forced_recoveries: 0,
         cancels: 0,
         faults: 0,
-        kinds: PASSING_FAULTS.into(),
+        kinds: TRANSIENT_FAULTS.into(),
         rewinds: false,
         quorum_lost: false,
         cut_off: BTreeSet::new(),
@@ -85,15 +85,15 @@ fn quiet() -> Bounds {
 }
 
 /// Name, bounds and prologue of each check of the writes model.
-fn of_writes(size: Size) -> Vec<(&'static str, Bounds, Vec<Action>)> {
-    let more = u8::from(size >= Size::Medium) + u8::from(size == Size::Large);
+fn of_writes(size: BoundSize) -> Vec<(&'static str, WriteBounds, Vec<WriteAction>)> {
+    let more = u8::from(size >= BoundSize::Medium) + u8::from(size == BoundSize::Large);
     let (some, most) = (more.min(1), more);
     // Of the two faults, a crash is the one that leads to a divergent WAL.
     let after_failover = match size {
-        Size::Small => BTreeSet::from([Fault::Crash]),
-        Size::Medium | Size::Large => [Fault::Suspect, Fault::Crash].into(),
+        BoundSize::Small => BTreeSet::from([ModelFault::Crash]),
+        BoundSize::Medium | BoundSize::Large => [ModelFault::Suspect, ModelFault::Crash].into(),
     };
-    let rewound = Bounds {
+    let rewound = WriteBounds {
         writes: 2,
         elections: 2,
         joins: 1,
@@ -105,34 +105,41 @@ fn of_writes(size: Size) -> Vec<(&'static str, Bounds, Vec<Action>)> {
     let divergent = prologue::former_primary_is_divergent(&rewound);
     let begun = |name, (bounds, prologue): Start| (name, bounds, prologue);
     vec![
-        ("failover", Bounds { faults: 1 + most, elections: 1 + some, ..quiet() }, Vec::new()),
+        ("failover", WriteBounds { faults: 1 + most, elections: 1 + some, ..quiet() }, Vec::new()),
         (
             "two copies",
-            Bounds { voters: 1, copies: 2, writes: some, elections: 1 + some, faults: 2 + most, ..quiet() },
+            WriteBounds {
+                voters: 1,
+                copies: 2,
+                writes: some,
+                elections: 1 + some,
+                faults: 2 + most,
+                ..quiet()
+            },
             Vec::new(),
         ),
         (
             "voters change",
-            Bounds { voters: 1, learners: 1, joins: 2, elections: 0, faults: 1 + most, ..quiet() },
+            WriteBounds { voters: 1, learners: 1, joins: 2, elections: 0, faults: 1 + most, ..quiet() },
             Vec::new(),
         ),
         (
             "late orders",
-            Bounds {
+            WriteBounds {
                 voters: 1,
                 learners: 1,
                 joins: 2,
                 writes: some,
                 elections: 0,
                 faults: 2 + most,
-                kinds: [Fault::Suspect, Fault::GiveUp, Fault::Freeze].into(),
+                kinds: [ModelFault::Suspect, ModelFault::OrderTimeout, ModelFault::Freeze].into(),
                 ..quiet()
             },
             Vec::new(),
         ),
         (
             "switchover",
-            Bounds {
+            WriteBounds {
                 switchovers: 1,
                 cancels: 1,
                 faults: some,
@@ -146,12 +153,24 @@ fn of_writes(size: Size) -> Vec<(&'static str, Bounds, Vec<Action>)> {
         ("a recovery", recovered(some), prologue::quorum_is_lost()),
         (
             "a second failover",
-            Bounds { writes: 2, elections: 2, faults: 2 + some, kinds: after_failover.clone(), ..quiet() },
-            prologue::reign_of_the_second(),
+            WriteBounds {
+                writes: 2,
+                elections: 2,
+                faults: 2 + some,
+                kinds: after_failover.clone(),
+                ..quiet()
+            },
+            prologue::term_of_the_second(),
         ),
         (
             "a return",
-            Bounds { writes: 2, elections: 2, faults: 2 + some, kinds: after_failover.clone(), ..quiet() },
+            WriteBounds {
+                writes: 2,
+                elections: 2,
+                faults: 2 + some,
+                kinds: after_failover.clone(),
+                ..quiet()
+            },
             prologue::candidate_alone_has_it(),
         ),
         ("a rewind", rewound, divergent),
@@ -163,57 +182,60 @@ fn of_writes(size: Size) -> Vec<(&'static str, Bounds, Vec<Action>)> {
 }
 
 /// Bounds and prologue.
-type Start = (Bounds, Vec<Action>);
+type Start = (WriteBounds, Vec<WriteAction>);
 
-fn begin(bounds: Bounds, prologue: fn(&Bounds) -> Vec<Action>) -> Start {
+fn begin(bounds: WriteBounds, prologue: fn(&WriteBounds) -> Vec<WriteAction>) -> Start {
     let steps = prologue(&bounds);
     (bounds, steps)
 }
 
 /// Four replicas, one of them a learner, with leases.
-fn leased() -> Bounds {
-    Bounds { learners: 1, copies: 4, leases: true, kinds: [Fault::Suspect].into(), ..quiet() }
+fn leased() -> WriteBounds {
+    WriteBounds { learners: 1, copies: 4, leases: true, kinds: [ModelFault::Suspect].into(), ..quiet() }
 }
 
 /// The old primary's map names a voter that has been replaced. The map may catch up at any time.
 fn replaced_voter(more: u8) -> Start {
-    begin(Bounds { writes: 1 + more, built: 1, faults: 3 + more, ..leased() }, prologue::voter_is_replaced)
+    begin(
+        WriteBounds { writes: 1 + more, built: 1, faults: 3 + more, ..leased() },
+        prologue::voter_is_replaced,
+    )
 }
 
 /// The primary's node misses a change of voters and stays isolated together with the removed voter.
 fn voter_less(more: u8) -> Start {
     let cut_off = [1, 2].map(ReplicaId).into();
-    begin(Bounds { writes: 1 + more, faults: 3 + more, cut_off, ..leased() }, prologue::voter_is_taken_out)
+    begin(WriteBounds { writes: 1 + more, faults: 3 + more, cut_off, ..leased() }, prologue::voter_is_removed)
 }
 
 /// Like [`voter_less`], but the node misses the end of its own election.
 fn old_record(more: u8) -> Start {
     let cut_off = [1, 2].map(ReplicaId).into();
-    let bounds = Bounds { writes: 1 + more, elections: 2, faults: 4 + more, cut_off, ..leased() };
-    begin(bounds, prologue::elected_again_unheard)
+    let bounds = WriteBounds { writes: 1 + more, elections: 2, faults: 4 + more, cut_off, ..leased() };
+    begin(bounds, prologue::reelected_with_stale_map)
 }
 
 /// A forced recovery from an incomplete replica. No further fault is allowed, because only an operator
 /// repeats a failed recovery.
 fn last_copy() -> Start {
-    let recovered = Bounds { words: 1, rewinds: true, quorum_lost: true, ..quiet() };
+    let recovered = WriteBounds { forced_recoveries: 1, rewinds: true, quorum_lost: true, ..quiet() };
     begin(
-        Bounds { writes: 2, elections: 2, joins: 1, faults: 3, ..recovered },
+        WriteBounds { writes: 2, elections: 2, joins: 1, faults: 3, ..recovered },
         prologue::incomplete_copy_is_left,
     )
 }
 
 /// A replica moves to a fourth node. The coordinator may be replaced without noticing.
-fn moved(some: u8) -> Bounds {
-    let kinds = [Fault::Split, Fault::Depose].into();
-    Bounds { moves: 1, cancels: 1, joins: 1, elections: 1, faults: 1 + some, kinds, ..quiet() }
+fn moved(some: u8) -> WriteBounds {
+    let kinds = [ModelFault::Split, ModelFault::Depose].into();
+    WriteBounds { moves: 1, cancels: 1, joins: 1, elections: 1, faults: 1 + some, kinds, ..quiet() }
 }
 
 /// A forced recovery after the loss of two nodes, which may return.
-fn recovered(some: u8) -> Bounds {
-    let kinds = [Fault::Split].into();
-    Bounds {
-        words: 1,
+fn recovered(some: u8) -> WriteBounds {
+    let kinds = [ModelFault::Split].into();
+    WriteBounds {
+        forced_recoveries: 1,
         cancels: some,
         elections: 1 + some,
         writes: 2,
@@ -224,9 +246,9 @@ fn recovered(some: u8) -> Bounds {
     }
 }
 
-fn of_leases(size: Size) -> leases::Bounds {
-    let more = u8::from(size >= Size::Medium) + u8::from(size == Size::Large);
-    leases::Bounds {
+fn of_leases(size: BoundSize) -> leases::LeaseBounds {
+    let more = u8::from(size >= BoundSize::Medium) + u8::from(size == BoundSize::Large);
+    leases::LeaseBounds {
         until_ms: 450 + 150 * u64::from(more),
         step_ms: 450 / (1 + 2 * u64::from(more.min(1))),
         rounds: 1 + more.min(1),
@@ -235,7 +257,7 @@ fn of_leases(size: Size) -> leases::Bounds {
     }
 }
 
-fn words(b: &Bounds) -> String {
+fn describe_bounds(b: &WriteBounds) -> String {
     let mut words = vec![
         format!("{} copies", 1 + b.voters + b.learners),
         format!("{} writes", b.writes),
@@ -246,7 +268,7 @@ fn words(b: &Bounds) -> String {
         (b.joins, "changes of voters per term"),
         (b.switchovers, "switchovers"),
         (b.moves, "moves"),
-        (b.words, "forced recoveries"),
+        (b.forced_recoveries, "forced recoveries"),
         (b.cancels, "operations cancelled"),
     ] {
         if count > 0 {
@@ -259,7 +281,7 @@ fn words(b: &Bounds) -> String {
     words.join(", ")
 }
 
-fn lease_words(b: &leases::Bounds) -> String {
+fn describe_lease_bounds(b: &leases::LeaseBounds) -> String {
     format!(
         "{} ms, {} rounds, {} gaps, {} restarts, 8 assignments of drift",
         b.until_ms, b.rounds, b.gaps, b.restarts
@@ -268,31 +290,31 @@ fn lease_words(b: &leases::Bounds) -> String {
 
 /// Checks the wanted models with the daemon's decisions and calls `ended` after each.
 pub fn checks(
-    size: Size,
+    size: BoundSize,
     threads: usize,
     wanted: impl Fn(&str) -> bool,
-    mut ended: impl FnMut(&Check),
-) -> Vec<Check> {
-    let limits = Limits { threads, time: size.time() };
+    mut ended: impl FnMut(&ModelResult),
+) -> Vec<ModelResult> {
+    let limits = SearchLimits { threads, time: size.time() };
     let mut checks = Vec::new();
     for (name, bounds, prologue) in of_writes(size).into_iter().filter(|(name, ..)| wanted(name)) {
-        let bound = words(&bounds);
+        let bound = describe_bounds(&bounds);
         let properties = invariants::properties(bounds.leases).iter().map(|p| p.name).collect();
         let heal_one_in = if name == LAST_COPY { HEAL_LAST_COPY_ONE_IN } else { HEAL_ONE_IN };
-        let model = Writes { heal_one_in, prologue, ..Writes::new(bounds, decisions::DAEMON) };
+        let model = WritesModel { heal_one_in, prologue, ..WritesModel::new(bounds, decisions::DAEMON) };
         let healed = model.healed.clone();
         let outcome = run(model, limits);
         let healed = healed.load(Ordering::Relaxed);
-        let check = Check { name, bound, properties, outcome, healed };
+        let check = ModelResult { name, bound, properties, outcome, healed };
         ended(&check);
         checks.push(check);
     }
     if wanted(LEASES) {
         let bounds = of_leases(size);
-        let bound = lease_words(&bounds);
-        let outcome = run(Leases { bounds, rules: rules::DAEMON }, limits);
+        let bound = describe_lease_bounds(&bounds);
+        let outcome = run(LeasesModel { bounds, rules: rules::DAEMON }, limits);
         let (properties, healed) = (vec![property::FRESH_READS, property::STABLE_READS], 0);
-        let check = Check { name: LEASES, bound, properties, outcome, healed };
+        let check = ModelResult { name: LEASES, bound, properties, outcome, healed };
         ended(&check);
         checks.push(check);
     }
@@ -300,68 +322,78 @@ pub fn checks(
 }
 
 /// The model that exposes a mutant soonest.
-fn harm(mutant: Decisions) -> Writes {
-    let suspect = Bounds { faults: 1, kinds: [Fault::Suspect].into(), ..quiet() };
-    let learner = Bounds { voters: 1, learners: 1, joins: 2, ..suspect.clone() };
-    let late = [Fault::Suspect, Fault::GiveUp];
-    let twice = Bounds { writes: 2, elections: 2, faults: 2, ..suspect.clone() };
+fn model_for_mutant(mutant: Decisions) -> WritesModel {
+    let suspect = WriteBounds { faults: 1, kinds: [ModelFault::Suspect].into(), ..quiet() };
+    let learner = WriteBounds { voters: 1, learners: 1, joins: 2, ..suspect.clone() };
+    let late = [ModelFault::Suspect, ModelFault::OrderTimeout];
+    let twice = WriteBounds { writes: 2, elections: 2, faults: 2, ..suspect.clone() };
     let begun = |(bounds, prologue): Start, heal_one_in| (bounds, prologue, heal_one_in);
     let (bounds, prologue, heal_one_in) = match mutant.name {
         "sync names before Joint" => (learner, Vec::new(), 0),
-        "Stable before the barrier" => (Bounds { joins: 1, ..suspect }, Vec::new(), 0),
-        "elect by LSN alone" => (twice, prologue::reign_of_the_second(), 0),
+        "Stable before the barrier" => (WriteBounds { joins: 1, ..suspect }, Vec::new(), 0),
+        "elect by LSN alone" => (twice, prologue::term_of_the_second(), 0),
         "count a rewound replica" => (twice, prologue::candidate_alone_has_it(), 0),
         "take a rewound copy for whole" => {
-            let rewound = Bounds { joins: 1, rewinds: true, ..twice };
+            let rewound = WriteBounds { joins: 1, rewinds: true, ..twice };
             let prologue = prologue::former_primary_is_divergent(&rewound);
             (rewound, prologue, 0)
         }
-        "reopen a tunnel from a local file" => {
-            (Bounds { faults: 2, kinds: [Fault::Suspect, Fault::PowerOff].into(), ..suspect }, Vec::new(), 0)
-        }
+        "reopen a tunnel from a local file" => (
+            WriteBounds { faults: 2, kinds: [ModelFault::Suspect, ModelFault::PowerOff].into(), ..suspect },
+            Vec::new(),
+            0,
+        ),
         "obey a late order of the same reign" => {
-            (Bounds { elections: 0, writes: 0, faults: 2, kinds: late.into(), ..learner }, Vec::new(), 0)
+            (WriteBounds { elections: 0, writes: 0, faults: 2, kinds: late.into(), ..learner }, Vec::new(), 0)
         }
         "a late fence cuts its own reign" | "attach only who answered the fence" => (
-            Bounds { voters: 1, copies: 2, writes: 0, faults: 2, kinds: late.into(), ..suspect },
+            WriteBounds { voters: 1, copies: 2, writes: 0, faults: 2, kinds: late.into(), ..suspect },
             Vec::new(),
             1,
         ),
         "recover by force without a word" => {
-            (Bounds { words: 0, cancels: 0, ..recovered(0) }, prologue::quorum_is_lost(), 0)
+            (WriteBounds { forced_recoveries: 0, cancels: 0, ..recovered(0) }, prologue::quorum_is_lost(), 0)
         }
         "a new copy has promised nothing" => begun(replaced_voter(0), 0),
         "count voters by an old record" => begun(old_record(0), 0),
         "a lease outlives a change of voters" => begun(voter_less(0), 0),
-        "a daemon ends with its gate open" => {
-            (Bounds { faults: 2, kinds: [Fault::Suspect, Fault::End].into(), ..suspect }, Vec::new(), 0)
-        }
-        "an emptied voter of the map votes" => {
-            (Bounds { faults: 2, kinds: [Fault::Suspect, Fault::Freeze].into(), ..suspect }, Vec::new(), 0)
-        }
+        "a daemon ends with its gate open" => (
+            WriteBounds {
+                faults: 2,
+                kinds: [ModelFault::Suspect, ModelFault::GracefulStop].into(),
+                ..suspect
+            },
+            Vec::new(),
+            0,
+        ),
+        "an emptied voter of the map votes" => (
+            WriteBounds { faults: 2, kinds: [ModelFault::Suspect, ModelFault::Freeze].into(), ..suspect },
+            Vec::new(),
+            0,
+        ),
         "recover by force from an incomplete copy as it is" => begun(last_copy(), HEAL_LAST_COPY_ONE_IN),
-        "obey a replaced executor" => (Bounds { cancels: 0, ..moved(0) }, Vec::new(), 0),
+        "obey a replaced executor" => (WriteBounds { cancels: 0, ..moved(0) }, Vec::new(), 0),
         _ => (suspect, Vec::new(), 0),
     };
-    Writes { heal_one_in, prologue, ..Writes::new(bounds, mutant) }
+    WritesModel { heal_one_in, prologue, ..WritesModel::new(bounds, mutant) }
 }
 
 /// Runs each wanted mutant until it violates an invariant. A single thread finds a shortest counterexample.
-pub fn trials(wanted: impl Fn(&str) -> bool) -> Vec<Trial> {
-    let limits = Limits { threads: 1, time: TRIAL };
+pub fn check_mutants(wanted: impl Fn(&str) -> bool) -> Vec<MutantResult> {
+    let limits = SearchLimits { threads: 1, time: MUTANT_TIME_LIMIT };
     let of_writes = decisions::MUTANTS.iter().filter(|mutant| wanted(mutant.name)).map(|mutant| {
-        let model = harm(*mutant);
-        let before = model.prologue.len();
-        Trial { mutant: mutant.name, model: "writes", before, outcome: run(model, limits) }
+        let model = model_for_mutant(*mutant);
+        let prologue_steps = model.prologue.len();
+        MutantResult { mutant: mutant.name, model: "writes", prologue_steps, outcome: run(model, limits) }
     });
-    let of_leases = rules::MUTANTS.iter().filter(|rules| wanted(rules.name)).map(|rules| Trial {
+    let of_leases = rules::MUTANTS.iter().filter(|rules| wanted(rules.name)).map(|rules| MutantResult {
         mutant: rules.name,
         model: "leases",
-        before: 0,
-        outcome: run(Leases { bounds: of_leases(Size::Small), rules: *rules }, limits),
+        prologue_steps: 0,
+        outcome: run(LeasesModel { bounds: of_leases(BoundSize::Small), rules: *rules }, limits),
     });
     of_writes.chain(of_leases).collect()
 }
 
 /// A mutant that is not caught within this time has survived.
-const TRIAL: Duration = Duration::from_secs(120);
+const MUTANT_TIME_LIMIT: Duration = Duration::from_secs(120);

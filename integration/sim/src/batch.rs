@@ -1,7 +1,7 @@
 //! Runs many seeds in parallel, one process each, and prints a summary and the failures.
 
-use crate::Options;
-use crate::run::Verdict;
+use crate::SimArgs;
+use crate::run::SeedResult;
 use comfy_table::Table;
 use std::collections::BTreeMap;
 use std::process::{Child, Command, ExitCode, Output, Stdio};
@@ -14,7 +14,7 @@ const POLL: Duration = Duration::from_millis(10);
 const ENOUGH_FAILURES: usize = 10;
 
 /// `RESULT key=value …`; the faults by kind are `fault:KIND=count`, with underscores for blanks.
-pub fn line(seed: u64, verdict: &Verdict, real_ms: u64) -> String {
+pub fn line(seed: u64, verdict: &SeedResult, real_ms: u64) -> String {
     let v = verdict;
     let mut text = format!(
         "RESULT seed={seed} faults={} acknowledged={} reads={} confirmed={} unknown={} lost={} recoveries={} accepted={} paid={} refused={} unsure={} looks={} heal_ms={} elections={} simulated_ms={} messages={} lost_messages={} doubled_messages={} real_ms={real_ms} hash={:016x}",
@@ -53,7 +53,7 @@ struct Sum {
 }
 
 impl Sum {
-    fn take(&mut self, seed: u64, output: &Output, options: &Options) {
+    fn take(&mut self, seed: u64, output: &Output, options: &SimArgs) {
         self.seeds += 1;
         let text = String::from_utf8_lossy(&output.stdout);
         let Some(result) = text.lines().find_map(|l| l.strip_prefix("RESULT ")) else {
@@ -74,7 +74,7 @@ impl Sum {
         }
     }
 
-    fn fail(&mut self, seed: u64, why: String, options: &Options) {
+    fn fail(&mut self, seed: u64, why: String, options: &SimArgs) {
         println!("FAILED {why}\n       replay: {}", replay(seed, options));
         self.failed.push((seed, why));
     }
@@ -84,13 +84,13 @@ impl Sum {
     }
 }
 
-fn replay(seed: u64, options: &Options) -> String {
+fn replay(seed: u64, options: &SimArgs) -> String {
     let program = std::env::args().next().unwrap_or_else(|| "sim".to_owned());
     format!("{program} {}", arguments(seed, options).join(" "))
 }
 
 /// The arguments that play one seed.
-fn arguments(seed: u64, options: &Options) -> Vec<String> {
+fn arguments(seed: u64, options: &SimArgs) -> Vec<String> {
     let mut all = vec![format!("--seed={seed}"), format!("--fault-seconds={}", options.fault_seconds)];
     all.extend(choice("plant", options.plant));
     all.extend(choice("scenario", options.scenario));
@@ -101,13 +101,13 @@ fn choice(flag: &str, value: Option<impl clap::ValueEnum>) -> Option<String> {
     Some(format!("--{flag}={}", value?.to_possible_value()?.get_name()))
 }
 
-fn start(seed: u64, options: &Options) -> std::io::Result<Child> {
+fn start(seed: u64, options: &SimArgs) -> std::io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(arguments(seed, options));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
 }
 
-pub fn run(options: &Options) -> ExitCode {
+pub fn run(options: &SimArgs) -> ExitCode {
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let began = Instant::now();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |d| d.as_millis() as u64);
@@ -140,7 +140,7 @@ pub fn run(options: &Options) -> ExitCode {
 }
 
 /// Runs one seed in a child process, and kills it at the time limit.
-fn play(seed: u64, options: &Options) -> std::io::Result<Output> {
+fn play(seed: u64, options: &SimArgs) -> std::io::Result<Output> {
     let mut child = start(seed, options)?;
     // Read while waiting: a long trace would fill the pipe and block the child.
     let pipes = (child.stdout.take(), child.stderr.take());

@@ -1,15 +1,15 @@
 //! Lightweight clients. Their statements are values instead of bytes, but take the proxy's path: entry node,
 //! map, the real gate of the primary's node, the instance, and the gate again.
 
-use crate::conditions::{Conditions, Plant};
+use crate::conditions::{Conditions, PlantedBug};
 use crate::net::SimPeers;
-use crate::oracle::{Egress, Floor, Oracle};
+use crate::oracle::{Floor, Oracle, ReleasedResult};
 use crate::pg::registry::Registry;
-use crate::pg::server::{NoResult, Role, Server};
+use crate::pg::server::{NoResult, SimRole, SimServer};
 use crate::wal::KEYS;
 use quorate_model::{DatabaseId, Epoch, GateReport, NodeId, PartitionMap, Reads, ReplicaId};
-use quorate_proxy::{Gates, Pass, Slot};
-use quorate_transport::{CallError, Fault, Handler, PeerNetwork, Service, decode, encode};
+use quorate_proxy::{Gates, SessionHandle, SessionPermit};
+use quorate_transport::{CallError, Handler, PeerNetwork, RpcError, Service, decode, encode};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,27 +25,27 @@ const PAUSE: Duration = Duration::from_millis(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(12);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Statement {
+pub enum SimStatement {
     Write { key: usize, serial: u64 },
     Read { key: usize },
 }
 
-impl Statement {
+impl SimStatement {
     fn is_read(self) -> bool {
-        matches!(self, Statement::Read { .. })
+        matches!(self, SimStatement::Read { .. })
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Ask {
+struct SimRequest {
     database: DatabaseId,
-    statement: Statement,
+    statement: SimStatement,
     /// Set when an entry node forwards the request to the primary's gate: the term in the entry node's map.
     to_gate: Option<Epoch>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Told {
+pub enum SimReply {
     Done,
     Unknown,
     /// The statement was not executed.
@@ -53,7 +53,7 @@ pub enum Told {
 }
 
 /// Serves the clients' requests on a node.
-pub struct Door {
+pub struct SimClientHandler {
     pub node: NodeId,
     pub map: watch::Receiver<Arc<PartitionMap>>,
     pub peers: Arc<SimPeers>,
@@ -64,9 +64,9 @@ pub struct Door {
 }
 
 #[async_trait::async_trait]
-impl Handler for Door {
-    async fn call(&self, _from: NodeId, body: bytes::Bytes) -> Result<bytes::Bytes, Fault> {
-        let ask = decode::<Ask>(&body)?;
+impl Handler for SimClientHandler {
+    async fn call(&self, _from: NodeId, body: bytes::Bytes) -> Result<bytes::Bytes, RpcError> {
+        let ask = decode::<SimRequest>(&body)?;
         let outcome = match ask.to_gate {
             Some(epoch) => self.at_gate(&ask, epoch).await,
             None => self.enter(ask).await,
@@ -75,104 +75,107 @@ impl Handler for Door {
     }
 }
 
-impl Door {
+impl SimClientHandler {
     /// Routes to the primary, and retries while the statement is refused.
-    async fn enter(&self, ask: Ask) -> Told {
+    async fn enter(&self, ask: SimRequest) -> SimReply {
         let until = Instant::now() + HOLD;
         while Instant::now() < until {
             let primary = {
                 let map = self.map.borrow();
                 let record = map.databases.get(&ask.database);
-                record.and_then(|r| Some((r.primary_node()?, r.epoch.reign())))
+                record.and_then(|r| Some((r.primary_node()?, r.epoch.term())))
             };
             let outcome = match primary {
                 Some((node, epoch)) if node == self.node => self.at_gate(&ask, epoch).await,
-                Some((node, epoch)) => self.ask_gate(node, Ask { to_gate: Some(epoch), ..ask.clone() }).await,
-                None => Told::Refused,
+                Some((node, epoch)) => {
+                    self.forward_to_gate(node, SimRequest { to_gate: Some(epoch), ..ask.clone() }).await
+                }
+                None => SimReply::Refused,
             };
-            if outcome != Told::Refused {
+            if outcome != SimReply::Refused {
                 return outcome;
             }
             sleep(PAUSE).await;
         }
-        Told::Refused
+        SimReply::Refused
     }
 
-    async fn ask_gate(&self, node: NodeId, ask: Ask) -> Told {
+    async fn forward_to_gate(&self, node: NodeId, ask: SimRequest) -> SimReply {
         let is_read = ask.statement.is_read();
         match self.peers.call(node, SERVICE, encode(&ask), CALL_DEADLINE).await {
-            Ok(body) => decode(&body).unwrap_or(Told::Unknown),
-            Err(CallError::Refused(_) | CallError::TooLarge(_)) => Told::Refused,
+            Ok(body) => decode(&body).unwrap_or(SimReply::Unknown),
+            Err(CallError::Refused(_) | CallError::TooLarge(_)) => SimReply::Refused,
             // A lost read is safe to retry.
-            Err(_) if is_read => Told::Refused,
-            Err(_) => Told::Unknown,
+            Err(_) if is_read => SimReply::Refused,
+            Err(_) => SimReply::Unknown,
         }
     }
 
-    async fn at_gate(&self, ask: &Ask, epoch: Epoch) -> Told {
+    async fn at_gate(&self, ask: &SimRequest, epoch: Epoch) -> SimReply {
         if let Some(outcome) = self.read_past_gate(ask) {
             return outcome;
         }
-        let Some(gate) = self.gates.find(ask.database) else { return Told::Refused };
-        let slot = Arc::new(Slot::default());
+        let Some(gate) = self.gates.find(ask.database) else { return SimReply::Refused };
+        let slot = Arc::new(SessionHandle::default());
         let entered = gate.enter(&slot, epoch, Instant::now() + GATE_WAIT).await;
-        let Ok((mut pass, socket)) = entered else { return Told::Refused };
-        let GateReport::Open(reign) = gate.report() else { return Told::Refused };
+        let Ok((mut pass, socket)) = entered else { return SimReply::Refused };
+        let GateReport::Open(term) = gate.report() else { return SimReply::Refused };
         let Some(server) = self.registry.server(&socket).filter(|_| pass.may_enter()) else {
-            return Told::Refused;
+            return SimReply::Refused;
         };
         let replica = server.replica;
-        let egress = |key, by, floor: Floor| Egress {
+        let egress = |key, by, floor: Floor| ReleasedResult {
             database: ask.database,
             replica,
-            reign: self.reign_of(&gate, replica, reign),
+            term: self.term_of(&gate, replica, term),
             key,
             by,
             began_in: floor.newest,
         };
         match ask.statement {
-            Statement::Write { key, serial } => {
+            SimStatement::Write { key, serial } => {
                 let floor = self.oracle.floor(ask.database, key);
                 let placed = match server.commit(key, serial).await {
                     Ok(placed) => placed,
-                    Err(NoResult::Lost | NoResult::Stopped) => return Told::Unknown,
-                    Err(NoResult::Refused) => return Told::Refused,
+                    Err(NoResult::Lost | NoResult::Stopped) => return SimReply::Unknown,
+                    Err(NoResult::Refused) => return SimReply::Refused,
                 };
-                let Some(by) = self.leave(&mut pass).await else { return Told::Unknown };
+                let Some(by) = self.leave(&mut pass).await else { return SimReply::Unknown };
                 self.oracle.acknowledged(egress(key, by, floor), placed);
-                Told::Done
+                SimReply::Done
             }
-            Statement::Read { key } => {
+            SimStatement::Read { key } => {
                 let floor = self.oracle.floor(ask.database, key);
-                let Ok(value) = server.read(key) else { return Told::Refused };
-                let Some(by) = self.leave(&mut pass).await else { return Told::Refused };
+                let Ok(value) = server.read(key) else { return SimReply::Refused };
+                let Some(by) = self.leave(&mut pass).await else { return SimReply::Refused };
                 self.oracle.returned(egress(key, by, floor), floor, value);
-                Told::Done
+                SimReply::Done
             }
         }
     }
 
     /// The planted fault [`Plant::OpenWhileStopping`]: reads from a stopping instance.
-    fn read_past_gate(&self, ask: &Ask) -> Option<Told> {
-        let Statement::Read { key } = ask.statement else { return None };
-        let is_it = |server: &Arc<Server>| {
+    fn read_past_gate(&self, ask: &SimRequest) -> Option<SimReply> {
+        let SimStatement::Read { key } = ask.statement else { return None };
+        let is_it = |server: &Arc<SimServer>| {
             server.database == ask.database
                 && server.stopping.is_cancelled()
-                && server.role() == Role::Primary
+                && server.role() == SimRole::Primary
         };
-        self.conditions.plant.filter(|plant| *plant == Plant::OpenWhileStopping)?;
+        self.conditions.plant.filter(|plant| *plant == PlantedBug::OpenWhileStopping)?;
         let servers = self.registry.instances().into_iter().filter_map(|instance| instance.any_server());
         let server = servers.into_iter().find(is_it)?;
         let floor = self.oracle.floor(ask.database, key);
-        let (replica, reign) = (server.replica, self.oracle.opened_by(server.replica));
+        let (replica, term) = (server.replica, self.oracle.opened_by(server.replica));
         let by = Reads::Lease;
-        let egress = Egress { database: ask.database, replica, reign, key, by, began_in: floor.newest };
+        let egress =
+            ReleasedResult { database: ask.database, replica, term, key, by, began_in: floor.newest };
         self.oracle.returned(egress, floor, server.read(key).ok()?);
-        Some(Told::Done)
+        Some(SimReply::Done)
     }
 
     /// The term in which the gate is, or last was, open. A held session may have begun in an earlier one.
-    fn reign_of(&self, gate: &quorate_proxy::Gate, replica: ReplicaId, entered: Epoch) -> Epoch {
+    fn term_of(&self, gate: &quorate_proxy::Gate, replica: ReplicaId, entered: Epoch) -> Epoch {
         match gate.report() {
             GateReport::Open(epoch) => epoch,
             GateReport::Closed | GateReport::Held => entered.max(self.oracle.opened_by(replica)),
@@ -180,19 +183,19 @@ impl Door {
     }
 
     /// Waits until a lease or a confirmation releases the result. Returns `None` if the session ends first.
-    async fn leave(&self, pass: &mut Pass) -> Option<Reads> {
+    async fn leave(&self, pass: &mut SessionPermit) -> Option<Reads> {
         // The session's only result.
         const RECEIVED: u64 = 1;
         loop {
             let by = pass.gate().reads();
             let leaves = match self.conditions.plant {
-                Some(Plant::NoLease) => pass.may_enter(),
-                _ => pass.leaves_until(RECEIVED) >= RECEIVED,
+                Some(PlantedBug::NoLease) => pass.may_enter(),
+                _ => pass.releasable_until(RECEIVED) >= RECEIVED,
             };
             if leaves {
                 return Some(by);
             }
-            if matches!(pass.door(), quorate_proxy::Door::Ended { .. }) {
+            if matches!(pass.gate_view(), quorate_proxy::GateView::Ended { .. }) {
                 return None;
             }
             sleep(Duration::from_millis(1)).await;
@@ -201,7 +204,7 @@ impl Door {
 }
 
 /// One client of one database.
-pub struct Client {
+pub struct SimClient {
     pub peers: Arc<SimPeers>,
     pub conditions: Arc<Conditions>,
     pub oracle: Arc<Oracle>,
@@ -211,7 +214,7 @@ pub struct Client {
     pub working: watch::Receiver<bool>,
 }
 
-impl Client {
+impl SimClient {
     pub async fn run(self) {
         let mut dice = self.conditions.dice();
         loop {
@@ -221,20 +224,21 @@ impl Client {
             }
             let key = dice.below(KEYS as u64) as usize;
             let statement = if dice.chance(self.writes_permille) {
-                Statement::Write { key, serial: self.conditions.serial() }
+                SimStatement::Write { key, serial: self.conditions.serial() }
             } else {
-                Statement::Read { key }
+                SimStatement::Read { key }
             };
             let Some(&entry) = dice.pick(&self.nodes) else { return };
-            let ask = Ask { database: self.database, statement, to_gate: None };
+            let ask = SimRequest { database: self.database, statement, to_gate: None };
             let outcome = self.peers.call(entry, SERVICE, encode(&ask), CALL_DEADLINE).await;
-            let outcome = outcome.ok().and_then(|body| decode::<Told>(&body).ok()).unwrap_or(Told::Unknown);
-            let Statement::Write { serial, .. } = statement else { continue };
-            let mistakes = self.conditions.plant == Some(Plant::MistakenRefusal);
+            let outcome =
+                outcome.ok().and_then(|body| decode::<SimReply>(&body).ok()).unwrap_or(SimReply::Unknown);
+            let SimStatement::Write { serial, .. } = statement else { continue };
+            let mistakes = self.conditions.plant == Some(PlantedBug::MistakenRefusal);
             match outcome {
-                Told::Done => {}
-                Told::Unknown if !mistakes => self.oracle.unknown(),
-                Told::Unknown | Told::Refused => self.oracle.refused(self.database, serial),
+                SimReply::Done => {}
+                SimReply::Unknown if !mistakes => self.oracle.unknown(),
+                SimReply::Unknown | SimReply::Refused => self.oracle.refused(self.database, serial),
             }
         }
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 static TAKEN_OVER: AtomicBool = AtomicBool::new(false);
 static NOW: AtomicU64 = AtomicU64::new(0);
-static CHANCE: AtomicU64 = AtomicU64::new(0);
+static RANDOM_STATE: AtomicU64 = AtomicU64::new(0);
 
 /// The initial clock reading in nanoseconds. It is large, as on a real machine.
 pub const BEGIN: u64 = 1_000_000_000_000;
@@ -25,7 +25,7 @@ pub fn unix_ms(now_ms: u64) -> u64 {
 /// Switches the process to simulated time and seeded randomness.
 pub fn take_over(seed: u64) {
     NOW.store(BEGIN, Ordering::SeqCst);
-    CHANCE.store(seed ^ 0x5eed_5eed_5eed_5eed, Ordering::SeqCst);
+    RANDOM_STATE.store(seed ^ 0x5eed_5eed_5eed_5eed, Ordering::SeqCst);
     TAKEN_OVER.store(true, Ordering::SeqCst);
 }
 
@@ -81,7 +81,8 @@ pub unsafe extern "C" fn getrandom(
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as libc::ssize_t };
     }
     for at in 0..length {
-        let mut dice = crate::dice::Dice::new(CHANCE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::SeqCst));
+        let mut dice =
+            crate::dice::SimRng::new(RANDOM_STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::SeqCst));
         // SAFETY: the caller guarantees `length` writable bytes, and `at < length`.
         unsafe { buffer.cast::<u8>().add(at).write(dice.next() as u8) };
     }

@@ -1,6 +1,6 @@
 //! Conditions shared by a whole world: latencies, disk faults, the planted bug and unique numbers.
 
-use crate::dice::Dice;
+use crate::dice::SimRng;
 use crate::trace;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::NodeId;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// A deliberate bug, which shows that the oracle detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Plant {
+pub enum PlantedBug {
     /// A crash loses flushed WAL.
     ForgottenFlush,
     /// Results leave without a lease.
@@ -24,7 +24,7 @@ pub enum Plant {
     /// A gate does not report the term in which it admits a remote session, so the entry node assumes the
     /// term in its own map.
     #[value(name = "unknown-reign")]
-    UnknownReign,
+    UnknownTerm,
     /// Reads bypass the gate while an instance shuts down.
     OpenWhileStopping,
     /// Tenants may update `pg_settings`, and so turn off the wait for the quorum.
@@ -57,12 +57,12 @@ impl DiskFault {
 }
 
 pub struct Conditions {
-    pub plant: Option<Plant>,
+    pub plant: Option<PlantedBug>,
     inner: Mutex<Inner>,
 }
 
 struct Inner {
-    dice: Dice,
+    dice: SimRng,
     serial: u64,
     pid: u32,
     /// The longest extra time of a flush, in milliseconds.
@@ -72,7 +72,7 @@ struct Inner {
 }
 
 impl Conditions {
-    pub fn new(dice: Dice, plant: Option<Plant>) -> Conditions {
+    pub fn new(dice: SimRng, plant: Option<PlantedBug>) -> Conditions {
         let inner =
             Inner { dice, serial: 0, pid: 1000, slow_disks: BTreeMap::new(), bad_disks: BTreeMap::new() };
         Conditions { plant, inner: Mutex::new(inner) }
@@ -105,7 +105,7 @@ impl Conditions {
         self.fault_of(node).is_some_and(|(fault, _)| fault == DiskFault::Full)
     }
 
-    pub fn all_disks_well(&self) {
+    pub fn clear_slow_disks(&self) {
         self.inner().slow_disks.clear();
     }
 
@@ -118,7 +118,7 @@ impl Conditions {
     }
 
     /// The duration of a base backup.
-    pub fn copy(&self) -> Duration {
+    pub fn backup_time(&self) -> Duration {
         self.inner().dice.millis(50, 800)
     }
 
@@ -127,7 +127,7 @@ impl Conditions {
         self.inner().dice.millis(2, 60)
     }
 
-    pub fn start(&self) -> Duration {
+    pub fn startup_time(&self) -> Duration {
         self.inner().dice.millis(20, 300)
     }
 
@@ -135,7 +135,7 @@ impl Conditions {
         self.inner().dice.below(bound)
     }
 
-    pub fn dice(&self) -> Dice {
+    pub fn dice(&self) -> SimRng {
         self.inner().dice.fork()
     }
 

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub struct Dice(u64);
+pub struct SimRng(u64);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed)
+impl SimRng {
+    pub fn new(seed: u64) -> SimRng {
+        SimRng(seed)
     }
 
     /// A separate generator for one component, so that an extra draw elsewhere does not affect it.
-    pub fn fork(&mut self) -> Dice {
-        Dice(self.next())
+    pub fn fork(&mut self) -> SimRng {
+        SimRng(self.next())
     }
 
     /// SplitMix64 (Steele, Lea, Flood: Fast splittable pseudorandom number generators, 2014).

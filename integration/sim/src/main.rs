@@ -31,14 +31,14 @@ mod wal;
 mod world;
 
 use clap::Parser;
-use conditions::Plant;
+use conditions::PlantedBug;
 use scenario::Scenario;
 use std::process::ExitCode;
 
 /// Simulates a cluster under faults and checks that nothing acknowledged is lost.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "sim")]
-pub struct Options {
+pub struct SimArgs {
     /// Runs one seed, and shows its trace if it fails.
     #[arg(long, conflicts_with_all = ["seeds", "from", "fresh_for"])]
     seed: Option<u64>,
@@ -59,7 +59,7 @@ pub struct Options {
     fault_seconds: u64,
     /// Plants a bug that the oracle has to find.
     #[arg(long)]
-    plant: Option<Plant>,
+    plant: Option<PlantedBug>,
     /// Plays a directed schedule against one database, instead of random faults.
     #[arg(long)]
     scenario: Option<Scenario>,
@@ -72,15 +72,15 @@ pub struct Options {
 }
 
 fn main() -> ExitCode {
-    let options = Options::parse();
+    let options = SimArgs::parse();
     match options.seed {
-        Some(seed) => one(seed, &options),
+        Some(seed) => run_seed(seed, &options),
         None => batch::run(&options),
     }
 }
 
 /// Runs one seed in this process. The parent process parses the `RESULT` line.
-fn one(seed: u64, options: &Options) -> ExitCode {
+fn run_seed(seed: u64, options: &SimArgs) -> ExitCode {
     trace::begin(options.trace);
     let began = clock::real_ms();
     clock::take_over(seed);

@@ -1,21 +1,21 @@
 //! One simulated node: the daemon's control plane with its own runtime, clock and disk.
 
-use crate::client::{self, Door};
+use crate::client::{self, SimClientHandler};
 use crate::clock;
-use crate::conditions::{Conditions, DiskFault, Plant};
-use crate::net::{self, Acceptor, ByteStream, Net, Pipe, Port, Purpose};
+use crate::conditions::{Conditions, DiskFault, PlantedBug};
+use crate::net::{self, Acceptor, ByteStream, Net, Pipe, PipePurpose, Port};
 use crate::pg::host::{SimHost, Sockets};
-use crate::pg::instance::Around;
+use crate::pg::instance::SimNodeContext;
 use crate::pg::registry::Registry;
 use crate::planted_leases::PlantedLeases;
 use crate::runtime::NodeRuntime;
 use crate::trace;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, GateReport, NodeId, NodeRecord, PartitionMap};
-use quorate_node::app::{Ground, LeaseBridge, control};
+use quorate_node::app::{LeaseBridge, Platform, control};
 use quorate_partition_map::{MapConfig, MapHandle, MemoryDisk};
-use quorate_proxy::codec::gate_message::{Hello, understands};
-use quorate_proxy::{Entry, Gates, ProxyConfig};
+use quorate_proxy::codec::gate_message::{GateHandshake, understands};
+use quorate_proxy::{Gates, InMemoryProxy, ProxyConfig};
 use quorate_reconfig_agent::decide::Timers;
 use quorate_ring::{Ring, RingConfig};
 use quorate_transport::{PeerNetwork, encode};
@@ -41,7 +41,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(20);
 
 /// The size of a cluster.
 #[derive(Clone, Copy)]
-pub struct Shape {
+pub struct ClusterShape {
     pub nodes: u64,
     /// The number of initial voters of the map, counted from the first node.
     pub map_voters: usize,
@@ -51,7 +51,7 @@ pub struct Shape {
 
 /// Handles to a running node.
 #[derive(Clone)]
-pub struct Live {
+pub struct RunningSimNode {
     pub map: MapHandle,
     pub view: watch::Receiver<Arc<PartitionMap>>,
     pub gates: Arc<Gates>,
@@ -59,7 +59,7 @@ pub struct Live {
 }
 
 /// A node's state, for the oracle.
-pub struct Seen {
+pub struct NodeObservation {
     /// Set if the map has changed.
     pub map: Option<Arc<PartitionMap>>,
     pub gates: Vec<(DatabaseId, GateReport)>,
@@ -67,7 +67,7 @@ pub struct Seen {
 
 pub struct SimNode {
     pub id: NodeId,
-    around: Around,
+    context: SimNodeContext,
     sockets: Sockets,
     disk: MemoryDisk,
     /// Stops the daemon gracefully.
@@ -75,10 +75,10 @@ pub struct SimNode {
     /// The daemon has exited by itself.
     ended: Arc<AtomicBool>,
     /// The delay between that exit and the restart.
-    pub rests_for: u64,
+    pub restart_delay_ms: u64,
     clock: Clock,
     runtime: Option<NodeRuntime>,
-    live: Arc<Mutex<Option<Live>>>,
+    live: Arc<Mutex<Option<RunningSimNode>>>,
     /// The simulated millisecond at which a SIGSTOP ends.
     pub paused_until: Option<u64>,
     /// The simulated millisecond at which the node restarts.
@@ -94,15 +94,15 @@ struct Clock {
 }
 
 impl SimNode {
-    pub fn new(id: NodeId, around: Around, sockets: Sockets, offset: u64) -> SimNode {
+    pub fn new(id: NodeId, context: SimNodeContext, sockets: Sockets, offset: u64) -> SimNode {
         SimNode {
             id,
-            disk: new_disk(id, &around),
-            around,
+            disk: new_disk(id, &context),
+            context,
             sockets,
             stop: CancellationToken::new(),
             ended: Arc::default(),
-            rests_for: 0,
+            restart_delay_ms: 0,
             clock: Clock { now: clock::BEGIN + offset, rate: 1_000_000 },
             runtime: None,
             live: Arc::default(),
@@ -116,11 +116,11 @@ impl SimNode {
         self.runtime.is_some()
     }
 
-    pub fn live(&self) -> Option<Live> {
+    pub fn live(&self) -> Option<RunningSimNode> {
         self.live.lock().clone()
     }
 
-    pub fn observe(&self) -> Option<Seen> {
+    pub fn observe(&self) -> Option<NodeObservation> {
         let mut live = self.live.lock();
         let live = live.as_mut()?;
         let map = match live.view.has_changed() {
@@ -128,7 +128,7 @@ impl SimNode {
             Ok(false) | Err(_) => None,
         };
         let gates = live.gates.all().iter().map(|gate| (gate.database(), gate.report())).collect();
-        Some(Seen { map, gates })
+        Some(NodeObservation { map, gates })
     }
 
     pub fn set_drift(&mut self, millionths: i64) {
@@ -136,9 +136,9 @@ impl SimNode {
     }
 
     /// SIGTERM. The daemon restarts `rests_for` milliseconds after it exits.
-    pub fn stop_in_order(&mut self, rests_for: u64) {
-        self.rests_for = rests_for;
-        self.take_turn();
+    pub fn stop_gracefully(&mut self, rests_for: u64) {
+        self.restart_delay_ms = rests_for;
+        self.make_current();
         self.stop.cancel();
     }
 
@@ -148,12 +148,12 @@ impl SimNode {
 
     /// The restart time, if the daemon has exited after a graceful stop or a failed start.
     pub fn has_ended(&self, now_ms: u64) -> Option<u64> {
-        (self.is_up() && self.ended.load(Ordering::SeqCst)).then_some(now_ms + self.rests_for)
+        (self.is_up() && self.ended.load(Ordering::SeqCst)).then_some(now_ms + self.restart_delay_ms)
     }
 
     pub fn set_disk_fault(&self, fault: Option<DiskFault>) {
-        self.around.conditions.bad_disk(self.id, fault);
-        let stays_failed = self.around.conditions.plant == Some(Plant::MapStaysFailed)
+        self.context.conditions.bad_disk(self.id, fault);
+        let stays_failed = self.context.conditions.plant == Some(PlantedBug::MapStaysFailed)
             && self.live().is_some_and(|live| live.map.fault().borrow().is_some());
         if !stays_failed {
             self.update_map_disk();
@@ -161,31 +161,36 @@ impl SimNode {
     }
 
     fn update_map_disk(&self) {
-        self.disk.fail(self.around.conditions.fault_of(self.id).map(|(fault, _)| fault.error().to_string()));
+        self.disk.fail(self.context.conditions.fault_of(self.id).map(|(fault, _)| fault.error().to_string()));
     }
 
     /// Deletes the node's copy of the map. The node must be down.
     pub fn lose_map(&mut self) {
-        self.disk = new_disk(self.id, &self.around);
+        self.disk = new_disk(self.id, &self.context);
     }
 
     /// Switches the process's clock and the trace to this node.
-    fn take_turn(&self) {
+    fn make_current(&self) {
         clock::set(self.clock.now);
         trace::running(self.id);
     }
 
-    pub fn start(&mut self, network: &Arc<Net>, nodes: &[NodeId], shape: Shape) -> std::io::Result<()> {
-        self.take_turn();
+    pub fn start(
+        &mut self,
+        network: &Arc<Net>,
+        nodes: &[NodeId],
+        shape: ClusterShape,
+    ) -> std::io::Result<()> {
+        self.make_current();
         self.restart_at = None;
         self.update_map_disk();
         let runtime = NodeRuntime::new()?;
         self.stop = CancellationToken::new();
         self.ended = Arc::default();
-        self.rests_for = RESTART_MS;
+        self.restart_delay_ms = RESTART_MS;
         let boot = Boot {
             id: self.id,
-            around: self.around.clone(),
+            context: self.context.clone(),
             sockets: self.sockets.clone(),
             disk: self.disk.clone(),
             nodes: nodes.to_vec(),
@@ -213,49 +218,49 @@ impl SimNode {
         }
         self.paused_until = None;
         if let Some(runtime) = &self.runtime {
-            self.take_turn();
+            self.make_current();
             runtime.step();
         }
     }
 
     /// Kills the node. Only its disks survive.
     pub fn crash(&mut self, network: &Net, resets: bool) {
-        self.take_turn();
+        self.make_current();
         network.detach(self.id, resets);
         *self.live.lock() = None;
         self.runtime = None;
         self.paused_until = None;
-        let mut dice = self.around.conditions.dice();
-        self.around.disks.crash(self.id, &mut dice, self.around.conditions.plant);
+        let mut dice = self.context.conditions.dice();
+        self.context.disks.crash(self.id, &mut dice, self.context.conditions.plant);
     }
 
     /// Runs `act` with this node's clock, outside its runtime.
     pub fn as_kernel<T>(&self, act: impl FnOnce() -> T) -> T {
-        self.take_turn();
+        self.make_current();
         act()
     }
 
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         if let Some(runtime) = &self.runtime {
-            self.take_turn();
+            self.make_current();
             runtime.handle().spawn(work);
         }
     }
 }
 
-fn new_disk(id: NodeId, around: &Around) -> MemoryDisk {
-    let conditions = around.conditions.clone();
+fn new_disk(id: NodeId, context: &SimNodeContext) -> MemoryDisk {
+    let conditions = context.conditions.clone();
     MemoryDisk::new(move || conditions.fsync(id))
 }
 
 struct Boot {
     id: NodeId,
-    around: Around,
+    context: SimNodeContext,
     sockets: Sockets,
     disk: MemoryDisk,
     nodes: Vec<NodeId>,
-    shape: Shape,
-    live: Arc<Mutex<Option<Live>>>,
+    shape: ClusterShape,
+    live: Arc<Mutex<Option<RunningSimNode>>>,
     stop: CancellationToken,
 }
 
@@ -265,8 +270,8 @@ impl Boot {
         let stop = self.stop;
         let mut config = MapConfig::new(id, "simulated".into(), self.nodes.iter().copied().collect());
         config.voters = self.nodes.iter().copied().take(self.shape.map_voters).collect();
-        config.replace_after = match self.around.conditions.plant {
-            Some(Plant::FixedMapVoters) => Duration::MAX,
+        config.replace_after = match self.context.conditions.plant {
+            Some(PlantedBug::FixedMapVoters) => Duration::MAX,
             _ if self.shape.replaces_map_voters => Duration::from_millis(timers().replace_after),
             _ => config.replace_after,
         };
@@ -289,7 +294,7 @@ impl Boot {
         let gates = Gates::new();
         let planted = PlantedLeases {
             real: leases.clone(),
-            around: self.around.clone(),
+            context: self.context.clone(),
             map: map.watch(),
             gates: gates.clone(),
         };
@@ -297,24 +302,24 @@ impl Boot {
             Ring::over(datagrams, ring_config, Arc::new(planted), stop.clone())?;
         tokio::spawn(driver);
 
-        let host = SimHost::new(self.around.clone(), &self.sockets, peers.net().clone());
-        let live = Live {
+        let host = SimHost::new(self.context.clone(), &self.sockets, peers.net().clone());
+        let live = RunningSimNode {
             map: map.clone(),
             view: map.watch(),
             gates: gates.clone(),
             registry: host.registry().clone(),
         };
         *self.live.lock() = Some(live);
-        let door = Door {
+        let door = SimClientHandler {
             node: id,
             map: map.watch(),
             peers: peers.clone(),
             gates: gates.clone(),
             registry: host.registry().clone(),
-            oracle: self.around.oracle.clone(),
-            conditions: self.around.conditions.clone(),
+            oracle: self.context.oracle.clone(),
+            conditions: self.context.conditions.clone(),
         };
-        let ground = Ground {
+        let ground = Platform {
             record: record(id),
             timers: timers(),
             map,
@@ -328,9 +333,9 @@ impl Boot {
         let agent = control::start(ground, stop.clone()).await?;
         peers.register(client::SERVICE, Arc::new(door));
         let config = ProxyConfig { hold: HOLD, ..ProxyConfig::new(id, net::address(id)) };
-        let entry = Entry::start(config, view, peers.clone(), gates, stop.clone());
+        let entry = InMemoryProxy::start(config, view, peers.clone(), gates, stop.clone());
         let sessions =
-            Arc::new(Sessions { entry: Arc::new(entry), conditions: self.around.conditions.clone() });
+            Arc::new(Sessions { entry: Arc::new(entry), conditions: self.context.conditions.clone() });
         for port in [Port::Clients, Port::Gates] {
             peers.net().set_acceptor(id, port, sessions.clone());
         }
@@ -345,24 +350,24 @@ impl Boot {
 
 /// Passes client connections and other nodes' sessions to the daemon's proxy.
 struct Sessions {
-    entry: Arc<Entry>,
+    entry: Arc<InMemoryProxy>,
     conditions: Arc<Conditions>,
 }
 
 impl Acceptor for Sessions {
-    fn accept(&self, from: NodeId, purpose: Purpose, pipe: Pipe) {
+    fn accept(&self, from: NodeId, purpose: PipePurpose, pipe: Pipe) {
         let (entry, stream) = (self.entry.clone(), Box::new(ByteStream::new(pipe)));
-        let reports_term = self.conditions.plant != Some(Plant::UnknownReign);
+        let reports_term = self.conditions.plant != Some(PlantedBug::UnknownTerm);
         tokio::spawn(async move {
             match purpose {
-                Purpose::Client => entry.client(stream).await,
-                Purpose::Gate(hello) if reports_term => entry.session_of(from, hello, stream).await,
-                Purpose::Gate(hello) => {
-                    let Ok(mut hello) = Hello::parse(&hello) else { return };
+                PipePurpose::Client => entry.client(stream).await,
+                PipePurpose::Gate(hello) if reports_term => entry.session_of(from, hello, stream).await,
+                PipePurpose::Gate(hello) => {
+                    let Ok(mut hello) = GateHandshake::parse(&hello) else { return };
                     hello.understands &= !understands::ENTERED;
                     entry.session_of(from, encode(&hello), stream).await;
                 }
-                Purpose::Tunnel(_) => {}
+                PipePurpose::Tunnel(_) => {}
             }
         });
     }

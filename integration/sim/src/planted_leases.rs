@@ -1,19 +1,19 @@
 //! Wraps the bridge between ring and agent, to plant two lease bugs on request.
 
-use crate::conditions::Plant;
-use crate::pg::instance::Around;
+use crate::conditions::PlantedBug;
+use crate::pg::instance::SimNodeContext;
 use quorate_clock::BootTime;
 use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Phase, ReplicaId};
 use quorate_node::app::LeaseBridge;
 use quorate_proxy::Gates;
-use quorate_ring::Leases;
+use quorate_ring::LeaseAgent;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
 pub struct PlantedLeases {
     pub real: Arc<LeaseBridge>,
-    pub around: Around,
+    pub context: SimNodeContext,
     pub map: watch::Receiver<Arc<PartitionMap>>,
     pub gates: Arc<Gates>,
 }
@@ -21,10 +21,10 @@ pub struct PlantedLeases {
 impl PlantedLeases {
     /// Whether the newest replica here refuses `epoch` only because of the promise that it made when it was built.
     fn refuses_as_new_copy(&self, database: DatabaseId, epoch: Epoch) -> bool {
-        let node = self.around.node;
+        let node = self.context.node;
         let newest = self.map.borrow().databases.get(&database).and_then(|r| r.replicas_on(node).max());
         newest.is_some_and(|replica| {
-            let disk = self.around.disks.open(node, replica);
+            let disk = self.context.disks.open(node, replica);
             let content = disk.content();
             content.complete && content.built_in == content.promise && epoch < content.promise
         })
@@ -36,13 +36,13 @@ impl PlantedLeases {
         leads
             && self.map.borrow().databases.get(&database).is_some_and(|record| {
                 matches!(record.phase, Phase::Electing { .. })
-                    && record.epoch.same_reign(epoch)
+                    && record.epoch.same_term(epoch)
                     && record.configurations().all(|c| c.voters.contains(&by))
             })
     }
 }
 
-impl Leases for PlantedLeases {
+impl LeaseAgent for PlantedLeases {
     fn wants(&self) -> Vec<LeaseTargets> {
         self.real.wants()
     }
@@ -53,7 +53,7 @@ impl Leases for PlantedLeases {
 
     fn granted(&self, database: DatabaseId, epoch: Epoch, by: ReplicaId, until: BootTime) {
         self.real.granted(database, epoch, by, until);
-        if self.around.conditions.plant == Some(Plant::OldVotersCount)
+        if self.context.conditions.plant == Some(PlantedBug::OldVotersCount)
             && self.counted_before_election(database, epoch, by)
         {
             self.gates.gate(database).set_lease(until);
@@ -61,7 +61,7 @@ impl Leases for PlantedLeases {
     }
 
     fn grant(&self, database: DatabaseId, replica: Option<ReplicaId>, epoch: Epoch, until: BootTime) -> bool {
-        let planted = self.around.conditions.plant == Some(Plant::UnpromisedCopy);
+        let planted = self.context.conditions.plant == Some(PlantedBug::UnpromisedCopy);
         self.real.grant(database, replica, epoch, until)
             || (planted && self.refuses_as_new_copy(database, epoch))
     }

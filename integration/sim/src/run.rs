@@ -1,10 +1,10 @@
 //! Runs one seed: setup, faults, heal phase and final checks.
 
-use crate::conditions::Plant;
+use crate::conditions::PlantedBug;
 use crate::faults::Nemesis;
 use crate::scenario::Scenario;
 use crate::trace;
-use crate::world::World;
+use crate::world::SimWorld;
 use quorate_model::{Command, DatabaseId, DatabaseOption, NodeId, Reads};
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const HEAL_LIMIT_MS: u64 = 90_000;
 const SETTLE_MS: u64 = 15_000;
 
 #[derive(Clone, Debug, Default)]
-pub struct Verdict {
+pub struct SeedResult {
     pub faults: u64,
     pub tally: BTreeMap<&'static str, u64>,
     pub acknowledged: u64,
@@ -47,12 +47,12 @@ pub struct Verdict {
 pub fn play(
     seed: u64,
     fault_ms: u64,
-    plant: Option<Plant>,
+    plant: Option<PlantedBug>,
     scenario: Option<Scenario>,
-) -> std::io::Result<Verdict> {
-    let mut world = World::new(seed, plant, scenario.map(Scenario::shape))?;
+) -> std::io::Result<SeedResult> {
+    let mut world = SimWorld::new(seed, plant, scenario.map(Scenario::shape))?;
     let mut nemesis = Nemesis::default();
-    let mut verdict = Verdict::default();
+    let mut verdict = SeedResult::default();
     if set_up(&mut world, if scenario.is_some() { 1 } else { DATABASES })? {
         if let Some(scenario) = scenario {
             let is_complete = scenario.play(&mut world)?;
@@ -70,7 +70,7 @@ pub fn play(
             verdict.heal_ms = heal(&mut world, &mut nemesis)?;
         }
         if world.has_no_failure() {
-            last_look(&mut world, &mut verdict)?;
+            final_checks(&mut world, &mut verdict)?;
         }
     }
     for panic in trace::panics() {
@@ -99,7 +99,7 @@ pub fn play(
 }
 
 /// Steps until `done` holds. Returns false at the limit or after a violation.
-fn wait(world: &mut World, limit_ms: u64, done: impl Fn(&World) -> bool) -> std::io::Result<bool> {
+fn wait(world: &mut SimWorld, limit_ms: u64, done: impl Fn(&SimWorld) -> bool) -> std::io::Result<bool> {
     let until = world.now_ms + limit_ms;
     while world.now_ms < until && world.has_no_failure() {
         // The condition costs more than a step.
@@ -111,7 +111,7 @@ fn wait(world: &mut World, limit_ms: u64, done: impl Fn(&World) -> bool) -> std:
     Ok(false)
 }
 
-fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
+fn set_up(world: &mut SimWorld, count: u64) -> std::io::Result<bool> {
     let nodes = world.ids().len();
     let mut ready = wait(world, SETUP_LIMIT_MS, |w| w.map().nodes.len() == nodes)?;
     world.propose(Command::CreateServer {
@@ -136,13 +136,14 @@ fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
     if world.map().databases.values().any(|d| d.name == CONFIRMED) {
         let option = DatabaseOption::Reads(Reads::Confirm);
         world.propose(Command::SetOption { server: "sim".to_owned(), name: CONFIRMED.to_owned(), option });
-        let is_set = |w: &World| w.map().databases.values().any(|d| d.options.reads == Reads::Confirm);
+        let is_set = |w: &SimWorld| w.map().databases.values().any(|d| d.options.reads == Reads::Confirm);
         ready &= wait(world, SETUP_LIMIT_MS, is_set)?;
     }
-    ready &= wait(world, SETUP_LIMIT_MS, World::are_whole)?;
+    ready &= wait(world, SETUP_LIMIT_MS, SimWorld::all_healthy)?;
     databases.into_iter().for_each(|d| world.serve(d));
     if !ready && world.has_no_failure() {
-        let text = format!("a cluster without faults was not set up in time: {:?}", world.troubles());
+        let text =
+            format!("a cluster without faults was not set up in time: {:?}", world.describe_unhealthy());
         world.oracle.fail(text);
     }
     trace::note("SET UP");
@@ -150,24 +151,27 @@ fn set_up(world: &mut World, count: u64) -> std::io::Result<bool> {
 }
 
 /// Ends all faults and returns the time until every database is healthy (safety:eventual-recovery).
-fn heal(world: &mut World, nemesis: &mut Nemesis) -> std::io::Result<u64> {
+fn heal(world: &mut SimWorld, nemesis: &mut Nemesis) -> std::io::Result<u64> {
     nemesis.heal(world);
     let from = world.now_ms;
-    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && world.has_no_failure() {
-        let text = format!("eventual-recovery: not healed within {HEAL_LIMIT_MS} ms: {:?}", world.troubles());
+    if !wait(world, HEAL_LIMIT_MS, SimWorld::all_healthy)? && world.has_no_failure() {
+        let text = format!(
+            "eventual-recovery: not healed within {HEAL_LIMIT_MS} ms: {:?}",
+            world.describe_unhealthy()
+        );
         world.oracle.fail(text);
     }
     Ok(world.now_ms - from)
 }
 
 /// Checks that the WAL agrees with all reported results, before and after one more failover.
-fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
+fn final_checks(world: &mut SimWorld, verdict: &mut SeedResult) -> std::io::Result<()> {
     world.let_clients_work(false);
     let until = world.now_ms + SETTLE_MS;
     while world.now_ms < until && world.has_no_failure() {
         world.step()?;
     }
-    wait(world, HEAL_LIMIT_MS, World::are_whole)?;
+    wait(world, HEAL_LIMIT_MS, SimWorld::all_healthy)?;
     let map = world.map();
     let mut before = Vec::new();
     for record in map.databases.values() {
@@ -176,8 +180,8 @@ fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
             continue;
         };
         verdict.lost += world.oracle.lost_commits(record.id, &log) as u64;
-        world.oracle.refused_stay_out(record.id, &log);
-        world.oracle.payments_are_right(record.id, &log);
+        world.oracle.check_refused(record.id, &log);
+        world.oracle.check_payments(record.id, &log);
         before.push((record.id, log));
     }
     for record in map.databases.values() {
@@ -191,10 +195,11 @@ fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
     }
     trace::note("LAST FAILOVER");
     world.step()?;
-    if !wait(world, HEAL_LIMIT_MS, World::are_whole)? && world.has_no_failure() {
-        world
-            .oracle
-            .fail(format!("eventual-recovery: the last failover did not end: {:?}", world.troubles()));
+    if !wait(world, HEAL_LIMIT_MS, SimWorld::all_healthy)? && world.has_no_failure() {
+        world.oracle.fail(format!(
+            "eventual-recovery: the last failover did not end: {:?}",
+            world.describe_unhealthy()
+        ));
     }
     if !world.has_no_failure() {
         return Ok(());
@@ -206,7 +211,7 @@ fn last_look(world: &mut World, verdict: &mut Verdict) -> std::io::Result<()> {
             world.oracle.fail(format!("stable-reads: {id}: the last failover lost WAL"));
         }
         verdict.lost += world.oracle.lost_commits(id, &after) as u64;
-        world.oracle.payments_are_right(id, &after);
+        world.oracle.check_payments(id, &after);
     }
     if verdict.lost > 0 {
         world.oracle.fail(format!("durable-commits: {} commits that clients saw are lost", verdict.lost));

@@ -12,7 +12,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Tokio fires timers when it parks. A step parks once for the timers that are due, and once for the work
 /// that they trigger.
-const LOOKS: u32 = 2;
+const PARKS: u32 = 2;
 
 pub struct NodeRuntime {
     runtime: Runtime,
@@ -21,7 +21,7 @@ pub struct NodeRuntime {
 
 #[derive(Default)]
 struct Idle {
-    looks: AtomicU32,
+    parks: AtomicU32,
     stepper: AtomicWaker,
 }
 
@@ -34,7 +34,7 @@ impl NodeRuntime {
             .enable_time()
             // The hook runs before timers fire. Waking the stepper here keeps the runtime from sleeping.
             .on_thread_park(move || {
-                hook.looks.fetch_add(1, Ordering::Relaxed);
+                hook.parks.fetch_add(1, Ordering::Relaxed);
                 hook.stepper.wake();
             })
             .build()?;
@@ -46,10 +46,10 @@ impl NodeRuntime {
     }
 
     pub fn step(&self) {
-        self.idle.looks.store(0, Ordering::Relaxed);
+        self.idle.parks.store(0, Ordering::Relaxed);
         self.runtime.block_on(poll_fn(|cx| {
             self.idle.stepper.register(cx.waker());
-            if self.idle.looks.load(Ordering::Relaxed) >= LOOKS { Poll::Ready(()) } else { Poll::Pending }
+            if self.idle.parks.load(Ordering::Relaxed) >= PARKS { Poll::Ready(()) } else { Poll::Pending }
         }));
     }
 }

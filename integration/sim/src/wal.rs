@@ -15,7 +15,7 @@ pub struct TransactionId(pub u64);
 
 /// A commit's position in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct CommitPosition {
     pub index: usize,
     pub serial: u64,
 }
@@ -29,11 +29,11 @@ pub struct Record {
     /// For a client's commit, the value that it wrote.
     pub serial: u64,
     pub timeline: Timeline,
-    pub what: What,
+    pub kind: SimRecordKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum SimRecordKind {
     Commit {
         key: usize,
     },
@@ -59,8 +59,8 @@ pub fn end_of(records: usize) -> Lsn {
 pub fn rows_of(records: &[Record]) -> Vec<(Epoch, Timeline)> {
     let mut rows = BTreeMap::new();
     for record in records {
-        if let What::EpochRow(epoch) = record.what {
-            rows.entry(epoch.reign()).or_insert(record.timeline);
+        if let SimRecordKind::EpochRow(epoch) = record.kind {
+            rows.entry(epoch.term()).or_insert(record.timeline);
         }
     }
     rows.into_iter().collect()
@@ -68,8 +68,8 @@ pub fn rows_of(records: &[Record]) -> Vec<(Epoch, Timeline)> {
 
 /// The highest epoch row among these.
 pub fn epoch_of(records: &[Record]) -> Epoch {
-    let row = |record: &Record| match record.what {
-        What::EpochRow(epoch) => Some(epoch),
+    let row = |record: &Record| match record.kind {
+        SimRecordKind::EpochRow(epoch) => Some(epoch),
         _ => None,
     };
     records.iter().filter_map(row).max().unwrap_or_default()

@@ -1,6 +1,6 @@
 //! Faults that involve every node. Each returns a description.
 
-use super::PATIENCE;
+use super::RECOVERY_LIMIT;
 use crate::admin::DatabaseView;
 use crate::nemesis::FaultMissed;
 use crate::{Cluster, DEMO_DATABASE, copies, nemesis, process, wait};
@@ -16,10 +16,10 @@ fn names(cluster: &Cluster, first: usize) -> Vec<String> {
 pub async fn rolling_restart(cluster: &mut Cluster, first: usize) -> anyhow::Result<String> {
     let nodes = names(cluster, first);
     for node in &nodes {
-        cluster.end_node(node).await?;
+        cluster.stop_node(node).await?;
         cluster.start_node(node).await?;
         cluster
-            .whole(DEMO_DATABASE, 3, PATIENCE)
+            .wait_healthy(DEMO_DATABASE, 3, RECOVERY_LIMIT)
             .await
             .with_context(|| format!("after restarting {node}"))?;
     }
@@ -30,7 +30,7 @@ pub async fn rolling_restart(cluster: &mut Cluster, first: usize) -> anyhow::Res
 pub async fn power_cut(cluster: &mut Cluster, first: usize, hold: Duration) -> anyhow::Result<String> {
     let nodes = names(cluster, first);
     // No daemon may react to the end of another.
-    process::stop(&cluster.nodes().iter().filter_map(|n| process::Process::of(n.pid)).collect::<Vec<_>>())?;
+    process::stop(&cluster.nodes().iter().filter_map(|n| process::OsProcess::of(n.pid)).collect::<Vec<_>>())?;
     let mut killed = 0;
     for node in &nodes {
         killed += nemesis::kill_node(cluster, node)?.victims.len();
@@ -40,7 +40,7 @@ pub async fn power_cut(cluster: &mut Cluster, first: usize, hold: Duration) -> a
         cluster.launch_node(node)?;
     }
     for node in &nodes {
-        cluster.until_alive(node).await?;
+        cluster.wait_alive(node).await?;
     }
     Ok(format!("killed all nodes ({killed} processes) for {hold:?}"))
 }
@@ -49,16 +49,16 @@ pub async fn power_cut(cluster: &mut Cluster, first: usize, hold: Duration) -> a
 pub async fn change_settings(cluster: &Cluster, view: &DatabaseView, pick: usize) -> anyhow::Result<String> {
     let database = &view.row.database;
     let from: usize =
-        copies::ask(view.primary()?, database, MAX_CONNECTIONS).await.context(FaultMissed)?.parse()?;
+        copies::query(view.primary()?, database, MAX_CONNECTIONS).await.context(FaultMissed)?.parse()?;
     let to = (if from < 150 { 150 } else { 100 } + pick).to_string();
     let order = format!("ALTER CLUSTER SET max_connections = {to}");
     cluster.admin().await?.rows(&order).await.context(FaultMissed)?;
-    wait::until(&order, PATIENCE, async || {
+    wait::until(&order, RECOVERY_LIMIT, async || {
         tokio::time::sleep(Duration::from_millis(250)).await;
         let view = cluster.admin().await?.database(DEMO_DATABASE).await?;
-        let asked = view.replicas.iter().map(|replica| copies::ask(replica, database, MAX_CONNECTIONS));
+        let asked = view.replicas.iter().map(|replica| copies::query(replica, database, MAX_CONNECTIONS));
         let values = futures::future::try_join_all(asked).await?;
-        Ok(if view.is_whole(3) && values.iter().all(|value| *value == to) {
+        Ok(if view.is_healthy_with(3) && values.iter().all(|value| *value == to) {
             Ok(())
         } else {
             Err((values, view))

@@ -2,7 +2,7 @@
 //!
 //! The report is sampled and the cluster keeps moving, so a difference is an error only if it lasts.
 
-use super::PATIENCE;
+use super::RECOVERY_LIMIT;
 use crate::admin::{DatabaseView, ReplicaRow};
 use crate::{Cluster, DEMO_DATABASE, copies, process};
 use anyhow::{Context, bail, ensure};
@@ -20,7 +20,7 @@ const STATE: &str = "SELECT CASE WHEN pg_is_in_recovery() \
 
 /// State read directly from an instance.
 #[derive(Clone, Debug)]
-pub struct InstanceAccount {
+pub struct InstanceSample {
     pub pid: u32,
     pub is_primary: bool,
     /// Unknown for a standby that refuses SQL or does not stream.
@@ -32,9 +32,9 @@ pub struct InstanceAccount {
 /// A report of a healthy database, with its instances' states before and after, in row order.
 #[derive(Clone, Debug)]
 pub struct ReplicaAudit {
-    pub before: Vec<InstanceAccount>,
+    pub before: Vec<InstanceSample>,
     pub view: DatabaseView,
-    pub after: Vec<InstanceAccount>,
+    pub after: Vec<InstanceSample>,
 }
 
 impl ReplicaAudit {
@@ -69,10 +69,10 @@ pub async fn confirmed(cluster: &Cluster) -> anyhow::Result<ReplicaAudit> {
     let (mut shown, mut since, mut first) = (None, began, None);
     loop {
         let view = match async { cluster.admin().await?.database(DEMO_DATABASE).await }.await {
-            Ok(view) if view.is_whole(3) => view,
+            Ok(view) if view.is_healthy_with(3) => view,
             _ => {
                 shown = None;
-                cluster.whole(DEMO_DATABASE, 3, PATIENCE).await?
+                cluster.wait_healthy(DEMO_DATABASE, 3, RECOVERY_LIMIT).await?
             }
         };
         if shown != Some(identity(&view)) {
@@ -87,7 +87,7 @@ pub async fn confirmed(cluster: &Cluster) -> anyhow::Result<ReplicaAudit> {
             audit.check().map(|()| audit)
         };
         match compare.await {
-            Err(_) if since.elapsed() < DIFFERENCE_LIMIT && began.elapsed() < 2 * PATIENCE => {
+            Err(_) if since.elapsed() < DIFFERENCE_LIMIT && began.elapsed() < 2 * RECOVERY_LIMIT => {
                 tokio::time::sleep(POLL).await
             }
             outcome => {
@@ -97,22 +97,22 @@ pub async fn confirmed(cluster: &Cluster) -> anyhow::Result<ReplicaAudit> {
     }
 }
 
-async fn accounts(view: &DatabaseView) -> anyhow::Result<Vec<InstanceAccount>> {
+async fn accounts(view: &DatabaseView) -> anyhow::Result<Vec<InstanceSample>> {
     let primary = view.primary()?;
     futures::future::try_join_all(view.replicas.iter().map(|replica| account(replica, primary))).await
 }
 
-async fn account(replica: &ReplicaRow, primary: &ReplicaRow) -> anyhow::Result<InstanceAccount> {
+async fn account(replica: &ReplicaRow, primary: &ReplicaRow) -> anyhow::Result<InstanceSample> {
     let directory = std::fs::canonicalize(&replica.data_directory)?;
     let lock = std::fs::read_to_string(directory.join("postmaster.pid"))?;
     let pid = lock.lines().next().unwrap_or_default().parse().context("postmaster.pid")?;
-    match copies::ask(replica, &replica.database, STATE).await {
+    match copies::query(replica, &replica.database, STATE).await {
         Ok(state) => {
             let mut words = state.split(' ');
             let is_primary = words.next() == Some("primary");
             let flushed = words.next().context("no position")?.parse()?;
             let timeline = words.next().map(|hex| u32::from_str_radix(hex, 16)).transpose()?;
-            Ok(InstanceAccount {
+            Ok(InstanceSample {
                 pid,
                 is_primary,
                 timeline,
@@ -129,8 +129,8 @@ async fn account(replica: &ReplicaRow, primary: &ReplicaRow) -> anyhow::Result<I
                 "SELECT flush_lsn::text FROM pg_stat_replication WHERE state = 'streaming' AND application_name = '{}'",
                 replica.replica
             );
-            let flushed = copies::ask(primary, &primary.database, &sql).await.context(sql)?.parse()?;
-            Ok(InstanceAccount {
+            let flushed = copies::query(primary, &primary.database, &sql).await.context(sql)?.parse()?;
+            Ok(InstanceSample {
                 pid,
                 is_primary: false,
                 timeline: None,

@@ -11,13 +11,13 @@ mod plan;
 mod report;
 mod savepoints;
 
-pub use plan::{Fault, Kind, each_once, random};
-pub use report::{Outcome, Report};
+pub use plan::{ClusterFault, ClusterFaultKind, each_once, random};
+pub use report::{FaultReport, FaultTiming};
 
 use crate::cluster::Cluster;
-use crate::ledger::{Plan, Verdict};
+use crate::ledger::{LedgerPlan, LedgerVerdict};
 use crate::nemesis::FaultMissed;
-use crate::{DEMO_DATABASE, Endpoint, Ledger, Session, copies, wait};
+use crate::{DEMO_DATABASE, Endpoint, Ledger, TestSession, copies, wait};
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
 
@@ -25,29 +25,36 @@ const WRITERS: usize = 8;
 /// Commits that must pass before a fault, and after it.
 const COMMITS: u64 = 40;
 /// Limit for any recovery, generous enough for an overloaded machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const RECOVERY_LIMIT: Duration = Duration::from_secs(180);
 /// How often a soak attempts one fault.
 const SOAK_ATTEMPTS: usize = 4;
 /// A transaction with savepoints stays open over this many further faults, unless one of them ends it.
 const SAVEPOINT_FAULTS: usize = 3;
 /// Faults per ledger. Recreating its table keeps base backups quick.
-const CHAPTER_FAULTS: usize = 20;
+const BATCH_FAULTS: usize = 20;
 
 /// The kinds that this cluster supports.
-pub fn possible(cluster: &Cluster) -> Vec<Kind> {
-    Kind::ALL.into_iter().filter(|kind| *kind != Kind::FillDisk || cluster.has_disks()).collect()
+pub fn possible(cluster: &Cluster) -> Vec<ClusterFaultKind> {
+    ClusterFaultKind::ALL
+        .into_iter()
+        .filter(|kind| *kind != ClusterFaultKind::FillDisk || cluster.has_disks())
+        .collect()
 }
 
 /// Injects all faults, or in a soak as many as start within its time. The cluster needs the option `links`.
-pub async fn run(cluster: &mut Cluster, faults: &[Fault], soak: Option<Duration>) -> anyhow::Result<Report> {
+pub async fn run(
+    cluster: &mut Cluster,
+    faults: &[ClusterFault],
+    soak: Option<Duration>,
+) -> anyhow::Result<FaultReport> {
     let deadline = soak.map(|time| Instant::now() + time);
-    let mut run = Run { cluster, deadline, number: 0, savepoints: None, report: Report::default() };
-    for chapter in faults.chunks(CHAPTER_FAULTS) {
+    let mut run = Run { cluster, deadline, number: 0, savepoints: None, report: FaultReport::default() };
+    for chapter in faults.chunks(BATCH_FAULTS) {
         if run.is_over() {
             break;
         }
         let first = run.number + 1;
-        run.chapter(chapter)
+        run.batch(chapter)
             .await
             .with_context(|| format!("in faults {first} to {}\n{}", run.number, run.report))?;
     }
@@ -62,8 +69,8 @@ struct Run<'a> {
     /// The number of the current fault, from 1.
     number: usize,
     /// The open transaction, and the number of the fault that began it.
-    savepoints: Option<(Session, usize)>,
-    report: Report,
+    savepoints: Option<(TestSession, usize)>,
+    report: FaultReport,
 }
 
 impl Run<'_> {
@@ -71,10 +78,10 @@ impl Run<'_> {
         self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
-    async fn chapter(&mut self, faults: &[Fault]) -> anyhow::Result<()> {
+    async fn batch(&mut self, faults: &[ClusterFault]) -> anyhow::Result<()> {
         audit::confirmed(self.cluster).await?;
         let ports: Vec<Endpoint> = self.cluster.nodes().iter().map(|n| n.app()).collect();
-        let ledger = Ledger::begin(Plan::over(&ports, WRITERS)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, WRITERS)).await?;
         let mut windows = Vec::new();
         for fault in faults {
             if self.is_over() {
@@ -89,15 +96,16 @@ impl Run<'_> {
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
         self.report.add(windows.into_iter().map(|w| w.outcome(&verdict)).collect(), &verdict);
-        verdict.kept()?;
-        let rows = wait::until("three equal copies", PATIENCE, async || {
-            Ok(copies::ledgers_agree(&self.cluster.whole(DEMO_DATABASE, 3, PATIENCE).await?).await)
+        verdict.verify()?;
+        let rows = wait::until("three equal copies", RECOVERY_LIMIT, async || {
+            Ok(copies::ledgers_agree(&self.cluster.wait_healthy(DEMO_DATABASE, 3, RECOVERY_LIMIT).await?)
+                .await)
         });
         eprintln!("every copy: {}", rows.await?);
         Ok(())
     }
 
-    async fn fault(&mut self, ledger: &Ledger, fault: &Fault) -> anyhow::Result<Window> {
+    async fn fault(&mut self, ledger: &Ledger, fault: &ClusterFault) -> anyhow::Result<Window> {
         let attempts = if self.deadline.is_some() { SOAK_ATTEMPTS } else { 1 };
         for _ in 1..attempts {
             match self.attempt(ledger, fault).await {
@@ -112,26 +120,29 @@ impl Run<'_> {
         self.attempt(ledger, fault).await
     }
 
-    async fn attempt(&mut self, ledger: &Ledger, fault: &Fault) -> anyhow::Result<Window> {
+    async fn attempt(&mut self, ledger: &Ledger, fault: &ClusterFault) -> anyhow::Result<Window> {
         if fault.opens_savepoints() {
-            let view = self.cluster.whole(DEMO_DATABASE, 3, PATIENCE).await?;
-            let opened = tokio::time::timeout(PATIENCE, savepoints::open(self.cluster, &view)).await;
+            let view = self.cluster.wait_healthy(DEMO_DATABASE, 3, RECOVERY_LIMIT).await?;
+            let opened = tokio::time::timeout(RECOVERY_LIMIT, savepoints::open(self.cluster, &view)).await;
             self.savepoints =
                 Some((opened.context("opening savepoints")?.context(FaultMissed)?, self.number));
             eprintln!("{} {}: a transaction with savepoints is open", self.number, fault.kind);
         }
-        ledger.progress(COMMITS, PATIENCE).await.context("commits before the fault")?;
-        let before = self.cluster.whole(DEMO_DATABASE, 3, PATIENCE).await?;
+        ledger.progress(COMMITS, RECOVERY_LIMIT).await.context("commits before the fault")?;
+        let before = self.cluster.wait_healthy(DEMO_DATABASE, 3, RECOVERY_LIMIT).await?;
         let (began, from) = (Instant::now(), ledger.now());
         let done = inflict::inflict(self.cluster, fault, &before).await?;
         let undone = Instant::now();
-        ledger.progress(COMMITS, PATIENCE).await.with_context(|| format!("commits after {done}"))?;
-        self.cluster.whole(DEMO_DATABASE, 3, PATIENCE).await.with_context(|| format!("after {done}"))?;
+        ledger.progress(COMMITS, RECOVERY_LIMIT).await.with_context(|| format!("commits after {done}"))?;
+        self.cluster
+            .wait_healthy(DEMO_DATABASE, 3, RECOVERY_LIMIT)
+            .await
+            .with_context(|| format!("after {done}"))?;
         let healed_after = undone.elapsed();
         let audit = audit::confirmed(self.cluster).await.with_context(|| format!("after {done}"))?;
         self.report.without_sql += audit.after.iter().filter(|own| own.timeline.is_none()).count();
         let (before, after) = (before.row.epoch, audit.view.row.epoch);
-        ensure!(!done.ends_reign || after != before, "{done}, and the epoch stayed {before}");
+        ensure!(!done.ends_term || after != before, "{done}, and the epoch stayed {before}");
         eprintln!(
             "{} {}: {done}; {:.1} s in all, whole {:.1} s and confirmed {:.1} s after its end; epoch {before} -> {after}",
             self.number,
@@ -146,15 +157,15 @@ impl Run<'_> {
 
 /// A fault's time on the ledger's clock; its gap is known when the ledger ends.
 struct Window {
-    kind: Kind,
+    kind: ClusterFaultKind,
     from: u64,
     until: u64,
     healed_after: Duration,
 }
 
 impl Window {
-    fn outcome(self, verdict: &Verdict) -> Outcome {
-        Outcome {
+    fn outcome(self, verdict: &LedgerVerdict) -> FaultTiming {
+        FaultTiming {
             kind: self.kind,
             gap: verdict.acks.longest(self.from, self.until).duration(),
             healed_after: self.healed_after,

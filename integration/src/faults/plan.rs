@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Only a power cut hits a majority of the nodes. No kind destroys a majority of the replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum ClusterFaultKind {
     KillPrimaryPostmaster,
     KillSecondaryPostmaster,
     KillPrimaryNode,
@@ -39,91 +39,97 @@ pub enum Kind {
     PowerCut,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 25] = [
-        Kind::KillPrimaryPostmaster,
-        Kind::KillSecondaryPostmaster,
-        Kind::KillPrimaryNode,
-        Kind::KillSecondaryNode,
-        Kind::KillLeaderNode,
-        Kind::RestartNode,
-        Kind::PausePrimaryNode,
-        Kind::PauseSecondaryNode,
-        Kind::PausePostmaster,
-        Kind::PauseWalreceiver,
-        Kind::CutPrimaryNode,
-        Kind::CutSecondaryNode,
-        Kind::CutPair,
-        Kind::CutOneWay,
-        Kind::Switchover,
-        Kind::Move,
-        Kind::FailoverWithoutCoordinator,
-        Kind::SwitchoverWithoutCoordinator,
-        Kind::TwoAtOnce,
-        Kind::LoseVoterDisk,
-        Kind::FillDisk,
-        Kind::Savepoints,
-        Kind::ChangeSettings,
-        Kind::RollingRestart,
-        Kind::PowerCut,
+impl ClusterFaultKind {
+    pub const ALL: [ClusterFaultKind; 25] = [
+        ClusterFaultKind::KillPrimaryPostmaster,
+        ClusterFaultKind::KillSecondaryPostmaster,
+        ClusterFaultKind::KillPrimaryNode,
+        ClusterFaultKind::KillSecondaryNode,
+        ClusterFaultKind::KillLeaderNode,
+        ClusterFaultKind::RestartNode,
+        ClusterFaultKind::PausePrimaryNode,
+        ClusterFaultKind::PauseSecondaryNode,
+        ClusterFaultKind::PausePostmaster,
+        ClusterFaultKind::PauseWalreceiver,
+        ClusterFaultKind::CutPrimaryNode,
+        ClusterFaultKind::CutSecondaryNode,
+        ClusterFaultKind::CutPair,
+        ClusterFaultKind::CutOneWay,
+        ClusterFaultKind::Switchover,
+        ClusterFaultKind::Move,
+        ClusterFaultKind::FailoverWithoutCoordinator,
+        ClusterFaultKind::SwitchoverWithoutCoordinator,
+        ClusterFaultKind::TwoAtOnce,
+        ClusterFaultKind::LoseVoterDisk,
+        ClusterFaultKind::FillDisk,
+        ClusterFaultKind::Savepoints,
+        ClusterFaultKind::ChangeSettings,
+        ClusterFaultKind::RollingRestart,
+        ClusterFaultKind::PowerCut,
     ];
 
     /// Whether it takes too long for the single pass of every test run.
     pub fn is_slow(self) -> bool {
-        matches!(self, Kind::Savepoints | Kind::ChangeSettings | Kind::RollingRestart | Kind::PowerCut)
+        matches!(
+            self,
+            ClusterFaultKind::Savepoints
+                | ClusterFaultKind::ChangeSettings
+                | ClusterFaultKind::RollingRestart
+                | ClusterFaultKind::PowerCut
+        )
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Kind::KillPrimaryPostmaster => "kill-primary-postmaster",
-            Kind::KillSecondaryPostmaster => "kill-secondary-postmaster",
-            Kind::KillPrimaryNode => "kill-primary-node",
-            Kind::KillSecondaryNode => "kill-secondary-node",
-            Kind::KillLeaderNode => "kill-leader-node",
-            Kind::RestartNode => "restart-node",
-            Kind::PausePrimaryNode => "pause-primary-node",
-            Kind::PauseSecondaryNode => "pause-secondary-node",
-            Kind::PausePostmaster => "pause-postmaster",
-            Kind::PauseWalreceiver => "pause-walreceiver",
-            Kind::CutPrimaryNode => "cut-primary-node",
-            Kind::CutSecondaryNode => "cut-secondary-node",
-            Kind::CutPair => "cut-pair",
-            Kind::CutOneWay => "cut-one-way",
-            Kind::Switchover => "switchover",
-            Kind::Move => "move",
-            Kind::FailoverWithoutCoordinator => "failover-without-coordinator",
-            Kind::SwitchoverWithoutCoordinator => "switchover-without-coordinator",
-            Kind::TwoAtOnce => "two-at-once",
-            Kind::LoseVoterDisk => "lose-voter-disk",
-            Kind::FillDisk => "fill-disk",
-            Kind::Savepoints => "savepoints",
-            Kind::ChangeSettings => "change-settings",
-            Kind::RollingRestart => "rolling-restart",
-            Kind::PowerCut => "power-cut",
+            ClusterFaultKind::KillPrimaryPostmaster => "kill-primary-postmaster",
+            ClusterFaultKind::KillSecondaryPostmaster => "kill-secondary-postmaster",
+            ClusterFaultKind::KillPrimaryNode => "kill-primary-node",
+            ClusterFaultKind::KillSecondaryNode => "kill-secondary-node",
+            ClusterFaultKind::KillLeaderNode => "kill-leader-node",
+            ClusterFaultKind::RestartNode => "restart-node",
+            ClusterFaultKind::PausePrimaryNode => "pause-primary-node",
+            ClusterFaultKind::PauseSecondaryNode => "pause-secondary-node",
+            ClusterFaultKind::PausePostmaster => "pause-postmaster",
+            ClusterFaultKind::PauseWalreceiver => "pause-walreceiver",
+            ClusterFaultKind::CutPrimaryNode => "cut-primary-node",
+            ClusterFaultKind::CutSecondaryNode => "cut-secondary-node",
+            ClusterFaultKind::CutPair => "cut-pair",
+            ClusterFaultKind::CutOneWay => "cut-one-way",
+            ClusterFaultKind::Switchover => "switchover",
+            ClusterFaultKind::Move => "move",
+            ClusterFaultKind::FailoverWithoutCoordinator => "failover-without-coordinator",
+            ClusterFaultKind::SwitchoverWithoutCoordinator => "switchover-without-coordinator",
+            ClusterFaultKind::TwoAtOnce => "two-at-once",
+            ClusterFaultKind::LoseVoterDisk => "lose-voter-disk",
+            ClusterFaultKind::FillDisk => "fill-disk",
+            ClusterFaultKind::Savepoints => "savepoints",
+            ClusterFaultKind::ChangeSettings => "change-settings",
+            ClusterFaultKind::RollingRestart => "rolling-restart",
+            ClusterFaultKind::PowerCut => "power-cut",
         }
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for ClusterFaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
 }
 
-impl FromStr for Kind {
+impl FromStr for ClusterFaultKind {
     type Err = String;
 
-    fn from_str(name: &str) -> Result<Kind, String> {
-        Kind::ALL.into_iter().find(|k| k.name() == name).ok_or_else(|| {
-            let names: Vec<&str> = Kind::ALL.iter().map(|k| k.name()).collect();
+    fn from_str(name: &str) -> Result<ClusterFaultKind, String> {
+        ClusterFaultKind::ALL.into_iter().find(|k| k.name() == name).ok_or_else(|| {
+            let names: Vec<&str> = ClusterFaultKind::ALL.iter().map(|k| k.name()).collect();
             format!("no such kind of fault; there are {}", names.join(", "))
         })
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
-    pub kind: Kind,
+pub struct ClusterFault {
+    pub kind: ClusterFaultKind,
     /// How long the fault lasts.
     pub hold: Duration,
     /// The time between the parts of a double fault.
@@ -132,10 +138,10 @@ pub struct Fault {
     pub pick: usize,
 }
 
-impl Fault {
+impl ClusterFault {
     /// Whether a transaction with many savepoints is opened first.
     pub fn opens_savepoints(&self) -> bool {
-        self.kind == Kind::Savepoints || self.kind.is_slow() && self.pick.is_multiple_of(2)
+        self.kind == ClusterFaultKind::Savepoints || self.kind.is_slow() && self.pick.is_multiple_of(2)
     }
 }
 
@@ -149,7 +155,7 @@ const REPLACED_SHARE: f64 = 0.2;
 const LONGEST_DELAY_MS: u64 = 300;
 
 /// `count` faults of these kinds.
-pub fn random(seed: u64, count: usize, kinds: &[Kind]) -> Vec<Fault> {
+pub fn random(seed: u64, count: usize, kinds: &[ClusterFaultKind]) -> Vec<ClusterFault> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut faults = Vec::new();
     while faults.len() < count && !kinds.is_empty() {
@@ -157,7 +163,10 @@ pub fn random(seed: u64, count: usize, kinds: &[Kind]) -> Vec<Fault> {
         let mut fault = fault(&mut random, kind, LONGEST_HOLD);
         let may_last = matches!(
             kind,
-            Kind::KillPrimaryNode | Kind::KillSecondaryNode | Kind::KillLeaderNode | Kind::FillDisk
+            ClusterFaultKind::KillPrimaryNode
+                | ClusterFaultKind::KillSecondaryNode
+                | ClusterFaultKind::KillLeaderNode
+                | ClusterFaultKind::FillDisk
         );
         if random.random_bool(REPLACED_SHARE) && may_last {
             fault.hold = REPLACED_HOLD;
@@ -168,17 +177,17 @@ pub fn random(seed: u64, count: usize, kinds: &[Kind]) -> Vec<Fault> {
 }
 
 /// One brief fault of each kind, in random order.
-pub fn each_once(seed: u64, kinds: &[Kind]) -> Vec<Fault> {
+pub fn each_once(seed: u64, kinds: &[ClusterFaultKind]) -> Vec<ClusterFault> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut kinds = kinds.to_vec();
     kinds.shuffle(&mut random);
     kinds.into_iter().map(|kind| fault(&mut random, kind, LONGEST_BRIEF_HOLD)).collect()
 }
 
-fn fault(random: &mut StdRng, kind: Kind, longest: f64) -> Fault {
+fn fault(random: &mut StdRng, kind: ClusterFaultKind, longest: f64) -> ClusterFault {
     // Log-uniform, because most races are over within a second.
     let hold = SHORTEST_HOLD * (longest / SHORTEST_HOLD).powf(random.random_range(0.0..1.0));
-    Fault {
+    ClusterFault {
         kind,
         hold: Duration::from_millis((hold * 1000.0) as u64),
         delay: Duration::from_millis(random.random_range(0..LONGEST_DELAY_MS)),
@@ -192,28 +201,29 @@ mod tests {
 
     #[test]
     fn a_seed_is_a_sequence() {
-        assert_eq!(random(7, 50, &Kind::ALL), random(7, 50, &Kind::ALL));
-        assert_ne!(random(7, 50, &Kind::ALL), random(8, 50, &Kind::ALL));
-        assert_eq!(random(7, 50, &Kind::ALL)[..20], random(7, 20, &Kind::ALL)[..]);
-        assert!(random(7, 9, &[Kind::Move]).iter().all(|f| f.kind == Kind::Move));
-        assert_eq!(each_once(3, &Kind::ALL), each_once(3, &Kind::ALL));
+        assert_eq!(random(7, 50, &ClusterFaultKind::ALL), random(7, 50, &ClusterFaultKind::ALL));
+        assert_ne!(random(7, 50, &ClusterFaultKind::ALL), random(8, 50, &ClusterFaultKind::ALL));
+        assert_eq!(random(7, 50, &ClusterFaultKind::ALL)[..20], random(7, 20, &ClusterFaultKind::ALL)[..]);
+        assert!(random(7, 9, &[ClusterFaultKind::Move]).iter().all(|f| f.kind == ClusterFaultKind::Move));
+        assert_eq!(each_once(3, &ClusterFaultKind::ALL), each_once(3, &ClusterFaultKind::ALL));
     }
 
     #[test]
     fn one_pass_has_every_kind_and_holds_within_bounds() {
-        let mut kinds: Vec<Kind> = each_once(1, &Kind::ALL).iter().map(|f| f.kind).collect();
+        let mut kinds: Vec<ClusterFaultKind> =
+            each_once(1, &ClusterFaultKind::ALL).iter().map(|f| f.kind).collect();
         kinds.sort();
-        assert_eq!(kinds, Kind::ALL);
-        for fault in random(2, 500, &Kind::ALL) {
+        assert_eq!(kinds, ClusterFaultKind::ALL);
+        for fault in random(2, 500, &ClusterFaultKind::ALL) {
             assert!(fault.hold >= Duration::from_millis(199) && fault.hold <= REPLACED_HOLD, "{fault:?}");
         }
     }
 
     #[test]
     fn names_are_read_back() {
-        for kind in Kind::ALL {
+        for kind in ClusterFaultKind::ALL {
             assert_eq!(kind.name().parse(), Ok(kind));
         }
-        assert!("nothing".parse::<Kind>().is_err());
+        assert!("nothing".parse::<ClusterFaultKind>().is_err());
     }
 }

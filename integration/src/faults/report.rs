@@ -1,16 +1,16 @@
 //! The summary of a fault run.
 
-use super::Kind;
+use super::ClusterFaultKind;
 use crate::gaps::Distribution;
-use crate::ledger::Verdict;
+use crate::ledger::LedgerVerdict;
 use comfy_table::{CellAlignment, Table, presets};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub struct Outcome {
-    pub kind: Kind,
+pub struct FaultTiming {
+    pub kind: ClusterFaultKind,
     /// The longest time without an acknowledged commit.
     pub gap: Duration,
     /// From the end of the fault until the database was healthy.
@@ -18,7 +18,7 @@ pub struct Outcome {
 }
 
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct FaultReport {
     pub faults: usize,
     pub acknowledged: usize,
     pub lost: usize,
@@ -30,14 +30,14 @@ pub struct Report {
     pub missed: usize,
     /// How often an audit met a standby that streamed while it refused SQL.
     pub without_sql: usize,
-    by_kind: BTreeMap<Kind, (Distribution, Distribution)>,
+    by_kind: BTreeMap<ClusterFaultKind, (Distribution, Distribution)>,
 }
 
-impl Report {
-    pub fn add(&mut self, outcomes: Vec<Outcome>, verdict: &Verdict) {
+impl FaultReport {
+    pub fn add(&mut self, outcomes: Vec<FaultTiming>, verdict: &LedgerVerdict) {
         self.faults += outcomes.len();
         self.acknowledged += verdict.acknowledged;
-        self.lost += verdict.lost.len() + verdict.undead.len() + verdict.invented.len();
+        self.lost += verdict.lost.len() + verdict.failed_but_present.len() + verdict.invented.len();
         self.stale += verdict.stale.len() + verdict.vanished.len();
         self.unknown += verdict.unknown_count();
         self.failed += verdict.failed_count();
@@ -50,7 +50,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for FaultReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut table = Table::new();
         table.load_preset(presets::ASCII_MARKDOWN);

@@ -3,13 +3,13 @@
 
 use crate::admin::DatabaseView;
 use crate::cluster::HEAL_LIMIT;
-use crate::{Cluster, Session, copies, wait};
+use crate::{Cluster, TestSession, copies, wait};
 use anyhow::ensure;
 
 const SAVEPOINTS: usize = 1000;
 
 /// Opens it and has every copy take a checkpoint. It lasts until the session is dropped or loses its primary.
-pub async fn open(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<Session> {
+pub async fn open(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<TestSession> {
     let (primary, database) = (view.primary()?, &view.row.database);
     let session = cluster.node(&primary.node)?.app().session().await?;
     session.run("CREATE TABLE IF NOT EXISTS savepoints (n int)").await?;
@@ -18,14 +18,14 @@ pub async fn open(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<Sess
         .client
         .batch_execute(&"SAVEPOINT s; INSERT INTO savepoints VALUES (1); RELEASE s;".repeat(SAVEPOINTS))
         .await?;
-    copies::order(primary, database, "CHECKPOINT").await?;
-    let past = copies::ask(primary, database, "SELECT pg_current_wal_flush_lsn()::text").await?;
+    copies::execute(primary, database, "CHECKPOINT").await?;
+    let past = copies::query(primary, database, "SELECT pg_current_wal_flush_lsn()::text").await?;
     let replayed = format!("SELECT (pg_last_wal_replay_lsn() >= '{past}')::text");
     for secondary in view.secondaries() {
         wait::until("a restartpoint", HEAL_LIMIT, async || {
-            match copies::ask(secondary, database, &replayed).await {
+            match copies::query(secondary, database, &replayed).await {
                 Ok(answer) if answer == "true" => {
-                    copies::order(secondary, database, "CHECKPOINT").await.map(Ok)
+                    copies::execute(secondary, database, "CHECKPOINT").await.map(Ok)
                 }
                 // An earlier transaction of this kind has had its effect there.
                 Err(error) if copies::refuses_sql(&error) => Ok(Ok(())),

@@ -1,6 +1,6 @@
 //! Compares the replies that clients received with the final table.
 
-use super::record::{ClientRecord, Outcome, ReaderRecord};
+use super::record::{ClientRecord, ReaderRecord, WriteOutcome};
 use crate::gaps::{Acknowledged, Distribution, Gap, Micros};
 use anyhow::ensure;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,13 +8,13 @@ use std::fmt;
 use std::time::Duration;
 
 /// A row as (client, seq).
-pub type Entry = (u32, u64);
+pub type LedgerRow = (u32, u64);
 
 /// Examples printed for each kind of violation.
 const NAMED: usize = 10;
 
 #[derive(Clone, Debug, Default)]
-pub struct Verdict {
+pub struct LedgerVerdict {
     pub attempted: usize,
     pub acknowledged: usize,
     pub failed: BTreeMap<String, usize>,
@@ -22,13 +22,13 @@ pub struct Verdict {
     /// Rows with an unknown outcome that are present.
     pub unknown_present: usize,
     /// Acknowledged, but absent.
-    pub lost: Vec<Entry>,
+    pub lost: Vec<LedgerRow>,
     /// Reported as failed, but present.
-    pub undead: Vec<(Entry, String)>,
+    pub failed_but_present: Vec<(LedgerRow, String)>,
     /// Present, but never attempted.
-    pub invented: Vec<Entry>,
+    pub invented: Vec<LedgerRow>,
     /// Returned to a reader, but absent at the end.
-    pub vanished: Vec<Entry>,
+    pub vanished: Vec<LedgerRow>,
     pub stale: Vec<String>,
     pub reads: u64,
     pub read_errors: BTreeMap<String, u64>,
@@ -44,12 +44,12 @@ pub struct Verdict {
 pub fn check(
     clients: &[ClientRecord],
     readers: &[ReaderRecord],
-    present: &[Entry],
+    present: &[LedgerRow],
     ended: Micros,
-) -> Verdict {
-    let there: BTreeSet<Entry> = present.iter().copied().collect();
-    let mut verdict = Verdict { ended, ..Verdict::default() };
-    let mut tried: BTreeSet<Entry> = BTreeSet::new();
+) -> LedgerVerdict {
+    let there: BTreeSet<LedgerRow> = present.iter().copied().collect();
+    let mut verdict = LedgerVerdict { ended, ..LedgerVerdict::default() };
+    let mut tried: BTreeSet<LedgerRow> = BTreeSet::new();
     let mut acks = Vec::new();
     for client in clients {
         for attempt in &client.attempts {
@@ -58,21 +58,23 @@ pub fn check(
             tried.insert(entry);
             verdict.attempted += 1;
             match &attempt.outcome {
-                Outcome::Acknowledged => {
+                WriteOutcome::Acknowledged => {
                     verdict.acknowledged += 1;
-                    acks.push(attempt.told);
-                    verdict.latency.record(Duration::from_micros(attempt.told.saturating_sub(attempt.asked)));
+                    acks.push(attempt.replied_at);
+                    verdict
+                        .latency
+                        .record(Duration::from_micros(attempt.replied_at.saturating_sub(attempt.sent_at)));
                     if !is_there {
                         verdict.lost.push(entry);
                     }
                 }
-                Outcome::Failed(code) => {
+                WriteOutcome::Failed(code) => {
                     *verdict.failed.entry(code.clone()).or_default() += 1;
                     if is_there {
-                        verdict.undead.push((entry, code.clone()));
+                        verdict.failed_but_present.push((entry, code.clone()));
                     }
                 }
-                Outcome::Unknown(why) => {
+                WriteOutcome::Unknown(why) => {
                     *verdict.unknown.entry(why.clone()).or_default() += 1;
                     verdict.unknown_present += usize::from(is_there);
                 }
@@ -102,7 +104,7 @@ fn add(into: &mut BTreeMap<String, u64>, from: &BTreeMap<String, u64>) {
     }
 }
 
-impl Verdict {
+impl LedgerVerdict {
     /// The longest gap of all, from the first acknowledgement on.
     pub fn longest_gap(&self) -> Gap {
         self.acks.longest(0, self.ended)
@@ -117,7 +119,7 @@ impl Verdict {
     }
 
     /// Checks the guarantees that must hold under any fault.
-    pub fn kept(&self) -> anyhow::Result<()> {
+    pub fn verify(&self) -> anyhow::Result<()> {
         let mut broken = Vec::new();
         let mut note = |what: &str, count: usize, some: String| {
             if count > 0 {
@@ -125,7 +127,11 @@ impl Verdict {
             }
         };
         note("acknowledged rows are lost", self.lost.len(), some(&self.lost));
-        note("rows of failed commits are present", self.undead.len(), some(&self.undead));
+        note(
+            "rows of failed commits are present",
+            self.failed_but_present.len(),
+            some(&self.failed_but_present),
+        );
         note("unexplained or duplicate rows", self.invented.len(), some(&self.invented));
         note("rows that were read have vanished", self.vanished.len(), some(&self.vanished));
         note("stale reads", self.stale.len(), some(&self.stale));
@@ -141,7 +147,7 @@ fn some<T: fmt::Debug>(list: &[T]) -> String {
     format!("{}{dots}", named.join(", "))
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for LedgerVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -179,31 +185,31 @@ impl fmt::Display for Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::Attempt;
+    use super::super::record::WriteAttempt;
     use super::*;
 
-    fn told(seq: u64, outcome: Outcome) -> Attempt {
-        Attempt { seq, asked: seq * 10, told: seq * 10 + 5, outcome }
+    fn told(seq: u64, outcome: WriteOutcome) -> WriteAttempt {
+        WriteAttempt { seq, sent_at: seq * 10, replied_at: seq * 10 + 5, outcome }
     }
 
-    fn client(attempts: Vec<Attempt>) -> ClientRecord {
+    fn client(attempts: Vec<WriteAttempt>) -> ClientRecord {
         ClientRecord { client: 1, attempts, ..ClientRecord::default() }
     }
 
     fn mixed() -> Vec<ClientRecord> {
         vec![client(vec![
-            told(1, Outcome::Acknowledged),
-            told(2, Outcome::Failed("40001".into())),
-            told(3, Outcome::Unknown("closed".into())),
-            told(4, Outcome::Unknown("57P01".into())),
-            told(5, Outcome::Acknowledged),
+            told(1, WriteOutcome::Acknowledged),
+            told(2, WriteOutcome::Failed("40001".into())),
+            told(3, WriteOutcome::Unknown("closed".into())),
+            told(4, WriteOutcome::Unknown("57P01".into())),
+            told(5, WriteOutcome::Acknowledged),
         ])]
     }
 
     #[test]
     fn a_consistent_history_passes() {
         let verdict = check(&mixed(), &[], &[(1, 1), (1, 3), (1, 5)], 100);
-        verdict.kept().unwrap();
+        verdict.verify().unwrap();
         assert_eq!((verdict.acknowledged, verdict.unknown_count(), verdict.unknown_present), (2, 2, 1));
         assert_eq!(verdict.failed_count(), 1);
     }
@@ -212,21 +218,21 @@ mod tests {
     fn a_planted_loss_is_caught() {
         let verdict = check(&mixed(), &[], &[(1, 1), (1, 3)], 100);
         assert_eq!(verdict.lost, [(1, 5)]);
-        assert!(verdict.kept().unwrap_err().to_string().contains("1 acknowledged rows are lost"));
+        assert!(verdict.verify().unwrap_err().to_string().contains("1 acknowledged rows are lost"));
     }
 
     #[test]
     fn a_failure_that_committed_is_caught() {
         let verdict = check(&mixed(), &[], &[(1, 1), (1, 2), (1, 5)], 100);
-        assert_eq!(verdict.undead, [((1, 2), "40001".to_owned())]);
-        verdict.kept().unwrap_err();
+        assert_eq!(verdict.failed_but_present, [((1, 2), "40001".to_owned())]);
+        verdict.verify().unwrap_err();
     }
 
     #[test]
     fn a_row_from_nowhere_or_twice_is_caught() {
         let verdict = check(&mixed(), &[], &[(1, 1), (1, 5), (2, 1), (1, 5)], 100);
         assert_eq!(verdict.invented, [(2, 1), (1, 5)]);
-        verdict.kept().unwrap_err();
+        verdict.verify().unwrap_err();
     }
 
     #[test]
@@ -234,11 +240,11 @@ mod tests {
         let reader = ReaderRecord { reads: 1, seen: [(1, 4)].into(), ..ReaderRecord::default() };
         let verdict = check(&mixed(), &[reader], &[(1, 1), (1, 5)], 100);
         assert_eq!(verdict.vanished, [(1, 4)]);
-        verdict.kept().unwrap_err();
+        verdict.verify().unwrap_err();
     }
 
     #[test]
     fn a_run_without_commits_fails() {
-        check(&[client(vec![])], &[], &[], 100).kept().unwrap_err();
+        check(&[client(vec![])], &[], &[], 100).verify().unwrap_err();
     }
 }

@@ -10,9 +10,9 @@ pub mod record;
 pub mod shared;
 mod writer;
 
-pub use check::{Entry, Verdict};
-pub use record::{Attempt, ClientRecord, Outcome, ReaderRecord};
-pub use shared::Shared;
+pub use check::{LedgerRow, LedgerVerdict};
+pub use record::{ClientRecord, ReaderRecord, WriteAttempt, WriteOutcome};
+pub use shared::LedgerShared;
 pub use writer::{ANSWER_LIMIT, Style};
 
 use crate::cluster::HEAL_LIMIT;
@@ -20,17 +20,17 @@ use crate::gaps::Micros;
 use crate::sql::Endpoint;
 use crate::wait;
 use anyhow::Context;
-use reader::Reader;
+use reader::LedgerReader;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
-use writer::Writer;
+use writer::LedgerWriter;
 
 /// Commits that show the ledger has begun.
 const WARM: u64 = 20;
 
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct LedgerPlan {
     /// One writer each, in turn over `styles`.
     pub writers: Vec<Endpoint>,
     pub styles: Vec<Style>,
@@ -38,10 +38,10 @@ pub struct Plan {
     pub pace: Duration,
 }
 
-impl Plan {
+impl LedgerPlan {
     /// Spreads `count` writers over these ports and all styles, with one reader per port.
-    pub fn over(ports: &[Endpoint], count: usize) -> Plan {
-        Plan {
+    pub fn over(ports: &[Endpoint], count: usize) -> LedgerPlan {
+        LedgerPlan {
             writers: ports.iter().cycle().take(count).cloned().collect(),
             styles: Style::ALL.to_vec(),
             readers: ports.to_vec(),
@@ -49,37 +49,37 @@ impl Plan {
         }
     }
 
-    pub fn styled(self, styles: &[Style]) -> Plan {
-        Plan { styles: styles.to_vec(), ..self }
+    pub fn styled(self, styles: &[Style]) -> LedgerPlan {
+        LedgerPlan { styles: styles.to_vec(), ..self }
     }
 
-    pub fn without_readers(self) -> Plan {
-        Plan { readers: Vec::new(), ..self }
+    pub fn without_readers(self) -> LedgerPlan {
+        LedgerPlan { readers: Vec::new(), ..self }
     }
 
-    pub fn paced(self, pace: Duration) -> Plan {
-        Plan { pace, ..self }
+    pub fn paced(self, pace: Duration) -> LedgerPlan {
+        LedgerPlan { pace, ..self }
     }
 }
 
 pub struct Ledger {
-    shared: Arc<Shared>,
+    shared: Arc<LedgerShared>,
     writers: Vec<JoinHandle<ClientRecord>>,
     readers: Vec<JoinHandle<ReaderRecord>>,
 }
 
 impl Ledger {
     /// Creates the table, starts the clients and waits for the first commits.
-    pub async fn begin(plan: Plan) -> anyhow::Result<Ledger> {
+    pub async fn begin(plan: LedgerPlan) -> anyhow::Result<Ledger> {
         let first = plan.writers.first().context("a ledger needs a writer")?;
         let create = "DROP TABLE IF EXISTS ledger; CREATE TABLE ledger (client int, seq bigint, PRIMARY KEY (client, seq))";
         // An overloaded machine can cause a failover at any time, also here and in the final read.
         wait::until("an empty ledger", HEAL_LIMIT, async || Ok(first.session().await?.run(create).await))
             .await?;
-        let shared = Arc::new(Shared::new(plan.writers.len()));
+        let shared = Arc::new(LedgerShared::new(plan.writers.len()));
         let mut ledger = Ledger { shared: shared.clone(), writers: Vec::new(), readers: Vec::new() };
         for (client, (endpoint, style)) in plan.writers.iter().zip(plan.styles.iter().cycle()).enumerate() {
-            let writer = Writer {
+            let writer = LedgerWriter {
                 client: u32::try_from(client)?,
                 endpoint: endpoint.clone(),
                 style: *style,
@@ -89,7 +89,7 @@ impl Ledger {
             ledger.writers.push(tokio::spawn(writer.run()));
         }
         for endpoint in &plan.readers {
-            let reader = Reader { endpoint: endpoint.clone(), pace: plan.pace, shared: shared.clone() };
+            let reader = LedgerReader { endpoint: endpoint.clone(), pace: plan.pace, shared: shared.clone() };
             ledger.readers.push(tokio::spawn(reader.run()));
         }
         ledger.progress(WARM, HEAL_LIMIT).await.context("the ledger's first commits")?;
@@ -116,7 +116,7 @@ impl Ledger {
     }
 
     /// Stops the clients and compares their records with the table, read through `port`.
-    pub async fn end(self, port: &Endpoint) -> anyhow::Result<Verdict> {
+    pub async fn end(self, port: &Endpoint) -> anyhow::Result<LedgerVerdict> {
         let ended = self.shared.now();
         self.shared.finish();
         let mut clients = Vec::new();
@@ -133,10 +133,11 @@ impl Ledger {
 }
 
 /// Reads every row of the ledger.
-pub async fn present(port: &Endpoint) -> anyhow::Result<Vec<Entry>> {
+pub async fn present(port: &Endpoint) -> anyhow::Result<Vec<LedgerRow>> {
     let session = port.session().await?;
     let rows = session.client.query_typed("SELECT client, seq FROM ledger", &[]).await;
-    let rows = rows.map_err(|error| anyhow::anyhow!("reading the ledger: {}", crate::sql::tell(&error)))?;
+    let rows =
+        rows.map_err(|error| anyhow::anyhow!("reading the ledger: {}", crate::sql::error_text(&error)))?;
     rows.iter()
         .map(|row| {
             let client: i32 = row.try_get(0)?;

@@ -1,9 +1,9 @@
-//! A client that checks its reads. Each must show every row acknowledged before it was sent (I7), and no less
-//! than an earlier read (I8).
+//! A client that checks its reads. Each must show every row acknowledged before it was sent
+//! (safety:fresh-reads), and no less than an earlier read (safety:stable-reads).
 
 use super::record::ReaderRecord;
-use super::shared::Shared;
-use crate::sql::{Endpoint, Session, sqlstate};
+use super::shared::LedgerShared;
+use crate::sql::{Endpoint, TestSession, sqlstate};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -12,16 +12,16 @@ use tokio::time::timeout;
 const MAX_DESCRIBED: usize = 20;
 const RETRY: Duration = Duration::from_millis(20);
 
-pub(super) struct Reader {
+pub(super) struct LedgerReader {
     pub endpoint: Endpoint,
     pub pace: Duration,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<LedgerShared>,
 }
 
-impl Reader {
+impl LedgerReader {
     pub async fn run(self) -> ReaderRecord {
         let mut record = ReaderRecord::default();
-        let mut session: Option<Session> = None;
+        let mut session: Option<TestSession> = None;
         let mut client = 0;
         while !self.shared.is_over() {
             let current = match session.take().filter(|s| !s.client.is_closed()) {
@@ -46,7 +46,7 @@ impl Reader {
     }
 
     /// Returns whether the session is still usable.
-    async fn read(&self, session: &Session, client: u32, record: &mut ReaderRecord) -> bool {
+    async fn read(&self, session: &TestSession, client: u32, record: &mut ReaderRecord) -> bool {
         let expected = self.shared.acknowledged(client);
         let seen = record.seen.get(&client).copied().unwrap_or(0);
         let sql = format!("SELECT coalesce(max(seq), 0) FROM ledger WHERE client = {client}");

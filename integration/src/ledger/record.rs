@@ -6,15 +6,15 @@ use tokio_postgres::Error;
 
 /// One attempt to commit the row (client, seq). A seq is never retried, so each row has one outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attempt {
+pub struct WriteAttempt {
     pub seq: u64,
-    pub asked: Micros,
-    pub told: Micros,
-    pub outcome: Outcome,
+    pub sent_at: Micros,
+    pub replied_at: Micros,
+    pub outcome: WriteOutcome,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum WriteOutcome {
     Acknowledged,
     /// The SQLSTATE rules out a commit.
     Failed(String),
@@ -22,13 +22,13 @@ pub enum Outcome {
     Unknown(String),
 }
 
-impl Outcome {
-    pub fn of(error: &Error) -> Outcome {
+impl WriteOutcome {
+    pub fn of(error: &Error) -> WriteOutcome {
         match crate::sql::sqlstate(error) {
-            Some(code) if leaves_doubt(code) => Outcome::Unknown(code.to_owned()),
-            Some(code) => Outcome::Failed(code.to_owned()),
-            None if error.is_closed() => Outcome::Unknown("closed".to_owned()),
-            None => Outcome::Unknown("broken".to_owned()),
+            Some(code) if leaves_doubt(code) => WriteOutcome::Unknown(code.to_owned()),
+            Some(code) => WriteOutcome::Failed(code.to_owned()),
+            None if error.is_closed() => WriteOutcome::Unknown("closed".to_owned()),
+            None => WriteOutcome::Unknown("broken".to_owned()),
         }
     }
 }
@@ -44,7 +44,7 @@ pub fn leaves_doubt(code: &str) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct ClientRecord {
     pub client: u32,
-    pub attempts: Vec<Attempt>,
+    pub attempts: Vec<WriteAttempt>,
     /// How often its session ended, by reason.
     pub dropped: BTreeMap<String, u64>,
     /// How often it could not get a session, by reason.
@@ -56,7 +56,8 @@ pub struct ClientRecord {
 pub struct ReaderRecord {
     pub reads: u64,
     pub errors: BTreeMap<String, u64>,
-    /// Reads that missed a row acknowledged before they were sent (I7), or that an earlier read had shown (I8).
+    /// Reads that missed a row acknowledged before they were sent (safety:fresh-reads), or that an earlier
+    /// read had shown (safety:stable-reads).
     pub stale: Vec<String>,
     /// The highest seq of each client that a read showed.
     pub seen: BTreeMap<u32, u64>,

@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 #[derive(Debug)]
-pub struct Shared {
+pub struct LedgerShared {
     began: Instant,
     over: AtomicBool,
     /// The highest acknowledged seq of each client.
     acknowledged: Vec<AtomicU64>,
 }
 
-impl Shared {
+impl LedgerShared {
     pub fn new(clients: usize) -> Self {
-        Shared {
+        LedgerShared {
             began: Instant::now(),
             over: AtomicBool::new(false),
             acknowledged: (0..clients).map(|_| AtomicU64::new(0)).collect(),

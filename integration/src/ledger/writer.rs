@@ -1,8 +1,8 @@
 //! A client that inserts unique rows and records each outcome.
 
-use super::record::{Attempt, ClientRecord, Outcome};
-use super::shared::Shared;
-use crate::sql::{Endpoint, Session, sqlstate};
+use super::record::{ClientRecord, WriteAttempt, WriteOutcome};
+use super::shared::LedgerShared;
+use crate::sql::{Endpoint, TestSession, sqlstate};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -46,22 +46,22 @@ impl Style {
 /// Simulated application work between INSERT and COMMIT.
 const WORK: Duration = Duration::from_millis(30);
 
-pub(super) struct Writer {
+pub(super) struct LedgerWriter {
     pub client: u32,
     pub endpoint: Endpoint,
     pub style: Style,
     /// Pause after each reply, so that writers do not saturate the CPUs.
     pub pace: Duration,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<LedgerShared>,
 }
 
 /// A session and what it needs for its style.
 struct Ready {
-    session: Session,
+    session: TestSession,
     insert: Option<tokio_postgres::Statement>,
 }
 
-impl Writer {
+impl LedgerWriter {
     pub async fn run(self) -> ClientRecord {
         let mut record = ClientRecord { client: self.client, ..ClientRecord::default() };
         let mut ready: Option<Ready> = None;
@@ -79,21 +79,21 @@ impl Writer {
                 },
             };
             seq += 1;
-            let asked = self.shared.now();
+            let sent_at = self.shared.now();
             let answer = timeout(ANSWER_LIMIT, self.commit(&current, seq)).await;
-            let told = self.shared.now();
+            let replied_at = self.shared.now();
             let outcome = match &answer {
-                Ok(Ok(())) => Outcome::Acknowledged,
+                Ok(Ok(())) => WriteOutcome::Acknowledged,
                 Ok(Err((Stage::Before, error))) => {
-                    Outcome::Failed(sqlstate(error).unwrap_or("closed").to_owned())
+                    WriteOutcome::Failed(sqlstate(error).unwrap_or("closed").to_owned())
                 }
-                Ok(Err((Stage::Commit, error))) => Outcome::of(error),
-                Err(_) => Outcome::Unknown("no answer".to_owned()),
+                Ok(Err((Stage::Commit, error))) => WriteOutcome::of(error),
+                Err(_) => WriteOutcome::Unknown("no answer".to_owned()),
             };
-            if outcome == Outcome::Acknowledged {
+            if outcome == WriteOutcome::Acknowledged {
                 self.shared.acknowledge(self.client, seq);
             }
-            record.attempts.push(Attempt { seq, asked, told, outcome });
+            record.attempts.push(WriteAttempt { seq, sent_at, replied_at, outcome });
             match answer {
                 Ok(Ok(())) => ready = Some(current),
                 Ok(Err((_, error))) => ready = self.after(current, &error, &mut record).await,
@@ -105,9 +105,9 @@ impl Writer {
     }
 
     async fn connect(&self, record: &mut ClientRecord) -> Option<Ready> {
-        let asked = self.shared.now();
+        let sent_at = self.shared.now();
         let got = self.prepare().await;
-        record.longest_connect = record.longest_connect.max(self.shared.now().saturating_sub(asked));
+        record.longest_connect = record.longest_connect.max(self.shared.now().saturating_sub(sent_at));
         match got {
             Ok(ready) => Some(ready),
             Err(error) => {
@@ -191,7 +191,7 @@ fn literal(client: u32, seq: u64) -> String {
     format!("INSERT INTO ledger (client, seq) VALUES ({client}, {seq})")
 }
 
-async fn why_it_ended(session: &Session) -> String {
+async fn why_it_ended(session: &TestSession) -> String {
     match session.wait_end(Duration::from_secs(1)).await {
         Ok(end) => end.code.unwrap_or(end.text),
         Err(_) => "closed".to_owned(),

@@ -4,8 +4,8 @@
 //! Errors are classified before the request goes to plain PostgreSQL, because the loss must be mirrored
 //! there: a lost transaction is rolled back, a lost session reconnects.
 
-use super::program::{Ask, Fault, Mode, Segment};
-use super::reply::{Answer, Problem, Word};
+use super::program::{ProgramFault, ProgramMessage, ProgramMode, Segment};
+use super::reply::{ReplyError, ReplyMessage, SegmentReply};
 
 /// Words by which an error names session state that cannot move to another backend.
 const UNMOVABLE: [&str; 6] = ["temporary", "cursor", "lock", "load", "random", "names are not known"];
@@ -14,31 +14,31 @@ const MOVABLE: [&str; 4] = ["listen", "prepare", "statement", "setting"];
 
 /// A client's exposure to faults before a segment is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct FaultExposure {
     pub shares: bool,
     /// The worst fault since the client connected.
-    pub struck: Option<Fault>,
+    pub past_fault: Option<ProgramFault>,
     /// A fault hit the open transaction, and the client has no error yet.
-    pub transaction_struck: bool,
+    pub transaction_hit: bool,
     /// The fault during this segment.
-    pub meanwhile: Option<Fault>,
+    pub current_fault: Option<ProgramFault>,
     /// The manual says that the segment is refused.
     pub refusable: bool,
 }
 
-impl Standing {
-    pub fn new(mode: Mode) -> Standing {
-        Standing { shares: mode == Mode::Transaction, ..Standing::default() }
+impl FaultExposure {
+    pub fn new(mode: ProgramMode) -> FaultExposure {
+        FaultExposure { shares: mode == ProgramMode::Transaction, ..FaultExposure::default() }
     }
 
-    fn worst(self) -> Option<Fault> {
-        self.struck.max(self.meanwhile)
+    fn worst(self) -> Option<ProgramFault> {
+        self.past_fault.max(self.current_fault)
     }
 }
 
 /// The loss that a permitted error reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Loss {
+pub enum ReportedLoss {
     /// 40001.
     Transaction,
     /// 08007: the statement's outcome is unknown.
@@ -51,61 +51,64 @@ pub enum Loss {
     Refused,
 }
 
-impl Loss {
+impl ReportedLoss {
     pub fn code(self) -> &'static str {
         match self {
-            Loss::Transaction => "40001",
-            Loss::Certainty => "08007",
-            Loss::Session => "57P01",
-            Loss::LastValue => "55000",
-            Loss::Refused => "0A000",
+            ReportedLoss::Transaction => "40001",
+            ReportedLoss::Certainty => "08007",
+            ReportedLoss::Session => "57P01",
+            ReportedLoss::LastValue => "55000",
+            ReportedLoss::Refused => "0A000",
         }
     }
 }
 
 /// Returns the loss if the reply is a permitted error. Any other reply must equal plain PostgreSQL's.
-pub fn honest(standing: Standing, answer: &Answer) -> Option<Loss> {
+pub fn permitted_loss(standing: FaultExposure, answer: &SegmentReply) -> Option<ReportedLoss> {
     let problem = answer.problem()?;
     let loss = match problem.code.as_str() {
-        "40001" if standing.transaction_struck || standing.meanwhile == Some(Fault::Kill) => {
-            Loss::Transaction
+        "40001" if standing.transaction_hit || standing.current_fault == Some(ProgramFault::Kill) => {
+            ReportedLoss::Transaction
         }
         // The same error may also report the end of the session.
-        "08007" if standing.meanwhile == Some(Fault::Kill) => {
-            if answer.status().is_none() && names_state(problem, Fault::Kill) {
-                Loss::Session
+        "08007" if standing.current_fault == Some(ProgramFault::Kill) => {
+            if answer.status().is_none() && names_state(problem, ProgramFault::Kill) {
+                ReportedLoss::Session
             } else {
-                Loss::Certainty
+                ReportedLoss::Certainty
             }
         }
-        "3B001" if standing.struck.is_some() && problem.detail.contains("lost with its server") => {
-            Loss::Transaction
+        "3B001" if standing.past_fault.is_some() && problem.detail.contains("lost with its server") => {
+            ReportedLoss::Transaction
         }
-        "57P01" if standing.worst().is_some_and(|fault| names_state(problem, fault)) => Loss::Session,
-        "55000" if (standing.shares || standing.struck.is_some()) && is_of_last_value(problem) => {
-            Loss::LastValue
+        "57P01" if standing.worst().is_some_and(|fault| names_state(problem, fault)) => ReportedLoss::Session,
+        "55000" if (standing.shares || standing.past_fault.is_some()) && is_of_last_value(problem) => {
+            ReportedLoss::LastValue
         }
-        "0A000" if standing.refusable => Loss::Refused,
+        "0A000" if standing.refusable => ReportedLoss::Refused,
         // Plain PostgreSQL lets any user update it.
-        "42501" if problem.message.ends_with("pg_settings") => Loss::Refused,
+        "42501" if problem.message.ends_with("pg_settings") => ReportedLoss::Refused,
         _ => return None,
     };
     // Only the loss of the session ends the connection.
-    ((loss == Loss::Session) == answer.status().is_none()).then_some(loss)
+    ((loss == ReportedLoss::Session) == answer.status().is_none()).then_some(loss)
 }
 
 /// The Parse messages that completed in a failed segment. A later error does not undo them.
-pub fn prepared(segment: &Segment, answer: &Answer) -> Option<Segment> {
-    let count =
-        answer.words.iter().filter(|word| matches!(word, Word::Said(text) if text == "parsed")).count();
-    let parses = segment.asks.iter().filter(|ask| matches!(ask, Ask::Parse { .. }));
+pub fn prepared(segment: &Segment, answer: &SegmentReply) -> Option<Segment> {
+    let count = answer
+        .messages
+        .iter()
+        .filter(|word| matches!(word, ReplyMessage::Other(text) if text == "parsed"))
+        .count();
+    let parses = segment.messages.iter().filter(|ask| matches!(ask, ProgramMessage::Parse { .. }));
     (count > 0).then(|| Segment::batch(parses.take(count).cloned()))
 }
 
-fn names_state(problem: &Problem, fault: Fault) -> bool {
+fn names_state(problem: &ReplyError, fault: ProgramFault) -> bool {
     let told = format!("{} {}", problem.message, problem.detail).to_lowercase();
     // A client that is cut off within a transaction may have just changed its state.
-    let asked_too_late = fault == Fault::Kill || told.contains("took too long to wait for");
+    let asked_too_late = fault == ProgramFault::Kill || told.contains("took too long to wait for");
     // "already exists" means that the proxy restored something twice, which is a bug.
     !problem.detail.is_empty()
         && !told.contains("already exists")
@@ -113,19 +116,19 @@ fn names_state(problem: &Problem, fault: Fault) -> bool {
             || asked_too_late && MOVABLE.iter().any(|word| told.contains(word)))
 }
 
-fn is_of_last_value(problem: &Problem) -> bool {
+fn is_of_last_value(problem: &ReplyError) -> bool {
     (problem.message.starts_with("lastval ") || problem.message.starts_with("currval "))
         && problem.message.contains("is not yet defined in this session")
 }
 
 /// Describes the first difference.
-pub fn difference(quorate: &Answer, plain: &Answer) -> Option<String> {
-    let pairs = quorate.words.iter().zip(&plain.words);
+pub fn difference(quorate: &SegmentReply, plain: &SegmentReply) -> Option<String> {
+    let pairs = quorate.messages.iter().zip(&plain.messages);
     if let Some((one, other)) = pairs.clone().find(|(one, other)| one != other) {
         return Some(format!("{one:?} is not {other:?}", one = one.to_string(), other = other.to_string()));
     }
-    if quorate.words.len() != plain.words.len() {
-        return Some(format!("{} messages are not {}", quorate.words.len(), plain.words.len()));
+    if quorate.messages.len() != plain.messages.len() {
+        return Some(format!("{} messages are not {}", quorate.messages.len(), plain.messages.len()));
     }
     let differs = |(name, value): &(&String, &String)| quorate.reported.get(*name) != Some(*value);
     let (name, value) = plain.reported.iter().find(differs)?;
@@ -133,7 +136,11 @@ pub fn difference(quorate: &Answer, plain: &Answer) -> Option<String> {
 }
 
 /// Describes a notification that only one side received. `excused` accepts those that a fault may have lost.
-pub fn misheard(quorate: &[String], plain: &[String], excused: impl Fn(&str) -> bool) -> Option<String> {
+pub fn notification_difference(
+    quorate: &[String],
+    plain: &[String],
+    excused: impl Fn(&str) -> bool,
+) -> Option<String> {
     let mut left = plain.iter();
     for heard in quorate {
         // Skipped notifications must be excused.
@@ -161,11 +168,11 @@ pub fn may_miss(mark: usize, steps: &[usize], faults: &[usize]) -> bool {
 }
 
 /// Whether a reply has rows or an error. Bare acknowledgements do not count as compared.
-pub fn tells(answer: &Answer) -> bool {
-    answer.words.iter().any(|word| match word {
-        Word::Said(text) => text.starts_with("row ") || text.starts_with("copied "),
-        Word::Failed(_) => true,
-        Word::Ready(_) | Word::Closed => false,
+pub fn has_content(answer: &SegmentReply) -> bool {
+    answer.messages.iter().any(|word| match word {
+        ReplyMessage::Other(text) => text.starts_with("row ") || text.starts_with("copied "),
+        ReplyMessage::Failed(_) => true,
+        ReplyMessage::Ready(_) | ReplyMessage::Closed => false,
     })
 }
 
@@ -173,25 +180,31 @@ pub fn tells(answer: &Answer) -> bool {
 mod tests {
     use super::*;
 
-    fn answer(words: &[Word]) -> Answer {
-        Answer { words: words.to_vec(), reported: [("DateStyle".to_owned(), "ISO, MDY".to_owned())].into() }
+    fn answer(words: &[ReplyMessage]) -> SegmentReply {
+        SegmentReply {
+            messages: words.to_vec(),
+            reported: [("DateStyle".to_owned(), "ISO, MDY".to_owned())].into(),
+        }
     }
 
-    fn row(value: &str) -> Answer {
-        let words = [format!("row {value}"), "SELECT 1".to_owned()].map(Word::Said);
-        answer(&[words.as_slice(), &[Word::Ready('I')]].concat())
+    fn row(value: &str) -> SegmentReply {
+        let words = [format!("row {value}"), "SELECT 1".to_owned()].map(ReplyMessage::Other);
+        answer(&[words.as_slice(), &[ReplyMessage::Ready('I')]].concat())
     }
 
-    fn failed(code: &str, message: &str, detail: &str, end: Word) -> Answer {
+    fn failed(code: &str, message: &str, detail: &str, end: ReplyMessage) -> SegmentReply {
         let [code, message, detail] = [code, message, detail].map(str::to_owned);
-        answer(&[Word::Failed(Problem { severity: "ERROR".to_owned(), code, message, detail }), end])
+        answer(&[
+            ReplyMessage::Failed(ReplyError { severity: "ERROR".to_owned(), code, message, detail }),
+            end,
+        ])
     }
 
-    const KILLED: Standing = Standing {
+    const KILLED: FaultExposure = FaultExposure {
         shares: false,
-        struck: Some(Fault::Kill),
-        transaction_struck: false,
-        meanwhile: Some(Fault::Kill),
+        past_fault: Some(ProgramFault::Kill),
+        transaction_hit: false,
+        current_fault: Some(ProgramFault::Kill),
         refusable: false,
     };
 
@@ -200,9 +213,9 @@ mod tests {
         assert_eq!(difference(&row("c1"), &row("c1")), None);
         let told = difference(&row("c2"), &row("c1")).unwrap();
         assert!(told.contains("c2"), "{told}");
-        let short = answer(&row("c1").words[1..]);
+        let short = answer(&row("c1").messages[1..]);
         assert!(difference(&short, &row("c1")).is_some());
-        assert!(difference(&answer(&row("c1").words[..2]), &row("c1")).is_some());
+        assert!(difference(&answer(&row("c1").messages[..2]), &row("c1")).is_some());
         let mut other = row("c1");
         other.reported.insert("DateStyle".to_owned(), "German".to_owned());
         assert!(difference(&other, &row("c1")).unwrap().contains("German"));
@@ -210,56 +223,86 @@ mod tests {
 
     #[test]
     fn an_error_is_permitted_only_where_something_was_lost() {
-        let calm = Standing::new(Mode::Session);
-        let ready = Word::Ready('I');
-        let lost = failed("40001", "the transaction was lost", "", Word::Ready('E'));
-        assert_eq!(honest(calm, &lost), None);
-        assert_eq!(honest(Standing { transaction_struck: true, ..calm }, &lost), Some(Loss::Transaction));
+        let calm = FaultExposure::new(ProgramMode::Session);
+        let ready = ReplyMessage::Ready('I');
+        let lost = failed("40001", "the transaction was lost", "", ReplyMessage::Ready('E'));
+        assert_eq!(permitted_loss(calm, &lost), None);
+        assert_eq!(
+            permitted_loss(FaultExposure { transaction_hit: true, ..calm }, &lost),
+            Some(ReportedLoss::Transaction)
+        );
         let unknown = failed("08007", "gone", "unknown", ready.clone());
-        assert_eq!(honest(KILLED, &unknown), Some(Loss::Certainty));
-        let moved = Standing { meanwhile: Some(Fault::Switchover), ..KILLED };
-        assert_eq!(honest(moved, &unknown), None, "a switchover leaves no doubt");
-        assert_eq!(honest(moved, &lost), None, "nor does it fail who has no transaction");
-        assert_eq!(honest(Standing { meanwhile: None, ..KILLED }, &unknown), None, "nothing was in flight");
+        assert_eq!(permitted_loss(KILLED, &unknown), Some(ReportedLoss::Certainty));
+        let moved = FaultExposure { current_fault: Some(ProgramFault::Switchover), ..KILLED };
+        assert_eq!(permitted_loss(moved, &unknown), None, "a switchover leaves no doubt");
+        assert_eq!(permitted_loss(moved, &lost), None, "nor does it fail who has no transaction");
+        assert_eq!(
+            permitted_loss(FaultExposure { current_fault: None, ..KILLED }, &unknown),
+            None,
+            "nothing was in flight"
+        );
         let refused = failed("0A000", "no", "", ready);
-        assert_eq!(honest(KILLED, &refused), None);
-        assert_eq!(honest(Standing { refusable: true, ..calm }, &refused), Some(Loss::Refused));
+        assert_eq!(permitted_loss(KILLED, &refused), None);
+        assert_eq!(
+            permitted_loss(FaultExposure { refusable: true, ..calm }, &refused),
+            Some(ReportedLoss::Refused)
+        );
     }
 
     #[test]
     fn the_end_of_a_session_has_to_name_what_it_held() {
-        let told = |detail: &str| failed("57P01", "the server is gone", detail, Word::Closed);
-        assert_eq!(honest(KILLED, &told("The session held temporary objects.")), Some(Loss::Session));
-        assert_eq!(honest(KILLED, &told("")), None);
-        let moved = Standing { struck: Some(Fault::Switchover), ..Standing::new(Mode::Session) };
-        assert_eq!(honest(moved, &told("The session held the cursor \"c\".")), Some(Loss::Session));
-        assert_eq!(honest(moved, &told("The session held settings.")), None, "it takes them along");
-        assert_eq!(honest(KILLED, &told("The session held settings.")), Some(Loss::Session));
-        let both = |detail: &str| failed("08007", "the server is gone", detail, Word::Closed);
-        assert_eq!(honest(KILLED, &both("unknown; the session held a lock")), Some(Loss::Session));
-        assert_eq!(honest(KILLED, &both("unknown")), None);
-        assert_eq!(honest(KILLED, &told("prepared statement \"one\" already exists")), None);
-        assert_eq!(honest(Standing::new(Mode::Session), &told("The session held a lock.")), None);
-        let goes_on = failed("57P01", "gone", "The session held a lock.", Word::Ready('I'));
-        assert_eq!(honest(KILLED, &goes_on), None);
+        let told = |detail: &str| failed("57P01", "the server is gone", detail, ReplyMessage::Closed);
+        assert_eq!(
+            permitted_loss(KILLED, &told("The session held temporary objects.")),
+            Some(ReportedLoss::Session)
+        );
+        assert_eq!(permitted_loss(KILLED, &told("")), None);
+        let moved = FaultExposure {
+            past_fault: Some(ProgramFault::Switchover),
+            ..FaultExposure::new(ProgramMode::Session)
+        };
+        assert_eq!(
+            permitted_loss(moved, &told("The session held the cursor \"c\".")),
+            Some(ReportedLoss::Session)
+        );
+        assert_eq!(permitted_loss(moved, &told("The session held settings.")), None, "it takes them along");
+        assert_eq!(permitted_loss(KILLED, &told("The session held settings.")), Some(ReportedLoss::Session));
+        let both = |detail: &str| failed("08007", "the server is gone", detail, ReplyMessage::Closed);
+        assert_eq!(
+            permitted_loss(KILLED, &both("unknown; the session held a lock")),
+            Some(ReportedLoss::Session)
+        );
+        assert_eq!(permitted_loss(KILLED, &both("unknown")), None);
+        assert_eq!(permitted_loss(KILLED, &told("prepared statement \"one\" already exists")), None);
+        assert_eq!(
+            permitted_loss(FaultExposure::new(ProgramMode::Session), &told("The session held a lock.")),
+            None
+        );
+        let goes_on = failed("57P01", "gone", "The session held a lock.", ReplyMessage::Ready('I'));
+        assert_eq!(permitted_loss(KILLED, &goes_on), None);
     }
 
     #[test]
     fn a_sequence_may_be_forgotten_only_by_shared_or_lost_servers() {
-        let forgotten = failed("55000", "lastval is not yet defined in this session", "", Word::Ready('I'));
-        assert_eq!(honest(Standing::new(Mode::Transaction), &forgotten), Some(Loss::LastValue));
-        assert_eq!(honest(Standing::new(Mode::Session), &forgotten), None);
-        let other = failed("55000", "cursor can only scan forward", "", Word::Ready('I'));
-        assert_eq!(honest(Standing::new(Mode::Transaction), &other), None);
+        let forgotten =
+            failed("55000", "lastval is not yet defined in this session", "", ReplyMessage::Ready('I'));
+        assert_eq!(
+            permitted_loss(FaultExposure::new(ProgramMode::Transaction), &forgotten),
+            Some(ReportedLoss::LastValue)
+        );
+        assert_eq!(permitted_loss(FaultExposure::new(ProgramMode::Session), &forgotten), None);
+        let other = failed("55000", "cursor can only scan forward", "", ReplyMessage::Ready('I'));
+        assert_eq!(permitted_loss(FaultExposure::new(ProgramMode::Transaction), &other), None);
     }
 
     #[test]
     fn statements_outlive_the_error_behind_them() {
-        let parse = |name: &str| Ask::Parse { name: name.to_owned(), text: "SELECT 1".to_owned() };
-        let segment = Segment::batch([parse("a"), Ask::Execute, parse("b")]);
-        let mut failed = failed("55000", "lastval is not yet defined in this session", "", Word::Ready('I'));
+        let parse = |name: &str| ProgramMessage::Parse { name: name.to_owned(), text: "SELECT 1".to_owned() };
+        let segment = Segment::batch([parse("a"), ProgramMessage::Execute, parse("b")]);
+        let mut failed =
+            failed("55000", "lastval is not yet defined in this session", "", ReplyMessage::Ready('I'));
         assert_eq!(prepared(&segment, &failed), None);
-        failed.words.insert(0, Word::Said("parsed".to_owned()));
+        failed.messages.insert(0, ReplyMessage::Other("parsed".to_owned()));
         assert_eq!(prepared(&segment, &failed), Some(Segment::batch([parse("a")])));
     }
 
@@ -268,13 +311,19 @@ mod tests {
         let texts = |all: &[&str]| -> Vec<String> { all.iter().map(|text| (*text).to_owned()).collect() };
         let due = texts(&["jobs 1", "jobs 2", "jobs 3"]);
         let none = |_: &str| false;
-        assert_eq!(misheard(&due, &due, none), None);
-        assert!(misheard(&texts(&["jobs 1", "jobs 3"]), &due, none).is_some());
-        assert_eq!(misheard(&texts(&["jobs 1", "jobs 3"]), &due, |text| text == "jobs 2"), None);
-        assert_eq!(misheard(&texts(&["jobs 1", "jobs 2"]), &due, |text| text == "jobs 3"), None);
-        assert!(misheard(&texts(&["jobs 2", "jobs 1", "jobs 3"]), &due, none).is_some());
+        assert_eq!(notification_difference(&due, &due, none), None);
+        assert!(notification_difference(&texts(&["jobs 1", "jobs 3"]), &due, none).is_some());
+        assert_eq!(
+            notification_difference(&texts(&["jobs 1", "jobs 3"]), &due, |text| text == "jobs 2"),
+            None
+        );
+        assert_eq!(
+            notification_difference(&texts(&["jobs 1", "jobs 2"]), &due, |text| text == "jobs 3"),
+            None
+        );
+        assert!(notification_difference(&texts(&["jobs 2", "jobs 1", "jobs 3"]), &due, none).is_some());
         assert!(may_miss(5, &[3, 9], &[7]) && may_miss(8, &[3, 9], &[7]));
         assert!(!may_miss(5, &[3, 6, 9], &[7]) && !may_miss(8, &[3, 7], &[7]) && !may_miss(5, &[], &[]));
-        assert!(misheard(&texts(&["other 9"]), &[], |_| true).is_some(), "another client's");
+        assert!(notification_difference(&texts(&["other 9"]), &[], |_| true).is_some(), "another client's");
     }
 }

@@ -1,12 +1,14 @@
 //! Generates a program from a seed: the clients' requests, their order, and the faults.
 
-use super::program::{Ask, Fault, Mode, Program, Segment, Step, When};
-use super::requests::{self, Hand, Maker, Phrase};
+use super::program::{
+    FaultMoment, ProgramFault, ProgramMessage, ProgramMode, ProgramStep, Segment, SessionProgram,
+};
+use super::requests::{self, ClientModel, GeneratedRequest, RequestMaker};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 /// Faults take seconds, so programs with them are shorter.
-const STEPS: [(Mode, usize); 2] = [(Mode::Session, 60), (Mode::Transaction, 120)];
+const STEPS: [(ProgramMode, usize); 2] = [(ProgramMode::Session, 60), (ProgramMode::Transaction, 120)];
 /// Probability that the same client takes the next step.
 const STAYS: f64 = 0.3;
 /// Probability of a transaction control statement within a block.
@@ -14,7 +16,7 @@ const ENDS: f64 = 0.2;
 const PAUSES: f64 = 0.1;
 
 /// Request generators and their weights.
-const PHRASES: [(u32, Maker); 12] = [
+const REQUESTS: [(u32, RequestMaker); 12] = [
     (14, requests::setting),
     (20, requests::bound),
     (5, requests::pipeline),
@@ -30,43 +32,49 @@ const PHRASES: [(u32, Maker); 12] = [
 ];
 const PROBES: u32 = 25;
 /// Requests that may pin a backend.
-const HOLDING: [(u32, Maker); 3] = [(5, requests::listen), (8, requests::prepare), (12, requests::hold)];
+const HOLDING: [(u32, RequestMaker); 3] =
+    [(5, requests::listen), (8, requests::prepare), (12, requests::hold)];
 const BLOCK: u32 = 8;
 
-struct Author {
+struct Generator {
     random: StdRng,
-    hands: Vec<Hand>,
+    clients: Vec<ClientModel>,
     /// How many clients may pin a backend; one backend remains for the others.
     holders: usize,
     /// The generators of this program and their weights.
-    phrases: Vec<(u32, Maker)>,
+    makers: Vec<(u32, RequestMaker)>,
 }
 
 /// The share of transaction-mode programs with faults, which double a program's run time.
-const STRUCK: f64 = 0.2;
+const FAULT_SHARE: f64 = 0.2;
 
-pub fn program(seed: u64, mode: Mode) -> Program {
+pub fn program(seed: u64, mode: ProgramMode) -> SessionProgram {
     let mut random = StdRng::seed_from_u64(seed ^ (mode as u64) << 63);
     let clients = random.random_range(3..=6);
     // With two backends only one client may pin one, or the others would starve.
-    let tight = mode == Mode::Transaction && random.random_bool(0.6);
+    let tight = mode == ProgramMode::Transaction && random.random_bool(0.6);
     let pool_size = if tight { 2 } else { clients + 1 };
     let statements = requests::statements(&mut random);
-    let hand =
-        Hand { tight, shares: mode == Mode::Transaction, statements, asks_last: !tight, ..Hand::default() };
-    let mut hands: Vec<_> = (0..clients).map(|client| Hand { client, ..hand.clone() }).collect();
+    let hand = ClientModel {
+        tight,
+        shares: mode == ProgramMode::Transaction,
+        statements,
+        asks_last: !tight,
+        ..ClientModel::default()
+    };
+    let mut hands: Vec<_> = (0..clients).map(|client| ClientModel { client, ..hand.clone() }).collect();
     // The only client that may pin a backend.
     if tight && random.random_bool(0.5) {
         (hands[0].asks_last, hands[0].pinned) = (true, true);
     }
     // Each program uses about half of the generators, so that frequent requests do not always mask rare ones.
-    let mut all: Vec<(u32, Maker)> = PHRASES.to_vec();
+    let mut all: Vec<(u32, RequestMaker)> = REQUESTS.to_vec();
     if !tight {
         all.extend(HOLDING);
     }
     all.retain(|_| random.random_bool(0.5));
     all.push((PROBES, requests::probe));
-    let mut author = Author { random, hands, holders: pool_size - 1, phrases: all };
+    let mut author = Generator { random, clients: hands, holders: pool_size - 1, makers: all };
     let length = STEPS.iter().find(|(of, _)| *of == mode).map_or(0, |(_, steps)| *steps);
     let mut steps = Vec::new();
     let mut client = 0;
@@ -74,27 +82,27 @@ pub fn program(seed: u64, mode: Mode) -> Program {
         if !author.random.random_bool(STAYS) {
             client = author.random.random_range(0..clients);
         }
-        let Phrase { segments, refusable } = author.phrase(client, mark);
+        let GeneratedRequest { segments, refusable } = author.request(client, mark);
         let pause = author.random.random_bool(PAUSES);
-        steps.push(Step { client, mark, segments, fault: None, pause, refusable });
+        steps.push(ProgramStep { client, mark, segments, fault: None, pause, refusable });
     }
-    if mode == Mode::Session || author.random.random_bool(STRUCK) {
-        author.strike(&mut steps);
+    if mode == ProgramMode::Session || author.random.random_bool(FAULT_SHARE) {
+        author.add_faults(&mut steps);
     }
-    Program { seed, mode, clients, pool_size, steps }
+    SessionProgram { seed, mode, clients, pool_size, steps }
 }
 
-impl Author {
-    fn phrase(&mut self, client: usize, mark: usize) -> Phrase {
+impl Generator {
+    fn request(&mut self, client: usize, mark: usize) -> GeneratedRequest {
         // A failed block returns only errors, so blocks should end soon.
-        if self.hands[client].block && self.random.random_bool(ENDS) {
+        if self.clients[client].block && self.random.random_bool(ENDS) {
             return self.block(client, mark);
         }
-        let total = self.phrases.iter().map(|(share, _)| share).sum::<u32>() + BLOCK;
+        let total = self.makers.iter().map(|(share, _)| share).sum::<u32>() + BLOCK;
         let mut left = self.random.random_range(0..total);
-        for (share, maker) in &self.phrases {
+        for (share, maker) in &self.makers {
             if left < *share {
-                return maker(&mut self.random, &mut self.hands[client], mark);
+                return maker(&mut self.random, &mut self.clients[client], mark);
             }
             left -= share;
         }
@@ -102,9 +110,9 @@ impl Author {
     }
 
     /// Opens, continues or ends a transaction.
-    fn block(&mut self, client: usize, mark: usize) -> Phrase {
-        let holding = self.hands.iter().filter(|hand| hand.block || hand.pinned).count();
-        let hand = &mut self.hands[client];
+    fn block(&mut self, client: usize, mark: usize) -> GeneratedRequest {
+        let holding = self.clients.iter().filter(|hand| hand.block || hand.pinned).count();
+        let hand = &mut self.clients[client];
         let whole = format!("BEGIN; INSERT INTO entry VALUES ({mark}, 'in one text'); COMMIT; SELECT 1");
         let texts: &[&str] = match hand.block {
             true => &[
@@ -131,17 +139,18 @@ impl Author {
     }
 
     /// Adds two faults, each before or during a step.
-    fn strike(&mut self, steps: &mut [Step]) {
+    fn add_faults(&mut self, steps: &mut [ProgramStep]) {
         for part in 0..2 {
             let half = steps.len() / 2;
             let at = part * half + self.random.random_range(half / 3..half);
             // A fault may replace its step's request, so skip steps that end a transaction.
             let at = (at..steps.len()).find(|at| !ends_block(&steps[*at])).unwrap_or(at);
-            let fault = if self.random.random_bool(0.5) { Fault::Switchover } else { Fault::Kill };
-            let when = if self.random.random_bool(0.5) { When::Before } else { When::Within };
+            let fault =
+                if self.random.random_bool(0.5) { ProgramFault::Switchover } else { ProgramFault::Kill };
+            let when = if self.random.random_bool(0.5) { FaultMoment::Before } else { FaultMoment::Within };
             let step = &mut steps[at];
-            if when == When::Within {
-                let phrase = requests::slow(&mut self.random, &mut self.hands[step.client], step.mark);
+            if when == FaultMoment::Within {
+                let phrase = requests::slow(&mut self.random, &mut self.clients[step.client], step.mark);
                 (step.segments, step.refusable) = (phrase.segments, phrase.refusable);
             }
             step.fault = Some((fault, when));
@@ -149,9 +158,9 @@ impl Author {
     }
 }
 
-fn ends_block(step: &Step) -> bool {
-    let mut asks = step.segments.iter().flat_map(|segment| &segment.asks);
-    asks.any(|ask| matches!(ask, Ask::Query(text) if text == "COMMIT" || text == "ROLLBACK"))
+fn ends_block(step: &ProgramStep) -> bool {
+    let mut asks = step.segments.iter().flat_map(|segment| &segment.messages);
+    asks.any(|ask| matches!(ask, ProgramMessage::Query(text) if text == "COMMIT" || text == "ROLLBACK"))
 }
 
 #[cfg(test)]
@@ -160,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_seed_gives_the_same_program_again() {
-        for mode in [Mode::Session, Mode::Transaction] {
+        for mode in [ProgramMode::Session, ProgramMode::Transaction] {
             assert_eq!(program(7, mode), program(7, mode));
             assert_ne!(program(7, mode).steps, program(8, mode).steps);
         }
@@ -168,21 +177,23 @@ mod tests {
 
     #[test]
     fn programs_cover_all_requests_and_faults() {
-        let programs: Vec<Program> = (0..200)
-            .flat_map(|seed| [Mode::Session, Mode::Transaction].map(|mode| program(seed, mode)))
+        let programs: Vec<SessionProgram> = (0..200)
+            .flat_map(|seed| [ProgramMode::Session, ProgramMode::Transaction].map(|mode| program(seed, mode)))
             .collect();
         let steps = || programs.iter().flat_map(|program| &program.steps);
         let told: String = steps().map(|step| format!("{step}\n")).collect();
         for text in ["PREPARE pay", "LISTEN", "COPY", "lastval", "WITH HOLD", "SET ROLE", "Close", "BEGIN"] {
             assert!(told.contains(text), "{text}");
         }
-        for fault in [Fault::Switchover, Fault::Kill] {
-            for when in [When::Before, When::Within] {
+        for fault in [ProgramFault::Switchover, ProgramFault::Kill] {
+            for when in [FaultMoment::Before, FaultMoment::Within] {
                 assert!(steps().any(|step| step.fault == Some((fault, when))), "{fault:?} {when:?}");
             }
         }
         assert!(steps().any(|step| step.segments.len() > 1));
-        let ends = |segment: &Segment| matches!(segment.asks.last(), Some(Ask::Query(_) | Ask::Sync));
+        let ends = |segment: &Segment| {
+            matches!(segment.messages.last(), Some(ProgramMessage::Query(_) | ProgramMessage::Sync))
+        };
         assert!(steps().flat_map(|step| &step.segments).all(ends));
     }
 
@@ -190,11 +201,11 @@ mod tests {
     #[test]
     fn one_backend_always_stays_free() {
         for seed in 0..200 {
-            let program = program(seed, Mode::Transaction);
+            let program = program(seed, ProgramMode::Transaction);
             let mut open = vec![false; program.clients];
             for step in &program.steps {
-                for ask in step.segments.iter().flat_map(|segment| &segment.asks) {
-                    let Ask::Query(text) = ask else { continue };
+                for ask in step.segments.iter().flat_map(|segment| &segment.messages) {
+                    let ProgramMessage::Query(text) = ask else { continue };
                     match text.as_str() {
                         "COMMIT" | "ROLLBACK" => open[step.client] = false,
                         text if text.starts_with("BEGIN;") => {}

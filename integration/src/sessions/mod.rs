@@ -17,6 +17,6 @@ pub mod shrink;
 pub mod testbed;
 pub mod wire;
 
-pub use program::Mode;
-pub use run::{Plan, Report, run};
-pub use testbed::Arena;
+pub use program::ProgramMode;
+pub use run::{SessionsPlan, SessionsReport, run};
+pub use testbed::Testbed;

@@ -1,12 +1,12 @@
 //! Runs a program on both sides, step by step. Quorate replies first, and any loss that it reports is
 //! mirrored on plain PostgreSQL.
 
-use super::compare::{self, Loss, Standing};
-use super::program::{Ask, Fault, Program, Segment, Step, When};
-use super::reply::Answer;
+use super::compare::{self, FaultExposure, ReportedLoss};
+use super::program::{FaultMoment, ProgramFault, ProgramMessage, ProgramStep, Segment, SessionProgram};
+use super::reply::SegmentReply;
 use super::requests;
-use super::testbed::Arena;
-use super::wire::Client;
+use super::testbed::Testbed;
+use super::wire::WireClient;
 use anyhow::Context;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,13 +24,13 @@ const PAUSE: Duration = Duration::from_millis(80);
 pub struct Score {
     /// Equal replies that had rows or errors.
     pub same: usize,
-    pub losses: BTreeMap<Loss, usize>,
+    pub losses: BTreeMap<ReportedLoss, usize>,
     pub faults: usize,
 }
 
 /// A wrong reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wrong {
+pub struct ReplyMismatch {
     /// Later steps are irrelevant to the failure.
     pub mark: usize,
     pub step: String,
@@ -39,31 +39,31 @@ pub struct Wrong {
     pub plain: String,
 }
 
-impl fmt::Display for Wrong {
+impl fmt::Display for ReplyMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Wrong { step, difference, quorate, plain, .. } = self;
+        let ReplyMismatch { step, difference, quorate, plain, .. } = self;
         write!(f, "{difference}\n  at    {step}\n  got   {quorate}\n  plain {plain}")
     }
 }
 
 /// One client's sessions.
 struct Pair {
-    quorate: Client,
-    plain: Client,
-    standing: Standing,
+    quorate: WireClient,
+    plain: WireClient,
+    exposure: FaultExposure,
     /// The transaction status on plain PostgreSQL.
     status: char,
     /// The marks of its steps.
     steps: Vec<usize>,
     /// The step that opened its transaction, during which no notification is delivered.
-    deaf_since: Option<usize>,
+    in_block_since: Option<usize>,
     /// Steps whose notifications were pending when a transaction was lost.
-    unheard: Vec<Range<usize>>,
+    undelivered: Vec<Range<usize>>,
 }
 
 pub struct Play<'a, 'b> {
-    arena: &'a Arena<'b>,
-    program: &'a Program,
+    arena: &'a Testbed<'b>,
+    program: &'a SessionProgram,
     pairs: Vec<Pair>,
     score: Score,
     /// The first step after each fault.
@@ -71,20 +71,23 @@ pub struct Play<'a, 'b> {
 }
 
 /// The outer error is a failure to run: a cluster that does not heal, or a server that does not reply.
-pub async fn play(arena: &mut Arena<'_>, program: &Program) -> anyhow::Result<Result<Score, Box<Wrong>>> {
+pub async fn play(
+    arena: &mut Testbed<'_>,
+    program: &SessionProgram,
+) -> anyhow::Result<Result<Score, Box<ReplyMismatch>>> {
     arena.prepare(program).await?;
     let mut pairs = Vec::new();
     for client in 0..program.clients {
         let [quorate, plain] = arena.connect(program, client).await?;
-        let standing = Standing::new(program.mode);
+        let exposure = FaultExposure::new(program.mode);
         pairs.push(Pair {
             quorate,
             plain,
-            standing,
+            exposure,
             status: 'I',
             steps: Vec::new(),
-            deaf_since: None,
-            unheard: Vec::new(),
+            in_block_since: None,
+            undelivered: Vec::new(),
         });
     }
     let mut play = Play { arena, program, pairs, score: Score::default(), faults: Vec::new() };
@@ -97,55 +100,55 @@ pub async fn play(arena: &mut Arena<'_>, program: &Program) -> anyhow::Result<Re
 }
 
 impl Play<'_, '_> {
-    async fn step(&mut self, step: &Step) -> anyhow::Result<Option<Wrong>> {
+    async fn step(&mut self, step: &ProgramStep) -> anyhow::Result<Option<ReplyMismatch>> {
         if step.pause {
             tokio::time::sleep(PAUSE).await;
         }
-        if let Some((fault, When::Before)) = step.fault {
+        if let Some((fault, FaultMoment::Before)) = step.fault {
             let target = self.arena.target().await?;
-            self.arena.strike(fault, &target).await?;
-            self.struck(fault, step.mark);
+            self.arena.inject(fault, &target).await?;
+            self.record_fault(fault, step.mark);
         }
         if let Some(wrong) = self.settle_lock(step).await? {
             return Ok(Some(wrong));
         }
-        let meanwhile = step.fault.filter(|(_, when)| *when == When::Within).map(|(fault, _)| fault);
+        let meanwhile = step.fault.filter(|(_, when)| *when == FaultMoment::Within).map(|(fault, _)| fault);
         let answers = match meanwhile {
-            Some(fault) => self.strike_within(step, fault).await?,
-            None => self.pairs[step.client].quorate.ask(&step.segments).await?,
+            Some(fault) => self.inject_within(step, fault).await?,
+            None => self.pairs[step.client].quorate.exchange(&step.segments).await?,
         };
         let pair = &mut self.pairs[step.client];
         pair.steps.push(step.mark);
-        pair.standing.meanwhile = meanwhile;
-        pair.standing.refusable = step.refusable;
+        pair.exposure.current_fault = meanwhile;
+        pair.exposure.refusable = step.refusable;
         for (segment, answer) in step.segments.iter().zip(&answers) {
-            if let Some(wrong) = self.judge(step, segment, answer).await? {
+            if let Some(wrong) = self.check_reply(step, segment, answer).await? {
                 return Ok(Some(wrong));
             }
         }
-        self.pairs[step.client].standing.meanwhile = None;
+        self.pairs[step.client].exposure.current_fault = None;
         Ok(None)
     }
 
     /// A fault releases the shared lock, but its holder learns so only with its next request. Probing the
     /// other clients first ends the holder's session on plain PostgreSQL too.
-    async fn settle_lock(&mut self, step: &Step) -> anyhow::Result<Option<Wrong>> {
-        let asks = step.segments.iter().flat_map(|segment| &segment.asks);
+    async fn settle_lock(&mut self, step: &ProgramStep) -> anyhow::Result<Option<ReplyMismatch>> {
+        let asks = step.segments.iter().flat_map(|segment| &segment.messages);
         if !asks
             .into_iter()
-            .any(|ask| matches!(ask, Ask::Query(text) if text.contains(requests::SHARED_LOCK)))
+            .any(|ask| matches!(ask, ProgramMessage::Query(text) if text.contains(requests::SHARED_LOCK)))
         {
             return Ok(None);
         }
         let segment = Segment::query("SELECT 1");
         for client in 0..self.pairs.len() {
-            if client == step.client || self.pairs[client].standing.struck.is_none() {
+            if client == step.client || self.pairs[client].exposure.past_fault.is_none() {
                 continue;
             }
-            let look = Step { client, segments: vec![segment.clone()], fault: None, ..step.clone() };
-            let answers = self.pairs[client].quorate.ask(&look.segments).await?;
+            let look = ProgramStep { client, segments: vec![segment.clone()], fault: None, ..step.clone() };
+            let answers = self.pairs[client].quorate.exchange(&look.segments).await?;
             for answer in &answers {
-                if let Some(wrong) = self.judge(&look, &segment, answer).await? {
+                if let Some(wrong) = self.check_reply(&look, &segment, answer).await? {
                     return Ok(Some(wrong));
                 }
             }
@@ -153,70 +156,74 @@ impl Play<'_, '_> {
         Ok(None)
     }
 
-    async fn strike_within(&mut self, step: &Step, fault: Fault) -> anyhow::Result<Vec<Answer>> {
+    async fn inject_within(
+        &mut self,
+        step: &ProgramStep,
+        fault: ProgramFault,
+    ) -> anyhow::Result<Vec<SegmentReply>> {
         let target = self.arena.target().await?;
         let arena = self.arena;
-        let asked = self.pairs[step.client].quorate.ask(&step.segments);
+        let asked = self.pairs[step.client].quorate.exchange(&step.segments);
         let struck = async {
             tokio::time::sleep(AT_WORK).await;
-            arena.strike(fault, &target).await
+            arena.inject(fault, &target).await
         };
         let (answers, struck) = tokio::join!(asked, struck);
         struck?;
         // This client gets a new backend only with its next step.
-        self.struck(fault, step.mark + 1);
+        self.record_fault(fault, step.mark + 1);
         answers
     }
 
     /// Records a fault that affects every client from step `mark` on.
-    fn struck(&mut self, fault: Fault, mark: usize) {
+    fn record_fault(&mut self, fault: ProgramFault, mark: usize) {
         self.score.faults += 1;
         self.faults.push(mark);
         for pair in &mut self.pairs {
-            pair.standing.struck = pair.standing.struck.max(Some(fault));
-            pair.standing.transaction_struck |= pair.status != 'I';
-            pair.unheard.extend(pair.deaf_since.map(|since| since..mark));
+            pair.exposure.past_fault = pair.exposure.past_fault.max(Some(fault));
+            pair.exposure.transaction_hit |= pair.status != 'I';
+            pair.undelivered.extend(pair.in_block_since.map(|since| since..mark));
         }
     }
 
-    async fn judge(
+    async fn check_reply(
         &mut self,
-        step: &Step,
+        step: &ProgramStep,
         segment: &Segment,
-        answer: &Answer,
-    ) -> anyhow::Result<Option<Wrong>> {
+        answer: &SegmentReply,
+    ) -> anyhow::Result<Option<ReplyMismatch>> {
         let pair = &mut self.pairs[step.client];
-        if let Some(loss) = compare::honest(pair.standing, answer) {
+        if let Some(loss) = compare::permitted_loss(pair.exposure, answer) {
             *self.score.losses.entry(loss).or_default() += 1;
-            return self.lose(step, segment, answer, loss).await;
+            return self.mirror_loss(step, segment, answer, loss).await;
         }
-        let plain = pair.plain.ask(std::slice::from_ref(segment)).await?;
+        let plain = pair.plain.exchange(std::slice::from_ref(segment)).await?;
         let plain = plain.first().context("an answer of plain PostgreSQL")?;
         if let Some(difference) = compare::difference(answer, plain) {
             return Ok(Some(wrong(step, difference, answer, plain)));
         }
-        self.score.same += usize::from(compare::tells(plain));
+        self.score.same += usize::from(compare::has_content(plain));
         pair.status = plain.status().context("plain PostgreSQL ended a session")?;
-        pair.deaf_since = (pair.status != 'I').then(|| pair.deaf_since.unwrap_or(step.mark));
-        pair.standing.transaction_struck &= pair.status != 'I';
+        pair.in_block_since = (pair.status != 'I').then(|| pair.in_block_since.unwrap_or(step.mark));
+        pair.exposure.transaction_hit &= pair.status != 'I';
         Ok(None)
     }
 
     /// Mirrors a loss on plain PostgreSQL.
-    async fn lose(
+    async fn mirror_loss(
         &mut self,
-        step: &Step,
+        step: &ProgramStep,
         segment: &Segment,
-        answer: &Answer,
-        loss: Loss,
-    ) -> anyhow::Result<Option<Wrong>> {
+        answer: &SegmentReply,
+        loss: ReportedLoss,
+    ) -> anyhow::Result<Option<ReplyMismatch>> {
         // Resolve an unknown outcome by looking for the statement's rows.
-        let unknown = matches!(loss, Loss::Certainty | Loss::Session)
-            && self.pairs[step.client].standing.meanwhile.is_some();
+        let unknown = matches!(loss, ReportedLoss::Certainty | ReportedLoss::Session)
+            && self.pairs[step.client].exposure.current_fault.is_some();
         if unknown && self.arena.wrote(self.program, step.mark).await? {
-            self.pairs[step.client].plain.ask(std::slice::from_ref(segment)).await?;
+            self.pairs[step.client].plain.exchange(std::slice::from_ref(segment)).await?;
         }
-        if loss == Loss::Session {
+        if loss == ReportedLoss::Session {
             let [quorate, plain] = self.arena.connect(self.program, step.client).await?;
             let pair = &mut self.pairs[step.client];
             pair.plain.listen(QUIET).await?;
@@ -224,14 +231,14 @@ impl Play<'_, '_> {
             let former = std::mem::replace(&mut pair.plain, plain);
             pair.quorate = quorate;
             [pair.quorate.notified, pair.plain.notified] = heard;
-            pair.standing = Standing::new(self.program.mode);
-            (pair.status, pair.deaf_since) = ('I', None);
+            pair.exposure = FaultExposure::new(self.program.mode);
+            (pair.status, pair.in_block_since) = ('I', None);
             former.end().await?;
             return Ok(None);
         }
         let pair = &mut self.pairs[step.client];
         if let Some(prepared) = compare::prepared(segment, answer) {
-            pair.plain.ask(&[prepared]).await?;
+            pair.plain.exchange(&[prepared]).await?;
         }
         let wanted = answer.status().context("a session that goes on")?;
         let way: &[&str] = match (pair.status, wanted) {
@@ -240,45 +247,55 @@ impl Play<'_, '_> {
             ('T' | 'E', 'I') => &["ROLLBACK"],
             (now, wanted) if now == wanted && now != 'T' => &[],
             (now, _) => {
-                let plain = Answer { words: vec![super::reply::Word::Ready(now)], ..Answer::default() };
+                let plain = SegmentReply {
+                    messages: vec![super::reply::ReplyMessage::Ready(now)],
+                    ..SegmentReply::default()
+                };
                 let difference = "an error leaves the transaction in another state".to_owned();
                 return Ok(Some(wrong(step, difference, answer, &plain)));
             }
         };
         for text in way {
-            pair.plain.ask(&[Segment::query(*text)]).await?;
+            pair.plain.exchange(&[Segment::query(*text)]).await?;
         }
         pair.status = wanted;
-        pair.deaf_since = pair.deaf_since.filter(|_| wanted != 'I');
-        if loss == Loss::Transaction {
-            pair.standing.transaction_struck = false;
+        pair.in_block_since = pair.in_block_since.filter(|_| wanted != 'I');
+        if loss == ReportedLoss::Transaction {
+            pair.exposure.transaction_hit = false;
         }
         Ok(None)
     }
 
-    async fn end(mut self) -> anyhow::Result<Result<Score, Box<Wrong>>> {
+    async fn end(mut self) -> anyhow::Result<Result<Score, Box<ReplyMismatch>>> {
         for (client, pair) in self.pairs.iter_mut().enumerate() {
             if pair.status != 'I' {
                 // PostgreSQL keeps notifications back until a transaction ends.
                 let end = [Segment::query("ROLLBACK")];
-                pair.quorate.ask(&end).await?;
-                pair.plain.ask(&end).await?;
+                pair.quorate.exchange(&end).await?;
+                pair.plain.exchange(&end).await?;
             }
             pair.quorate.listen(QUIET).await?;
             pair.plain.listen(QUIET).await?;
             let excused = |text: &str| {
                 let mark = text.rsplit(' ').next().and_then(|mark| mark.parse().ok());
                 mark.is_some_and(|mark| {
-                    let unheard = pair.unheard.iter().any(|marks| marks.contains(&mark));
+                    let unheard = pair.undelivered.iter().any(|marks| marks.contains(&mark));
                     unheard || compare::may_miss(mark, &pair.steps, &self.faults)
                 })
             };
-            let told = compare::misheard(&pair.quorate.notified, &pair.plain.notified, excused);
+            let told =
+                compare::notification_difference(&pair.quorate.notified, &pair.plain.notified, excused);
             if let Some(difference) = told {
                 let [quorate, plain] =
                     [&pair.quorate, &pair.plain].map(|side| format!("{:?}", side.notified));
                 let step = format!("the end, client {client}");
-                return Ok(Err(Box::new(Wrong { mark: usize::MAX, step, difference, quorate, plain })));
+                return Ok(Err(Box::new(ReplyMismatch {
+                    mark: usize::MAX,
+                    step,
+                    difference,
+                    quorate,
+                    plain,
+                })));
             }
         }
         for pair in self.pairs {
@@ -292,7 +309,7 @@ impl Play<'_, '_> {
             };
             let difference = "other rows were written: kind, step, text, how often".to_owned();
             let (quorate, plain) = (only(&quorate, &plain), only(&plain, &quorate));
-            return Ok(Err(Box::new(Wrong {
+            return Ok(Err(Box::new(ReplyMismatch {
                 mark: usize::MAX,
                 step: "the end".to_owned(),
                 difference,
@@ -304,8 +321,13 @@ impl Play<'_, '_> {
     }
 }
 
-fn wrong(step: &Step, difference: String, quorate: &Answer, plain: &Answer) -> Wrong {
-    Wrong {
+fn wrong(
+    step: &ProgramStep,
+    difference: String,
+    quorate: &SegmentReply,
+    plain: &SegmentReply,
+) -> ReplyMismatch {
+    ReplyMismatch {
         mark: step.mark,
         step: step.to_string(),
         difference,

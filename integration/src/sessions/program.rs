@@ -4,25 +4,25 @@ use std::fmt;
 
 /// The pool mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, clap::ValueEnum)]
-pub enum Mode {
+pub enum ProgramMode {
     /// One backend per client.
     Session,
     /// Clients share backends.
     Transaction,
 }
 
-impl Mode {
+impl ProgramMode {
     pub fn name(self) -> &'static str {
         match self {
-            Mode::Session => "session",
-            Mode::Transaction => "transaction",
+            ProgramMode::Session => "session",
+            ProgramMode::Transaction => "transaction",
         }
     }
 }
 
 /// A message of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum ProgramMessage {
     Query(String),
     Parse {
         name: String,
@@ -44,32 +44,32 @@ pub enum Ask {
 /// Messages up to the one that is answered with ReadyForQuery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
-    pub asks: Vec<Ask>,
+    pub messages: Vec<ProgramMessage>,
     /// Data for COPY FROM STDIN.
     pub copy: String,
 }
 
 impl Segment {
     pub fn query(text: impl Into<String>) -> Segment {
-        Segment { asks: vec![Ask::Query(text.into())], copy: String::new() }
+        Segment { messages: vec![ProgramMessage::Query(text.into())], copy: String::new() }
     }
 
     /// A batch of the extended protocol, whose Sync is added.
-    pub fn batch(asks: impl IntoIterator<Item = Ask>) -> Segment {
-        Segment { asks: asks.into_iter().chain([Ask::Sync]).collect(), copy: String::new() }
+    pub fn batch(asks: impl IntoIterator<Item = ProgramMessage>) -> Segment {
+        Segment { messages: asks.into_iter().chain([ProgramMessage::Sync]).collect(), copy: String::new() }
     }
 }
 
 /// What happens to the primary, the mildest first. Plain PostgreSQL is left alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub enum ProgramFault {
     Switchover,
     /// `kill -9` of its postmaster.
     Kill,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum FaultMoment {
     /// The database is open again when the step begins.
     Before,
     /// While the step's statement runs.
@@ -77,13 +77,13 @@ pub enum When {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct ProgramStep {
     pub client: usize,
     /// The step's number before shrinking. Rows that the step writes carry it.
     pub mark: usize,
     /// Sent in one write.
     pub segments: Vec<Segment>,
-    pub fault: Option<(Fault, When)>,
+    pub fault: Option<(ProgramFault, FaultMoment)>,
     /// All clients idle first, long enough for the proxy to read their state.
     pub pause: bool,
     /// The manual says that it is refused.
@@ -91,58 +91,58 @@ pub struct Step {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program {
+pub struct SessionProgram {
     pub seed: u64,
-    pub mode: Mode,
+    pub mode: ProgramMode,
     pub clients: usize,
     /// Backends per node in transaction mode.
     pub pool_size: usize,
-    pub steps: Vec<Step>,
+    pub steps: Vec<ProgramStep>,
 }
 
-impl Program {
+impl SessionProgram {
     /// Removes the faults.
-    pub fn undisturbed(mut self) -> Program {
+    pub fn undisturbed(mut self) -> SessionProgram {
         self.steps.iter_mut().for_each(|step| step.fault = None);
         self
     }
 }
 
-impl fmt::Display for Ask {
+impl fmt::Display for ProgramMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Ask::Query(text) => write!(f, "Query {text}"),
-            Ask::Parse { name, text } => write!(f, "Parse {name:?} {text}"),
-            Ask::Bind { name, values } => write!(f, "Bind {name:?} {values:?}"),
-            Ask::Describe(name) => write!(f, "Describe {name:?}"),
-            Ask::Execute => f.write_str("Execute"),
-            Ask::Close(name) => write!(f, "Close {name:?}"),
-            Ask::Sync => f.write_str("Sync"),
+            ProgramMessage::Query(text) => write!(f, "Query {text}"),
+            ProgramMessage::Parse { name, text } => write!(f, "Parse {name:?} {text}"),
+            ProgramMessage::Bind { name, values } => write!(f, "Bind {name:?} {values:?}"),
+            ProgramMessage::Describe(name) => write!(f, "Describe {name:?}"),
+            ProgramMessage::Execute => f.write_str("Execute"),
+            ProgramMessage::Close(name) => write!(f, "Close {name:?}"),
+            ProgramMessage::Sync => f.write_str("Sync"),
         }
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for ProgramStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.pause {
             f.write_str("[pause] ")?;
         }
         match self.fault {
-            Some((fault, When::Before)) => write!(f, "[{fault:?}] ")?,
-            Some((fault, When::Within)) => write!(f, "[{fault:?} meanwhile] ")?,
+            Some((fault, FaultMoment::Before)) => write!(f, "[{fault:?}] ")?,
+            Some((fault, FaultMoment::Within)) => write!(f, "[{fault:?} meanwhile] ")?,
             None => {}
         }
         write!(f, "client {}: ", self.client)?;
-        let asks = self.segments.iter().flat_map(|segment| &segment.asks);
-        let asks: Vec<String> = asks.map(Ask::to_string).collect();
+        let asks = self.segments.iter().flat_map(|segment| &segment.messages);
+        let asks: Vec<String> = asks.map(ProgramMessage::to_string).collect();
         f.write_str(&asks.join(" | "))
     }
 }
 
-impl fmt::Display for Program {
+impl fmt::Display for SessionProgram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}, {} mode, {} clients", self.seed, self.mode.name(), self.clients)?;
-        if self.mode == Mode::Transaction {
+        if self.mode == ProgramMode::Transaction {
             write!(f, ", pool_size {}", self.pool_size)?;
         }
         self.steps.iter().try_for_each(|step| write!(f, "\n  {:>3} {step}", step.mark))

@@ -9,7 +9,7 @@ const REPORTED: [&str; 5] =
 
 /// The compared fields of an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Problem {
+pub struct ReplyError {
     pub severity: String,
     pub code: String,
     pub message: String,
@@ -17,10 +17,10 @@ pub struct Problem {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum ReplyMessage {
     /// Any other message, as text.
-    Said(String),
-    Failed(Problem),
+    Other(String),
+    Failed(ReplyError),
     /// ReadyForQuery: `I`, `T` or `E`.
     Ready(char),
     /// The connection has ended.
@@ -29,24 +29,24 @@ pub enum Word {
 
 /// The answer to a segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
-    pub words: Vec<Word>,
+pub struct SegmentReply {
+    pub messages: Vec<ReplyMessage>,
     /// The latest ParameterStatus values.
     pub reported: BTreeMap<String, String>,
 }
 
-impl Answer {
-    pub fn problem(&self) -> Option<&Problem> {
-        self.words.iter().find_map(|word| match word {
-            Word::Failed(problem) => Some(problem),
+impl SegmentReply {
+    pub fn problem(&self) -> Option<&ReplyError> {
+        self.messages.iter().find_map(|word| match word {
+            ReplyMessage::Failed(problem) => Some(problem),
             _ => None,
         })
     }
 
     /// The state of the transaction; None when the connection has ended.
     pub fn status(&self) -> Option<char> {
-        match self.words.last() {
-            Some(Word::Ready(status)) => Some(*status),
+        match self.messages.last() {
+            Some(ReplyMessage::Ready(status)) => Some(*status),
             _ => None,
         }
     }
@@ -57,23 +57,23 @@ impl Answer {
     }
 }
 
-impl fmt::Display for Word {
+impl fmt::Display for ReplyMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Word::Said(text) => f.write_str(text),
-            Word::Failed(Problem { severity, code, message, detail }) => {
+            ReplyMessage::Other(text) => f.write_str(text),
+            ReplyMessage::Failed(ReplyError { severity, code, message, detail }) => {
                 write!(f, "{severity} {code}: {message}")?;
                 if detail.is_empty() { Ok(()) } else { write!(f, " DETAIL: {detail}") }
             }
-            Word::Ready(status) => write!(f, "ready {status}"),
-            Word::Closed => f.write_str("connection closed"),
+            ReplyMessage::Ready(status) => write!(f, "ready {status}"),
+            ReplyMessage::Closed => f.write_str("connection closed"),
         }
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for SegmentReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words: Vec<String> = self.words.iter().map(Word::to_string).collect();
+        let words: Vec<String> = self.messages.iter().map(ReplyMessage::to_string).collect();
         f.write_str(&words.join(" | "))
     }
 }

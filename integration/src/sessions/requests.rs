@@ -1,7 +1,7 @@
 //! Request generators. Each request is one write by one client. Invalid requests are useful too, as plain
 //! PostgreSQL defines the expected error.
 
-use super::program::{Ask, Segment};
+use super::program::{ProgramMessage, Segment};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 /// The generator's model of a client.
 #[derive(Clone, Debug, Default)]
-pub struct Hand {
+pub struct ClientModel {
     pub client: usize,
     /// The pool is too small for every client to pin a backend.
     pub tight: bool,
@@ -28,14 +28,14 @@ pub struct Hand {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Phrase {
+pub struct GeneratedRequest {
     pub segments: Vec<Segment>,
     pub refusable: bool,
 }
 
-impl From<Segment> for Phrase {
-    fn from(segment: Segment) -> Phrase {
-        Phrase { segments: vec![segment], refusable: false }
+impl From<Segment> for GeneratedRequest {
+    fn from(segment: Segment) -> GeneratedRequest {
+        GeneratedRequest { segments: vec![segment], refusable: false }
     }
 }
 
@@ -45,7 +45,7 @@ pub fn statements(random: &mut StdRng) -> Vec<usize> {
 }
 
 /// Generates a request. The last argument is the step's number.
-pub type Maker = fn(&mut StdRng, &mut Hand, usize) -> Phrase;
+pub type RequestMaker = fn(&mut StdRng, &mut ClientModel, usize) -> GeneratedRequest;
 
 /// Names and values for SET; `{c}` is the client.
 const SETTINGS: [(&str, &[&str]); 10] = [
@@ -102,11 +102,11 @@ fn filled(text: &str, client: usize, mark: usize) -> String {
 }
 
 /// One of these texts, as a Query.
-fn said(random: &mut StdRng, hand: &Hand, mark: usize, texts: &[&str]) -> Phrase {
+fn one_of(random: &mut StdRng, hand: &ClientModel, mark: usize, texts: &[&str]) -> GeneratedRequest {
     Segment::query(filled(pick(random, texts), hand.client, mark)).into()
 }
 
-pub fn setting(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn setting(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     let (name, values) = pick(random, &SETTINGS);
     let value = filled(pick(random, values), hand.client, mark);
     let quoted = if value.contains('\'') { value.clone() } else { format!("'{value}'") };
@@ -129,21 +129,25 @@ pub fn setting(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
 
 fn once(text: String, values: Vec<String>) -> Segment {
     let name = String::new();
-    Segment::batch([Ask::Parse { name: name.clone(), text }, Ask::Bind { name, values }, Ask::Execute])
+    Segment::batch([
+        ProgramMessage::Parse { name: name.clone(), text },
+        ProgramMessage::Bind { name, values },
+        ProgramMessage::Execute,
+    ])
 }
 
-pub fn probe(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn probe(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     let text = filled(pick(random, &PROBES), hand.client, mark);
     let simple = text.contains(';') || random.random_bool(0.6);
     if simple { Segment::query(text).into() } else { once(text, Vec::new()).into() }
 }
 
 /// A protocol-level statement that is prepared once and bound repeatedly.
-pub fn bound(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn bound(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     batch_of(random, hand, mark).into()
 }
 
-fn batch_of(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Segment {
+fn batch_of(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> Segment {
     let (mut name, mut text, mut values) = STATEMENTS[pick(random, &hand.statements)];
     if hand.tight && name == "set" || !hand.asks_last && name == "last" {
         // These statements could pin the backend.
@@ -152,18 +156,18 @@ fn batch_of(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Segment {
     let mut asks = Vec::new();
     let own = |text: &str| filled(text, hand.client, mark);
     if !hand.prepared.contains(name) {
-        asks.push(Ask::Parse { name: (*name).to_owned(), text: own(text) });
-        asks.push(Ask::Describe((*name).to_owned()));
+        asks.push(ProgramMessage::Parse { name: (*name).to_owned(), text: own(text) });
+        asks.push(ProgramMessage::Describe((*name).to_owned()));
     }
     let values = values.choose(random).map(|value| own(value));
-    asks.push(Ask::Bind { name: (*name).to_owned(), values: values.into_iter().collect() });
-    asks.push(Ask::Execute);
+    asks.push(ProgramMessage::Bind { name: (*name).to_owned(), values: values.into_iter().collect() });
+    asks.push(ProgramMessage::Execute);
     hand.prepared.insert(name);
     Segment::batch(asks)
 }
 
 /// Several batches, or several statements in one, before the first answer is read.
-pub fn pipeline(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn pipeline(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     let statements = hand.statements.clone();
     if hand.shares {
         // After a pipelined change of DateStyle, a backend may re-parse a statement in the new style
@@ -174,13 +178,16 @@ pub fn pipeline(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
         (0..random.random_range(2..5)).map(|_| batch_of(random, hand, mark)).collect();
     hand.statements = statements;
     if random.random_bool(0.5) {
-        let asks = segments.drain(..).flat_map(|segment| segment.asks).filter(|ask| *ask != Ask::Sync);
+        let asks = segments
+            .drain(..)
+            .flat_map(|segment| segment.messages)
+            .filter(|ask| *ask != ProgramMessage::Sync);
         segments = vec![Segment::batch(asks.collect::<Vec<_>>())];
     }
-    Phrase { segments, refusable: false }
+    GeneratedRequest { segments, refusable: false }
 }
 
-pub fn deallocate(random: &mut StdRng, hand: &mut Hand, _: usize) -> Phrase {
+pub fn deallocate(random: &mut StdRng, hand: &mut ClientModel, _: usize) -> GeneratedRequest {
     let Some(name) = hand.prepared.iter().copied().nth(random.random_range(0..hand.prepared.len().max(1)))
     else {
         return Segment::query("DEALLOCATE PREPARE nothing").into();
@@ -196,18 +203,23 @@ pub fn deallocate(random: &mut StdRng, hand: &mut Hand, _: usize) -> Phrase {
         0 => Segment::query(format!("DEALLOCATE {quoted}")),
         1 => Segment::query(format!("/* x */ DEALLOCATE {quoted}")),
         2 => Segment::query(format!("SELECT 1; DEALLOCATE PREPARE {quoted}")),
-        _ => Segment::batch([Ask::Close(name.to_owned())]),
+        _ => Segment::batch([ProgramMessage::Close(name.to_owned())]),
     }
     .into()
 }
 
 /// SQL EXECUTE of a protocol-level statement.
-pub fn execute_bound(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
-    said(random, hand, mark, &["EXECUTE day", "EXECUTE become('c{c}')", "EXECUTE read", "EXECUTE write({m})"])
+pub fn execute_bound(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
+    one_of(
+        random,
+        hand,
+        mark,
+        &["EXECUTE day", "EXECUTE become('c{c}')", "EXECUTE read", "EXECUTE write({m})"],
+    )
 }
 
-pub fn write(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
-    said(
+pub fn write(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
+    one_of(
         random,
         hand,
         mark,
@@ -222,8 +234,8 @@ pub fn write(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
 }
 
 /// Setting changes that are invisible in the query text or mixed with other commands.
-pub fn hidden(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
-    said(
+pub fn hidden(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
+    one_of(
         random,
         hand,
         mark,
@@ -243,7 +255,7 @@ pub fn hidden(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     )
 }
 
-pub fn sequence(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn sequence(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     let texts = [
         "INSERT INTO orders (step) VALUES ({m})",
         "INSERT INTO orders (step) VALUES ({m})",
@@ -256,10 +268,10 @@ pub fn sequence(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     ];
     // The first four only advance a sequence.
     let asked = if hand.asks_last { texts.len() } else { 4 };
-    said(random, hand, mark, &texts[..asked])
+    one_of(random, hand, mark, &texts[..asked])
 }
 
-pub fn copy(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn copy(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     let client = hand.client;
     let (text, copy) = match random.random_range(0..4) {
         0 => ("COPY entry FROM STDIN".to_owned(), format!("{mark}\tcopied {client}\n{mark}\tagain\n")),
@@ -267,16 +279,21 @@ pub fn copy(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
         2 => ("COPY (SELECT '03/04/2024'::date, name FROM place) TO STDOUT".to_owned(), String::new()),
         _ => ("COPY (SELECT tenant FROM invoice ORDER BY 1) TO STDOUT".to_owned(), String::new()),
     };
-    Phrase { segments: vec![Segment { copy, ..Segment::query(text) }], refusable: false }
+    GeneratedRequest { segments: vec![Segment { copy, ..Segment::query(text) }], refusable: false }
 }
 
-pub fn notify(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
-    said(random, hand, mark, &["NOTIFY jobs, '{m}'", "SELECT pg_notify('jobs', '{m}')", "NOTIFY news, '{m}'"])
+pub fn notify(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
+    one_of(
+        random,
+        hand,
+        mark,
+        &["NOTIFY jobs, '{m}'", "SELECT pg_notify('jobs', '{m}')", "NOTIFY news, '{m}'"],
+    )
 }
 
 /// Texts that only look like state changes.
-pub fn alike(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
-    said(
+pub fn alike(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
+    one_of(
         random,
         hand,
         mark,
@@ -290,20 +307,20 @@ pub fn alike(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
     )
 }
 
-pub fn refused(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
-    let phrase = said(
+pub fn refused(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
+    let phrase = one_of(
         random,
         hand,
         mark,
         &["SET synchronous_commit = off", "SELECT set_config('synchronous_commit', 'off', false)"],
     );
-    Phrase { refusable: true, ..phrase }
+    GeneratedRequest { refusable: true, ..phrase }
 }
 
 /// LISTEN pins a pooled backend, as do the next two generators.
-pub fn listen(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn listen(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     hand.pinned = true;
-    said(
+    one_of(
         random,
         hand,
         mark,
@@ -317,9 +334,9 @@ pub fn listen(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
 }
 
 /// Statements that SQL prepares.
-pub fn prepare(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn prepare(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     hand.pinned = true;
-    said(
+    one_of(
         random,
         hand,
         mark,
@@ -339,9 +356,9 @@ pub fn prepare(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
 pub const SHARED_LOCK: &str = "advisory_lock(7)";
 
 /// State that cannot move to another backend.
-pub fn hold(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
+pub fn hold(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
     hand.pinned = true;
-    said(
+    one_of(
         random,
         hand,
         mark,
@@ -362,8 +379,8 @@ pub fn hold(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
 }
 
 /// Statements slow enough for a fault to hit them.
-pub fn slow(random: &mut StdRng, hand: &mut Hand, mark: usize) -> Phrase {
-    said(
+pub fn slow(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> GeneratedRequest {
+    one_of(
         random,
         hand,
         mark,

@@ -1,38 +1,38 @@
 //! Runs a range of seeds and reports the failures.
 
-use super::compare::Loss;
+use super::compare::ReportedLoss;
 use super::generate;
-use super::play::{Score, Wrong, play};
-use super::program::{Mode, Program};
+use super::play::{ReplyMismatch, Score, play};
+use super::program::{ProgramMode, SessionProgram};
 use super::shrink::shrink;
-use super::testbed::Arena;
+use super::testbed::Testbed;
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct SessionsPlan {
     pub seeds: std::ops::Range<u64>,
     /// No program starts after this time.
     pub limit: Duration,
-    pub modes: Vec<Mode>,
+    pub modes: Vec<ProgramMode>,
     pub shrink_limit: Duration,
     /// The run stops after this many failures.
     pub failures: usize,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct SessionsReport {
     pub programs: BTreeMap<&'static str, usize>,
     pub same: usize,
     pub faults: usize,
-    pub losses: BTreeMap<Loss, usize>,
+    pub losses: BTreeMap<ReportedLoss, usize>,
     pub failures: Vec<String>,
 }
 
-impl Report {
-    fn add(&mut self, mode: Mode, score: &Score) {
+impl SessionsReport {
+    fn add(&mut self, mode: ProgramMode, score: &Score) {
         *self.programs.entry(mode.name()).or_default() += 1;
         self.same += score.same;
         self.faults += score.faults;
@@ -42,7 +42,7 @@ impl Report {
     }
 
     /// Checks that no program failed and that enough replies were compared.
-    pub fn passed(&self, modes: &[Mode]) -> anyhow::Result<()> {
+    pub fn passed(&self, modes: &[ProgramMode]) -> anyhow::Result<()> {
         let count = self.failures.len();
         ensure!(self.failures.is_empty(), "{count} programs failed; see above");
         for mode in modes {
@@ -56,14 +56,14 @@ impl Report {
             "{told} answers were errors of Quorate, and only {} were compared",
             self.same
         );
-        ensure!(!modes.contains(&Mode::Session) || self.faults > 0, "no fault was injected");
+        ensure!(!modes.contains(&ProgramMode::Session) || self.faults > 0, "no fault was injected");
         Ok(())
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for SessionsReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { programs, same, faults, losses, failures } = self;
+        let SessionsReport { programs, same, faults, losses, failures } = self;
         let told: Vec<String> =
             losses.iter().map(|(loss, count)| format!("{} {count}x", loss.code())).collect();
         write!(f, "programs without a failure: {programs:?}; {same} equal replies, ")?;
@@ -76,15 +76,15 @@ impl fmt::Display for Report {
     }
 }
 
-pub async fn run(arena: &mut Arena<'_>, plan: &Plan) -> anyhow::Result<Report> {
+pub async fn run(arena: &mut Testbed<'_>, plan: &SessionsPlan) -> anyhow::Result<SessionsReport> {
     let began = Instant::now();
-    let mut report = Report::default();
+    let mut report = SessionsReport::default();
     for (seed, mode) in plan.seeds.clone().flat_map(|seed| plan.modes.iter().map(move |mode| (seed, *mode))) {
         if began.elapsed() > plan.limit || report.failures.len() >= plan.failures {
             break;
         }
         let program = generate::program(seed, mode);
-        let program = if arena.can_be_struck() { program } else { program.undisturbed() };
+        let program = if arena.supports_faults() { program } else { program.undisturbed() };
         let played = play(arena, &program).await;
         match played.with_context(|| format!("seed {seed}, {} mode", mode.name()))? {
             Ok(score) => report.add(mode, &score),
@@ -100,9 +100,9 @@ pub async fn run(arena: &mut Arena<'_>, plan: &Plan) -> anyhow::Result<Report> {
 
 /// The failure with the shortest program that was found for it.
 async fn explained(
-    arena: &mut Arena<'_>,
-    program: &Program,
-    first: Wrong,
+    arena: &mut Testbed<'_>,
+    program: &SessionProgram,
+    first: ReplyMismatch,
     limit: Duration,
 ) -> anyhow::Result<String> {
     let mut last = first.clone();

@@ -1,11 +1,13 @@
 //! Hand-written programs for regression tests.
 
-use super::program::{Ask, Fault, Mode, Program, Segment, Step, When};
+use super::program::{
+    FaultMoment, ProgramFault, ProgramMessage, ProgramMode, ProgramStep, Segment, SessionProgram,
+};
 
 #[derive(Clone, Copy, Debug)]
-pub enum Act {
+pub enum ScriptAction {
     /// A simple query.
-    Say(&'static str),
+    Query(&'static str),
     /// Parse, with name and text.
     Prepare(&'static str, &'static str),
     /// A prepared statement, and what is bound to it.
@@ -13,33 +15,36 @@ pub enum Act {
     /// All clients idle before the next action.
     Pause,
     /// A fault before the next action.
-    Strike(Fault),
+    Inject(ProgramFault),
 }
 
 /// The program in which clients act in this order.
-pub fn program(mode: Mode, acts: &[(usize, Act)]) -> Program {
+pub fn program(mode: ProgramMode, acts: &[(usize, ScriptAction)]) -> SessionProgram {
     let mut steps = Vec::new();
     let (mut fault, mut pause) = (None, false);
     for (client, act) in acts {
         let segment = match *act {
-            Act::Pause => {
+            ScriptAction::Pause => {
                 pause = true;
                 continue;
             }
-            Act::Strike(what) => {
-                fault = Some((what, When::Before));
+            ScriptAction::Inject(what) => {
+                fault = Some((what, FaultMoment::Before));
                 continue;
             }
-            Act::Say(text) => Segment::query(text),
-            Act::Prepare(name, text) => {
-                Segment::batch([Ask::Parse { name: name.to_owned(), text: text.to_owned() }])
+            ScriptAction::Query(text) => Segment::query(text),
+            ScriptAction::Prepare(name, text) => {
+                Segment::batch([ProgramMessage::Parse { name: name.to_owned(), text: text.to_owned() }])
             }
-            Act::Run(name, values) => {
+            ScriptAction::Run(name, values) => {
                 let values = values.iter().map(|value| (*value).to_owned()).collect();
-                Segment::batch([Ask::Bind { name: name.to_owned(), values }, Ask::Execute])
+                Segment::batch([
+                    ProgramMessage::Bind { name: name.to_owned(), values },
+                    ProgramMessage::Execute,
+                ])
             }
         };
-        steps.push(Step {
+        steps.push(ProgramStep {
             client: *client,
             mark: steps.len(),
             segments: vec![segment],
@@ -49,7 +54,7 @@ pub fn program(mode: Mode, acts: &[(usize, Act)]) -> Program {
         });
     }
     let clients = steps.iter().map(|step| step.client + 1).max().unwrap_or(0);
-    Program { seed: 0, mode, clients, pool_size: clients + 1, steps }
+    SessionProgram { seed: 0, mode, clients, pool_size: clients + 1, steps }
 }
 
 #[cfg(test)]
@@ -59,17 +64,17 @@ mod tests {
     #[test]
     fn pauses_and_faults_precede_the_next_step() {
         let acts = [
-            (0, Act::Say("SELECT 1")),
-            (0, Act::Strike(Fault::Kill)),
-            (0, Act::Pause),
-            (1, Act::Run("a", &["b"])),
+            (0, ScriptAction::Query("SELECT 1")),
+            (0, ScriptAction::Inject(ProgramFault::Kill)),
+            (0, ScriptAction::Pause),
+            (1, ScriptAction::Run("a", &["b"])),
         ];
-        let program = program(Mode::Session, &acts);
+        let program = program(ProgramMode::Session, &acts);
         assert_eq!((program.clients, program.steps.len()), (2, 2));
         assert_eq!((program.steps[0].fault, program.steps[0].pause), (None, false));
         assert_eq!(
             (program.steps[1].fault, program.steps[1].pause),
-            (Some((Fault::Kill, When::Before)), true)
+            (Some((ProgramFault::Kill, FaultMoment::Before)), true)
         );
     }
 }

@@ -1,15 +1,15 @@
 //! Finds a shorter program that fails in the same way.
 
-use super::program::Program;
+use super::program::SessionProgram;
 use std::time::{Duration, Instant};
 
 /// Removes runs of steps, from halves down to single steps, while the program still fails. Returns the
 /// shortest program found within `limit`.
 pub async fn shrink(
-    program: &Program,
+    program: &SessionProgram,
     limit: Duration,
-    mut fails: impl AsyncFnMut(&Program) -> anyhow::Result<bool>,
-) -> anyhow::Result<Program> {
+    mut fails: impl AsyncFnMut(&SessionProgram) -> anyhow::Result<bool>,
+) -> anyhow::Result<SessionProgram> {
     let began = Instant::now();
     let mut shortest = program.clone();
     let mut size = shortest.steps.len().div_ceil(2);
@@ -37,12 +37,12 @@ pub async fn shrink(
 #[cfg(test)]
 mod tests {
     use super::super::generate;
-    use super::super::program::Mode;
+    use super::super::program::ProgramMode;
     use super::*;
 
     #[tokio::test]
     async fn only_necessary_steps_remain() {
-        let program = generate::program(1, Mode::Transaction);
+        let program = generate::program(1, ProgramMode::Transaction);
         let needed = [3, 50, 51, 99];
         let shortest = shrink(&program, Duration::from_secs(60), async |program| {
             Ok(needed.iter().all(|mark| program.steps.iter().any(|step| step.mark == *mark)))
@@ -53,7 +53,7 @@ mod tests {
 
     #[tokio::test]
     async fn it_ends_when_its_time_is_over() {
-        let program = generate::program(1, Mode::Transaction);
+        let program = generate::program(1, ProgramMode::Transaction);
         let shortest = shrink(&program, Duration::ZERO, async |_| Ok(true)).await.unwrap();
         assert!(shortest.steps.len() >= program.steps.len() / 2);
     }

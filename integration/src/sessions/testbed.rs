@@ -1,12 +1,12 @@
 //! The two systems under comparison: a cluster and plain PostgreSQL, with the same tables.
 
-use super::program::{Fault, Mode, Program};
+use super::program::{ProgramFault, ProgramMode, SessionProgram};
 use super::schema;
-use super::wire::Client;
+use super::wire::WireClient;
 use crate::admin::ReplicaRow;
 use crate::cluster::HEAL_LIMIT;
 use crate::plain_postgres::{self, PlainCluster};
-use crate::{Admin, Cluster, DEMO_DATABASE, Endpoint, copies, nemesis, operations, wait};
+use crate::{AdminClient, Cluster, DEMO_DATABASE, Endpoint, copies, nemesis, operations, wait};
 use anyhow::Context;
 use std::time::Duration;
 
@@ -23,48 +23,48 @@ const SETTINGS: [&str; 7] = [
     "bytea_output",
 ];
 
-pub struct Arena<'a> {
+pub struct Testbed<'a> {
     /// None in a control run, which has no faults.
     cluster: Option<&'a Cluster>,
     /// The client ports of the system under test.
     ports: Vec<Endpoint>,
     plain: PlainCluster,
     /// The current pool mode and size.
-    served: Option<(Mode, usize)>,
+    served: Option<(ProgramMode, usize)>,
     /// Counts runs. The number goes into the startup packet, so that runs never share a pooled backend.
     plays: usize,
 }
 
-impl<'a> Arena<'a> {
-    pub async fn make(cluster: &'a Cluster) -> anyhow::Result<Arena<'a>> {
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        copies::order(view.primary()?, &view.row.database, schema::ROLE).await?;
+impl<'a> Testbed<'a> {
+    pub async fn make(cluster: &'a Cluster) -> anyhow::Result<Testbed<'a>> {
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        copies::execute(view.primary()?, &view.row.database, schema::ROLE).await?;
         let ports = cluster.nodes().iter().map(|node| node.app()).collect();
-        Arena::beside(Some(cluster), ports).await
+        Testbed::beside(Some(cluster), ports).await
     }
 
     /// Compares two plain instances, to check the test itself.
-    pub async fn control(tested: &PlainCluster) -> anyhow::Result<Arena<'static>> {
+    pub async fn control(tested: &PlainCluster) -> anyhow::Result<Testbed<'static>> {
         tested.sql("app", schema::ROLE)?;
-        Arena::beside(None, vec![tested.endpoint()]).await
+        Testbed::beside(None, vec![tested.endpoint()]).await
     }
 
-    async fn beside(cluster: Option<&Cluster>, ports: Vec<Endpoint>) -> anyhow::Result<Arena<'_>> {
+    async fn beside(cluster: Option<&Cluster>, ports: Vec<Endpoint>) -> anyhow::Result<Testbed<'_>> {
         let first = ports.first().context("a port")?;
         let plain = PlainCluster::alone(&plain_postgres::settings_of(first, &SETTINGS).await?)?;
         plain.sql("app", schema::ROLE)?;
         for side in [first, &plain.endpoint()] {
             side.session().await?.run(schema::TABLES).await.context("the tables of programs")?;
         }
-        Ok(Arena { cluster, ports, plain, served: None, plays: 0 })
+        Ok(Testbed { cluster, ports, plain, served: None, plays: 0 })
     }
 
     /// Sets the pool mode and empties the tables.
-    pub async fn prepare(&mut self, program: &Program) -> anyhow::Result<()> {
+    pub async fn prepare(&mut self, program: &SessionProgram) -> anyhow::Result<()> {
         self.plays += 1;
         let wanted = (program.mode, program.pool_size);
         if let Some(cluster) = self.cluster.filter(|_| self.served != Some(wanted)) {
-            serve(cluster, program.mode, program.pool_size).await?;
+            set_pooling(cluster, program.mode, program.pool_size).await?;
             self.served = Some(wanted);
         }
         for side in [&self.quorate(program, 0)?, &self.plain.endpoint()] {
@@ -74,36 +74,36 @@ impl<'a> Arena<'a> {
     }
 
     /// A client's endpoint. With transaction pooling all use one node, so that they share backends.
-    fn quorate(&self, program: &Program, client: usize) -> anyhow::Result<Endpoint> {
+    fn quorate(&self, program: &SessionProgram, client: usize) -> anyhow::Result<Endpoint> {
         let from = usize::try_from(program.seed % self.ports.len() as u64)?;
-        let offset = if program.mode == Mode::Session { client } else { 0 };
+        let offset = if program.mode == ProgramMode::Session { client } else { 0 };
         self.ports.get((from + offset) % self.ports.len()).cloned().context("a port")
     }
 
     /// A fresh session of a client at Quorate, and at plain PostgreSQL.
-    pub async fn connect(&self, program: &Program, client: usize) -> anyhow::Result<[Client; 2]> {
+    pub async fn connect(&self, program: &SessionProgram, client: usize) -> anyhow::Result<[WireClient; 2]> {
         let play = self.plays.to_string();
         let parameters = [("play.number", play.as_str())];
-        let quorate = Client::connect(&self.quorate(program, client)?, &parameters).await;
-        let plain = Client::connect(&self.plain.endpoint(), &parameters).await;
+        let quorate = WireClient::connect(&self.quorate(program, client)?, &parameters).await;
+        let plain = WireClient::connect(&self.plain.endpoint(), &parameters).await;
         Ok([quorate.context("Quorate")?, plain.context("plain PostgreSQL")?])
     }
 
     /// What programs have written, at Quorate and at plain PostgreSQL.
-    pub async fn written(&self, program: &Program) -> anyhow::Result<[Vec<Vec<Option<String>>>; 2]> {
+    pub async fn written(&self, program: &SessionProgram) -> anyhow::Result<[Vec<Vec<Option<String>>>; 2]> {
         let quorate = self.quorate(program, 0)?.session().await?.rows(schema::WRITTEN).await?;
         let plain = self.plain.endpoint().session().await?.rows(schema::WRITTEN).await?;
         Ok([quorate, plain])
     }
 
     /// Whether a step has written something at Quorate.
-    pub async fn wrote(&self, program: &Program, mark: usize) -> anyhow::Result<bool> {
+    pub async fn wrote(&self, program: &SessionProgram, mark: usize) -> anyhow::Result<bool> {
         let session = self.quorate(program, 0)?.session().await?;
         let count = session.value(&format!("SELECT count(*) FROM entry WHERE step = {mark}")).await?;
         Ok(count.as_deref() != Some("0"))
     }
 
-    pub fn can_be_struck(&self) -> bool {
+    pub fn supports_faults(&self) -> bool {
         self.cluster.is_some()
     }
 
@@ -113,17 +113,17 @@ impl<'a> Arena<'a> {
 
     /// Waits for a healthy database and returns its primary.
     pub async fn target(&self) -> anyhow::Result<ReplicaRow> {
-        let view = self.cluster()?.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = self.cluster()?.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         Ok(view.primary()?.clone())
     }
 
     /// Injects the fault and waits until the database is open on another node.
-    pub async fn strike(&self, fault: Fault, target: &ReplicaRow) -> anyhow::Result<()> {
+    pub async fn inject(&self, fault: ProgramFault, target: &ReplicaRow) -> anyhow::Result<()> {
         match fault {
-            Fault::Kill => drop(nemesis::kill_postmaster(target)?),
-            Fault::Switchover => switch_over(self.cluster()?).await?,
+            ProgramFault::Kill => drop(nemesis::kill_postmaster(target)?),
+            ProgramFault::Switchover => switch_over(self.cluster()?).await?,
         }
-        self.cluster()?.failed_over(DEMO_DATABASE, &target.node, FAILOVER_LIMIT).await?;
+        self.cluster()?.wait_failover(DEMO_DATABASE, &target.node, FAILOVER_LIMIT).await?;
         Ok(())
     }
 }
@@ -137,13 +137,13 @@ pub async fn switch_over(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Sets the pool mode and size, and waits until every node has them.
-pub async fn serve(cluster: &Cluster, mode: Mode, pool_size: usize) -> anyhow::Result<()> {
+pub async fn set_pooling(cluster: &Cluster, mode: ProgramMode, pool_size: usize) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
     for option in [format!("pool_size = {pool_size}"), format!("pool_mode = '{}'", mode.name())] {
         admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET {option}")).await?;
     }
     for node in cluster.nodes() {
-        let admin = Admin::open([node]).await?;
+        let admin = AdminClient::open([node]).await?;
         wait::until(&format!("{} has the pool settings", node.name), ORDER_LIMIT, async || {
             let rows = admin.rows("SHOW DATABASES").await?;
             let row = rows.first().context("a database")?;

@@ -1,7 +1,7 @@
 //! A raw protocol client, which exposes every message of a reply in order.
 
-use super::program::{Ask, Segment};
-use super::reply::{Answer, Problem, Word};
+use super::program::{ProgramMessage, Segment};
+use super::reply::{ReplyError, ReplyMessage, SegmentReply};
 use crate::Endpoint;
 use anyhow::{Context, bail, ensure};
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 const ANSWER_LIMIT: Duration = Duration::from_secs(45);
 const PROTOCOL: i32 = 3 << 16;
 
-pub struct Client {
+pub struct WireClient {
     stream: TcpStream,
     received: Vec<u8>,
     closed: bool,
@@ -24,12 +24,12 @@ pub struct Client {
     pub notified: Vec<String>,
 }
 
-impl Client {
+impl WireClient {
     /// `parameters` are added to the startup packet.
-    pub async fn connect(at: &Endpoint, parameters: &[(&str, &str)]) -> anyhow::Result<Client> {
+    pub async fn connect(at: &Endpoint, parameters: &[(&str, &str)]) -> anyhow::Result<WireClient> {
         let stream = TcpStream::connect((at.host.as_str(), at.port)).await?;
         stream.set_nodelay(true)?;
-        let mut client = Client {
+        let mut client = WireClient {
             stream,
             received: Vec::new(),
             closed: false,
@@ -54,7 +54,7 @@ impl Client {
         loop {
             let (tag, body) = self.message().await?.context("closed while logging in")?;
             if tag == b'E' {
-                bail!("not logged in: {}", Word::Failed(problem(&body)));
+                bail!("not logged in: {}", ReplyMessage::Failed(problem(&body)));
             }
             let kind = body.first_chunk().map(|kind| i32::from_be_bytes(*kind));
             let data = body.get(4..).unwrap_or_default();
@@ -78,12 +78,12 @@ impl Client {
     }
 
     /// Sends the segments in one write and returns a reply for each, until the connection ends.
-    pub async fn ask(&mut self, segments: &[Segment]) -> anyhow::Result<Vec<Answer>> {
+    pub async fn exchange(&mut self, segments: &[Segment]) -> anyhow::Result<Vec<SegmentReply>> {
         // Writing to a closed socket causes a reset, which discards the server's last messages.
         self.take_arrived()?;
         if !self.closed {
             let bytes: Vec<u8> =
-                segments.iter().flat_map(|segment| &segment.asks).flat_map(encoded).collect();
+                segments.iter().flat_map(|segment| &segment.messages).flat_map(encoded).collect();
             if self.stream.write_all(&bytes).await.is_err() {
                 self.closed = true;
             }
@@ -104,7 +104,7 @@ impl Client {
     pub async fn listen(&mut self, quiet: Duration) -> anyhow::Result<()> {
         while let Ok(message) = timeout(quiet, self.message()).await {
             match message? {
-                Some((tag, body)) => drop(self.word(tag, &body)),
+                Some((tag, body)) => drop(self.decode(tag, &body)),
                 None => break,
             }
         }
@@ -119,32 +119,32 @@ impl Client {
         Ok(())
     }
 
-    async fn answer(&mut self, copy: &str) -> anyhow::Result<Answer> {
-        let mut words = Vec::new();
-        while !matches!(words.last(), Some(Word::Ready(_) | Word::Closed)) {
+    async fn answer(&mut self, copy: &str) -> anyhow::Result<SegmentReply> {
+        let mut messages = Vec::new();
+        while !matches!(messages.last(), Some(ReplyMessage::Ready(_) | ReplyMessage::Closed)) {
             let Some((tag, body)) = self.message().await? else {
-                words.push(Word::Closed);
+                messages.push(ReplyMessage::Closed);
                 break;
             };
             if tag == b'G' {
                 let rows = [framed(Some(b'd'), copy.as_bytes()), framed(Some(b'c'), &[])].concat();
                 self.write(&rows).await?;
             }
-            words.extend(self.word(tag, &body));
+            messages.extend(self.decode(tag, &body));
         }
-        Ok(Answer { words, reported: self.reported.clone() })
+        Ok(SegmentReply { messages, reported: self.reported.clone() })
     }
 
     /// Returns None for messages that are not compared as part of the reply.
-    fn word(&mut self, tag: u8, body: &[u8]) -> Option<Word> {
-        let said = |what: &str| Some(Word::Said(what.to_owned()));
+    fn decode(&mut self, tag: u8, body: &[u8]) -> Option<ReplyMessage> {
+        let said = |what: &str| Some(ReplyMessage::Other(what.to_owned()));
         match tag {
-            b'Z' => Some(Word::Ready(body.first().copied().map_or('?', char::from))),
-            b'E' => Some(Word::Failed(problem(body))),
+            b'Z' => Some(ReplyMessage::Ready(body.first().copied().map_or('?', char::from))),
+            b'E' => Some(ReplyMessage::Failed(problem(body))),
             b'S' => {
                 let mut texts = strings(body);
                 if let (Some(name), Some(value)) = (texts.next(), texts.next())
-                    && Answer::is_compared(&name)
+                    && SegmentReply::is_compared(&name)
                 {
                     self.reported.insert(name, value);
                 }
@@ -156,11 +156,11 @@ impl Client {
                 None
             }
             b'N' | b'K' | b'v' => None,
-            b'D' => Some(Word::Said(format!("row {}", row(body)))),
-            b'T' => Some(Word::Said(format!("columns {}", columns(body)))),
-            b'C' => Some(Word::Said(strings(body).next().unwrap_or_default())),
-            b'd' => Some(Word::Said(format!("copied {}", body.escape_ascii()))),
-            b't' => Some(Word::Said(format!("parameters {}", body.escape_ascii()))),
+            b'D' => Some(ReplyMessage::Other(format!("row {}", row(body)))),
+            b'T' => Some(ReplyMessage::Other(format!("columns {}", columns(body)))),
+            b'C' => Some(ReplyMessage::Other(strings(body).next().unwrap_or_default())),
+            b'd' => Some(ReplyMessage::Other(format!("copied {}", body.escape_ascii()))),
+            b't' => Some(ReplyMessage::Other(format!("parameters {}", body.escape_ascii()))),
             b'1' => said("parsed"),
             b'2' => said("bound"),
             b'3' => said("closed"),
@@ -170,7 +170,7 @@ impl Client {
             b'G' => said("copy in"),
             b'H' => said("copy out"),
             b'c' => said("copy done"),
-            other => Some(Word::Said(format!("message {:?}", char::from(other)))),
+            other => Some(ReplyMessage::Other(format!("message {:?}", char::from(other)))),
         }
     }
 
@@ -225,20 +225,20 @@ fn string(out: &mut Vec<u8>, text: &str) {
     out.push(0);
 }
 
-fn encoded(ask: &Ask) -> Vec<u8> {
+fn encoded(ask: &ProgramMessage) -> Vec<u8> {
     let mut body = Vec::new();
     let tag = match ask {
-        Ask::Query(text) => {
+        ProgramMessage::Query(text) => {
             string(&mut body, text);
             b'Q'
         }
-        Ask::Parse { name, text } => {
+        ProgramMessage::Parse { name, text } => {
             string(&mut body, name);
             string(&mut body, text);
             body.extend([0; 2]);
             b'P'
         }
-        Ask::Bind { name, values } => {
+        ProgramMessage::Bind { name, values } => {
             string(&mut body, "");
             string(&mut body, name);
             body.extend([0; 2]);
@@ -250,16 +250,16 @@ fn encoded(ask: &Ask) -> Vec<u8> {
             body.extend([0; 2]);
             b'B'
         }
-        Ask::Describe(name) | Ask::Close(name) => {
+        ProgramMessage::Describe(name) | ProgramMessage::Close(name) => {
             body.push(b'S');
             string(&mut body, name);
-            if matches!(ask, Ask::Close(_)) { b'C' } else { b'D' }
+            if matches!(ask, ProgramMessage::Close(_)) { b'C' } else { b'D' }
         }
-        Ask::Execute => {
+        ProgramMessage::Execute => {
             body.extend([0; 5]);
             b'E'
         }
-        Ask::Sync => b'S',
+        ProgramMessage::Sync => b'S',
     };
     framed(Some(tag), &body)
 }
@@ -268,8 +268,8 @@ fn strings(body: &[u8]) -> impl Iterator<Item = String> {
     body.split(|byte| *byte == 0).map(|text| text.escape_ascii().to_string())
 }
 
-fn problem(body: &[u8]) -> Problem {
-    let mut problem = Problem::default();
+fn problem(body: &[u8]) -> ReplyError {
+    let mut problem = ReplyError::default();
     for field in body.split(|byte| *byte == 0) {
         let Some((kind, text)) = field.split_first() else { continue };
         let text = String::from_utf8_lossy(text).into_owned();

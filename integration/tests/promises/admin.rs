@@ -3,8 +3,10 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::sql::{expect_sqlstate, tell};
-use quorate_integration::{Admin, Cluster, DEMO_DATABASE, Endpoint, Options, driver, wait, with_cluster};
+use quorate_integration::sql::{error_text, expect_sqlstate};
+use quorate_integration::{
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, driver, wait, with_cluster,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -29,8 +31,8 @@ const COLUMNS: &[(&str, &str)] = &[
 
 #[test]
 fn the_admin_port_shows_and_steers() {
-    with_cluster(Options::default(), async |cluster| {
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         columns(cluster).await.context("columns")?;
         contents(cluster).await.context("contents")?;
         authentication(cluster).await.context("who is let in")?;
@@ -43,7 +45,7 @@ fn the_admin_port_shows_and_steers() {
 
 async fn columns(cluster: &Cluster) -> anyhow::Result<()> {
     for node in cluster.nodes() {
-        let admin = Admin::open([node]).await?;
+        let admin = AdminClient::open([node]).await?;
         for (order, names) in COLUMNS {
             let expected: Vec<&str> = names.split(", ").collect();
             ensure!(
@@ -59,8 +61,12 @@ async fn columns(cluster: &Cluster) -> anyhow::Result<()> {
                 "{order} in the simple protocol at {}: {names:?}",
                 node.name
             );
-            let extended =
-                admin.session.client.query(*order, &[]).await.map_err(|e| anyhow::anyhow!("{}", tell(&e)))?;
+            let extended = admin
+                .session
+                .client
+                .query(*order, &[])
+                .await
+                .map_err(|e| anyhow::anyhow!("{}", error_text(&e)))?;
             ensure!(
                 extended.len() == rows.len(),
                 "{order} has {} rows, and {} extended",
@@ -81,7 +87,7 @@ async fn contents(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(nodes.len() == cluster.nodes().len() && nodes.iter().all(|n| n.state == "alive"), "{nodes:?}");
     ensure!(nodes.iter().filter(|n| n.raft == "leader").count() == 1, "one leader: {nodes:?}");
     for node in cluster.nodes() {
-        let reply = Admin::open([node]).await?.rows("SHOW NODES").await?;
+        let reply = AdminClient::open([node]).await?.rows("SHOW NODES").await?;
         let silent = reply.iter().find(|row| row.optional("disk").is_ok_and(|disk| disk.is_none()));
         ensure!(silent.is_none(), "{} knows nothing of a node's disk: {silent:?}", node.name);
     }
@@ -113,7 +119,7 @@ async fn contents(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn authentication(cluster: &Cluster) -> anyhow::Result<()> {
-    let port = Admin::endpoint(cluster.nodes()[0].admin);
+    let port = AdminClient::endpoint(cluster.nodes()[0].admin);
     expect_sqlstate(port.with_password("wrong").connect().await, "28P01", "a wrong password")?;
     let tenant = Endpoint::new(port.port, "demo", "demo", "quorate");
     expect_sqlstate(tenant.connect().await, "28P01", "a tenant's login at the admin port")?;
@@ -159,7 +165,7 @@ async fn refusals(cluster: &Cluster) -> anyhow::Result<()> {
     ];
     let before = admin.map().await?;
     for (order, expected) in &orders {
-        let (code, reply) = admin.refused(order).await?;
+        let (code, reply) = admin.expect_error(order).await?;
         ensure!(code == *expected, "{order}: expected {expected}, got {reply}");
         // The extended protocol refuses it as well.
         ensure!(
@@ -185,7 +191,7 @@ async fn tenant(cluster: &Cluster) -> anyhow::Result<()> {
         "no progress: {notices:?}"
     );
     eprintln!("{operation}: {}", notices.iter().map(|n| n.message()).collect::<Vec<_>>().join(" | "));
-    let view = cluster.whole("acme.shop", 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy("acme.shop", 3, HEAL_LIMIT).await?;
     eprintln!("acme.shop on {:?}", view.replicas.iter().map(|r| &r.node).collect::<Vec<_>>());
     for node in cluster.nodes() {
         let shop = Endpoint::new(node.client, "boss", "it's secret", "shop");
@@ -201,7 +207,7 @@ async fn tenant(cluster: &Cluster) -> anyhow::Result<()> {
         "2BP01",
         "a server with databases",
     )?;
-    admin.carry_out("DROP DATABASE acme.shop", OPERATION_LIMIT).await?;
+    admin.run_operation("DROP DATABASE acme.shop", OPERATION_LIMIT).await?;
     ensure!(kept.value("SELECT 1").await.is_err(), "a session outlived its database");
     for node in cluster.nodes() {
         let shop = Endpoint::new(node.client, "boss", "it's secret", "shop");
@@ -221,7 +227,7 @@ async fn tenant(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn move_replica(cluster: &Cluster) -> anyhow::Result<()> {
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let held: BTreeSet<String> = before.replicas.iter().map(|r| r.node.clone()).collect();
     let to = cluster
         .nodes()
@@ -232,8 +238,10 @@ async fn move_replica(cluster: &Cluster) -> anyhow::Result<()> {
         .clone();
     let from = before.secondaries().next().context("a secondary")?.node.clone();
     let admin = cluster.admin().await?;
-    admin.carry_out(&format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}"), OPERATION_LIMIT).await?;
-    let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    admin
+        .run_operation(&format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}"), OPERATION_LIMIT)
+        .await?;
+    let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let now: BTreeSet<String> = after.replicas.iter().map(|r| r.node.clone()).collect();
     ensure!(now.contains(&to) && !now.contains(&from), "copies on {now:?} after a move from {from} to {to}");
     ensure!(

@@ -4,17 +4,17 @@
 use anyhow::{Context, ensure};
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::{Plan, Style};
+use quorate_integration::ledger::{LedgerPlan, Style};
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Ledger, Options, cluster_settings, copies, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, cluster_settings, copies, wait, with_cluster,
 };
 
 #[test]
 fn settings_change_under_load() {
-    with_cluster(Options::default(), async |cluster| {
-        let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let admin = cluster.admin().await?;
-        let (code, _) = admin.refused("ALTER CLUSTER SET max_connections = 5").await?;
+        let (code, _) = admin.expect_error("ALTER CLUSTER SET max_connections = 5").await?;
         ensure!(code == "22023", "refused with {code}");
 
         // With the background workers, this exceeds PostgreSQL's limit on backends.
@@ -23,7 +23,7 @@ fn settings_change_under_load() {
         ensure!(pids(&before) == pids(&after), "an instance was restarted: {before:?} {after:?}");
 
         let ports: Vec<_> = cluster.nodes().iter().map(|n| n.app()).collect();
-        let ledger = Ledger::begin(Plan::over(&ports, 4).styled(&Style::STATELESS)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 4).styled(&Style::STATELESS)).await?;
         for value in [200, 80] {
             alter(cluster, value, "applied", value).await?;
             ledger.progress(50, HEAL_LIMIT).await?;
@@ -45,18 +45,18 @@ fn settings_change_under_load() {
 /// Sets `max_connections`, waits for `state`, and checks what the instances themselves run with.
 async fn alter(cluster: &Cluster, value: u64, state: &str, running: u64) -> anyhow::Result<DatabaseView> {
     cluster.admin().await?.rows(&format!("ALTER CLUSTER SET max_connections = {value}")).await?;
-    cluster_settings::reach(cluster, "max_connections", value, state).await?;
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    cluster_settings::wait_for(cluster, "max_connections", value, state).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let found = copies::agree(&view, "SHOW max_connections").await?;
     ensure!(found == running.to_string(), "instances run with {found}, not {running}");
     Ok(view)
 }
 
 async fn pause_replay(cluster: &Cluster) -> anyhow::Result<()> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let admin = cluster.admin().await?;
     let standby = view.secondaries().next().context("no secondary")?;
-    copies::order(standby, "postgres", "SELECT pg_wal_replay_pause()").await?;
+    copies::execute(standby, "postgres", "SELECT pg_wal_replay_pause()").await?;
     wait::until("the pause is reported", HEAL_LIMIT, async || {
         let rows = admin.rows("SHOW REPLICAS").await?;
         let named =
@@ -64,6 +64,6 @@ async fn pause_replay(cluster: &Cluster) -> anyhow::Result<()> {
         Ok(if named { Ok(()) } else { Err(rows) })
     })
     .await?;
-    copies::order(view.primary()?, &view.row.database, "DELETE FROM ledger").await?;
-    copies::ledgers_agree(&cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?).await.map(drop)
+    copies::execute(view.primary()?, &view.row.database, "DELETE FROM ledger").await?;
+    copies::ledgers_agree(&cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?).await.map(drop)
 }

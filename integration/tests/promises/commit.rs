@@ -3,8 +3,8 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::Plan;
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, nemesis, with_cluster};
+use quorate_integration::ledger::LedgerPlan;
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, nemesis, with_cluster};
 use std::time::Duration;
 
 /// How long commits must stay blocked. Shorter than the demo's `replace_after`.
@@ -13,20 +13,20 @@ const READ_LIMIT: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_commit_waits_for_one_secondary_and_a_read_for_none() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         one_stopped(cluster, &ledger).await.context("with one secondary stopped")?;
         both_stopped(cluster, &ledger, &ports).await.context("with both secondaries stopped")?;
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
-        verdict.kept()
+        verdict.verify()
     });
 }
 
 async fn one_stopped(cluster: &Cluster, ledger: &Ledger) -> anyhow::Result<()> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let stopped = nemesis::stop_instances(view.secondaries().take(1))?;
     ledger.progress(200, Duration::from_secs(20)).await?;
     read_everywhere(cluster).await?;
@@ -39,7 +39,7 @@ async fn one_stopped(cluster: &Cluster, ledger: &Ledger) -> anyhow::Result<()> {
 }
 
 async fn both_stopped(cluster: &Cluster, ledger: &Ledger, ports: &[Endpoint]) -> anyhow::Result<()> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ports[0].session().await?.run("DROP TABLE IF EXISTS waiting; CREATE TABLE waiting (id int)").await?;
     let mut writers = Vec::new();
     for port in ports {

@@ -5,9 +5,11 @@
 use crate::pause_node::pause;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::Plan;
+use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::nemesis::Pause;
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, nemesis, with_cluster};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, with_cluster,
+};
 use std::time::Duration;
 
 /// How long a result must stay blocked: longer than any lease, shorter than the demo's `replace_after`.
@@ -19,7 +21,7 @@ const PAUSE: Duration = Duration::from_secs(8);
 
 #[test]
 fn a_result_waits_for_a_voters_confirmation() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let first = ports[0].session().await?;
         first.run("CREATE TABLE counter (value int); INSERT INTO counter VALUES (0)").await?;
@@ -29,7 +31,7 @@ fn a_result_waits_for_a_voters_confirmation() {
         ensure!(shown == "confirm", "SHOW DATABASES says {shown}");
         check_confirmations(cluster).await?;
 
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         for kind in [Pause::Daemon, Pause::Whole] {
             pause(cluster, &ledger, kind, PAUSE).await.with_context(|| format!("{kind:?} paused"))?;
         }
@@ -39,7 +41,7 @@ fn a_result_waits_for_a_voters_confirmation() {
 
 /// Confirmations come from the voters' daemons, not from their instances.
 async fn check_confirmations(cluster: &Cluster) -> anyhow::Result<()> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let session = cluster.node(&view.primary()?.node)?.app().session().await?;
     let read = "SELECT value FROM counter";
     {
@@ -48,7 +50,7 @@ async fn check_confirmations(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(value.context("no result, and only Postgres was stopped")??.as_deref() == Some("0"));
         stopped.undo()?;
     }
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let mut paused = Vec::new();
     for secondary in view.secondaries() {
         paused.push(nemesis::pause_node(cluster, &secondary.node, Pause::Daemon)?);
@@ -63,5 +65,5 @@ async fn check_confirmations(cluster: &Cluster) -> anyhow::Result<()> {
     let reply =
         tokio::time::timeout(ANSWER_LIMIT, asking).await.context("no result, though voters run")??;
     ensure!(reply?.as_deref() == Some("0"), "another value");
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
 }

@@ -4,11 +4,12 @@
 use anyhow::{Context, ensure};
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
-use quorate_integration::failpoints::Passed;
-use quorate_integration::ledger::Plan;
+use quorate_integration::failpoints::PassedSteps;
+use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, failpoints, leftovers, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, failpoints, leftovers, nemesis,
+    with_cluster,
 };
 use std::time::{Duration, Instant};
 
@@ -30,38 +31,38 @@ pub const FAILOVER: &[&str] = &[
 
 #[test]
 fn the_loss_of_the_coordinator_in_a_failover_loses_nothing() {
-    with_cluster(Options { failpoints: true, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
-        let mut passed = Passed::default();
+        let mut passed = PassedSteps::default();
         for beside in [false, true] {
             for point in FAILOVER {
                 failover(cluster, &ledger, point, beside)
                     .await
                     .with_context(|| format!("lost at {point}, on the primary's node: {beside}"))?;
-                passed.look(cluster.nodes()).await?;
+                passed.collect(cluster.nodes()).await?;
             }
         }
-        passed.none_forgotten(&["electing", "promoting"], &[FAILOVER])?;
+        passed.check_covered(&["electing", "promoting"], &[FAILOVER])?;
         end(cluster, ledger).await
     });
 }
 
 pub async fn begin(cluster: &Cluster) -> anyhow::Result<Ledger> {
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let ports: Vec<Endpoint> = cluster.nodes().iter().map(Node::app).collect();
-    Ledger::begin(Plan::over(&ports, 4).paced(Duration::from_millis(10))).await
+    Ledger::begin(LedgerPlan::over(&ports, 4).paced(Duration::from_millis(10))).await
 }
 
 pub async fn end(cluster: &Cluster, ledger: Ledger) -> anyhow::Result<()> {
     copies::close(cluster, ledger).await?;
-    leftovers::none(cluster).await
+    leftovers::wait_clean(cluster).await
 }
 
 /// Moves the primary onto the leader's node if `beside`, else off it. Returns the leader and the healthy
 /// database.
 pub async fn arrange(cluster: &Cluster, beside: bool) -> anyhow::Result<(Node, DatabaseView)> {
     let leader = failpoints::leader(cluster).await?;
-    let view = cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     if (view.primary()?.node == leader.name) == beside {
         return Ok((leader, view));
     }
@@ -69,31 +70,31 @@ pub async fn arrange(cluster: &Cluster, beside: bool) -> anyhow::Result<(Node, D
     if beside && !view.replicas.iter().any(|r| r.node == leader.name) {
         let from = &view.secondaries().next().context("a secondary")?.node;
         let order = format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {}", leader.name);
-        admin.carry_out(&order, OPERATION_LIMIT).await?;
+        admin.run_operation(&order, OPERATION_LIMIT).await?;
     }
     let order = match beside {
         true => format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {}", leader.name),
         false => format!("SWITCHOVER DATABASE {DEMO_DATABASE}"),
     };
-    admin.carry_out(&order, OPERATION_LIMIT).await?;
-    let view = cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    admin.run_operation(&order, OPERATION_LIMIT).await?;
+    let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ensure!((view.primary()?.node == leader.name) == beside, "{} leads, and {view:?}", leader.name);
     Ok((leader, view))
 }
 
 /// Checks that SHOW EVENTS has exactly one event for the start of this term.
 pub async fn check_event(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<()> {
-    let (reign, _) = view.row.epoch.rsplit_once('.').context("an epoch without parts")?;
+    let (term, _) = view.row.epoch.rsplit_once('.').context("an epoch without parts")?;
     let mut kinds = Vec::new();
     for event in cluster.admin().await?.rows("SHOW EVENTS").await? {
         let kind = event.text("event")?;
         let began = matches!(kind.as_str(), "failover" | "re-election" | "switchover");
         let epoch = event.text("epoch")?;
-        if began && epoch.rsplit_once('.').is_some_and(|(of, _)| of == reign) {
+        if began && epoch.rsplit_once('.').is_some_and(|(of, _)| of == term) {
             kinds.push(kind);
         }
     }
-    ensure!(kinds.len() == 1, "reign {reign} began with {kinds:?}");
+    ensure!(kinds.len() == 1, "term {term} began with {kinds:?}");
     Ok(())
 }
 
@@ -101,14 +102,14 @@ async fn failover(cluster: &mut Cluster, ledger: &Ledger, point: &str, beside: b
     let (leader, before) = arrange(cluster, beside).await?;
     failpoints::arm(&leader, point).await?;
     let harm = nemesis::kill_postmaster(before.primary()?)?;
-    failpoints::died(cluster, &leader, point).await?;
+    failpoints::wait_dead(cluster, &leader, point).await?;
     let died = Instant::now();
     failpoints::leader_of(&cluster.others(&leader.name)).await?;
     // The dead node may hold the new primary, a second of three replicas. Then commits need its return.
     cluster.start_node(&leader.name).await?;
     ledger.progress(20, GAP_LIMIT).await.context("no commits after the coordinator's loss")?;
     let commits = died.elapsed();
-    let whole = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let whole = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     check_event(cluster, &whole).await?;
     eprintln!(
         "{point}{}: {} died {:.1} s after the fault; {:.1} s later commits, whole after {:.1} s",

@@ -6,10 +6,10 @@
 use crate::pause_node::counter;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::Plan;
-use quorate_integration::links::{Cut, Way};
+use quorate_integration::ledger::LedgerPlan;
+use quorate_integration::links::{Cut, DirectedLink};
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, driver, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, driver, wait, with_cluster,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,11 +26,11 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(45);
 
 #[test]
 fn nothing_stale_leaves_a_node_that_is_cut_off() {
-    with_cluster(Options { links: true, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { links: true, ..ClusterOptions::default() }, async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let made = "CREATE TABLE counter (value int); INSERT INTO counter VALUES (0)";
         ports[0].session().await?.run(made).await?;
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         for only_away in [false, true] {
             cut_off(cluster, &ledger, only_away)
                 .await
@@ -42,7 +42,7 @@ fn nothing_stale_leaves_a_node_that_is_cut_off() {
 
 async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow::Result<()> {
     let links = cluster.links().context("no links")?;
-    let before = cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let before = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let node = before.primary()?.node.clone();
     let other = cluster.others(&node)[0].app();
     let old = counter(&other.session().await?).await?;
@@ -62,10 +62,10 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
     };
     all_read_after(Instant::now()).await?;
     let all = links.of(&node);
-    let ways: Vec<Way> = all.into_iter().filter(|(from, _)| !only_away || *from == node).collect();
+    let ways: Vec<DirectedLink> = all.into_iter().filter(|(from, _)| !only_away || *from == node).collect();
     let began = Instant::now();
     let cut = Cut::begin(links, &ways)?;
-    let after = cluster.failed_over(DEMO_DATABASE, &node, GAP_LIMIT).await?;
+    let after = cluster.wait_failover(DEMO_DATABASE, &node, GAP_LIMIT).await?;
     other.session().await?.run("UPDATE counter SET value = value + 1").await?;
     let written = Instant::now();
     eprintln!("{node} cut off; written on {} {:?} later", after.primary()?.node, began.elapsed());
@@ -75,7 +75,7 @@ async fn cut_off(cluster: &Cluster, ledger: &Ledger, only_away: bool) -> anyhow:
     let healed = Instant::now();
 
     ledger.progress(100, GAP_LIMIT).await?;
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after the cut")?;
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after the cut")?;
     wait_for_health(cluster, &node, true).await?;
     all_read_after(healed).await?;
     stop.store(true, Ordering::SeqCst);

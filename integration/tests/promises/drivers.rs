@@ -9,9 +9,9 @@ mod psql;
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::driver_programs::Programs;
-use quorate_integration::sql::{Session, tell};
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Options, nemesis, wait, with_cluster};
+use quorate_integration::driver_programs::DriverPrograms;
+use quorate_integration::sql::{TestSession, error_text};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, nemesis, wait, with_cluster};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -46,8 +46,8 @@ enum Event {
 #[test]
 fn sessions_of_drivers_outlive_a_switchover_and_a_postmaster() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let programs = runtime.block_on(Programs::prepare()).unwrap();
-    with_cluster(Options::default(), async |cluster| {
+    let programs = runtime.block_on(DriverPrograms::prepare()).unwrap();
+    with_cluster(ClusterOptions::default(), async |cluster| {
         for event in [Event::Switchovers, Event::LostPostmaster] {
             let (drivers, rows) = clients_during(cluster, &programs, event).await?;
             for (driver, seen) in drivers {
@@ -92,7 +92,7 @@ fn check(event: Event, driver: &str, seen: &Seen, rows: u32) -> anyhow::Result<(
 /// Runs the drivers during `event`. Returns their reports and their row counts.
 async fn clients_during(
     cluster: &Cluster,
-    programs: &Programs,
+    programs: &DriverPrograms,
     event: Event,
 ) -> anyhow::Result<(BTreeMap<String, Seen>, BTreeMap<String, u32>)> {
     let entry = entry(cluster).await?;
@@ -132,18 +132,18 @@ async fn clients_during(
 
 /// A client port that is not the primary's.
 async fn entry(cluster: &Cluster) -> anyhow::Result<Endpoint> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let entry = cluster.others(&view.primary()?.node).into_iter().next().context("another node")?;
     Ok(entry.app())
 }
 
 /// Waits until every session of this many drivers has written something.
-async fn begun(observer: &Session, drivers: usize) -> anyhow::Result<()> {
+async fn begun(observer: &TestSession, drivers: usize) -> anyhow::Result<()> {
     let began = Instant::now();
     let expected = drivers * SESSIONS as usize;
     let query = "SELECT count(DISTINCT (driver, session)) FROM turns WHERE step = 'in a block'";
     wait::until(&format!("{expected} sessions at work"), BEGIN_LIMIT, async || {
-        let found = observer.value(query).await.map_err(|error| anyhow::anyhow!(tell(&error)))?;
+        let found = observer.value(query).await.map_err(|error| anyhow::anyhow!(error_text(&error)))?;
         Ok(if found == Some(expected.to_string()) { Ok(()) } else { Err(found) })
     })
     .await?;
@@ -162,21 +162,21 @@ async fn happen(cluster: &Cluster, event: Event) -> anyhow::Result<Instant> {
 async fn switch_twice(cluster: &Cluster) -> anyhow::Result<Instant> {
     let mut began = None;
     for _ in 0..2 {
-        let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.node.clone();
+        let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.node.clone();
         let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
         let admin = cluster.admin().await?;
         began.get_or_insert_with(Instant::now);
-        admin.carry_out(&order, SWITCH_LIMIT).await?;
-        let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.node.clone();
+        admin.run_operation(&order, SWITCH_LIMIT).await?;
+        let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.node.clone();
         ensure!(before != after, "the primary stayed on {before}");
     }
     began.context("no switchover")
 }
 
 async fn kill_postmaster(cluster: &Cluster) -> anyhow::Result<Instant> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let lost = view.primary()?.node.clone();
     let harm = nemesis::kill_postmaster(view.primary()?)?;
-    cluster.failed_over(DEMO_DATABASE, &lost, SWITCH_LIMIT).await?;
+    cluster.wait_failover(DEMO_DATABASE, &lost, SWITCH_LIMIT).await?;
     Ok(harm.at)
 }

@@ -4,8 +4,10 @@
 use anyhow::ensure;
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::gaps::{Distribution, Micros};
-use quorate_integration::ledger::Plan;
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, wait, with_cluster};
+use quorate_integration::ledger::LedgerPlan;
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, wait, with_cluster,
+};
 use std::time::Duration;
 
 const SUSPICIONS: usize = 100;
@@ -14,11 +16,11 @@ const OVER_LIMIT: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_suspected_primary_that_answers_stays() {
-    with_cluster(Options::default(), async |cluster| {
-        let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let primary = before.primary()?.clone();
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(Node::app).collect();
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         ledger.progress(200, OVER_LIMIT).await?;
         let mut windows: Vec<(Micros, Micros)> = Vec::new();
         for _ in 0..SUSPICIONS {
@@ -27,7 +29,7 @@ fn a_suspected_primary_that_answers_stays() {
             ledger.progress(20, OVER_LIMIT).await?;
             windows.push((began, ledger.now()));
         }
-        let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         ensure!(after.primary()?.replica == primary.replica, "the primary changed: {after:?}");
         ensure!(after.primary()?.pid == primary.pid, "its postmaster was restarted");
         let verdict = ledger.end(&ports[0]).await?;
@@ -43,7 +45,7 @@ fn a_suspected_primary_that_answers_stays() {
         for event in cluster.admin().await?.rows("SHOW EVENTS").await?.iter().rev().take(3) {
             eprintln!("{} in {} ms: {}", event.text("event")?, event.text("total_ms")?, event.text("steps")?);
         }
-        verdict.kept()?;
+        verdict.verify()?;
         ensure!(verdict.failed_count() == 0 && verdict.unknown_count() == 0, "writers saw errors");
         ensure!(verdict.dropped.is_empty() && verdict.refused.is_empty(), "sessions were dropped or refused");
         ensure!(verdict.read_errors.is_empty(), "readers saw errors: {:?}", verdict.read_errors);

@@ -2,13 +2,13 @@
 //! is stale, and the database heals. This runs each quick kind once; `make faults` runs all kinds at random.
 
 use quorate_integration::faults::audit::{self, ReplicaAudit};
-use quorate_integration::{Options, faults, with_cluster};
+use quorate_integration::{ClusterOptions, faults, with_cluster};
 
 #[test]
 fn every_kind_of_fault_heals_and_loses_nothing() {
     let seed = std::env::var("SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(rand::random);
     eprintln!("SEED={seed}");
-    with_cluster(Options { links: true, disks: true, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { links: true, disks: true, ..ClusterOptions::default() }, async |cluster| {
         let mut kinds = faults::possible(cluster);
         kinds.retain(|kind| !kind.is_slow());
         let report = faults::run(cluster, &faults::each_once(seed, &kinds), None).await?;

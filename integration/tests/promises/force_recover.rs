@@ -4,9 +4,10 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
-use quorate_integration::ledger::Plan;
+use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Admin, DEMO_DATABASE, Endpoint, Ledger, Options, leftovers, nemesis, operations, wait, with_cluster,
+    AdminClient, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, leftovers, nemesis, operations, wait,
+    with_cluster,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,20 +18,20 @@ const OPERATION_LIMIT: Duration = Duration::from_secs(90);
 #[test]
 fn only_an_operator_can_give_up_data() {
     // Five nodes: with two of them lost, the map keeps its majority and a second copy finds a place.
-    with_cluster(Options { nodes: 5, ..Options::default() }, async |cluster| {
-        let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    with_cluster(ClusterOptions { nodes: 5, ..ClusterOptions::default() }, async |cluster| {
+        let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let admin = cluster.admin().await?;
         let force = format!("FORCE RECOVER DATABASE {DEMO_DATABASE} ACCEPT DATA LOSS");
-        let (code, reply) = admin.refused(&force).await?;
+        let (code, reply) = admin.expect_error(&force).await?;
         ensure!(code == "55000" && reply.contains("nothing is lost"), "a healthy database: {reply}");
         let rows = admin.rows(&format!("EXPLAIN FAILOVER {DEMO_DATABASE}")).await?;
-        let leaders = rows.iter().filter(|r| r.truth("could_lead").unwrap_or(false)).count();
+        let leaders = rows.iter().filter(|r| r.boolean("could_lead").unwrap_or(false)).count();
         ensure!(rows.len() == 3 && leaders >= 2, "the primary, and who would take over: {rows:?}");
 
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(Node::app).collect();
-        let ledger = Ledger::begin(Plan::over(&ports, 4)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 4)).await?;
         ledger.progress(100, Duration::from_secs(20)).await?;
-        ledger.end(&ports[0]).await?.kept()?;
+        ledger.end(&ports[0]).await?.verify()?;
 
         let survivor = before.secondaries().next().context("a secondary")?.clone();
         let lost: Vec<String> =
@@ -41,15 +42,15 @@ fn only_an_operator_can_give_up_data() {
         let alive: Vec<Node> = cluster.nodes().iter().filter(|n| !lost.contains(&n.name)).cloned().collect();
         check_cancellation(&alive, &force).await?;
         let lost_phase = wait::until("quorum lost", LOST_LIMIT, async || {
-            let row = Admin::open(&alive).await?.database(DEMO_DATABASE).await?.row;
+            let row = AdminClient::open(&alive).await?.database(DEMO_DATABASE).await?.row;
             Ok(if row.phase == "quorum lost" { Ok(row) } else { Err(row) })
         })
         .await?;
-        let admin = Admin::open(&alive).await?;
+        let admin = AdminClient::open(&alive).await?;
         let rows = admin.rows(&format!("EXPLAIN FAILOVER {DEMO_DATABASE}")).await?;
-        ensure!(rows.iter().all(|r| !r.truth("could_lead").unwrap_or(true)), "{rows:?}");
+        ensure!(rows.iter().all(|r| !r.boolean("could_lead").unwrap_or(true)), "{rows:?}");
 
-        admin.carry_out(&format!("{force} CANDIDATE {}", survivor.node), OPERATION_LIMIT).await?;
+        admin.run_operation(&format!("{force} CANDIDATE {}", survivor.node), OPERATION_LIMIT).await?;
         let view = admin.database(DEMO_DATABASE).await?;
         ensure!(view.primary()?.replica == survivor.replica, "{view:?}");
         ensure!(view.row.epoch.starts_with("1.") && lost_phase.epoch.starts_with("0."), "{:?}", view.row);
@@ -84,13 +85,13 @@ fn only_an_operator_can_give_up_data() {
             ensure!(kept.is_file(), "{} is not kept for salvage", kept.display());
         }
         let healthy = view.secondaries().next().context("a secondary")?.replica.clone();
-        let (code, _) = admin.refused(&format!("DROP REPLICA {DEMO_DATABASE} {healthy}")).await?;
+        let (code, _) = admin.expect_error(&format!("DROP REPLICA {DEMO_DATABASE} {healthy}")).await?;
         ensure!(code == "55000", "a copy that counts was dropped");
         for replica in view.replicas.iter().filter(|r| r.state == "quarantined") {
             admin.rows(&format!("DROP REPLICA {DEMO_DATABASE} {}", replica.replica)).await?;
         }
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        leftovers::none(cluster).await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        leftovers::wait_clean(cluster).await?;
         events(&admin).await
     });
 }
@@ -98,13 +99,13 @@ fn only_an_operator_can_give_up_data() {
 /// A recovery that is cancelled while it still polls the replicas gives up nothing.
 async fn check_cancellation(alive: &[Node], force: &str) -> anyhow::Result<()> {
     let electing = wait::until("an election", LOST_LIMIT, async || {
-        let row = Admin::open(alive).await?.database(DEMO_DATABASE).await?.row;
+        let row = AdminClient::open(alive).await?.database(DEMO_DATABASE).await?.row;
         Ok(if row.phase == "electing" { Ok(row) } else { Err(row) })
     })
     .await?;
     let operation = operations::begin(alive, force, "to be taken back").await?;
-    let admin = Admin::open(alive).await?;
-    operations::take_back(&admin, &operation, LOST_LIMIT).await?;
+    let admin = AdminClient::open(alive).await?;
+    operations::cancel(&admin, &operation, LOST_LIMIT).await?;
     let row = admin.database(DEMO_DATABASE).await?.row;
     ensure!(row.epoch == electing.epoch && row.phase != "stable", "something was given up: {row:?}");
     Ok(())
@@ -119,7 +120,7 @@ async fn read_only_or_open(alive: &[Node]) -> anyhow::Result<()> {
     match tokio::time::timeout(limit, session.client.batch_execute("INSERT INTO ledger VALUES (78, 1)")).await
     {
         Ok(Ok(())) => {
-            let view = Admin::open(alive).await?.database(DEMO_DATABASE).await?;
+            let view = AdminClient::open(alive).await?.database(DEMO_DATABASE).await?;
             ensure!(!view.row.secondaries.is_empty(), "a commit was acknowledged by nobody: {view:?}");
             eprintln!("the second copy came before the first write");
         }
@@ -132,7 +133,7 @@ async fn read_only_or_open(alive: &[Node]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn events(admin: &Admin) -> anyhow::Result<()> {
+async fn events(admin: &AdminClient) -> anyhow::Result<()> {
     let events = admin.rows("SHOW EVENTS").await?;
     let reply: Vec<String> = events.iter().map(|e| e.text("event").unwrap_or_default()).collect();
     ensure!(reply.iter().filter(|e| *e == "forced recovery").count() == 1, "{reply:?}");

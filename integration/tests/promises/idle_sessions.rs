@@ -3,8 +3,8 @@
 
 use anyhow::{Context, bail, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
-use quorate_integration::sql::{End, sqlstate, tell};
-use quorate_integration::{DEMO_DATABASE, Options, Session, nemesis, wait, with_cluster};
+use quorate_integration::sql::{DisconnectReason, error_text, sqlstate};
+use quorate_integration::{ClusterOptions, DEMO_DATABASE, TestSession, nemesis, wait, with_cluster};
 use std::time::Duration;
 use tokio_postgres::Error;
 
@@ -12,24 +12,24 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(45);
 
 #[test]
 fn sessions_without_state_outlive_a_postmaster_and_a_node() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         cluster.nodes()[0].app().session().await?.run("CREATE TABLE idle (id int)").await?;
 
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let sets = SessionSet::at_each(cluster.nodes()).await?;
         // The sessions stay idle until the failover is over. `lose_postmaster` covers requests in flight.
         let lost = view.primary()?.node.clone();
         nemesis::kill_postmaster(view.primary()?)?;
-        cluster.failed_over(DEMO_DATABASE, &lost, ANSWER_LIMIT).await?;
+        cluster.wait_failover(DEMO_DATABASE, &lost, ANSWER_LIMIT).await?;
         for set in sets {
             set.check().await.context("after the loss of the primary's postmaster")?;
         }
 
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let lost = view.primary()?.node.clone();
         let sets = SessionSet::at_each(&cluster.others(&lost)).await?;
         nemesis::kill_node(cluster, &lost)?;
-        cluster.failed_over(DEMO_DATABASE, &lost, ANSWER_LIMIT).await?;
+        cluster.wait_failover(DEMO_DATABASE, &lost, ANSWER_LIMIT).await?;
         for set in sets {
             set.check().await.context("after the loss of the primary's node")?;
         }
@@ -43,12 +43,12 @@ fn sessions_without_state_outlive_a_postmaster_and_a_node() {
 /// Sessions on one node, each with different state.
 struct SessionSet {
     node: String,
-    simple: Session,
-    extended: Session,
-    former_transaction: Session,
-    transaction: Session,
-    temporary: Session,
-    prepared: Session,
+    simple: TestSession,
+    extended: TestSession,
+    former_transaction: TestSession,
+    transaction: TestSession,
+    temporary: TestSession,
+    prepared: TestSession,
 }
 
 impl SessionSet {
@@ -107,7 +107,7 @@ impl SessionSet {
                 Ok(value) => ensure!(value.as_deref() == Some("2"), "{node}, {what}: {value:?}"),
                 Err(error) => bail!(
                     "{node}, idle session ({what}) was dropped: {}; end {:?}",
-                    tell(&error),
+                    error_text(&error),
                     session.end()
                 ),
             }
@@ -125,15 +125,20 @@ impl SessionSet {
 }
 
 /// Expects one of these SQLSTATEs with a reason, for the next query or as the session's final error.
-async fn expect_error(node: &str, what: &str, session: &Session, expected: &[&str]) -> anyhow::Result<()> {
+async fn expect_error(
+    node: &str,
+    what: &str,
+    session: &TestSession,
+    expected: &[&str],
+) -> anyhow::Result<()> {
     let answer = tokio::time::timeout(ANSWER_LIMIT, session.value("SELECT 3")).await;
     let answer: Result<_, Error> = answer.with_context(|| format!("{node}, {what}: no answer"))?;
     let error = match answer {
         Ok(value) => bail!("{node}, {what}: answered {value:?} as if nothing had happened"),
         Err(error) => error,
     };
-    let End { code, text } = match sqlstate(&error) {
-        Some(_) => End::from(&error),
+    let DisconnectReason { code, text } = match sqlstate(&error) {
+        Some(_) => DisconnectReason::from(&error),
         None => session.wait_end(Duration::from_secs(5)).await?,
     };
     let code = code.with_context(|| format!("{node}, {what}: ended without an error message: {text}"))?;

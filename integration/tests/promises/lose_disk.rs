@@ -5,8 +5,10 @@ use crate::coordinator_loss::{GAP_LIMIT, arrange, begin, end};
 use crate::switchover_loss;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::failpoints::Passed;
-use quorate_integration::{Cluster, DEMO_DATABASE, Ledger, Options, failpoints, nemesis, with_cluster};
+use quorate_integration::failpoints::PassedSteps;
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, failpoints, nemesis, with_cluster,
+};
 use std::time::Instant;
 
 /// The steps: remove the lost replica, create a learner, make it a secondary.
@@ -28,17 +30,17 @@ const RETURN: &[&str] = &["stable::prepare_source"];
 
 #[test]
 fn rebuilding_a_lost_disk_survives_the_coordinators_death() {
-    with_cluster(Options { failpoints: true, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
-        let mut passed = Passed::default();
+        let mut passed = PassedSteps::default();
         for (round, point) in REBUILD.iter().enumerate() {
             rebuild(cluster, &ledger, point, round % 2 == 1)
                 .await
                 .with_context(|| format!("lost at {point}, on the primary's node: {}", round % 2 == 1))?;
-            passed.look(cluster.nodes()).await?;
+            passed.collect(cluster.nodes()).await?;
         }
         // Placing the primary for a round also passes the steps of a switchover.
-        passed.none_forgotten(&["stable", "joint"], &[REBUILD, switchover_loss::BEFORE, RETURN])?;
+        passed.check_covered(&["stable", "joint"], &[REBUILD, switchover_loss::BEFORE, RETURN])?;
         end(cluster, ledger).await
     });
 }
@@ -49,12 +51,12 @@ async fn rebuild(cluster: &mut Cluster, ledger: &Ledger, point: &str, beside: bo
         before.secondaries().find(|r| r.node != leader.name).context("a secondary elsewhere")?.clone();
     failpoints::arm(&leader, point).await?;
     let harm = nemesis::lose_disk(&victim)?;
-    failpoints::died(cluster, &leader, point).await?;
+    failpoints::wait_dead(cluster, &leader, point).await?;
     let died = Instant::now();
     failpoints::leader_of(&cluster.others(&leader.name)).await?;
     cluster.start_node(&leader.name).await?;
     ledger.progress(20, GAP_LIMIT).await.context("no commits after the coordinator's loss")?;
-    let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ensure!(after.replicas.iter().all(|r| r.replica != victim.replica), "{} came back", victim.replica);
     eprintln!(
         "{point}{}: {} died {:.1} s after the loss; whole {:.1} s later",

@@ -3,9 +3,9 @@
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::Plan;
+use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, nemesis, process, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, process, wait, with_cluster,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -14,12 +14,12 @@ const GAP_LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_lost_primary_node_is_replaced_and_may_come_back() {
-    with_cluster(Options::default(), async |cluster| {
-        let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let lost = before.primary()?.node.clone();
         let survivors = cluster.others(&lost);
         let ports: Vec<Endpoint> = survivors.iter().map(|n| n.app()).collect();
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         ledger.progress(200, Duration::from_secs(20)).await?;
 
         let harm = nemesis::kill_node(cluster, &lost)?;
@@ -29,23 +29,23 @@ fn a_lost_primary_node_is_replaced_and_may_come_back() {
             harm.victims.len()
         );
         ledger.progress(200, GAP_LIMIT).await?;
-        let after = cluster.failed_over(DEMO_DATABASE, &lost, GAP_LIMIT).await?;
+        let after = cluster.wait_failover(DEMO_DATABASE, &lost, GAP_LIMIT).await?;
         eprintln!("{lost} killed ({} processes); now open on {}", harm.victims.len(), after.primary()?.node);
 
         let names: Vec<_> = survivors.iter().collect();
-        let healed = Cluster::whole_by(&names, DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let healed = Cluster::wait_healthy_via(&names, DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         ensure!(healed.replicas.iter().all(|r| r.node != lost), "a copy counts on a dead node: {healed:?}");
         let seconds = harm.at.elapsed().as_secs_f64();
         eprintln!("three copies again {seconds:.1} s after the loss: {:?}", nodes(&healed.replicas));
         ledger.progress(100, GAP_LIMIT).await?;
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
-        verdict.kept()?;
+        verdict.verify()?;
         ensure!(verdict.refused.is_empty(), "clients were refused: {:?}", verdict.refused);
         eprintln!("every copy: {}", copies::ledgers_agree(&healed).await?);
 
         cluster.start_node(&lost).await?;
-        let whole = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let whole = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let kept: Vec<&Path> =
             whole.replicas.iter().filter(|r| r.node == lost).map(|r| r.data_directory.as_path()).collect();
         let data_dir = std::fs::canonicalize(&cluster.node(&lost)?.data_dir)?;
@@ -68,16 +68,16 @@ fn a_lost_primary_node_is_replaced_and_may_come_back() {
 
 /// A secondary that returns before `replace_after` rejoins without a rebuild.
 async fn short_absence(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let away = before.secondaries().next().map(|r| (r.node.clone(), r.replica.clone()));
     let (away, replica) = away.ok_or_else(|| anyhow::anyhow!("no secondary"))?;
     let ports: Vec<Endpoint> = cluster.others(&away).iter().map(|n| n.app()).collect();
-    let ledger = Ledger::begin(Plan::over(&ports, 6)).await?;
+    let ledger = Ledger::begin(LedgerPlan::over(&ports, 6)).await?;
     nemesis::kill_node(cluster, &away)?;
     ledger.progress(200, GAP_LIMIT).await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
     cluster.start_node(&away).await?;
-    let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ensure!(
         after.replicas.iter().any(|r| r.replica == replica && r.node == away),
         "{replica} of {away} was not given back after 3 s: {:?}",
@@ -85,7 +85,7 @@ async fn short_absence(cluster: &mut Cluster) -> anyhow::Result<()> {
     );
     let verdict = ledger.end(&ports[0]).await?;
     eprintln!("{away} away for 3 s: {verdict}");
-    verdict.kept()?;
+    verdict.verify()?;
     eprintln!("every copy: {}", copies::ledgers_agree(&after).await?);
     Ok(())
 }

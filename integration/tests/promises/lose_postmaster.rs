@@ -3,9 +3,9 @@
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::Plan;
+use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, driver, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, driver, nemesis, with_cluster,
 };
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ const GAP_LIMIT: Duration = Duration::from_secs(15);
 
 #[test]
 fn no_commit_is_lost_and_nobody_is_refused() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         for round in 1..=ROUNDS {
-            let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             ledger.progress(200, Duration::from_secs(20)).await?;
             let primary = before.primary()?;
             let harm = nemesis::kill_postmaster(primary)?;
             ledger.progress(200, GAP_LIMIT).await?;
             let gap = Duration::from_micros(ledger.now() - ledger.at(harm.at));
-            let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             eprintln!(
                 "round {round}: {} on {} killed; 200 more commits {gap:?} later; now {} on {}, epoch {} -> {}",
                 primary.replica,
@@ -40,14 +40,14 @@ fn no_commit_is_lost_and_nobody_is_refused() {
         }
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
-        verdict.kept()?;
+        verdict.verify()?;
         ensure!(verdict.refused.is_empty(), "clients were refused: {:?}", verdict.refused);
         ensure!(
             verdict.longest_gap().duration() < GAP_LIMIT,
             "nothing was committed for {:?}",
             verdict.longest_gap()
         );
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
         recorded(cluster).await
     });

@@ -6,7 +6,9 @@ use anyhow::{Context, ensure};
 use quorate_integration::admin::ReplicaRow;
 use quorate_integration::cluster::{HEAL_LIMIT, set_number};
 use quorate_integration::operations::OPERATION_LIMIT;
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, binaries, copies, nemesis, wait, with_cluster};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, binaries, copies, nemesis, wait, with_cluster,
+};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -27,8 +29,12 @@ fn smoke_on_18() {
     smoke(18);
 }
 
-fn three_nodes_on(major: u32) -> Options {
-    Options { nodes: 3, pg_bin: Some(binaries::postgres_major(major).unwrap()), ..Options::default() }
+fn three_nodes_on(major: u32) -> ClusterOptions {
+    ClusterOptions {
+        nodes: 3,
+        pg_bin: Some(binaries::postgres_major(major).unwrap()),
+        ..ClusterOptions::default()
+    }
 }
 
 /// Creation, failover, rebuild and switchover, under load.
@@ -36,21 +42,21 @@ fn smoke(major: u32) {
     with_cluster(three_nodes_on(major), async |cluster| {
         let ledger = begin(cluster).await?;
         ledger.progress(20, GAP_LIMIT).await?;
-        let created = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let created = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         nemesis::kill_node(cluster, &created.primary()?.node)?;
         let lost = created.primary()?;
-        let after = cluster.failed_over(DEMO_DATABASE, &lost.node, HEAL_LIMIT).await?;
+        let after = cluster.wait_failover(DEMO_DATABASE, &lost.node, HEAL_LIMIT).await?;
         ledger.progress(20, GAP_LIMIT).await?;
         ensure!(after.row.epoch != created.row.epoch, "the epoch did not move");
         cluster.start_node(&lost.node).await?;
 
         rebuild_after_lost_slot(cluster).await?;
-        cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let admin = cluster.admin().await?;
-        admin.carry_out(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+        admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
         ledger.progress(20, GAP_LIMIT).await?;
 
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         assert_eq!(copies::agree(&view, MAJOR).await?, major.to_string());
         let shown = admin.rows("SHOW DATABASES").await?.remove(0);
         assert_eq!((shown.number("postgres")?, shown.optional("warning")?), (Some(major), None));
@@ -78,20 +84,20 @@ fn program_of(replica: &ReplicaRow) -> anyhow::Result<String> {
 
 /// A secondary is away until its slot is lost. The primary recreates the slot, and the copy is replaced.
 async fn rebuild_after_lost_slot(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let view = cluster.following(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let (primary, away) = (view.primary()?, view.secondaries().next().context("a secondary")?);
-    cluster.end_node(&away.node).await?;
+    cluster.stop_node(&away.node).await?;
     // The removal of a voter recreates its slot too, so that has to be over first.
     let slot =
         format!("SELECT count(*)::text FROM pg_replication_slots WHERE slot_name = '{}'", away.replica);
     wait::until("it is a learner with a slot", HEAL_LIMIT, async || {
         let now = cluster.admin().await?.database(DEMO_DATABASE).await?;
         let removed = now.row.phase == "stable" && now.secondaries().all(|r| r.replica != away.replica);
-        Ok(if removed && copies::ask(primary, "postgres", &slot).await? == "1" { Ok(()) } else { Err(now) })
+        Ok(if removed && copies::query(primary, "postgres", &slot).await? == "1" { Ok(()) } else { Err(now) })
     })
     .await?;
-    let run = async |sql: &str| copies::order(primary, "postgres", sql).await;
-    let left_at = copies::ask(primary, "postgres", "SELECT pg_current_wal_lsn()::text").await?;
+    let run = async |sql: &str| copies::execute(primary, "postgres", sql).await;
+    let left_at = copies::query(primary, "postgres", "SELECT pg_current_wal_lsn()::text").await?;
     let overrides = primary.data_directory.join("postgresql.auto.conf");
     std::fs::write(&overrides, "wal_keep_size = 0\nmax_slot_wal_keep_size = 8MB\n")?;
     run("SELECT pg_reload_conf(); CREATE TABLE filler (n int)").await?;
@@ -102,7 +108,7 @@ async fn rebuild_after_lost_slot(cluster: &mut Cluster) -> anyhow::Result<()> {
     // No standby advances this slot, so a later position means that it was recreated.
     let renewed = format!("{slot} AND wal_status <> 'lost' AND restart_lsn > '{left_at}'");
     wait::until("the lost slot is recreated", HEAL_LIMIT, async || {
-        let count = copies::ask(primary, "postgres", &renewed).await?;
+        let count = copies::query(primary, "postgres", &renewed).await?;
         Ok(if count == "1" { Ok(()) } else { Err(count) })
     })
     .await?;
@@ -119,7 +125,7 @@ async fn replaced(cluster: &Cluster, old: &ReplicaRow) -> anyhow::Result<BTreeSe
     wait::until("the copy is replaced", HEAL_LIMIT, async || {
         let view = admin.database(DEMO_DATABASE).await?;
         seen.extend(view.replicas.iter().filter(|r| r.node == old.node).map(|r| r.replica.clone()));
-        let done = view.is_whole(3) && view.replicas.iter().all(|r| r.replica != old.replica);
+        let done = view.is_healthy_with(3) && view.replicas.iter().all(|r| r.replica != old.replica);
         Ok(if done { Ok(()) } else { Err(view) })
     })
     .await?;
@@ -127,7 +133,13 @@ async fn replaced(cluster: &Cluster, old: &ReplicaRow) -> anyhow::Result<BTreeSe
 }
 
 async fn a_secondary(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.secondaries().next().cloned().context("a secondary")
+    cluster
+        .wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT)
+        .await?
+        .secondaries()
+        .next()
+        .cloned()
+        .context("a secondary")
 }
 
 async fn restart_with(
@@ -135,7 +147,7 @@ async fn restart_with(
     node: &str,
     edit: impl Fn(&str) -> String,
 ) -> anyhow::Result<()> {
-    cluster.end_node(node).await?;
+    cluster.stop_node(node).await?;
     let path = &cluster.node(node)?.config;
     std::fs::write(path, edit(&std::fs::read_to_string(path)?))?;
     cluster.start_node(node).await
@@ -147,18 +159,18 @@ fn with_major(config: &str, major: u32) -> String {
 }
 
 async fn is_back(cluster: &Cluster, copy: &ReplicaRow) -> anyhow::Result<()> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ensure!(view.replicas.iter().any(|r| r.replica == copy.replica), "{} was rebuilt", copy.replica);
     copies::agree(&view, MAJOR).await.map(drop)
 }
 
 #[test]
 fn a_newer_major_beside_changes_nothing_for_old_or_new_copies() {
-    with_cluster(Options { nodes: 3, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
         let copy = a_secondary(cluster).await?;
         restart_with(cluster, &copy.node, |config| with_major(config, 18)).await?;
         is_back(cluster, &copy).await?;
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         nemesis::lose_disk(view.replicas.iter().find(|r| r.node == copy.node).context("the copy")?)?;
         replaced(cluster, &copy).await.map(drop)
     });
@@ -186,7 +198,7 @@ fn a_copy_whose_major_is_missing_says_so_and_returns_with_it() {
 
 #[test]
 fn a_node_that_cannot_start_postgres_gets_no_second_try_before_another() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let copy = a_secondary(cluster).await?;
         // Beyond PostgreSQL's range, so that it fails however the kernel overcommits.
         restart_with(cluster, &copy.node, |config| {

@@ -3,9 +3,11 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::failpoints::Passed;
+use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
-use quorate_integration::{Admin, Cluster, DEMO_DATABASE, Options, failpoints, leftovers, with_cluster};
+use quorate_integration::{
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, failpoints, leftovers, with_cluster,
+};
 use std::collections::BTreeSet;
 
 const MOVE: &[&str] = &[
@@ -25,23 +27,23 @@ const BACK: &[&str] = &["move::after_taking_back", "create::after_deleting"];
 
 #[test]
 fn moving_and_cancelling_survive_their_executor() {
-    with_cluster(Options { failpoints: true, ..Options::default() }, async |cluster| {
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let mut passed = Passed::default();
+    with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let mut passed = PassedSteps::default();
         for point in MOVE {
             separate_primary_and_leader(cluster).await?;
-            let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let (from, to) = a_move(cluster).await?;
             let order = format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}");
-            operations::lose(cluster, &[], &order, point).await?;
-            let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            operations::run_with_crash(cluster, &[], &order, point).await?;
+            let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let nodes: BTreeSet<&str> = after.replicas.iter().map(|r| r.node.as_str()).collect();
             ensure!(nodes.contains(to.as_str()) && !nodes.contains(from.as_str()), "{point}: {nodes:?}");
             let is_kept = |id: &str| after.replicas.iter().any(|r| r.replica == id);
             let kept = before.replicas.iter().filter(|r| is_kept(&r.replica)).count();
             ensure!(kept == 2, "{point}: other replicas were rebuilt: {before:?} {after:?}");
-            leftovers::none(cluster).await.context(*point)?;
-            passed.look(cluster.nodes()).await?;
+            leftovers::wait_clean(cluster).await.context(*point)?;
+            passed.collect(cluster.nodes()).await?;
         }
         for point in [None, Some(BACK[0])] {
             separate_primary_and_leader(cluster).await?;
@@ -51,8 +53,8 @@ fn moving_and_cancelling_survive_their_executor() {
         for point in [None, Some(BACK[1])] {
             cancelled(cluster, "CREATE DATABASE demo.never", point).await?;
         }
-        passed.look(cluster.nodes()).await?;
-        passed.none_forgotten(&["move", "joint"], &[MOVE, BACK])?;
+        passed.collect(cluster.nodes()).await?;
+        passed.check_covered(&["move", "joint"], &[MOVE, BACK])?;
         what_cannot_be_cancelled(cluster).await
     });
 }
@@ -60,17 +62,17 @@ fn moving_and_cancelling_survive_their_executor() {
 /// The primary must not die with the coordinator, or the replica to be moved could be promoted.
 async fn separate_primary_and_leader(cluster: &Cluster) -> anyhow::Result<()> {
     let leader = failpoints::leader(cluster).await?;
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     if view.primary()?.node == leader.name {
         let admin = cluster.admin().await?;
-        admin.carry_out(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+        admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
     }
     Ok(())
 }
 
 /// A secondary's node, and one without a copy.
 async fn a_move(cluster: &Cluster) -> anyhow::Result<(String, String)> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let from = view.secondaries().next().context("a secondary")?.node.clone();
     let held: BTreeSet<&str> = view.replicas.iter().map(|r| r.node.as_str()).collect();
     let to = cluster.nodes().iter().find(|n| !held.contains(n.name.as_str())).context("a free node")?;
@@ -80,23 +82,23 @@ async fn a_move(cluster: &Cluster) -> anyhow::Result<(String, String)> {
 /// Starts and cancels an operation. With `point`, the coordinator dies there during the rollback.
 async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> anyhow::Result<()> {
     let what = format!("{order}, cancelled, and its executor lost at {point:?}");
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let leader = failpoints::leader(cluster).await?;
     let others = cluster.others(&leader.name);
     if let Some(point) = point {
         failpoints::arm(&leader, point).await?;
     }
     let operation = operations::begin(&others, order, &what).await?;
-    let admin = Admin::open(&others).await?;
+    let admin = AdminClient::open(&others).await?;
     admin.rows(&format!("CANCEL OPERATION {operation}")).await?;
     if let Some(point) = point {
-        failpoints::died(cluster, &leader, point).await.with_context(|| what.clone())?;
+        failpoints::wait_dead(cluster, &leader, point).await.with_context(|| what.clone())?;
         cluster.start_node(&leader.name).await?;
     }
-    let admin = Admin::open(&others).await?;
-    operations::ended_cancelled(&admin, &operation, OPERATION_LIMIT).await.with_context(|| what.clone())?;
-    let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    leftovers::none(cluster).await.with_context(|| what.clone())?;
+    let admin = AdminClient::open(&others).await?;
+    operations::wait_cancelled(&admin, &operation, OPERATION_LIMIT).await.with_context(|| what.clone())?;
+    let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    leftovers::wait_clean(cluster).await.with_context(|| what.clone())?;
     let ids = |v: &quorate_integration::admin::DatabaseView| -> BTreeSet<String> {
         v.replicas.iter().map(|r| r.replica.clone()).collect()
     };
@@ -109,10 +111,10 @@ async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> a
 
 async fn what_cannot_be_cancelled(cluster: &Cluster) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
-    admin.carry_out("CREATE DATABASE demo.brief", OPERATION_LIMIT).await?;
+    admin.run_operation("CREATE DATABASE demo.brief", OPERATION_LIMIT).await?;
     let drop = admin.rows("DROP DATABASE demo.brief").await?.first().context("none")?.text("operation")?;
-    let (code, message) = admin.refused(&format!("CANCEL OPERATION {drop}")).await?;
+    let (code, message) = admin.expect_error(&format!("CANCEL OPERATION {drop}")).await?;
     ensure!(code == "55000", "a drop was cancelled, or: {message}");
     admin.wait_operation(&drop, OPERATION_LIMIT).await?;
-    leftovers::none(cluster).await
+    leftovers::wait_clean(cluster).await
 }

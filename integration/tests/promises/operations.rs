@@ -3,9 +3,9 @@
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::failpoints::Passed;
+use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
-use quorate_integration::{DEMO_DATABASE, Options, leftovers, with_cluster};
+use quorate_integration::{ClusterOptions, DEMO_DATABASE, leftovers, with_cluster};
 
 const CREATE: &[&str] = &[
     "create::before_claim",
@@ -31,26 +31,26 @@ const DROP: &[&str] = &[
 
 #[test]
 fn creating_and_dropping_survive_their_executor() {
-    with_cluster(Options { failpoints: true, ..Options::default() }, async |cluster| {
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let mut passed = Passed::default();
+    with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let mut passed = PassedSteps::default();
         for (i, create) in CREATE.iter().enumerate() {
             let name = format!("demo.made{i}");
-            operations::lose(cluster, &[], &format!("CREATE DATABASE {name}"), create).await?;
-            let made = cluster.whole(&name, 3, HEAL_LIMIT).await?;
+            operations::run_with_crash(cluster, &[], &format!("CREATE DATABASE {name}"), create).await?;
+            let made = cluster.wait_healthy(&name, 3, HEAL_LIMIT).await?;
             ensure!(made.row.phase == "stable", "{made:?}");
             let order = format!("DROP DATABASE {name}");
             match DROP.get(i) {
                 Some(drop) => {
-                    operations::lose(cluster, &[], &order, drop).await?;
+                    operations::run_with_crash(cluster, &[], &order, drop).await?;
                 }
-                None => cluster.admin().await?.carry_out(&order, OPERATION_LIMIT).await?,
+                None => cluster.admin().await?.run_operation(&order, OPERATION_LIMIT).await?,
             }
             let left = cluster.admin().await?.databases().await?;
             ensure!(left.len() == 1, "{order}: {left:?}");
-            passed.look(cluster.nodes()).await?;
+            passed.collect(cluster.nodes()).await?;
         }
-        leftovers::none(cluster).await?;
-        passed.none_forgotten(&["create", "creating", "drop"], &[CREATE, DROP])
+        leftovers::wait_clean(cluster).await?;
+        passed.check_covered(&["create", "creating", "drop"], &[CREATE, DROP])
     });
 }

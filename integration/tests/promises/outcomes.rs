@@ -3,8 +3,10 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::{Plan, Style, Verdict};
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, driver, nemesis, with_cluster};
+use quorate_integration::ledger::{LedgerPlan, LedgerVerdict, Style};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, driver, nemesis, with_cluster,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,11 +17,11 @@ const STYLES: [Style; 3] = [Style::Transaction, Style::Unnamed, Style::Prepared]
 
 #[test]
 fn the_outcome_of_a_commit_in_flight_is_reported() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let verdict = lose_postmasters(cluster, ROUNDS).await?;
         let found = outcomes(cluster).await?;
         eprintln!("{verdict}\noutcomes: {found:?}");
-        verdict.kept()?;
+        verdict.verify()?;
         ensure!(verdict.unknown_count() == 0, "unknown outcomes: {:?}", verdict.unknown);
         ensure!(verdict.failed.keys().all(|code| code == "40001"), "{:?}", verdict.failed);
         let count = |what: &str| found.get(what).copied().unwrap_or(0);
@@ -32,7 +34,7 @@ fn the_outcome_of_a_commit_in_flight_is_reported() {
         let verdict = lose_postmasters(cluster, 1).await?;
         let later = outcomes(cluster).await?;
         eprintln!("untracked: {verdict}\noutcomes: {later:?}");
-        verdict.kept()?;
+        verdict.verify()?;
         let of = |found: &BTreeMap<String, u64>, what: &str| found.get(what).copied().unwrap_or(0);
         for what in ["committed", "aborted"] {
             ensure!(
@@ -44,18 +46,18 @@ fn the_outcome_of_a_commit_in_flight_is_reported() {
     });
 }
 
-async fn lose_postmasters(cluster: &Cluster, rounds: usize) -> anyhow::Result<Verdict> {
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+async fn lose_postmasters(cluster: &Cluster, rounds: usize) -> anyhow::Result<LedgerVerdict> {
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-    let plan = Plan::over(&ports, WRITERS).styled(&STYLES).paced(Duration::from_millis(1));
+    let plan = LedgerPlan::over(&ports, WRITERS).styled(&STYLES).paced(Duration::from_millis(1));
     let ledger = Ledger::begin(plan).await?;
     for _ in 0..rounds {
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         ledger.progress(200, LIMIT).await?;
         nemesis::kill_postmaster(view.primary()?)?;
         ledger.progress(200, LIMIT).await?;
     }
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ledger.end(&ports[0]).await
 }
 

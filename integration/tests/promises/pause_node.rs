@@ -7,11 +7,11 @@
 
 use anyhow::{Context, bail, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::Plan;
+use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::nemesis::Pause;
-use quorate_integration::sql::tell;
+use quorate_integration::sql::error_text;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, Session, copies, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, TestSession, copies, nemesis, with_cluster,
 };
 use std::time::{Duration, Instant};
 
@@ -23,14 +23,14 @@ const IN_FLIGHT: &str = "2";
 
 #[test]
 fn nothing_stale_leaves_a_node_that_was_paused() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         ports[0]
             .session()
             .await?
             .run("CREATE TABLE counter (value int); INSERT INTO counter VALUES (0)")
             .await?;
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         // PostgreSQL keeps running, and its replies queue up at the gate.
         pause(cluster, &ledger, Pause::Daemon, Duration::from_secs(30))
             .await
@@ -49,7 +49,7 @@ pub async fn pause(
     kind: Pause,
     length: Duration,
 ) -> anyhow::Result<()> {
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let paused = before.primary()?.node.clone();
     let tied = cluster.node(&paused)?.app();
     let others = cluster.others(&paused);
@@ -72,7 +72,7 @@ pub async fn pause(
     let harm = nemesis::pause_node(cluster, &paused, kind)?;
     // This query waits in the socket buffer until SIGCONT.
     let sent_late = tokio::spawn(async move { counter(&late).await });
-    let after = cluster.failed_over(DEMO_DATABASE, &paused, GAP_LIMIT).await?;
+    let after = cluster.wait_failover(DEMO_DATABASE, &paused, GAP_LIMIT).await?;
     eprintln!("{paused} paused ({kind:?}); open on {} after {:?}", after.primary()?.node, harm.at.elapsed());
     other.session().await?.run("UPDATE counter SET value = value + 1").await?;
     let new = counter(&other.session().await?).await?;
@@ -96,7 +96,7 @@ pub async fn pause(
         .context("the query in flight was not answered")??;
     let reply = match reply {
         Ok(value) => Ok(value.and_then(|v| v.parse().ok()).context("no value")?),
-        Err(error) => Err(tell(&error)),
+        Err(error) => Err(error_text(&error)),
     };
     check("the query in flight", reply, old, new)?;
     let mut asked = 0;
@@ -107,19 +107,21 @@ pub async fn pause(
     }
     eprintln!("  {asked} new sessions: the new value");
     ledger.progress(200, GAP_LIMIT).await?;
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after SIGCONT")?;
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after SIGCONT")?;
     eprintln!("whole again {:?} after SIGCONT", continued.elapsed());
     Ok(())
 }
 
-pub async fn counter(session: &Session) -> anyhow::Result<i64> {
-    let value =
-        session.value("SELECT value FROM counter").await.map_err(|e| anyhow::anyhow!("{}", tell(&e)))?;
+pub async fn counter(session: &TestSession) -> anyhow::Result<i64> {
+    let value = session
+        .value("SELECT value FROM counter")
+        .await
+        .map_err(|e| anyhow::anyhow!("{}", error_text(&e)))?;
     value.and_then(|v| v.parse().ok()).context("no counter")
 }
 
 /// Returns the value or the error text. A missing reply fails the test.
-async fn ask(session: &Session) -> anyhow::Result<Result<i64, String>> {
+async fn ask(session: &TestSession) -> anyhow::Result<Result<i64, String>> {
     let reply = tokio::time::timeout(ANSWER_LIMIT, counter(session)).await;
     Ok(reply.with_context(|| format!("no answer within {ANSWER_LIMIT:?}"))?.map_err(|e| format!("{e:#}")))
 }

@@ -3,8 +3,8 @@
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::{SinkExt, TryStreamExt};
-use quorate_integration::sql::{expect_sqlstate, sqlstate, tell};
-use quorate_integration::{Endpoint, Options, driver, wait, with_cluster};
+use quorate_integration::sql::{error_text, expect_sqlstate, sqlstate};
+use quorate_integration::{ClusterOptions, Endpoint, driver, wait, with_cluster};
 use std::pin::pin;
 use std::time::Duration;
 use tokio_postgres::NoTls;
@@ -14,7 +14,7 @@ const PROGRAM_LIMIT: Duration = Duration::from_secs(60);
 
 #[test]
 fn every_node_serves_every_kind_of_client() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         for node in cluster.nodes().to_vec() {
             let port = node.app();
             eprintln!("{}: tokio-postgres", node.name);
@@ -169,7 +169,7 @@ async fn refusals(port: &Endpoint) -> anyhow::Result<()> {
     // The daemon's database and role are not accessible.
     let error =
         port.with_database("postgres").connect().await.err().context("the database postgres was entered")?;
-    ensure!(sqlstate(&error).is_some(), "{}", tell(&error));
+    ensure!(sqlstate(&error).is_some(), "{}", error_text(&error));
     let superuser = Endpoint { user: "quorate".to_owned(), password: String::new(), ..port.clone() };
     ensure!(superuser.connect().await.is_err(), "the superuser was let in");
     // Clients cannot weaken commits.

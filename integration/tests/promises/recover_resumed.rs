@@ -3,9 +3,9 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
-use quorate_integration::failpoints::Passed;
+use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
-use quorate_integration::{Admin, Cluster, Options, leftovers, nemesis, wait, with_cluster};
+use quorate_integration::{AdminClient, Cluster, ClusterOptions, leftovers, nemesis, wait, with_cluster};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ const RECOVER: &[(&str, &str)] = &[
 
 #[test]
 fn a_forced_recovery_survives_its_executor() {
-    with_cluster(Options { failpoints: true, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         let admin = cluster.admin().await?;
         for (name, _) in &RECOVER[1..] {
-            admin.carry_out(&format!("CREATE DATABASE {name}"), OPERATION_LIMIT).await?;
+            admin.run_operation(&format!("CREATE DATABASE {name}"), OPERATION_LIMIT).await?;
         }
         // The map keeps its majority: of its three voters only one is lost.
         let rows = admin.nodes().await?;
@@ -41,23 +41,23 @@ fn a_forced_recovery_survives_its_executor() {
         };
         for (name, _) in RECOVER {
             wait::until("quorum lost", LOST_LIMIT, async || {
-                let row = Admin::open(&alive(cluster)).await?.database(name).await?.row;
+                let row = AdminClient::open(&alive(cluster)).await?.database(name).await?.row;
                 Ok(if row.phase == "quorum lost" { Ok(()) } else { Err(row) })
             })
             .await?;
         }
-        let mut passed = Passed::default();
+        let mut passed = PassedSteps::default();
         for (name, point) in RECOVER {
             let order = format!("FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS");
-            operations::lose(cluster, &lost, &order, point).await?;
-            let view = Admin::open(&alive(cluster)).await?.database(name).await?;
+            operations::run_with_crash(cluster, &lost, &order, point).await?;
+            let view = AdminClient::open(&alive(cluster)).await?.database(name).await?;
             ensure!(view.row.epoch.starts_with("1."), "{view:?}");
             let aside: BTreeSet<&str> =
                 view.replicas.iter().filter(|r| r.state == "quarantined").map(|r| r.node.as_str()).collect();
             ensure!(aside == lost.iter().map(String::as_str).collect(), "{view:?}");
-            passed.look(&alive(cluster)).await?;
+            passed.collect(&alive(cluster)).await?;
         }
-        passed.none_forgotten(&["recover"], &[&points()])?;
+        passed.check_covered(&["recover"], &[&points()])?;
         for node in &lost {
             cluster.start_node(node).await?;
         }
@@ -69,12 +69,12 @@ fn a_forced_recovery_survives_its_executor() {
             }
         }
         for (name, _) in RECOVER {
-            cluster.whole(name, 3, HEAL_LIMIT).await?;
+            cluster.wait_healthy(name, 3, HEAL_LIMIT).await?;
         }
         let events = cluster.admin().await?.rows("SHOW EVENTS").await?;
         let count = events.iter().filter(|e| e.text("event").is_ok_and(|e| e == "forced recovery")).count();
         ensure!(count == RECOVER.len(), "{count} forced recoveries of {} databases", RECOVER.len());
-        leftovers::none(cluster).await
+        leftovers::wait_clean(cluster).await
     });
 }
 
@@ -84,7 +84,7 @@ fn points() -> Vec<&'static str> {
 
 /// Puts a replica on each of these nodes and the primary on one of them. A surviving primary would cover
 /// every fence set.
-async fn put_on(admin: &Admin, name: &str, nodes: &[String]) -> anyhow::Result<()> {
+async fn put_on(admin: &AdminClient, name: &str, nodes: &[String]) -> anyhow::Result<()> {
     for node in nodes {
         let view = admin.database(name).await?;
         if view.replicas.iter().any(|r| r.node == *node) {
@@ -92,11 +92,11 @@ async fn put_on(admin: &Admin, name: &str, nodes: &[String]) -> anyhow::Result<(
         }
         let from = view.secondaries().find(|r| !nodes.contains(&r.node)).context("a copy to move")?;
         let order = format!("MOVE REPLICA {name} FROM {} TO {node}", from.node);
-        admin.carry_out(&order, OPERATION_LIMIT).await?;
+        admin.run_operation(&order, OPERATION_LIMIT).await?;
     }
     if !nodes.contains(&admin.database(name).await?.primary()?.node) {
         let order = format!("SWITCHOVER DATABASE {name} TO {}", nodes[0]);
-        admin.carry_out(&order, OPERATION_LIMIT).await?;
+        admin.run_operation(&order, OPERATION_LIMIT).await?;
     }
     Ok(())
 }

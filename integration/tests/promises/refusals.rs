@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::cluster::set_number as set;
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, nemesis, wait, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, nemesis, wait, with_cluster};
 use std::time::{Duration, Instant};
 
 const FULL: usize = 5;
@@ -13,7 +13,7 @@ const HOLD: Duration = Duration::from_secs(5);
 
 #[test]
 fn a_full_node_and_a_stopped_database_say_so() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         cluster.stop_demo().await?;
         for node in cluster.nodes() {
             let text = std::fs::read_to_string(&node.config)?;
@@ -24,7 +24,7 @@ fn a_full_node_and_a_stopped_database_say_so() {
             std::fs::write(&node.config, text)?;
         }
         cluster.start_demo().await.context("with the changed configuration")?;
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         full_node(cluster).await.context("a full node")?;
         stopped_database(cluster).await.context("a stopped database")
     });
@@ -56,7 +56,7 @@ async fn full_node(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// With the primary killed and both secondaries stopped, no election can succeed.
 async fn stopped_database(cluster: &Cluster) -> anyhow::Result<()> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let node = cluster.nodes().last().context("a node")?;
     let waiting = node.app().session().await?;
     let stopped = nemesis::stop_instances(view.secondaries())?;
@@ -68,7 +68,7 @@ async fn stopped_database(cluster: &Cluster) -> anyhow::Result<()> {
     eprintln!("after {:?}: {message}", began.elapsed());
     drop(waiting);
     stopped.undo()?;
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after SIGCONT")?;
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await.context("after SIGCONT")?;
     let value = node.app().session().await?.value("SELECT 1").await?;
     ensure!(value.as_deref() == Some("1"));
     Ok(())

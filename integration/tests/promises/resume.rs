@@ -3,9 +3,9 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::Plan;
+use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::operations::OPERATION_LIMIT;
-use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, with_cluster};
 use rustix::process::Signal;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -15,11 +15,11 @@ const BEGIN_LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
 fn the_demo_resumes_with_its_data() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let directories: Vec<_> = cluster.nodes().iter().map(|n| n.data_dir.clone()).collect();
 
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         ledger.progress(200, BEGIN_LIMIT).await?;
         // Stop under load.
         cluster.stop_demo().await.context("SIGTERM")?;
@@ -28,7 +28,7 @@ fn the_demo_resumes_with_its_data() {
         let now: Vec<_> = cluster.nodes().iter().map(|n| n.data_dir.clone()).collect();
         ensure!(now == directories, "the nodes moved from {directories:?} to {now:?}");
 
-        let ledger = Ledger::begin(Plan::over(&ports, 8)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         ledger.progress(200, BEGIN_LIMIT).await?;
         cluster.kill_everything()?;
         cluster.start_demo().await.context("starting again after kill -9")?;
@@ -39,7 +39,7 @@ fn the_demo_resumes_with_its_data() {
 /// A directory admits one demo. It resumes with the operator's changes, and `--fresh` discards them.
 #[test]
 fn the_demo_locks_its_directory_and_keeps_changes() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let pids = |cluster: &Cluster| cluster.nodes().iter().map(|n| n.pid).collect::<Vec<_>>();
         let (before, json) = (pids(cluster), cluster.demo_dir().join("demo.json"));
         let output = cluster.refused_demo(&cluster.demo_dir(), BEGIN_LIMIT).await?;
@@ -57,17 +57,17 @@ fn the_demo_locks_its_directory_and_keeps_changes() {
         // Drop the demo's database, and give another server one of the same name.
         let admin = cluster.admin().await?;
         admin.rows("CREATE SERVER acme ADMIN acme PASSWORD 'acme'").await?;
-        admin.carry_out("CREATE DATABASE acme.app", OPERATION_LIMIT).await?;
+        admin.run_operation("CREATE DATABASE acme.app", OPERATION_LIMIT).await?;
         let acme = |cluster: &Cluster| Endpoint::new(cluster.nodes()[1].client, "acme", "acme", "acme.app");
         acme(cluster).session().await?.run("CREATE TABLE kept AS SELECT 42 AS n").await?;
-        admin.carry_out(&format!("DROP DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+        admin.run_operation(&format!("DROP DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
         ensure!(pids(cluster) == before, "the second demo ended nodes of the first");
         cluster.end_demo_by(Signal::INT).await.context("Ctrl-C")?;
         ensure!(!json.exists(), "demo.json tells of nodes that do not run");
 
         cluster.start_demo().await.context("starting again without its database")?;
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        cluster.whole("acme.app", 3, HEAL_LIMIT).await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        cluster.wait_healthy("acme.app", 3, HEAL_LIMIT).await?;
         acme(cluster).session().await?.run("SELECT 1 / (n - 41) FROM kept").await?;
 
         // The demo also starts when its own login is not allowed.
@@ -86,11 +86,11 @@ fn the_demo_locks_its_directory_and_keeps_changes() {
 
 /// Waits for three replicas and new commits, then verifies the ledger.
 async fn settled(cluster: &Cluster, ledger: Ledger, port: &Endpoint) -> anyhow::Result<()> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ledger.progress(100, BEGIN_LIMIT).await?;
     let verdict = ledger.end(port).await?;
     eprintln!("{verdict}");
-    verdict.kept()?;
+    verdict.verify()?;
     eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
     Ok(())
 }

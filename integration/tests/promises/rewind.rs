@@ -4,7 +4,9 @@
 use anyhow::{Context, ensure};
 use quorate_integration::admin::{DatabaseView, ReplicaRow};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, copies, leftovers, nemesis, wait, with_cluster};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, copies, leftovers, nemesis, wait, with_cluster,
+};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,13 +16,13 @@ const TAIL_BYTES: u64 = 24 << 20;
 
 #[test]
 fn a_former_primary_is_rewound_and_votes_again() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let app = cluster.nodes()[0].app();
         app.session().await?.run("CREATE TABLE tail (n int, filler text); CREATE TABLE kept (n int)").await?;
 
         let former = lose_with_a_tail(cluster).await?;
         app.session().await?.run("INSERT INTO kept VALUES (1)").await?;
-        let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         eprintln!("{} was primary on {}; now {:?}", former.replica, former.node, after.replicas);
         let back = after.replicas.iter().find(|r| r.replica == former.replica);
         let back = back.context("the former primary was rebuilt under another id")?;
@@ -37,7 +39,7 @@ fn a_former_primary_is_rewound_and_votes_again() {
 
 /// A replica whose rewind is interrupted is replaced by one with a new id.
 async fn interrupted_rewind(cluster: &Cluster) -> anyhow::Result<()> {
-    let primary = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.clone();
+    let primary = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?.primary()?.clone();
     let target = PathBuf::from(&primary.data_directory);
     let interrupting =
         tokio::task::spawn_blocking(move || nemesis::kill_as_it_starts("pg_rewind", &target, HEAL_LIMIT));
@@ -47,7 +49,7 @@ async fn interrupted_rewind(cluster: &Cluster) -> anyhow::Result<()> {
     let harm = interrupting.await??;
     eprintln!("killed: {:?}", harm.victims);
     let after = wait::until("another copy in its place", HEAL_LIMIT, async || {
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let is_there = view.replicas.iter().any(|r| r.replica == former.replica);
         Ok(if is_there { Err(view) } else { Ok(view) })
     })
@@ -55,12 +57,12 @@ async fn interrupted_rewind(cluster: &Cluster) -> anyhow::Result<()> {
     let kept = after.replicas.iter().filter(|r| r.replica != former.replica).count();
     ensure!(kept == 3 && after.replicas.len() == 3, "{:?}", after.replicas);
     agree(&after, "0 of the tail, 2 kept").await?;
-    leftovers::none(cluster).await
+    leftovers::wait_clean(cluster).await
 }
 
 /// Kills the primary while it has WAL that no standby has, and returns it.
 async fn lose_with_a_tail(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let former = before.primary()?.clone();
     let stopped = nemesis::stop_instances(before.secondaries())?;
     let writer = cluster.node(&former.node)?.app().session().await?;
@@ -76,7 +78,7 @@ async fn lose_with_a_tail(cluster: &Cluster) -> anyhow::Result<ReplicaRow> {
     nemesis::kill_postmaster(&former)?;
     stopped.undo()?;
     ensure!(commit.await?.is_err(), "a commit that nobody acknowledged was called a success");
-    cluster.failed_over(DEMO_DATABASE, &former.node, HEAL_LIMIT).await?;
+    cluster.wait_failover(DEMO_DATABASE, &former.node, HEAL_LIMIT).await?;
     Ok(former)
 }
 

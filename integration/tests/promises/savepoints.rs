@@ -4,12 +4,12 @@
 use anyhow::ensure;
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::sql::Session;
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, copies, nemesis, wait, with_cluster};
+use quorate_integration::sql::TestSession;
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, copies, nemesis, wait, with_cluster};
 
 #[test]
 fn copies_come_back_while_a_transaction_with_many_savepoints_is_open() {
-    with_cluster(Options { nodes: 3, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
         let app = cluster.nodes()[0].app();
         app.session().await?.run("CREATE TABLE t (n int)").await?;
         let (before, _open) = open_transaction(cluster).await?;
@@ -18,7 +18,7 @@ fn copies_come_back_while_a_transaction_with_many_savepoints_is_open() {
             nemesis::kill_postmaster(secondary)?;
         }
         let back = wait::until("both secondaries run again", HEAL_LIMIT, async || {
-            let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let is_new = view.secondaries().all(|now| before.secondaries().all(|old| old.pid != now.pid));
             Ok(if is_new { Ok(view) } else { Err(view) })
         })
@@ -28,7 +28,7 @@ fn copies_come_back_while_a_transaction_with_many_savepoints_is_open() {
             let log = std::fs::read_to_string(secondary.data_directory.with_file_name("postgres.log"))?;
             let refusals = log.matches("not yet accepting connections").count();
             ensure!(refusals < 10, "probes fill the log: {refusals} refusals");
-            let answer = copies::ask(secondary, "postgres", "SELECT 'open'").await;
+            let answer = copies::query(secondary, "postgres", "SELECT 'open'").await;
             ensure!(
                 format!("{answer:?}").contains("not yet accepting"),
                 "the fault had no effect: {answer:?}"
@@ -39,9 +39,9 @@ fn copies_come_back_while_a_transaction_with_many_savepoints_is_open() {
         cluster.kill_everything()?;
         cluster.start_demo().await?;
         app.session().await?.run("INSERT INTO t VALUES (2)").await?;
-        let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         // The standbys open at the next checkpoint that shows the transaction ended.
-        copies::order(after.primary()?, "postgres", "CHECKPOINT").await?;
+        copies::execute(after.primary()?, "postgres", "CHECKPOINT").await?;
         let rows = copies::agree(&after, "SELECT array_agg(n ORDER BY n)::text FROM t").await?;
         ensure!(rows == "{1,2}", "every copy holds {rows}");
         Ok(())
@@ -49,15 +49,15 @@ fn copies_come_back_while_a_transaction_with_many_savepoints_is_open() {
 }
 
 /// Opens the transaction, and has every copy write a checkpoint that shows it.
-async fn open_transaction(cluster: &Cluster) -> anyhow::Result<(DatabaseView, Session)> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+async fn open_transaction(cluster: &Cluster) -> anyhow::Result<(DatabaseView, TestSession)> {
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let open = cluster.nodes()[0].app().session().await?;
     open.run(&format!("BEGIN; {}", "SAVEPOINT s; INSERT INTO t VALUES (0);".repeat(100))).await?;
-    copies::order(view.primary()?, "postgres", "CHECKPOINT").await?;
+    copies::execute(view.primary()?, "postgres", "CHECKPOINT").await?;
     cluster.nodes()[0].app().session().await?.run("CREATE TABLE after_checkpoint ()").await?;
     copies::agree(&view, "SELECT (to_regclass('after_checkpoint') IS NULL)::text").await?;
     for secondary in view.secondaries() {
-        copies::order(secondary, "postgres", "CHECKPOINT").await?;
+        copies::execute(secondary, "postgres", "CHECKPOINT").await?;
     }
     Ok((view, open))
 }

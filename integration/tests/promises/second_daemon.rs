@@ -3,15 +3,15 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
-use quorate_integration::process::{self, Process};
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, binaries, driver, ports, with_cluster};
+use quorate_integration::process::{self, OsProcess};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, binaries, driver, ports, with_cluster};
 use toml::Value;
 
 const PORTS: [&str; 4] = ["client", "admin", "peer", "http"];
 
 #[test]
 fn a_second_daemon_is_refused_and_a_successor_is_not() {
-    with_cluster(Options { nodes: 3, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
         let node = cluster.nodes()[0].clone();
         let pid_file = std::fs::read(node.data_dir.join("pid"))?;
         let shared = PORTS.into_iter().chain(["data_dir", "run_dir"]).zip(ports::free_base(6)?..);
@@ -20,14 +20,14 @@ fn a_second_daemon_is_refused_and_a_successor_is_not() {
         ensure!(std::fs::read(node.data_dir.join("pid"))? == pid_file, "the pid file was overwritten");
 
         // Stopped instances outlive their daemon, and would keep any lock that they had inherited.
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let is_instance = |p: &Process| p.command.contains("postgres");
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let is_instance = |p: &OsProcess| p.command.contains("postgres");
         let orphans: Vec<_> = cluster.processes_of(&node.name)?.into_iter().filter(is_instance).collect();
         process::stop(&orphans)?;
-        process::kill(&[Process::of(node.pid).context("the first daemon has ended")?])?;
+        process::kill(&[OsProcess::of(node.pid).context("the first daemon has ended")?])?;
         ensure!(!process::living(&orphans).is_empty(), "nothing outlived the daemon");
         cluster.start_node(&node.name).await?;
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         Ok(())
     });
 }

@@ -2,17 +2,17 @@
 //! or an error that names the loss, and no client sees another's state.
 
 use anyhow::{Context, bail, ensure};
-use quorate_integration::ledger::{Plan as Writers, Style};
+use quorate_integration::ledger::{LedgerPlan as Writers, Style};
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sessions::generate::program;
 use quorate_integration::sessions::play::play;
-use quorate_integration::sessions::program::Fault::Switchover;
-use quorate_integration::sessions::program::Program;
-use quorate_integration::sessions::script::Act::{Pause, Prepare, Run, Say, Strike};
-use quorate_integration::sessions::script::{self, Act};
-use quorate_integration::sessions::testbed::{serve, switch_over};
-use quorate_integration::sessions::{self, Arena, Mode, Plan};
-use quorate_integration::{Cluster, Endpoint, Ledger, Options, with_cluster};
+use quorate_integration::sessions::program::ProgramFault::Switchover;
+use quorate_integration::sessions::program::SessionProgram;
+use quorate_integration::sessions::script::ScriptAction::{Inject, Pause, Prepare, Query, Run};
+use quorate_integration::sessions::script::{self, ScriptAction};
+use quorate_integration::sessions::testbed::{set_pooling, switch_over};
+use quorate_integration::sessions::{self, ProgramMode, SessionsPlan, Testbed};
+use quorate_integration::{Cluster, ClusterOptions, Endpoint, Ledger, with_cluster};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_postgres::{Config, NoTls};
@@ -23,20 +23,20 @@ const SHRINK_LIMIT: Duration = Duration::from_secs(5);
 const SWITCHOVERS: usize = 15;
 const PROGRESS_LIMIT: Duration = Duration::from_secs(30);
 
-const BECOME: Act = Prepare("become", "SELECT set_config('app.tenant', $1, false)");
-const READ: Act = Prepare("read", "SELECT string_agg(tenant, ',' ORDER BY tenant) FROM invoice");
-const DAY: Act = Prepare("day", "SELECT '03/04/2024'::date");
-const WHO: Act = Say("SELECT current_setting('app.tenant', true)");
-const FIVE: Act = Prepare("five", "SELECT 5");
+const BECOME: ScriptAction = Prepare("become", "SELECT set_config('app.tenant', $1, false)");
+const READ: ScriptAction = Prepare("read", "SELECT string_agg(tenant, ',' ORDER BY tenant) FROM invoice");
+const DAY: ScriptAction = Prepare("day", "SELECT '03/04/2024'::date");
+const WHO: ScriptAction = Query("SELECT current_setting('app.tenant', true)");
+const FIVE: ScriptAction = Prepare("five", "SELECT 5");
 
 /// Actions with the numbers of their clients.
-type Acts = &'static [(usize, Act)];
+type Acts = &'static [(usize, ScriptAction)];
 
 /// Regression programs, each with the behaviour that it checks.
-const KNOWN: [(&str, Mode, Acts); 13] = [
+const KNOWN: [(&str, ProgramMode, Acts); 13] = [
     (
         "rows are those of the tenant that a prepared statement named",
-        Mode::Transaction,
+        ProgramMode::Transaction,
         &[
             (0, BECOME),
             (1, BECOME),
@@ -53,23 +53,23 @@ const KNOWN: [(&str, Mode, Acts); 13] = [
     ),
     (
         "a setting made again by a prepared statement moves with its session",
-        Mode::Session,
+        ProgramMode::Session,
         &[
             (0, BECOME),
             (0, Run("become", &["c0"])),
             (0, Pause),
             (0, Run("become", &["d0"])),
             (0, Pause),
-            (0, Strike(Switchover)),
+            (0, Inject(Switchover)),
             (0, WHO),
         ],
     ),
     (
         "a date is read by its client's own DateStyle",
-        Mode::Transaction,
+        ProgramMode::Transaction,
         &[
-            (0, Say("SET DateStyle = 'ISO, DMY'")),
-            (1, Say("SET DateStyle = 'ISO, MDY'")),
+            (0, Query("SET DateStyle = 'ISO, DMY'")),
+            (1, Query("SET DateStyle = 'ISO, MDY'")),
             (0, DAY),
             (1, DAY),
             (0, Run("day", &[])),
@@ -79,48 +79,48 @@ const KNOWN: [(&str, Mode, Acts); 13] = [
     ),
     (
         "lastval is the client's own",
-        Mode::Transaction,
+        ProgramMode::Transaction,
         &[
-            (0, Say("INSERT INTO orders (step) VALUES (0)")),
-            (1, Say("INSERT INTO orders (step) VALUES (1)")),
-            (0, Say("SELECT (SELECT step FROM orders WHERE id = lastval())")),
+            (0, Query("INSERT INTO orders (step) VALUES (0)")),
+            (1, Query("INSERT INTO orders (step) VALUES (1)")),
+            (0, Query("SELECT (SELECT step FROM orders WHERE id = lastval())")),
         ],
     ),
     (
         "currval is the client's own",
-        Mode::Transaction,
+        ProgramMode::Transaction,
         &[
-            (0, Say("INSERT INTO orders (step) VALUES (0)")),
-            (1, Say("INSERT INTO orders (step) VALUES (1)")),
-            (0, Say("SELECT (SELECT step FROM orders WHERE id = currval('orders_id_seq'))")),
+            (0, Query("INSERT INTO orders (step) VALUES (0)")),
+            (1, Query("INSERT INTO orders (step) VALUES (1)")),
+            (0, Query("SELECT (SELECT step FROM orders WHERE id = currval('orders_id_seq'))")),
         ],
     ),
     (
         "a claim that was never made is NULL",
-        Mode::Transaction,
+        ProgramMode::Transaction,
         &[
-            (0, Say("BEGIN")),
-            (0, Say("SELECT set_config('claim.sub', 'x', true)")),
-            (0, Say("COMMIT")),
+            (0, Query("BEGIN")),
+            (0, Query("SELECT set_config('claim.sub', 'x', true)")),
+            (0, Query("COMMIT")),
             (0, Pause),
-            (1, Say("SELECT current_setting('claim.sub', true)")),
+            (1, Query("SELECT current_setting('claim.sub', true)")),
         ],
     ),
     (
         "a LISTEN of a DO block moves with its session",
-        Mode::Session,
+        ProgramMode::Session,
         &[
-            (0, Say("DO $$ BEGIN EXECUTE 'LISTEN jobs'; END $$")),
+            (0, Query("DO $$ BEGIN EXECUTE 'LISTEN jobs'; END $$")),
             (0, Pause),
-            (0, Strike(Switchover)),
-            (0, Say("SELECT 1")),
-            (1, Say("NOTIFY jobs, '3'")),
-            (0, Say("SELECT 2")),
+            (0, Inject(Switchover)),
+            (0, Query("SELECT 1")),
+            (1, Query("NOTIFY jobs, '3'")),
+            (0, Query("SELECT 2")),
         ],
     ),
     (
         "one client has an advisory lock that two ask for by prepared statements",
-        Mode::Transaction,
+        ProgramMode::Transaction,
         &[
             (0, Prepare("lead", "SELECT pg_try_advisory_lock(7)")),
             (1, Prepare("lead", "SELECT pg_try_advisory_lock(7)")),
@@ -131,46 +131,46 @@ const KNOWN: [(&str, Mode, Acts); 13] = [
     ),
     (
         "statements of the protocol are executed and deallocated by SQL, in session mode",
-        Mode::Session,
+        ProgramMode::Session,
         DEALLOCATED,
     ),
     (
         "statements of the protocol are executed and deallocated by SQL, in transaction mode",
-        Mode::Transaction,
+        ProgramMode::Transaction,
         DEALLOCATED,
     ),
     (
         "two statements prepared in one text move with their session",
-        Mode::Session,
+        ProgramMode::Session,
         &[
-            (0, Say("PREPARE one AS SELECT 1; PREPARE two AS SELECT 2")),
+            (0, Query("PREPARE one AS SELECT 1; PREPARE two AS SELECT 2")),
             (0, Pause),
-            (0, Strike(Switchover)),
-            (0, Say("EXECUTE one")),
-            (0, Say("EXECUTE two")),
+            (0, Inject(Switchover)),
+            (0, Query("EXECUTE one")),
+            (0, Query("EXECUTE two")),
         ],
     ),
     (
         "restoring a PREPARE does not repeat the rest of its query",
-        Mode::Session,
+        ProgramMode::Session,
         &[
-            (0, Say("PREPARE pay AS INSERT INTO entry VALUES ($1, 'paid'); EXECUTE pay(100)")),
+            (0, Query("PREPARE pay AS INSERT INTO entry VALUES ($1, 'paid'); EXECUTE pay(100)")),
             (0, Pause),
-            (0, Strike(Switchover)),
-            (0, Say("SELECT count(*) FROM entry")),
+            (0, Inject(Switchover)),
+            (0, Query("SELECT count(*) FROM entry")),
         ],
     ),
     (
         "literals set nothing, and safe values are accepted",
-        Mode::Session,
+        ProgramMode::Session,
         &[
-            (0, Say("INSERT INTO entry VALUES (0, 'SET synchronous_commit = off')")),
+            (0, Query("INSERT INTO entry VALUES (0, 'SET synchronous_commit = off')")),
             (0, Prepare("set", "SELECT set_config('x.y', $1, false)")),
             (0, Run("set", &["1"])),
             (0, Prepare("note", "INSERT INTO entry VALUES (1, $1)")),
             (0, Run("note", &["SET synchronous_commit = off"])),
-            (0, Say("SET synchronous_commit = on")),
-            (0, Say("SET synchronous_commit TO DEFAULT")),
+            (0, Query("SET synchronous_commit = on")),
+            (0, Query("SET synchronous_commit TO DEFAULT")),
         ],
     ),
 ];
@@ -178,11 +178,11 @@ const KNOWN: [(&str, Mode, Acts); 13] = [
 const DEALLOCATED: Acts = &[
     (0, FIVE),
     (1, FIVE),
-    (0, Say("EXECUTE five")),
-    (0, Say("/* x */ DEALLOCATE five")),
+    (0, Query("EXECUTE five")),
+    (0, Query("/* x */ DEALLOCATE five")),
     (0, Prepare("five", "SELECT 55")),
     (0, Run("five", &[])),
-    (0, Say("/* x */ DEALLOCATE ALL; SELECT 1")),
+    (0, Query("/* x */ DEALLOCATE ALL; SELECT 1")),
     (1, Run("five", &[])),
     (0, Prepare("five", "SELECT 555")),
     (0, Run("five", &[])),
@@ -190,8 +190,8 @@ const DEALLOCATED: Acts = &[
 
 #[test]
 fn sessions_answer_as_those_of_plain_postgresql() {
-    with_cluster(Options::default(), async |cluster| {
-        let mut arena = Arena::make(cluster).await?;
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        let mut arena = Testbed::make(cluster).await?;
         let mut wrong = Vec::new();
         for (promise, mode, acts) in KNOWN {
             match play(&mut arena, &script::program(mode, acts)).await.context(promise)? {
@@ -218,11 +218,13 @@ fn sessions_answer_as_those_of_plain_postgresql() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Result<()> {
     let tested = PlainCluster::alone(&[])?;
-    let mut arena = Arena::control(&tested).await?;
-    let programs =
-        || (0..4).flat_map(|seed| [Mode::Session, Mode::Transaction].map(|mode| program(seed, mode)));
+    let mut arena = Testbed::control(&tested).await?;
+    let programs = || {
+        (0..4)
+            .flat_map(|seed| [ProgramMode::Session, ProgramMode::Transaction].map(|mode| program(seed, mode)))
+    };
     let mut same = 0;
-    for program in programs().map(Program::undisturbed) {
+    for program in programs().map(SessionProgram::undisturbed) {
         match play(&mut arena, &program).await? {
             Ok(score) => same += score.same,
             Err(wrong) => bail!("plain PostgreSQL differs from itself: {wrong}\n{program}"),
@@ -231,7 +233,7 @@ async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Res
     ensure!(same > 200, "only {same} answers were compared");
     tested.sql("app", "ALTER ROLE demo SET app.tenant = 'c9'")?;
     let mut caught = 0;
-    for program in programs().map(Program::undisturbed) {
+    for program in programs().map(SessionProgram::undisturbed) {
         caught += usize::from(play(&mut arena, &program).await?.is_err());
     }
     ensure!(caught >= 6, "only {caught} of 8 programs noticed the setting of another client");
@@ -242,11 +244,11 @@ async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Res
 fn fresh_programs_find_nothing() {
     let from = u64::from(rand::random::<u32>());
     eprintln!("seeds from {from}");
-    with_cluster(Options::default(), async |cluster| {
-        let mut arena = Arena::make(cluster).await?;
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        let mut arena = Testbed::make(cluster).await?;
         let mut wrong = Vec::new();
-        for mode in [Mode::Transaction, Mode::Session] {
-            let plan = Plan {
+        for mode in [ProgramMode::Transaction, ProgramMode::Session] {
+            let plan = SessionsPlan {
                 seeds: from..u64::MAX,
                 limit: FRESH_LIMIT,
                 modes: vec![mode],
@@ -264,7 +266,7 @@ fn fresh_programs_find_nothing() {
 
 #[test]
 fn many_switchovers_fail_no_statement() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|node| node.app()).collect();
         let ledger =
             Ledger::begin(Writers::over(&ports, 4).styled(&Style::STATELESS).paced(Duration::from_millis(1)))
@@ -276,7 +278,7 @@ fn many_switchovers_fail_no_statement() {
         ledger.progress(100, PROGRESS_LIMIT).await?;
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
-        verdict.kept()?;
+        verdict.verify()?;
         let told = verdict.failed_count() + verdict.unknown_count();
         ensure!(told == 0 && verdict.dropped.is_empty(), "errors at clients: {verdict}");
         Ok(())
@@ -285,7 +287,7 @@ fn many_switchovers_fail_no_statement() {
 
 /// Clients that differ only in `application_name` share a pool of two backends.
 async fn names_share(cluster: &Cluster) -> anyhow::Result<()> {
-    serve(cluster, Mode::Transaction, 2).await?;
+    set_pooling(cluster, ProgramMode::Transaction, 2).await?;
     let port = cluster.nodes()[0].client;
     let mut clients = Vec::new();
     for name in 0..6 {
@@ -314,7 +316,7 @@ async fn names_share(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn role_and_database_defaults(cluster: &Cluster) -> anyhow::Result<()> {
-    serve(cluster, Mode::Transaction, 2).await?;
+    set_pooling(cluster, ProgramMode::Transaction, 2).await?;
     let port = cluster.nodes()[0].app();
     let mut seen = Vec::new();
     for (whom, name, value) in
@@ -332,7 +334,7 @@ async fn role_and_database_defaults(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 async fn update_of_pg_settings(cluster: &Cluster) -> anyhow::Result<()> {
-    serve(cluster, Mode::Session, 2).await?;
+    set_pooling(cluster, ProgramMode::Session, 2).await?;
     let session = cluster.nodes()[0].app().session().await?;
     for which in ["name = 'synchronous_commit'", "name LIKE 'synch%commit'"] {
         // Refused or without an effect: either is right.

@@ -4,7 +4,9 @@
 use anyhow::{Context, ensure};
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, Session, copies, nemesis, with_cluster};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, TestSession, copies, nemesis, with_cluster,
+};
 use std::time::Duration;
 
 /// How long commits must stay blocked. Shorter than the demo's `replace_after`.
@@ -20,8 +22,8 @@ const WEAK: &str = "CREATE FUNCTION weak() RETURNS void LANGUAGE plpgsql AS \
 
 #[test]
 fn a_strict_database_acknowledges_only_what_the_quorum_has() {
-    with_cluster(Options::default(), async |cluster| {
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let first = cluster.nodes()[0].app().session().await?;
         first.run("CREATE TABLE weakly (id int)").await?;
         first.run(WEAK).await?;
@@ -32,9 +34,9 @@ fn a_strict_database_acknowledges_only_what_the_quorum_has() {
 
         set(cluster, "strict").await?;
         held_without_a_quorum(cluster).await.context("strict commits")?;
-        let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         nemesis::kill_postmaster(before.primary()?)?;
-        cluster.failed_over(DEMO_DATABASE, &before.primary()?.node, GAP_LIMIT).await?;
+        cluster.wait_failover(DEMO_DATABASE, &before.primary()?.node, GAP_LIMIT).await?;
         held_without_a_quorum(cluster).await.context("strict commits after a failover")?;
 
         set(cluster, "guarded").await?;
@@ -47,11 +49,11 @@ async fn set(cluster: &Cluster, commits: &str) -> anyhow::Result<()> {
     admin.rows(&format!("ALTER DATABASE {DEMO_DATABASE} SET commits = '{commits}'")).await?;
     let shown = admin.rows("SHOW DATABASES").await?.first().context("no database")?.text("commits")?;
     ensure!(shown == commits, "SHOW DATABASES says {shown}");
-    cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
 }
 
 /// One session per node, with `synchronous_commit` off.
-async fn weakened(cluster: &Cluster) -> anyhow::Result<Vec<Session>> {
+async fn weakened(cluster: &Cluster) -> anyhow::Result<Vec<TestSession>> {
     let mut sessions = Vec::new();
     for node in cluster.nodes() {
         let session = node.app().session().await?;
@@ -67,7 +69,7 @@ async fn weakened(cluster: &Cluster) -> anyhow::Result<Vec<Session>> {
 async fn acknowledged_by_the_instance(view: &DatabaseView) -> anyhow::Result<()> {
     let stopped = nemesis::stop_instances(view.secondaries())?;
     let weakly = "SELECT weak(); INSERT INTO weakly VALUES (0)";
-    let commit = copies::order(view.primary()?, &view.row.database, weakly);
+    let commit = copies::execute(view.primary()?, &view.row.database, weakly);
     let answered = tokio::time::timeout(UNBLOCKED_LIMIT, commit).await;
     answered.context("the test shows nothing: a commit that was told not to wait has waited")??;
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
@@ -75,7 +77,7 @@ async fn acknowledged_by_the_instance(view: &DatabaseView) -> anyhow::Result<()>
 }
 
 async fn held_without_a_quorum(cluster: &Cluster) -> anyhow::Result<()> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let sessions = weakened(cluster).await?;
     let observer = cluster.nodes()[0].app().session().await?;
     let rows = "SELECT count(*) FROM weakly";

@@ -3,9 +3,9 @@
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::{Plan, Style};
+use quorate_integration::ledger::{LedgerPlan, Style};
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, nemesis, operations, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, operations, wait, with_cluster,
 };
 use std::time::{Duration, Instant};
 
@@ -15,10 +15,10 @@ const ROUNDS: usize = 6;
 
 #[test]
 fn clients_do_not_notice_a_switchover() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         // The counts are coprime, so every style runs through every node.
-        let plan = || Plan::over(&ports, ports.len() * Style::BRIEF.len()).styled(&Style::BRIEF);
+        let plan = || LedgerPlan::over(&ports, ports.len() * Style::BRIEF.len()).styled(&Style::BRIEF);
         for mode in ["session", "transaction"] {
             let share = format!("ALTER DATABASE {DEMO_DATABASE} SET pool_mode = '{mode}'");
             cluster.admin().await?.rows(&share).await?;
@@ -29,7 +29,7 @@ fn clients_do_not_notice_a_switchover() {
             }
             let verdict = ledger.end(&ports[0]).await?;
             eprintln!("pool_mode = {mode}: {verdict}");
-            verdict.kept()?;
+            verdict.verify()?;
             ensure!(
                 verdict.failed_count() == 0 && verdict.unknown_count() == 0,
                 "writers saw errors with pool_mode = {mode}: {:?} {:?}",
@@ -42,7 +42,7 @@ fn clients_do_not_notice_a_switchover() {
             );
             ensure!(verdict.read_errors.is_empty(), "readers saw errors: {:?}", verdict.read_errors);
         }
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
         check_cancellation(cluster, &ports).await
     });
@@ -50,8 +50,8 @@ fn clients_do_not_notice_a_switchover() {
 
 /// A switchover can be cancelled without effect until it pauses sessions.
 async fn check_cancellation(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Result<()> {
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-    let ledger = Ledger::begin(Plan::over(ports, 4).styled(&Style::STATELESS)).await?;
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let ledger = Ledger::begin(LedgerPlan::over(ports, 4).styled(&Style::STATELESS)).await?;
     let stopped = nemesis::stop_checkpointer(before.primary()?)?;
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
     let operation = operations::begin(cluster.nodes(), &order, "to be taken back").await?;
@@ -63,21 +63,21 @@ async fn check_cancellation(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Re
     .await?;
     ledger.progress(100, SWITCH_LIMIT).await?;
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
-    operations::take_back(&admin, &operation, SWITCH_LIMIT).await?;
+    operations::cancel(&admin, &operation, SWITCH_LIMIT).await?;
     stopped.undo()?;
     ledger.progress(200, SWITCH_LIMIT).await?;
     let verdict = ledger.end(&ports[0]).await?;
-    verdict.kept()?;
+    verdict.verify()?;
     let errors = verdict.failed_count() + verdict.unknown_count() + verdict.dropped.len();
     ensure!(errors == 0, "clients noticed: {verdict}");
-    let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ensure!(after.row.epoch == before.row.epoch, "something happened: {before:?} {after:?}");
     switch(cluster, false).await
 }
 
 /// To a named node, or to whichever the agent chooses.
 async fn switch(cluster: &Cluster, named: bool) -> anyhow::Result<()> {
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let from = before.primary()?.node.clone();
     let to = before.secondaries().last().filter(|_| named).map(|r| r.node.clone());
     let order = match &to {
@@ -85,9 +85,9 @@ async fn switch(cluster: &Cluster, named: bool) -> anyhow::Result<()> {
         None => format!("SWITCHOVER DATABASE {DEMO_DATABASE}"),
     };
     let began = Instant::now();
-    cluster.admin().await?.carry_out(&order, SWITCH_LIMIT).await?;
+    cluster.admin().await?.run_operation(&order, SWITCH_LIMIT).await?;
     let took = began.elapsed();
-    let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let now = after.primary()?.node.clone();
     eprintln!("{order}: {from} -> {now} in {took:?}");
     ensure!(now != from, "the primary stayed on {from}");

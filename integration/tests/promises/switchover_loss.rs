@@ -4,9 +4,9 @@
 use crate::coordinator_loss::{FAILOVER, GAP_LIMIT, arrange, begin, check_event, end};
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::failpoints::Passed;
+use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::operations;
-use quorate_integration::{Cluster, DEMO_DATABASE, Ledger, Options, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Ledger, with_cluster};
 
 /// The steps before the election. Those of a failover follow.
 pub const BEFORE: &[&str] = &[
@@ -21,9 +21,9 @@ const AFTER: &[&str] = &["switchover::before_end", "switchover::after_end"];
 
 #[test]
 fn the_loss_of_the_coordinator_in_a_switchover_loses_nothing() {
-    with_cluster(Options { failpoints: true, ..Options::default() }, async |cluster| {
+    with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
-        let mut passed = Passed::default();
+        let mut passed = PassedSteps::default();
         // The switching step records the election itself.
         let elects = FAILOVER.iter().filter(|point| **point != "electing::before_record_elect");
         for point in BEFORE.iter().chain(elects).chain(AFTER) {
@@ -31,11 +31,11 @@ fn the_loss_of_the_coordinator_in_a_switchover_loses_nothing() {
                 switchover(cluster, &ledger, point, beside)
                     .await
                     .with_context(|| format!("lost at {point}, on the primary's node: {beside}"))?;
-                passed.look(cluster.nodes()).await?;
+                passed.collect(cluster.nodes()).await?;
             }
         }
         let scopes = ["electing", "promoting", "switching", "switchover"];
-        passed.none_forgotten(&scopes, &[BEFORE, FAILOVER, AFTER])?;
+        passed.check_covered(&scopes, &[BEFORE, FAILOVER, AFTER])?;
         end(cluster, ledger).await
     });
 }
@@ -45,9 +45,9 @@ async fn switchover(cluster: &mut Cluster, ledger: &Ledger, point: &str, beside:
     // The target must survive, so that the coordinator's death is the only fault.
     let target = before.secondaries().find(|r| r.node != leader.name).context("a target")?.node.clone();
     let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {target}");
-    operations::lose(cluster, &[], &order, point).await?;
+    operations::run_with_crash(cluster, &[], &order, point).await?;
     ledger.progress(20, GAP_LIMIT).await.context("no commits after the coordinator's loss")?;
-    let after = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     check_event(cluster, &after).await?;
     ensure!(after.primary()?.node == target, "the primary is on {}, not {target}", after.primary()?.node);
     Ok(())

@@ -3,9 +3,9 @@
 
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::ledger::Plan;
+use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, DEMO_DATABASE, Endpoint, Ledger, Options, copies, logs, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, logs, nemesis, with_cluster,
 };
 
 /// A round misses only if the rest of the record arrives between the look and the kill.
@@ -21,19 +21,21 @@ const PANIC: &str = "PANIC:  could not open file \"pg_wal/";
 
 #[test]
 fn a_failover_inside_a_long_record_completes() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-        let ledger = Ledger::begin(Plan::over(&ports, 4)).await?;
+        let ledger = Ledger::begin(LedgerPlan::over(&ports, 4)).await?;
         let mut rounds = 0;
         while logged(cluster, TAKEN_OFF) == 0 {
             rounds += 1;
             ensure!(rounds <= MAX_ROUNDS, "no kill left a torn log");
-            let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let session = ports[0].session().await?;
             let writer = tokio::spawn(async move { session.run(RECORD).await });
             // Each receiver is paused as soon as it is inside the record.
             let pauses = futures::future::try_join_all(view.secondaries().map(async |standby| {
-                while !writer.is_finished() && copies::ask(standby, "postgres", IS_INSIDE).await? != "true" {}
+                while !writer.is_finished() && copies::query(standby, "postgres", IS_INSIDE).await? != "true"
+                {
+                }
                 nemesis::stop_walreceiver(standby)
             }))
             .await?;
@@ -42,14 +44,14 @@ fn a_failover_inside_a_long_record_completes() {
                 pause.undo()?;
             }
             ledger.progress(50, HEAL_LIMIT).await?;
-            cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             eprintln!("round {rounds}: {} torn records", logged(cluster, TAKEN_OFF));
         }
         let verdict = ledger.end(&ports[0]).await?;
         eprintln!("{verdict}");
-        verdict.kept()?;
+        verdict.verify()?;
         ensure!(verdict.refused.is_empty(), "clients were refused: {:?}", verdict.refused);
-        let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
         ensure!(logged(cluster, PANIC) == 0, "a standby streamed from behind a hole in its log");
         Ok(())

@@ -4,8 +4,8 @@ use super::names::check_name;
 use super::transition::wrong_phase;
 use crate::map::{MAX_DATABASES, MAX_REPLICAS, RESERVED_DATABASES};
 use crate::{
-    Applied, Change, Configuration, Database, DatabaseId, DatabaseOption, Epoch, NodeId, OperationKind,
-    Options, PartitionMap, Phase, Refusal, Replica, ReplicaId, ReplicaState,
+    CommandError, CommandResult, Configuration, Database, DatabaseChange, DatabaseId, DatabaseOption,
+    DatabaseOptions, Epoch, NodeId, OperationKind, PartitionMap, Phase, Replica, ReplicaId, ReplicaState,
 };
 
 impl PartitionMap {
@@ -15,25 +15,26 @@ impl PartitionMap {
         name: String,
         placement: &[NodeId],
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<CommandResult, CommandError> {
         check_name("database", &name)?;
         if RESERVED_DATABASES.contains(&name.as_str()) {
-            return Err(Refusal::InvalidName(format!("database name \"{name}\" is reserved")));
+            return Err(CommandError::InvalidName(format!("database name \"{name}\" is reserved")));
         }
-        let server_id = self.server_named(server).ok_or_else(|| Refusal::NoSuchServer(server.to_owned()))?.id;
+        let server_id =
+            self.server_named(server).ok_or_else(|| CommandError::NoSuchServer(server.to_owned()))?.id;
         if self.database_named(server, &name).is_some() {
-            return Err(Refusal::AlreadyExists(format!("database \"{server}.{name}\"")));
+            return Err(CommandError::AlreadyExists(format!("database \"{server}.{name}\"")));
         }
         if self.databases.len() >= MAX_DATABASES {
-            return Err(Refusal::LimitReached(format!(
+            return Err(CommandError::LimitReached(format!(
                 "this cluster holds at most {MAX_DATABASES} databases"
             )));
         }
         if placement.len() < 2 || placement.len() > MAX_REPLICAS {
-            return Err(Refusal::Unsafe("a database needs at least two copies".to_owned()));
+            return Err(CommandError::Unsafe("a database needs at least two copies".to_owned()));
         }
         if let Some(missing) = placement.iter().find(|n| !self.nodes.contains_key(n)) {
-            return Err(Refusal::NoSuchNode(missing.to_string()));
+            return Err(CommandError::NoSuchNode(missing.to_string()));
         }
         let id = DatabaseId(self.next_id());
         let replicas: Vec<(ReplicaId, Replica)> = placement
@@ -57,7 +58,7 @@ impl PartitionMap {
             replicas: replicas.into_iter().collect(),
             lineage: Vec::new(),
             operation: None,
-            options: Options::default(),
+            options: DatabaseOptions::default(),
         };
         self.databases.insert(id, database);
         Ok(self.begin_operation(id, OperationKind::CreateDatabase, target, now_ms))
@@ -68,61 +69,63 @@ impl PartitionMap {
         server: &str,
         name: &str,
         option: DatabaseOption,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<CommandResult, CommandError> {
         if self.server_named(server).is_none() {
-            return Err(Refusal::NoSuchServer(server.to_owned()));
+            return Err(CommandError::NoSuchServer(server.to_owned()));
         }
         let id = self.database_named(server, name).map(|d| d.id);
         let database = id.and_then(|id| self.databases.get_mut(&id));
-        let database = database.ok_or_else(|| Refusal::NoSuchDatabase(format!("{server}.{name}")))?;
+        let database = database.ok_or_else(|| CommandError::NoSuchDatabase(format!("{server}.{name}")))?;
         let mut options = database.options;
         options.set(option);
         if options != database.options {
             database.options = options;
             database.version += 1;
         }
-        Ok(Applied::Done)
+        Ok(CommandResult::Done)
     }
 
     pub(super) fn reconfigure(
         &mut self,
         id: DatabaseId,
         version: u64,
-        change: Change,
-    ) -> Result<Applied, Refusal> {
+        change: DatabaseChange,
+    ) -> Result<CommandResult, CommandError> {
         let found = self.database(id)?.version;
         if found != version {
-            return Err(Refusal::Stale { database: id, expected: version, found });
+            return Err(CommandError::Stale { database: id, expected: version, found });
         }
-        if change == Change::Remove {
+        if change == DatabaseChange::Remove {
             if self.database(id)?.phase != Phase::Dropping {
-                return Err(Refusal::WrongPhase(
+                return Err(CommandError::WrongPhase(
                     "only a database that is being dropped can be removed".to_owned(),
                 ));
             }
             self.remove_database(id);
-            return Ok(Applied::Done);
+            return Ok(CommandResult::Done);
         }
         let mut next = self.database(id)?.clone();
-        let mut applied = Applied::Version(version + 1);
-        if let Change::AllocateReplica { node } = change {
+        let mut applied = CommandResult::Version(version + 1);
+        if let DatabaseChange::AllocateReplica { node } = change {
             if !self.nodes.contains_key(&node) {
-                return Err(Refusal::NoSuchNode(node.to_string()));
+                return Err(CommandError::NoSuchNode(node.to_string()));
             }
             if next.phase == Phase::Dropping || next.phase == Phase::Creating {
                 return Err(wrong_phase(&next, "get another replica"));
             }
             if next.replicas.len() >= MAX_REPLICAS || next.replicas_on(node).next().is_some() {
-                return Err(Refusal::Unsafe(format!("{node} cannot take another replica of this database")));
+                return Err(CommandError::Unsafe(format!(
+                    "{node} cannot take another replica of this database"
+                )));
             }
             let replica = ReplicaId(self.next_id());
             next.replicas.insert(replica, Replica { node, state: ReplicaState::Up });
-            applied = Applied::Replica(replica);
+            applied = CommandResult::Replica(replica);
         } else {
             next.change(change)?;
         }
         next.version = version + 1;
-        next.check().map_err(|broken| Refusal::Unsafe(broken.to_owned()))?;
+        next.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
         self.databases.insert(id, next);
         Ok(applied)
     }

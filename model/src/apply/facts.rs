@@ -1,32 +1,44 @@
 //! The commands that set facts and cluster settings.
 
 use crate::facts::MAX_FACTS_BYTES;
-use crate::{Applied, Command, DatabaseId, Facts, NodeId, PartitionMap, Refusal};
+use crate::{Command, CommandError, CommandResult, DatabaseId, Facts, NodeId, PartitionMap};
 
 impl PartitionMap {
-    pub(super) fn set_node_facts(&mut self, node: NodeId, facts: Facts) -> Result<Applied, Refusal> {
+    pub(super) fn set_node_facts(
+        &mut self,
+        node: NodeId,
+        facts: Facts,
+    ) -> Result<CommandResult, CommandError> {
         if !self.nodes.contains_key(&node) {
-            return Err(Refusal::NoSuchNode(node.to_string()));
+            return Err(CommandError::NoSuchNode(node.to_string()));
         }
         self.node_facts.insert(node, merged(None, facts)?);
-        Ok(Applied::Done)
+        Ok(CommandResult::Done)
     }
 
-    pub(super) fn set_database_facts(&mut self, id: DatabaseId, facts: Facts) -> Result<Applied, Refusal> {
+    pub(super) fn set_database_facts(
+        &mut self,
+        id: DatabaseId,
+        facts: Facts,
+    ) -> Result<CommandResult, CommandError> {
         self.database(id)?;
         self.database_facts.insert(id, merged(self.database_facts.get(&id), facts)?);
-        Ok(Applied::Done)
+        Ok(CommandResult::Done)
     }
 
-    pub(super) fn set_cluster_settings(&mut self, settings: Facts) -> Result<Applied, Refusal> {
+    pub(super) fn set_cluster_settings(&mut self, settings: Facts) -> Result<CommandResult, CommandError> {
         self.cluster_settings = merged(Some(&self.cluster_settings), settings)?;
-        Ok(Applied::Done)
+        Ok(CommandResult::Done)
     }
 
-    pub(super) fn create_with_facts(&mut self, create: Command, facts: Facts) -> Result<Applied, Refusal> {
+    pub(super) fn create_with_facts(
+        &mut self,
+        create: Command,
+        facts: Facts,
+    ) -> Result<CommandResult, CommandError> {
         let facts = merged(None, facts)?;
         let applied = self.apply(create)?;
-        if let Applied::Operation { database, .. } = applied {
+        if let CommandResult::Operation { database, .. } = applied {
             self.database_facts.insert(database, facts);
         }
         Ok(applied)
@@ -34,12 +46,12 @@ impl PartitionMap {
 }
 
 /// `changes` on top of `known`. An empty value removes its name.
-fn merged(known: Option<&Facts>, changes: Facts) -> Result<Facts, Refusal> {
+fn merged(known: Option<&Facts>, changes: Facts) -> Result<Facts, CommandError> {
     let mut facts = known.cloned().unwrap_or_default();
     facts.extend(changes);
     facts.retain(|_, value| !value.is_empty());
     if facts.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_FACTS_BYTES {
-        return Err(Refusal::LimitReached(format!("facts may take at most {MAX_FACTS_BYTES} bytes")));
+        return Err(CommandError::LimitReached(format!("facts may take at most {MAX_FACTS_BYTES} bytes")));
     }
     Ok(facts)
 }

@@ -9,12 +9,13 @@ mod transition;
 
 use crate::map::MAX_EVENTS;
 use crate::{
-    Applied, Change, Command, Database, DatabaseId, Epoch, Event, NodeRecord, PartitionMap, Refusal,
+    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Epoch, Event, NodeRecord,
+    PartitionMap,
 };
 
 impl PartitionMap {
     /// Applies one command, or refuses it and changes nothing.
-    pub fn apply(&mut self, command: Command) -> Result<Applied, Refusal> {
+    pub fn apply(&mut self, command: Command) -> Result<CommandResult, CommandError> {
         match command {
             Command::RegisterNode(record) => self.register_node(record),
             Command::CreateServer { name, admin, verifier } => self.create_server(name, admin, verifier),
@@ -29,7 +30,7 @@ impl PartitionMap {
             Command::BeginForceRecover { database, candidate, now_ms } => {
                 self.begin_force_recover(database, candidate, now_ms)
             }
-            Command::Keyed { key, command } => self.keyed(key, *command),
+            Command::Keyed { key, command } => self.apply_keyed(key, *command),
             Command::CancelOperation { operation, attempt, because, now_ms } => {
                 self.cancel_operation(operation, attempt, because, now_ms)
             }
@@ -40,27 +41,27 @@ impl PartitionMap {
                 self.advance(operation, attempt, step, change, now_ms)
             }
             Command::EndOperation { operation, attempt, state, now_ms } => {
-                self.attempted(operation, attempt)?;
+                self.operation_in_attempt(operation, attempt)?;
                 self.end_operation(operation, state, now_ms)
             }
             Command::SetOption { server, name, option } => self.set_option(&server, &name, option),
-            // Only an operator's operation may give up data (I10).
-            Command::Reconfigure { change: Change::Recover { .. }, .. } => {
-                Err(Refusal::Unsafe("a recovery by force is a step of an operator's order (I10)".to_owned()))
+            // Only an operator's operation may give up data (safety:loss-by-order-only).
+            Command::Reconfigure { change: DatabaseChange::Recover { .. }, .. } => {
+                Err(CommandError::Unsafe("a recovery by force is a step of an operator's order".to_owned()))
             }
             Command::Reconfigure { database, version, change } => self.reconfigure(database, version, change),
             Command::Batch(commands) => {
-                Ok(Applied::Batch(commands.into_iter().map(|c| self.apply(c)).collect()))
+                Ok(CommandResult::Batch(commands.into_iter().map(|c| self.apply(c)).collect()))
             }
             Command::Record(event) => {
                 self.record(event);
-                Ok(Applied::Done)
+                Ok(CommandResult::Done)
             }
             Command::NameCluster(id) => match self.cluster {
-                Some(known) => Err(Refusal::AlreadyExists(format!("the id of this cluster, {known},"))),
+                Some(known) => Err(CommandError::AlreadyExists(format!("the id of this cluster, {known},"))),
                 None => {
                     self.cluster = Some(id);
-                    Ok(Applied::Done)
+                    Ok(CommandResult::Done)
                 }
             },
             Command::SetNodeFacts { node, facts } => self.set_node_facts(node, facts),
@@ -69,7 +70,7 @@ impl PartitionMap {
                 self.create_with_facts(Command::CreateDatabase { server, name, placement, now_ms }, facts)
             }
             Command::SetClusterSettings(settings) => self.set_cluster_settings(settings),
-            Command::Noted { command, mut event } => {
+            Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);
                 self.record(event);
@@ -92,15 +93,15 @@ impl PartitionMap {
         self.last_id
     }
 
-    fn database(&self, id: DatabaseId) -> Result<&Database, Refusal> {
-        self.databases.get(&id).ok_or_else(|| Refusal::NoSuchDatabase(id.to_string()))
+    fn database(&self, id: DatabaseId) -> Result<&Database, CommandError> {
+        self.databases.get(&id).ok_or_else(|| CommandError::NoSuchDatabase(id.to_string()))
     }
 
-    fn register_node(&mut self, record: NodeRecord) -> Result<Applied, Refusal> {
+    fn register_node(&mut self, record: NodeRecord) -> Result<CommandResult, CommandError> {
         if self.nodes.values().any(|n| n.name == record.name && n.id != record.id) {
-            return Err(Refusal::AlreadyExists(format!("node \"{}\"", record.name)));
+            return Err(CommandError::AlreadyExists(format!("node \"{}\"", record.name)));
         }
         self.nodes.insert(record.id, record);
-        Ok(Applied::Done)
+        Ok(CommandResult::Done)
     }
 }

@@ -1,17 +1,17 @@
 //! Validates the names of servers, logins and databases.
 
-use crate::Refusal;
+use crate::CommandError;
 use crate::map::MAX_NAME;
 
 /// Names are lower-case identifiers, so that they need no quotes in SQL, DNS labels or file names.
-pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+pub(super) fn check_name(what: &str, name: &str) -> Result<(), CommandError> {
     let valid_start = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_');
     let valid_chars =
         name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_' || c == '-');
     if valid_start && valid_chars && name.len() <= MAX_NAME {
         return Ok(());
     }
-    Err(Refusal::InvalidName(format!(
+    Err(CommandError::InvalidName(format!(
         "{what} name \"{name}\" is not usable: a lower-case letter or underscore, then up to {} lower-case letters, digits, \"_\" or \"-\"",
         MAX_NAME - 1
     )))

@@ -3,24 +3,29 @@
 use crate::map::MAX_ENDED_OPERATIONS;
 use crate::operation::{MAX_KEY, may_force_recover};
 use crate::{
-    Applied, Change, Command, Database, DatabaseId, NodeId, Operation, OperationId, OperationKind,
-    OperationState, PartitionMap, Phase, Refusal, Release, Replica, ReplicaId, ReplicaState, Step,
+    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, Operation,
+    OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase, Release, Replica,
+    ReplicaId, ReplicaState,
 };
 
 impl PartitionMap {
     /// Begins an operation once for each key.
-    pub(super) fn keyed(&mut self, key: String, command: Command) -> Result<Applied, Refusal> {
+    pub(super) fn apply_keyed(
+        &mut self,
+        key: String,
+        command: Command,
+    ) -> Result<CommandResult, CommandError> {
         if key.is_empty() || key.len() > MAX_KEY {
-            return Err(Refusal::InvalidName(format!("a key has 1 to {MAX_KEY} bytes")));
+            return Err(CommandError::InvalidName(format!("a key has 1 to {MAX_KEY} bytes")));
         }
         if let Some(known) = self.operation_keyed(&key) {
             if repeats(&command, known) {
-                return Ok(Applied::Operation { id: known.id, database: known.database });
+                return Ok(CommandResult::Operation { id: known.id, database: known.database });
             }
-            return Err(Refusal::KeyTaken { key, operation: known.id });
+            return Err(CommandError::KeyTaken { key, operation: known.id });
         }
         let applied = self.apply(command)?;
-        if let Applied::Operation { id, .. } = applied
+        if let CommandResult::Operation { id, .. } = applied
             && let Some(operation) = self.operations.get_mut(&id)
         {
             operation.key = Some(key);
@@ -28,19 +33,23 @@ impl PartitionMap {
         Ok(applied)
     }
 
-    fn running(&mut self, id: OperationId) -> Result<&mut Operation, Refusal> {
-        let operation = self.operations.get_mut(&id).ok_or(Refusal::NoSuchOperation(id))?;
+    fn running(&mut self, id: OperationId) -> Result<&mut Operation, CommandError> {
+        let operation = self.operations.get_mut(&id).ok_or(CommandError::NoSuchOperation(id))?;
         if operation.state.is_over() {
-            return Err(Refusal::WrongPhase(format!("operation {id} has already ended")));
+            return Err(CommandError::WrongPhase(format!("operation {id} has already ended")));
         }
         Ok(operation)
     }
 
-    /// The operation, if it still is in this attempt (I13).
-    pub(super) fn attempted(&mut self, id: OperationId, attempt: u32) -> Result<&mut Operation, Refusal> {
+    /// The operation, if it still is in this attempt (safety:steps-once).
+    pub(super) fn operation_in_attempt(
+        &mut self,
+        id: OperationId,
+        attempt: u32,
+    ) -> Result<&mut Operation, CommandError> {
         let operation = self.running(id)?;
         if operation.attempt != attempt {
-            return Err(Refusal::Superseded { operation: id, attempt: operation.attempt });
+            return Err(CommandError::Superseded { operation: id, attempt: operation.attempt });
         }
         Ok(operation)
     }
@@ -51,35 +60,35 @@ impl PartitionMap {
         attempt: u32,
         owner: NodeId,
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
-        let operation = self.attempted(id, attempt)?;
+    ) -> Result<CommandResult, CommandError> {
+        let operation = self.operation_in_attempt(id, attempt)?;
         operation.attempt += 1;
         operation.owner = Some(owner);
         operation.updated_ms = now_ms;
-        Ok(Applied::Attempt(operation.attempt))
+        Ok(CommandResult::Attempt(operation.attempt))
     }
 
     pub(super) fn advance(
         &mut self,
         id: OperationId,
         attempt: u32,
-        step: Step,
-        change: Option<(u64, Change)>,
+        step: OperationStep,
+        change: Option<(u64, DatabaseChange)>,
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
-        let operation = self.attempted(id, attempt)?;
+    ) -> Result<CommandResult, CommandError> {
+        let operation = self.operation_in_attempt(id, attempt)?;
         let database = operation.database;
-        // Only a forced recovery that is not cancelled may give up data (I10).
+        // Only a forced recovery that is not cancelled may give up data (safety:loss-by-order-only).
         let is_recovery = matches!(operation.kind, OperationKind::ForceRecover { .. })
             && operation.state == OperationState::Running;
-        if matches!(change, Some((_, Change::Recover { .. }))) && !is_recovery {
-            return Err(Refusal::Unsafe(format!("operation {id} is not a running forced recovery (I10)")));
+        if matches!(change, Some((_, DatabaseChange::Recover { .. }))) && !is_recovery {
+            return Err(CommandError::Unsafe(format!("operation {id} is not a running forced recovery")));
         }
         let applied = match change {
             Some((version, change)) => self.reconfigure(database, version, change)?,
-            None => Applied::Done,
+            None => CommandResult::Done,
         };
-        let operation = self.attempted(id, attempt)?;
+        let operation = self.operation_in_attempt(id, attempt)?;
         operation.step = step;
         operation.updated_ms = now_ms;
         Ok(applied)
@@ -91,14 +100,14 @@ impl PartitionMap {
         attempt: Option<u32>,
         because: Option<String>,
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<CommandResult, CommandError> {
         let operation = match attempt {
-            Some(attempt) => self.attempted(id, attempt)?,
-            None => self.operations.get_mut(&id).ok_or(Refusal::NoSuchOperation(id))?,
+            Some(attempt) => self.operation_in_attempt(id, attempt)?,
+            None => self.operations.get_mut(&id).ok_or(CommandError::NoSuchOperation(id))?,
         };
         operation
             .can_be_cancelled()
-            .map_err(|reason| Refusal::NotCancellable { operation: id, reason: reason.to_owned() })?;
+            .map_err(|reason| CommandError::NotCancellable { operation: id, reason: reason.to_owned() })?;
         operation.state = OperationState::Cancelling { because };
         operation.updated_ms = now_ms;
         let (database, creating) = (operation.database, operation.kind == OperationKind::CreateDatabase);
@@ -110,7 +119,7 @@ impl PartitionMap {
             }
             record.version += 1;
         }
-        Ok(Applied::Operation { id, database })
+        Ok(CommandResult::Operation { id, database })
     }
 
     pub(super) fn drop_database(
@@ -118,16 +127,16 @@ impl PartitionMap {
         server: &str,
         name: &str,
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<CommandResult, CommandError> {
         let target = format!("{server}.{name}");
         if self.server_named(server).is_none() {
-            return Err(Refusal::NoSuchServer(server.to_owned()));
+            return Err(CommandError::NoSuchServer(server.to_owned()));
         }
         let database =
-            self.database_named(server, name).ok_or_else(|| Refusal::NoSuchDatabase(target.clone()))?;
+            self.database_named(server, name).ok_or_else(|| CommandError::NoSuchDatabase(target.clone()))?;
         let id = database.id;
         if database.phase == Phase::Dropping {
-            return Err(Refusal::WrongPhase(format!("database \"{target}\" is already being dropped")));
+            return Err(CommandError::WrongPhase(format!("database \"{target}\" is already being dropped")));
         }
         // A drop supersedes any other operation. The record stays until the drop ends.
         self.supersede(id, "the database is being dropped", now_ms)?;
@@ -139,20 +148,20 @@ impl PartitionMap {
     }
 
     /// Fails the database's running operation, if it has one.
-    fn supersede(&mut self, id: DatabaseId, why: &str, now_ms: u64) -> Result<(), Refusal> {
+    fn supersede(&mut self, id: DatabaseId, why: &str, now_ms: u64) -> Result<(), CommandError> {
         if let Some(operation) = self.database(id)?.operation {
             self.end_operation(operation, OperationState::Failed(why.to_owned()), now_ms)?;
         }
         Ok(())
     }
 
-    fn settled(&self, id: DatabaseId) -> Result<&Database, Refusal> {
+    fn idle_database(&self, id: DatabaseId) -> Result<&Database, CommandError> {
         let database = self.database(id)?;
         if let Some(operation) = database.operation {
-            return Err(Refusal::Busy(operation));
+            return Err(CommandError::Busy(operation));
         }
         if database.phase != Phase::Stable {
-            return Err(Refusal::WrongPhase(format!(
+            return Err(CommandError::WrongPhase(format!(
                 "database \"{}\" is {}; wait until it is stable",
                 self.full_name(database),
                 database.phase.name()
@@ -166,18 +175,20 @@ impl PartitionMap {
         id: DatabaseId,
         to: Option<NodeId>,
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
-        let database = self.settled(id)?;
+    ) -> Result<CommandResult, CommandError> {
+        let database = self.idle_database(id)?;
         let target = self.full_name(database);
         if let Some(node) = to {
             if !self.nodes.contains_key(&node) {
-                return Err(Refusal::NoSuchNode(node.to_string()));
+                return Err(CommandError::NoSuchNode(node.to_string()));
             }
             if database.primary_node() == Some(node) {
-                return Err(Refusal::Unsafe(format!("{node} already holds the primary of \"{target}\"")));
+                return Err(CommandError::Unsafe(format!(
+                    "{node} already holds the primary of \"{target}\""
+                )));
             }
             if !database.replicas_on(node).any(|r| database.current.voters.contains(&r)) {
-                return Err(Refusal::Unsafe(format!(
+                return Err(CommandError::Unsafe(format!(
                     "{node} holds no voter of \"{target}\", so it cannot become its primary"
                 )));
             }
@@ -191,19 +202,19 @@ impl PartitionMap {
         from: NodeId,
         to: NodeId,
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
-        let database = self.settled(id)?;
+    ) -> Result<CommandResult, CommandError> {
+        let database = self.idle_database(id)?;
         let target = self.full_name(database);
-        let node = self.nodes.get(&to).ok_or_else(|| Refusal::NoSuchNode(to.to_string()))?;
+        let node = self.nodes.get(&to).ok_or_else(|| CommandError::NoSuchNode(to.to_string()))?;
         let moved = database
             .replicas_on(from)
             .next()
-            .ok_or_else(|| Refusal::Unsafe(format!("{from} holds no replica of \"{target}\"")))?;
+            .ok_or_else(|| CommandError::Unsafe(format!("{from} holds no replica of \"{target}\"")))?;
         if database.replicas_on(to).next().is_some() {
-            return Err(Refusal::Unsafe(format!("{to} already holds a replica of \"{target}\"")));
+            return Err(CommandError::Unsafe(format!("{to} already holds a replica of \"{target}\"")));
         }
         if moved == database.current.primary {
-            return Err(Refusal::Unsafe(format!(
+            return Err(CommandError::Unsafe(format!(
                 "{from} holds the primary of \"{target}\"; switch over to another node first"
             )));
         }
@@ -212,7 +223,7 @@ impl PartitionMap {
             record.is_some_and(|n| n.fault_domain == node.fault_domain)
         });
         if clash {
-            return Err(Refusal::Unsafe(format!(
+            return Err(CommandError::Unsafe(format!(
                 "fault domain \"{}\" of {to} already holds a replica of \"{target}\"",
                 node.fault_domain
             )));
@@ -231,22 +242,22 @@ impl PartitionMap {
         id: DatabaseId,
         candidate: Option<NodeId>,
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<CommandResult, CommandError> {
         let database = self.database(id)?;
         let target = self.full_name(database);
         may_force_recover(database, self.all_understand(Release::V0_3))
-            .map_err(|reason| Refusal::WrongPhase(format!("database \"{target}\": {reason}")))?;
+            .map_err(|reason| CommandError::WrongPhase(format!("database \"{target}\": {reason}")))?;
         if let Some(node) = candidate {
             if !self.nodes.contains_key(&node) {
-                return Err(Refusal::NoSuchNode(node.to_string()));
+                return Err(CommandError::NoSuchNode(node.to_string()));
             }
             if database.replicas_on(node).next().is_none() {
-                return Err(Refusal::Unsafe(format!("{node} holds no replica of \"{target}\"")));
+                return Err(CommandError::Unsafe(format!("{node} holds no replica of \"{target}\"")));
             }
         }
         let same = database.operation.and_then(|o| self.operations.get(&o));
         if let Some(under_way) = same.filter(|o| matches!(o.kind, OperationKind::ForceRecover { .. })) {
-            return Err(Refusal::Busy(under_way.id));
+            return Err(CommandError::Busy(under_way.id));
         }
         self.supersede(id, "the database is being recovered by force", now_ms)?;
         Ok(self.begin_operation(id, OperationKind::ForceRecover { candidate }, target, now_ms))
@@ -258,7 +269,7 @@ impl PartitionMap {
         kind: OperationKind,
         target: String,
         now_ms: u64,
-    ) -> Applied {
+    ) -> CommandResult {
         let id = OperationId(self.next_id());
         let operation = Operation {
             id,
@@ -266,7 +277,7 @@ impl PartitionMap {
             kind,
             database,
             target,
-            step: Step::Recorded,
+            step: OperationStep::Recorded,
             attempt: 0,
             owner: None,
             state: OperationState::Running,
@@ -278,7 +289,7 @@ impl PartitionMap {
             record.operation = Some(id);
             record.version += 1;
         }
-        Applied::Operation { id, database }
+        CommandResult::Operation { id, database }
     }
 
     pub(super) fn end_operation(
@@ -286,7 +297,7 @@ impl PartitionMap {
         id: OperationId,
         state: OperationState,
         now_ms: u64,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<CommandResult, CommandError> {
         let operation = self.running(id)?;
         operation.state = state;
         operation.updated_ms = now_ms;
@@ -305,7 +316,7 @@ impl PartitionMap {
         for old in ended.iter().take(ended.len().saturating_sub(MAX_ENDED_OPERATIONS)) {
             self.operations.remove(old);
         }
-        Ok(Applied::Done)
+        Ok(CommandResult::Done)
     }
 }
 

@@ -3,7 +3,7 @@
 use super::names::check_name;
 use crate::map::RESERVED_LOGINS;
 use crate::server::MAX_CLIENT_CA_BYTES;
-use crate::{Applied, PartitionMap, Refusal, Server, ServerId, ServerOption};
+use crate::{CommandError, CommandResult, PartitionMap, Server, ServerId, ServerOption};
 
 impl PartitionMap {
     pub(super) fn create_server(
@@ -11,52 +11,56 @@ impl PartitionMap {
         name: String,
         admin: String,
         verifier: String,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<CommandResult, CommandError> {
         check_name("server", &name)?;
         check_name("login", &admin)?;
         if admin.starts_with("pg_") || RESERVED_LOGINS.contains(&admin.as_str()) {
-            return Err(Refusal::InvalidName(format!("login \"{admin}\" is reserved")));
+            return Err(CommandError::InvalidName(format!("login \"{admin}\" is reserved")));
         }
         if self.server_named(&name).is_some() {
-            return Err(Refusal::AlreadyExists(format!("server \"{name}\"")));
+            return Err(CommandError::AlreadyExists(format!("server \"{name}\"")));
         }
         let id = ServerId(self.next_id());
         let (allow, client_auth, client_ca) = Default::default();
         self.servers.insert(id, Server { id, name, admin, verifier, allow, client_auth, client_ca });
-        Ok(Applied::Server(id))
+        Ok(CommandResult::Server(id))
     }
 
-    pub(super) fn drop_server(&mut self, name: &str) -> Result<Applied, Refusal> {
-        let id = self.server_named(name).ok_or_else(|| Refusal::NoSuchServer(name.to_owned()))?.id;
+    pub(super) fn drop_server(&mut self, name: &str) -> Result<CommandResult, CommandError> {
+        let id = self.server_named(name).ok_or_else(|| CommandError::NoSuchServer(name.to_owned()))?.id;
         if self.databases.values().any(|d| d.server == id) {
-            return Err(Refusal::ServerNotEmpty(name.to_owned()));
+            return Err(CommandError::ServerNotEmpty(name.to_owned()));
         }
         self.servers.remove(&id);
-        Ok(Applied::Done)
+        Ok(CommandResult::Done)
     }
 
-    pub(super) fn set_server_option(&mut self, name: &str, option: ServerOption) -> Result<Applied, Refusal> {
+    pub(super) fn set_server_option(
+        &mut self,
+        name: &str,
+        option: ServerOption,
+    ) -> Result<CommandResult, CommandError> {
         let server = self.servers.values_mut().find(|s| s.name == name);
-        let server = server.ok_or_else(|| Refusal::NoSuchServer(name.to_owned()))?;
+        let server = server.ok_or_else(|| CommandError::NoSuchServer(name.to_owned()))?;
         let mut changed = server.clone();
         match option {
             ServerOption::Allow(allow) => changed.allow = allow,
             ServerOption::ClientAuth(auth) => changed.client_auth = auth,
             ServerOption::ClientCa(pem) if pem.len() > MAX_CLIENT_CA_BYTES => {
                 let reason = format!("certificates of more than {MAX_CLIENT_CA_BYTES} bytes");
-                return Err(Refusal::LimitReached(reason));
+                return Err(CommandError::LimitReached(reason));
             }
             ServerOption::ClientCa(pem) => changed.client_ca = pem,
         }
         // Without a CA, no client could log in with a certificate.
         if changed.client_auth.takes_certificates() && changed.client_ca.is_empty() {
-            return Err(Refusal::Unsafe(format!(
+            return Err(CommandError::Unsafe(format!(
                 "server \"{name}\" has no client_ca, and client_auth = '{}' needs one",
                 changed.client_auth.name()
             )));
         }
         *server = changed;
-        Ok(Applied::Done)
+        Ok(CommandResult::Done)
     }
 }
 
@@ -80,9 +84,9 @@ mod tests {
         }
         set(ServerOption::ClientCa("pem".into())).unwrap();
         set(ServerOption::ClientAuth(ClientAuth::Both)).unwrap();
-        assert!(matches!(set(ServerOption::ClientCa(String::new())), Err(Refusal::Unsafe(_))));
+        assert!(matches!(set(ServerOption::ClientCa(String::new())), Err(CommandError::Unsafe(_))));
         let much = ServerOption::ClientCa("x".repeat(MAX_CLIENT_CA_BYTES + 1));
-        assert!(matches!(set(much), Err(Refusal::LimitReached(_))));
+        assert!(matches!(set(much), Err(CommandError::LimitReached(_))));
         set(ServerOption::ClientAuth(ClientAuth::Password)).unwrap();
         set(ServerOption::ClientCa(String::new())).unwrap();
     }

@@ -1,67 +1,71 @@
 //! The transitions of one database's record. The map checks the version before and the invariants after.
 
-use crate::command::{Change, Refusal};
+use crate::command::{CommandError, DatabaseChange};
 use crate::map::MAX_PREVIOUS;
 use crate::{Configuration, Database, Phase, ReplicaState};
 
-pub(super) fn wrong_phase(database: &Database, what: &str) -> Refusal {
-    Refusal::WrongPhase(format!("a database that is {} cannot {what}", database.phase.name()))
+pub(super) fn wrong_phase(database: &Database, what: &str) -> CommandError {
+    CommandError::WrongPhase(format!("a database that is {} cannot {what}", database.phase.name()))
 }
 
 impl Database {
     /// Applies one change. After an error the record may be partly changed, and the caller discards it.
-    pub(super) fn change(&mut self, change: Change) -> Result<(), Refusal> {
+    pub(super) fn change(&mut self, change: DatabaseChange) -> Result<(), CommandError> {
         match change {
             // The caller handles these, because they need the whole map.
-            Change::AllocateReplica { .. } | Change::Remove => {
+            DatabaseChange::AllocateReplica { .. } | DatabaseChange::Remove => {
                 return Err(wrong_phase(self, "be changed in this way"));
             }
-            Change::DropReplica { replica } => {
+            DatabaseChange::DropReplica { replica } => {
                 // A candidate may need the node of a replica that cannot follow it (`decide::placeholders`).
                 // This is safe: a dropped replica answers no fence, so dropping it never completes a cover
-                // (I3).
+                // (safety:quorum-intersection).
                 let makes_room =
                     matches!(self.phase, Phase::Promoting { .. }) && !self.current.contains(replica);
                 if self.members().contains(&replica) && !makes_room {
-                    return Err(Refusal::Unsafe(format!(
+                    return Err(CommandError::Unsafe(format!(
                         "{replica} counts in a configuration in force; take it out first"
                     )));
                 }
-                self.replicas.remove(&replica).ok_or(Refusal::NoSuchReplica(replica))?;
+                self.replicas.remove(&replica).ok_or(CommandError::NoSuchReplica(replica))?;
             }
-            Change::MarkReplica { replica, state } => {
-                let marked = self.replicas.get_mut(&replica).ok_or(Refusal::NoSuchReplica(replica))?;
-                // Only a forced recovery quarantines a replica, and that is final (I10, I11).
+            DatabaseChange::MarkReplica { replica, state } => {
+                let marked = self.replicas.get_mut(&replica).ok_or(CommandError::NoSuchReplica(replica))?;
+                // Only a forced recovery quarantines a replica, and that is final (safety:loss-by-order-only,
+                // safety:only-voters-count).
                 if (marked.state == ReplicaState::Quarantined) != (state == ReplicaState::Quarantined) {
-                    return Err(Refusal::Unsafe(format!(
+                    return Err(CommandError::Unsafe(format!(
                         "{replica} cannot enter or leave quarantine in this way"
                     )));
                 }
-                // Only passing the floor clears it, and an incomplete replica is not rewound again (I12).
+                // Only passing the floor clears it, and an incomplete replica is not rewound again
+                // (safety:rewound-past-floor).
                 if matches!(marked.state, ReplicaState::Incomplete { .. }) && state != ReplicaState::Up {
-                    return Err(Refusal::Unsafe(format!(
+                    return Err(CommandError::Unsafe(format!(
                         "{replica} is incomplete until it is past its floor"
                     )));
                 }
                 marked.state = state;
             }
-            Change::Join { current } => {
+            DatabaseChange::Join { current } => {
                 if self.phase != Phase::Stable {
                     return Err(wrong_phase(self, "change its voters"));
                 }
                 if current.primary != self.current.primary {
-                    return Err(Refusal::Unsafe("a change of voters keeps the primary".to_owned()));
+                    return Err(CommandError::Unsafe("a change of voters keeps the primary".to_owned()));
                 }
                 // A lone primary holds no lease, so it must be fenced before another replica may count. It
                 // gets its first voter by an election.
                 if current.is_lone() || self.current.is_lone() {
-                    return Err(Refusal::Unsafe("a lone primary gets its voters by an election".to_owned()));
+                    return Err(CommandError::Unsafe(
+                        "a lone primary gets its voters by an election".to_owned(),
+                    ));
                 }
                 self.previous = vec![std::mem::replace(&mut self.current, current)];
                 self.epoch = self.epoch.next_config();
                 self.phase = Phase::Joint;
             }
-            Change::Stabilize { lineage } => {
+            DatabaseChange::Stabilize { lineage } => {
                 if !matches!(self.phase, Phase::Creating | Phase::Joint | Phase::Promoting { .. }) {
                     return Err(wrong_phase(self, "become stable"));
                 }
@@ -69,36 +73,36 @@ impl Database {
                 self.previous.clear();
                 self.phase = Phase::Stable;
             }
-            Change::Elect { coordinator } => {
+            DatabaseChange::Elect { coordinator } => {
                 if matches!(self.phase, Phase::Creating | Phase::Dropping) {
                     return Err(wrong_phase(self, "elect a primary"));
                 }
                 self.epoch = self.epoch.next_primary();
                 self.phase = Phase::Electing { coordinator };
             }
-            Change::Promote { coordinator, current } => {
+            DatabaseChange::Promote { coordinator, current } => {
                 match self.phase {
                     Phase::Electing { coordinator: c } | Phase::QuorumLost { coordinator: c, .. }
                         if c == coordinator => {}
                     _ => return Err(wrong_phase(self, "promote a replica")),
                 }
                 if current.is_lone() && !self.current.is_lone() {
-                    return Err(Refusal::Unsafe("an election keeps at least two copies (I9)".to_owned()));
+                    return Err(CommandError::Unsafe("an election keeps at least two copies".to_owned()));
                 }
                 let former = std::mem::replace(&mut self.current, current);
                 if former.primary != self.current.primary {
-                    self.primary_since = self.epoch.reign();
+                    self.primary_since = self.epoch.term();
                 }
                 if former != self.current && !self.previous.contains(&former) {
                     self.previous.push(former);
                 }
                 self.previous.retain(|c| *c != self.current);
                 if self.previous.len() > MAX_PREVIOUS {
-                    return Err(Refusal::LimitReached("too many interrupted elections".to_owned()));
+                    return Err(CommandError::LimitReached("too many interrupted elections".to_owned()));
                 }
                 self.phase = Phase::Promoting { coordinator };
             }
-            Change::LoseQuorum { coordinator, missing } => {
+            DatabaseChange::LoseQuorum { coordinator, missing } => {
                 match self.phase {
                     Phase::Electing { coordinator: c } | Phase::QuorumLost { coordinator: c, .. }
                         if c == coordinator => {}
@@ -106,7 +110,7 @@ impl Database {
                 }
                 self.phase = Phase::QuorumLost { coordinator, missing };
             }
-            Change::Recover { coordinator, survivor, quarantined } => {
+            DatabaseChange::Recover { coordinator, survivor, quarantined } => {
                 let Phase::QuorumLost { coordinator: found, .. } = self.phase else {
                     return Err(wrong_phase(self, "be recovered by force"));
                 };
@@ -114,18 +118,18 @@ impl Database {
                     return Err(wrong_phase(self, "be recovered by this coordinator or from this replica"));
                 }
                 for replica in quarantined {
-                    self.replicas.get_mut(&replica).ok_or(Refusal::NoSuchReplica(replica))?.state =
+                    self.replicas.get_mut(&replica).ok_or(CommandError::NoSuchReplica(replica))?.state =
                         ReplicaState::Quarantined;
                 }
                 self.epoch = self.epoch.next_data_loss();
                 if self.current.primary != survivor {
-                    self.primary_since = self.epoch.reign();
+                    self.primary_since = self.epoch.term();
                 }
                 self.current = Configuration::lone(survivor);
                 self.previous.clear();
                 self.phase = Phase::Electing { coordinator };
             }
-            Change::Switch { coordinator, to } => {
+            DatabaseChange::Switch { coordinator, to } => {
                 if self.phase != Phase::Stable {
                     return Err(wrong_phase(self, "switch over"));
                 }
@@ -164,17 +168,17 @@ mod tests {
         }
     }
 
-    fn changes() -> Vec<Change> {
+    fn changes() -> Vec<DatabaseChange> {
         let [r1, r2, r3] = [1, 2, 3].map(ReplicaId);
         let coordinator = COORDINATOR;
         let mut changes = vec![
-            Change::Elect { coordinator },
-            Change::LoseQuorum { coordinator, missing: Vec::new() },
-            Change::Stabilize { lineage: None },
-            Change::Switch { coordinator, to: None },
-            Change::Recover { coordinator, survivor: r2, quarantined: BTreeSet::from([r1]) },
-            Change::DropReplica { replica: r3 },
-            Change::MarkReplica { replica: r3, state: ReplicaState::Down { since_ms: 0 } },
+            DatabaseChange::Elect { coordinator },
+            DatabaseChange::LoseQuorum { coordinator, missing: Vec::new() },
+            DatabaseChange::Stabilize { lineage: None },
+            DatabaseChange::Switch { coordinator, to: None },
+            DatabaseChange::Recover { coordinator, survivor: r2, quarantined: BTreeSet::from([r1]) },
+            DatabaseChange::DropReplica { replica: r3 },
+            DatabaseChange::MarkReplica { replica: r3, state: ReplicaState::Down { since_ms: 0 } },
         ];
         for current in [
             Configuration::new(r1, [r2, r3], 1),
@@ -182,8 +186,8 @@ mod tests {
             Configuration::new(r2, [r3], 1),
             Configuration::lone(r2),
         ] {
-            changes.push(Change::Join { current: current.clone() });
-            changes.push(Change::Promote { coordinator, current });
+            changes.push(DatabaseChange::Join { current: current.clone() });
+            changes.push(DatabaseChange::Promote { coordinator, current });
         }
         changes
     }

@@ -4,20 +4,20 @@
 use pgwire::api::auth::sasl::scram::ScramSecret;
 use pgwire::api::auth::{AuthSource, LoginInfo, Password};
 use pgwire::error::{PgWireError, PgWireResult};
-use quorate_proxy::scram::Verifier;
+use quorate_proxy::scram::ScramVerifier;
 
 #[derive(Clone, Debug)]
-pub struct Operator {
+pub struct AdminLogin {
     pub user: String,
-    pub verifier: Verifier,
+    pub verifier: ScramVerifier,
 }
 
-impl Operator {
-    fn verifier_for(&self, user: &str) -> Verifier {
+impl AdminLogin {
+    fn verifier_for(&self, user: &str) -> ScramVerifier {
         if user == self.user {
             return self.verifier.clone();
         }
-        let mut mock = Verifier::mock(&self.verifier.server_key, user);
+        let mut mock = ScramVerifier::mock(&self.verifier.server_key, user);
         // pgwire does not know that this is a mock, so the key alone must reject every proof.
         mock.stored_key = rand::random();
         mock
@@ -25,7 +25,7 @@ impl Operator {
 }
 
 #[async_trait::async_trait]
-impl AuthSource for Operator {
+impl AuthSource for AdminLogin {
     async fn get_password(&self, login: &LoginInfo) -> PgWireResult<Password> {
         Err(PgWireError::InvalidPassword(login.user().unwrap_or_default().to_owned()))
     }
@@ -49,14 +49,14 @@ pub mod tests {
     /// The verifier that PostgreSQL 15 stored for the password `admin`.
     const ADMIN: &str = "SCRAM-SHA-256$4096:edQII+Zg9I4dlNRo7edPoA==$aSUCNXWHJKuh358C6VHd9MW/STw2S7+BlnAAVUM7yow=:xm23s4p1xA4qDQCQ/g8+15093MDeF+73zrfMZmIQWaU=";
 
-    pub fn admin_login() -> Operator {
-        Operator { user: "admin".to_owned(), verifier: Verifier::parse(ADMIN).unwrap() }
+    pub fn admin_login() -> AdminLogin {
+        AdminLogin { user: "admin".to_owned(), verifier: ScramVerifier::parse(ADMIN).unwrap() }
     }
 
     #[test]
     fn an_unknown_user_has_a_stable_salt_and_no_password() {
-        let verifier = Verifier::parse(&quorate_proxy::scram::verifier("secret")).unwrap();
-        let login = Operator { verifier, ..admin_login() };
+        let verifier = ScramVerifier::parse(&quorate_proxy::scram::verifier("secret")).unwrap();
+        let login = AdminLogin { verifier, ..admin_login() };
         let (a, b) = (login.verifier_for("eve"), login.verifier_for("eve"));
         assert_eq!(a.salt, b.salt);
         assert_eq!((a.salt.len(), a.iterations), (login.verifier.salt.len(), login.verifier.iterations));

@@ -1,7 +1,7 @@
 //! The interface between the admin port and the daemon. Tests implement it with a fake cluster.
 
 use super::error::AdminError;
-use quorate_model::{Applied, Command, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
+use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::MapError;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ pub trait AdminContext: Send + Sync + 'static {
     fn map(&self) -> Arc<PartitionMap>;
     fn map_watch(&self) -> watch::Receiver<Arc<PartitionMap>>;
     /// Submits a command to the map's leader.
-    async fn propose(&self, command: Command) -> Result<Applied, MapError>;
+    async fn propose(&self, command: Command) -> Result<CommandResult, MapError>;
     /// Returns when this node's map is as new as the leader's was at the call.
     async fn read_barrier(&self) -> Result<(), MapError>;
     /// Replica reports from every node that answers within a short deadline.
@@ -27,7 +27,7 @@ pub trait AdminContext: Send + Sync + 'static {
     /// The settings that replicas run with, from every node that answers within a short deadline.
     async fn capacities(&self) -> CapacityReports;
     /// The number of reachable nodes, including this one.
-    async fn answering(&self) -> usize;
+    async fn reachable_nodes(&self) -> usize;
     fn ring(&self) -> Vec<RingRow>;
     /// This node's pools for databases in transaction mode.
     fn pools(&self) -> Vec<PoolView>;

@@ -1,7 +1,7 @@
 //! Errors of the admin port: the SQLSTATE that PostgreSQL would use, a message and, where possible, a hint.
 
 use pgwire::error::{ErrorInfo, PgWireError};
-use quorate_model::Refusal;
+use quorate_model::CommandError;
 use quorate_partition_map::MapError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,27 +53,27 @@ impl From<AdminError> for PgWireError {
     }
 }
 
-impl From<Refusal> for AdminError {
-    fn from(refusal: Refusal) -> Self {
+impl From<CommandError> for AdminError {
+    fn from(refusal: CommandError) -> Self {
         let (code, hint) = match &refusal {
-            Refusal::NoSuchServer(_) | Refusal::NoSuchReplica(_) => ("42704", None),
-            Refusal::NoSuchDatabase(_) => ("3D000", Some("SHOW DATABASES lists them.".to_owned())),
-            Refusal::NoSuchNode(_) => ("42704", Some("SHOW NODES lists them.".to_owned())),
-            Refusal::NoSuchOperation(_) => ("42704", Some("SHOW OPERATIONS lists them.".to_owned())),
-            Refusal::AlreadyExists(what) if what.starts_with("database") => ("42P04", None),
-            Refusal::AlreadyExists(_) => ("42710", None),
-            Refusal::InvalidName(_) => ("42602", None),
-            Refusal::ServerNotEmpty(_) => ("2BP01", None),
-            Refusal::Stale { .. } => ("40001", Some("Repeat the statement.".to_owned())),
-            Refusal::WrongPhase(_) => ("55000", None),
-            Refusal::Busy(id) => ("55006", Some(format!("WAIT OPERATION {id} waits until it ends."))),
-            Refusal::Superseded { .. } => ("40001", None),
-            Refusal::NotCancellable { .. } => ("55000", None),
-            Refusal::KeyTaken { operation, .. } => {
+            CommandError::NoSuchServer(_) | CommandError::NoSuchReplica(_) => ("42704", None),
+            CommandError::NoSuchDatabase(_) => ("3D000", Some("SHOW DATABASES lists them.".to_owned())),
+            CommandError::NoSuchNode(_) => ("42704", Some("SHOW NODES lists them.".to_owned())),
+            CommandError::NoSuchOperation(_) => ("42704", Some("SHOW OPERATIONS lists them.".to_owned())),
+            CommandError::AlreadyExists(what) if what.starts_with("database") => ("42P04", None),
+            CommandError::AlreadyExists(_) => ("42710", None),
+            CommandError::InvalidName(_) => ("42602", None),
+            CommandError::ServerNotEmpty(_) => ("2BP01", None),
+            CommandError::Stale { .. } => ("40001", Some("Repeat the statement.".to_owned())),
+            CommandError::WrongPhase(_) => ("55000", None),
+            CommandError::Busy(id) => ("55006", Some(format!("WAIT OPERATION {id} waits until it ends."))),
+            CommandError::Superseded { .. } => ("40001", None),
+            CommandError::NotCancellable { .. } => ("55000", None),
+            CommandError::KeyTaken { operation, .. } => {
                 ("42710", Some(format!("SHOW OPERATIONS describes {operation}; use another key.")))
             }
-            Refusal::Unsafe(_) => ("55000", None),
-            Refusal::LimitReached(_) => ("53400", None),
+            CommandError::Unsafe(_) => ("55000", None),
+            CommandError::LimitReached(_) => ("53400", None),
         };
         AdminError { hint, ..AdminError::new(code, refusal.to_string()) }
     }

@@ -17,7 +17,7 @@ pub(crate) mod statement;
 pub mod statements;
 mod timestamp;
 
-pub use auth::Operator;
+pub use auth::AdminLogin;
 pub use context::AdminContext;
 pub use error::AdminError;
 pub use server::AdminServer;

@@ -8,7 +8,7 @@ use pgwire::error::PgWireResult;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ColumnType {
     Text,
     Int,
     Bool,
@@ -18,29 +18,29 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: ColumnType,
     /// Shown in the reference.
     pub meaning: &'static str,
 }
 
 pub const fn text(name: &'static str, meaning: &'static str) -> Column {
-    Column { name, meaning, kind: Kind::Text }
+    Column { name, meaning, kind: ColumnType::Text }
 }
 
 pub const fn int(name: &'static str, meaning: &'static str) -> Column {
-    Column { name, meaning, kind: Kind::Int }
+    Column { name, meaning, kind: ColumnType::Int }
 }
 
 pub const fn boolean(name: &'static str, meaning: &'static str) -> Column {
-    Column { name, meaning, kind: Kind::Bool }
+    Column { name, meaning, kind: ColumnType::Bool }
 }
 
 pub const fn float(name: &'static str, meaning: &'static str) -> Column {
-    Column { name, meaning, kind: Kind::Float }
+    Column { name, meaning, kind: ColumnType::Float }
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum ResultValue {
     Null,
     Text(String),
     Int(i64),
@@ -48,62 +48,62 @@ pub enum Value {
     Float(f64),
 }
 
-impl From<&str> for Value {
+impl From<&str> for ResultValue {
     fn from(text: &str) -> Self {
-        Value::Text(text.to_owned())
+        ResultValue::Text(text.to_owned())
     }
 }
 
-impl From<String> for Value {
+impl From<String> for ResultValue {
     fn from(text: String) -> Self {
-        Value::Text(text)
+        ResultValue::Text(text)
     }
 }
 
-impl From<u64> for Value {
+impl From<u64> for ResultValue {
     fn from(number: u64) -> Self {
-        Value::Int(i64::try_from(number).unwrap_or(i64::MAX))
+        ResultValue::Int(i64::try_from(number).unwrap_or(i64::MAX))
     }
 }
 
-impl From<u32> for Value {
+impl From<u32> for ResultValue {
     fn from(number: u32) -> Self {
-        Value::Int(i64::from(number))
+        ResultValue::Int(i64::from(number))
     }
 }
 
-impl From<usize> for Value {
+impl From<usize> for ResultValue {
     fn from(number: usize) -> Self {
-        Value::Int(i64::try_from(number).unwrap_or(i64::MAX))
+        ResultValue::Int(i64::try_from(number).unwrap_or(i64::MAX))
     }
 }
 
-impl From<bool> for Value {
+impl From<bool> for ResultValue {
     fn from(truth: bool) -> Self {
-        Value::Bool(truth)
+        ResultValue::Bool(truth)
     }
 }
 
-impl From<f64> for Value {
+impl From<f64> for ResultValue {
     fn from(number: f64) -> Self {
-        Value::Float(number)
+        ResultValue::Float(number)
     }
 }
 
-impl<T: Into<Value>> From<Option<T>> for Value {
+impl<T: Into<ResultValue>> From<Option<T>> for ResultValue {
     fn from(value: Option<T>) -> Self {
-        value.map_or(Value::Null, Into::into)
+        value.map_or(ResultValue::Null, Into::into)
     }
 }
 
-pub type Row = Vec<Value>;
+pub type ResultRow = Vec<ResultValue>;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum StatementResult {
     Rows {
         tag: &'static str,
         columns: &'static [Column],
-        rows: Vec<Row>,
+        rows: Vec<ResultRow>,
     },
     /// A command tag without rows.
     Done(&'static str),
@@ -112,14 +112,14 @@ pub enum Answer {
     End(&'static str),
 }
 
-impl Answer {
+impl StatementResult {
     /// Encodes the result in the format that the client requested.
     pub fn into_response(self, format: &Format) -> PgWireResult<Response> {
         let (tag, columns, rows) = match self {
-            Answer::Done(tag) => return Ok(Response::Execution(Tag::new(tag))),
-            Answer::Begin => return Ok(Response::TransactionStart(Tag::new("BEGIN"))),
-            Answer::End(tag) => return Ok(Response::TransactionEnd(Tag::new(tag))),
-            Answer::Rows { tag, columns, rows } => (tag, columns, rows),
+            StatementResult::Done(tag) => return Ok(Response::Execution(Tag::new(tag))),
+            StatementResult::Begin => return Ok(Response::TransactionStart(Tag::new("BEGIN"))),
+            StatementResult::End(tag) => return Ok(Response::TransactionEnd(Tag::new(tag))),
+            StatementResult::Rows { tag, columns, rows } => (tag, columns, rows),
         };
         let fields = Arc::new(fields(columns, format));
         let mut encoder = DataRowEncoder::new(fields.clone());
@@ -137,16 +137,16 @@ impl Answer {
     }
 }
 
-fn encode(encoder: &mut DataRowEncoder, value: &Value, kind: Kind) -> PgWireResult<()> {
+fn encode(encoder: &mut DataRowEncoder, value: &ResultValue, kind: ColumnType) -> PgWireResult<()> {
     match (value, kind) {
-        (Value::Text(text), _) => encoder.encode_field(text),
-        (Value::Int(number), _) => encoder.encode_field(number),
-        (Value::Bool(truth), _) => encoder.encode_field(truth),
-        (Value::Float(number), _) => encoder.encode_field(number),
-        (Value::Null, Kind::Text) => encoder.encode_field(&None::<String>),
-        (Value::Null, Kind::Int) => encoder.encode_field(&None::<i64>),
-        (Value::Null, Kind::Bool) => encoder.encode_field(&None::<bool>),
-        (Value::Null, Kind::Float) => encoder.encode_field(&None::<f64>),
+        (ResultValue::Text(text), _) => encoder.encode_field(text),
+        (ResultValue::Int(number), _) => encoder.encode_field(number),
+        (ResultValue::Bool(truth), _) => encoder.encode_field(truth),
+        (ResultValue::Float(number), _) => encoder.encode_field(number),
+        (ResultValue::Null, ColumnType::Text) => encoder.encode_field(&None::<String>),
+        (ResultValue::Null, ColumnType::Int) => encoder.encode_field(&None::<i64>),
+        (ResultValue::Null, ColumnType::Bool) => encoder.encode_field(&None::<bool>),
+        (ResultValue::Null, ColumnType::Float) => encoder.encode_field(&None::<f64>),
     }
 }
 
@@ -156,10 +156,10 @@ pub fn fields(columns: &[Column], format: &Format) -> Vec<FieldInfo> {
         .enumerate()
         .map(|(i, column)| {
             let (datatype, size) = match column.kind {
-                Kind::Text => (Type::TEXT, -1),
-                Kind::Int => (Type::INT8, 8),
-                Kind::Bool => (Type::BOOL, 1),
-                Kind::Float => (Type::FLOAT8, 8),
+                ColumnType::Text => (Type::TEXT, -1),
+                ColumnType::Int => (Type::INT8, 8),
+                ColumnType::Bool => (Type::BOOL, 1),
+                ColumnType::Float => (Type::FLOAT8, 8),
             };
             FieldInfo::new(column.name.to_owned(), None, None, datatype, format_of(format, i))
                 .with_type_size(size)

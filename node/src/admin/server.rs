@@ -1,6 +1,6 @@
 //! The admin port's listener, with its connection limit and login timeout.
 
-use super::auth::Operator;
+use super::auth::AdminLogin;
 use super::context::AdminContext;
 use super::session::Handlers;
 use pgwire::api::ConnectionManager;
@@ -26,22 +26,26 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub struct AdminServer {
     context: Arc<dyn AdminContext>,
-    operator: Arc<Operator>,
+    operator: Arc<AdminLogin>,
     tls: Option<Arc<ClientTls>>,
     connections: Arc<ConnectionManager>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     refusals: Arc<Semaphore>,
 }
 
 impl AdminServer {
     /// With `tls`, TLS is offered but not required.
-    pub fn new(context: Arc<dyn AdminContext>, operator: Operator, tls: Option<Arc<ClientTls>>) -> Arc<Self> {
+    pub fn new(
+        context: Arc<dyn AdminContext>,
+        operator: AdminLogin,
+        tls: Option<Arc<ClientTls>>,
+    ) -> Arc<Self> {
         Arc::new(AdminServer {
             context,
             operator: Arc::new(operator),
             tls,
             connections: Arc::new(ConnectionManager::new()),
-            places: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             refusals: Arc::new(Semaphore::new(MAX_REFUSALS)),
         })
     }
@@ -66,7 +70,7 @@ impl AdminServer {
     }
 
     async fn connection(self: Arc<Self>, stream: TcpStream, stop: CancellationToken) {
-        let (_permit, full) = match self.places.clone().try_acquire_owned() {
+        let (_permit, full) = match self.permits.clone().try_acquire_owned() {
             Ok(permit) => (permit, false),
             Err(_) => match self.refusals.clone().try_acquire_owned() {
                 Ok(permit) => (permit, true),
@@ -84,7 +88,7 @@ impl AdminServer {
         );
         tokio::select! {
             () = stop.cancelled() => {}
-            () = unknown_for_too_long(proved) => {}
+            () = login_timeout(proved) => {}
             // An error here means that the connection is lost.
             _ = process_socket(stream, self.tls.as_ref().map(acceptor), handlers) => {}
         }
@@ -97,7 +101,7 @@ fn acceptor(tls: &Arc<ClientTls>) -> TlsAcceptor {
 }
 
 /// Completes only if the client has not logged in within the limit.
-async fn unknown_for_too_long(mut proved: watch::Receiver<bool>) {
+async fn login_timeout(mut proved: watch::Receiver<bool>) {
     let in_time = matches!(tokio::time::timeout(LOGIN_LIMIT, proved.wait_for(|p| *p)).await, Ok(Ok(_)));
     if in_time {
         std::future::pending::<()>().await;

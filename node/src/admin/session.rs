@@ -1,12 +1,12 @@
 //! One admin connection, as pgwire handlers: login, then the simple or the extended query protocol.
 
-use super::auth::Operator;
+use super::auth::AdminLogin;
 use super::context::AdminContext;
 use super::error::AdminError;
 use super::identity::{DATABASE, SERVER_VERSION};
 use super::parser;
-use super::result::{Answer, fields};
-use super::statement::{NOTICE_QUEUE, Notice, Order, Session};
+use super::result::{StatementResult, fields};
+use super::statement::{AdminStatement, NOTICE_QUEUE, Notice, StatementContext};
 use async_trait::async_trait;
 use futures::{Sink, SinkExt};
 use pgwire::api::auth::sasl::SASLAuthStartupHandler;
@@ -31,22 +31,22 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 /// Statement timeout. A WAIT OPERATION that exceeds it can be repeated.
-pub const ORDER_LIMIT: Duration = Duration::from_secs(6 * 3600);
+pub const STATEMENT_LIMIT: Duration = Duration::from_secs(6 * 3600);
 
 /// Handlers of one connection.
 #[derive(Clone)]
 pub struct Handlers {
-    startup: Arc<Gatekeeper>,
-    statements: Arc<Orders>,
+    startup: Arc<LoginHandler>,
+    statements: Arc<StatementHandler>,
     cancel: Arc<DefaultCancelHandler>,
-    errors: Arc<Errors>,
+    errors: Arc<LoginErrorHandler>,
 }
 
 impl Handlers {
     /// `authenticated` becomes true after the login. With `full`, the client is rejected with 53300.
     pub fn new(
         context: Arc<dyn AdminContext>,
-        operator: Arc<Operator>,
+        operator: Arc<AdminLogin>,
         connections: Arc<ConnectionManager>,
         full: bool,
         authenticated: watch::Sender<bool>,
@@ -58,10 +58,10 @@ impl Handlers {
             .with_scram(ScramAuth::new(operator))
             .with_connection_manager(connections.clone());
         Handlers {
-            startup: Arc::new(Gatekeeper { sasl, full, authenticated }),
-            statements: Arc::new(Orders { context }),
+            startup: Arc::new(LoginHandler { sasl, full, authenticated }),
+            statements: Arc::new(StatementHandler { context }),
             cancel: Arc::new(DefaultCancelHandler::new(connections)),
-            errors: Arc::new(Errors),
+            errors: Arc::new(LoginErrorHandler),
         }
     }
 }
@@ -88,13 +88,13 @@ impl PgWireServerHandlers for Handlers {
     }
 }
 
-struct Gatekeeper {
+struct LoginHandler {
     sasl: SASLAuthStartupHandler<DefaultServerParameterProvider>,
     full: bool,
     authenticated: watch::Sender<bool>,
 }
 
-impl Gatekeeper {
+impl LoginHandler {
     fn admit(&self, startup: &Startup) -> Result<(), AdminError> {
         if self.full {
             return Err(AdminError::new("53300", "the admin port has too many connections")
@@ -111,7 +111,7 @@ impl Gatekeeper {
 }
 
 #[async_trait]
-impl StartupHandler for Gatekeeper {
+impl StartupHandler for LoginHandler {
     async fn on_startup<C>(&self, client: &mut C, message: PgWireFrontendMessage) -> PgWireResult<()>
     where
         C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
@@ -132,9 +132,9 @@ impl StartupHandler for Gatekeeper {
 }
 
 /// Logs authentication failures and gives them PostgreSQL's message.
-struct Errors;
+struct LoginErrorHandler;
 
-impl ErrorHandler for Errors {
+impl ErrorHandler for LoginErrorHandler {
     fn on_error<C>(&self, client: &C, error: &mut PgWireError)
     where
         C: ClientInfo,
@@ -149,21 +149,21 @@ impl ErrorHandler for Errors {
     }
 }
 
-struct Orders {
+struct StatementHandler {
     context: Arc<dyn AdminContext>,
 }
 
-impl Orders {
+impl StatementHandler {
     /// Runs one statement and sends its notices as they arrive.
-    async fn run<C>(&self, client: &mut C, statement: &dyn Order) -> PgWireResult<Answer>
+    async fn run<C>(&self, client: &mut C, statement: &dyn AdminStatement) -> PgWireResult<StatementResult>
     where
         C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
         let user = client.metadata().get(METADATA_USER).cloned().unwrap_or_default();
         let (notices, mut waiting) = mpsc::channel(NOTICE_QUEUE);
-        let session = Session { context: self.context.clone(), user, notices };
-        let running = tokio::time::timeout(ORDER_LIMIT, statement.run(&session));
+        let session = StatementContext { context: self.context.clone(), user, notices };
+        let running = tokio::time::timeout(STATEMENT_LIMIT, statement.run(&session));
         tokio::pin!(running);
         let result = loop {
             tokio::select! {
@@ -194,7 +194,7 @@ impl Notice {
 }
 
 #[async_trait]
-impl SimpleQueryHandler for Orders {
+impl SimpleQueryHandler for StatementHandler {
     async fn do_query<C>(&self, client: &mut C, query: &str) -> PgWireResult<Vec<Response>>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
@@ -223,23 +223,23 @@ impl SimpleQueryHandler for Orders {
 }
 
 #[async_trait]
-impl ExtendedQueryHandler for Orders {
-    type Statement = Arc<dyn Order>;
-    type QueryParser = Reader;
+impl ExtendedQueryHandler for StatementHandler {
+    type Statement = Arc<dyn AdminStatement>;
+    type QueryParser = AdminQueryParser;
 
-    fn query_parser(&self) -> Arc<Reader> {
-        Arc::new(Reader)
+    fn query_parser(&self) -> Arc<AdminQueryParser> {
+        Arc::new(AdminQueryParser)
     }
 
     async fn do_query<C>(
         &self,
         client: &mut C,
-        portal: &Portal<Arc<dyn Order>>,
+        portal: &Portal<Arc<dyn AdminStatement>>,
         _max_rows: usize,
     ) -> PgWireResult<Response>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
-        C::PortalStore: PortalStore<Statement = Arc<dyn Order>>,
+        C::PortalStore: PortalStore<Statement = Arc<dyn AdminStatement>>,
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
@@ -249,18 +249,18 @@ impl ExtendedQueryHandler for Orders {
 }
 
 /// The admin language, for the extended protocol.
-struct Reader;
+struct AdminQueryParser;
 
 #[async_trait]
-impl QueryParser for Reader {
-    type Statement = Arc<dyn Order>;
+impl QueryParser for AdminQueryParser {
+    type Statement = Arc<dyn AdminStatement>;
 
     async fn parse_sql<C>(
         &self,
         _client: &C,
         sql: &str,
         types: &[Option<Type>],
-    ) -> PgWireResult<Option<Arc<dyn Order>>>
+    ) -> PgWireResult<Option<Arc<dyn AdminStatement>>>
     where
         C: ClientInfo + Unpin + Send + Sync,
     {
@@ -275,13 +275,13 @@ impl QueryParser for Reader {
         Ok(statements.pop())
     }
 
-    fn get_parameter_types(&self, _statement: &Arc<dyn Order>) -> PgWireResult<Vec<Type>> {
+    fn get_parameter_types(&self, _statement: &Arc<dyn AdminStatement>) -> PgWireResult<Vec<Type>> {
         Ok(Vec::new())
     }
 
     fn get_result_schema(
         &self,
-        statement: &Arc<dyn Order>,
+        statement: &Arc<dyn AdminStatement>,
         format: Option<&Format>,
     ) -> PgWireResult<Vec<FieldInfo>> {
         Ok(fields(statement.columns(), format.unwrap_or(&Format::UnifiedText)))

@@ -2,10 +2,10 @@
 
 use super::context::AdminContext;
 use super::error::AdminError;
-use super::result::{Answer, Column};
-use quorate_model::disk::of_copies;
+use super::result::{Column, StatementResult};
+use quorate_model::disk::replica_disk;
 use quorate_model::postgres::CollationMismatch;
-use quorate_model::{Applied, Command, DiskState, NodeId, OperationId, PartitionMap};
+use quorate_model::{Command, CommandResult, DiskState, NodeId, OperationId, PartitionMap};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// How long a statement waits for a read barrier before it uses the local map.
-pub const FRESH_LIMIT: Duration = Duration::from_secs(2);
+pub const READ_BARRIER_LIMIT: Duration = Duration::from_secs(2);
 /// Notices that may wait to be sent to one client.
 pub const NOTICE_QUEUE: usize = 16;
 
 #[async_trait::async_trait]
-pub trait Order: Debug + Send + Sync {
+pub trait AdminStatement: Debug + Send + Sync {
     /// Empty if the result is only a command tag.
     fn columns(&self) -> &'static [Column];
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError>;
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError>;
 }
 
 /// A NoticeResponse, sent while the statement runs.
@@ -34,19 +34,19 @@ pub struct Notice {
 }
 
 /// The connection that a statement runs in.
-pub struct Session {
+pub struct StatementContext {
     pub context: Arc<dyn AdminContext>,
     pub user: String,
     pub notices: mpsc::Sender<Notice>,
 }
 
-impl Session {
+impl StatementContext {
     /// The map after a read barrier. Without a leader, warns and returns the local map.
     pub async fn fresh_map(&self) -> Arc<PartitionMap> {
-        let caught_up = tokio::time::timeout(FRESH_LIMIT, self.context.read_barrier()).await;
+        let caught_up = tokio::time::timeout(READ_BARRIER_LIMIT, self.context.read_barrier()).await;
         if !matches!(caught_up, Ok(Ok(()))) {
             let node = self.context.node();
-            self.tell(Notice {
+            self.send_notice(Notice {
                 severity: "WARNING",
                 code: "01000",
                 message: format!("no leader could be reached; the state known to {node} may be stale"),
@@ -58,12 +58,12 @@ impl Session {
     }
 
     /// Nodes eligible for a new replica, and nodes whose disks are nearly full.
-    pub async fn room(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
+    pub async fn placement_candidates(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let mut usable = self.context.usable_nodes();
         let mut scarce = BTreeSet::new();
         for (node, disks) in self.context.disks().await {
-            match of_copies(&disks).map(|disk| &disk.state) {
-                None | Some(DiskState::Well) => {}
+            match replica_disk(&disks).map(|disk| &disk.state) {
+                None | Some(DiskState::Healthy) => {}
                 Some(DiskState::NearlyFull) => _ = scarce.insert(node),
                 Some(DiskState::Full | DiskState::Failing(_)) => _ = usable.remove(&node),
             }
@@ -72,7 +72,7 @@ impl Session {
     }
 
     /// Proposes a command and writes the audit log line. `what` must not contain secrets.
-    pub async fn propose(&self, what: &str, command: Command) -> Result<Applied, AdminError> {
+    pub async fn propose(&self, what: &str, command: Command) -> Result<CommandResult, AdminError> {
         let result = self.context.propose(command).await.map_err(AdminError::from);
         match &result {
             Ok(_) => tracing::info!(user = %self.user, order = %what, "admin order carried out"),
@@ -89,7 +89,7 @@ impl Session {
         what: &str,
         key: Option<&String>,
         command: Command,
-    ) -> Result<Applied, AdminError> {
+    ) -> Result<CommandResult, AdminError> {
         let command = match key {
             Some(key) => Command::Keyed { key: key.clone(), command: Box::new(command) },
             None => command,
@@ -98,28 +98,32 @@ impl Session {
     }
 
     pub async fn notice(&self, message: String) {
-        self.tell(Notice { severity: "NOTICE", code: "00000", message, hint: None }).await;
+        self.send_notice(Notice { severity: "NOTICE", code: "00000", message, hint: None }).await;
     }
 
     pub async fn warn_of(&self, mismatches: impl IntoIterator<Item = CollationMismatch>) {
         for mismatch in mismatches {
             let (message, hint) = (mismatch.to_string(), Some(mismatch.hint()));
-            self.tell(Notice { severity: "WARNING", code: "01000", message, hint }).await;
+            self.send_notice(Notice { severity: "WARNING", code: "01000", message, hint }).await;
         }
     }
 
-    async fn tell(&self, notice: Notice) {
+    async fn send_notice(&self, notice: Notice) {
         // Fails only if the client has disconnected.
         let _ = self.notices.send(notice).await;
     }
 
     /// Returns the id of the new operation, with a notice on how to wait for it.
-    pub async fn begun(&self, tag: &'static str, applied: Applied) -> Result<Answer, AdminError> {
-        let Applied::Operation { id, .. } = applied else {
+    pub async fn operation_started(
+        &self,
+        tag: &'static str,
+        applied: CommandResult,
+    ) -> Result<StatementResult, AdminError> {
+        let CommandResult::Operation { id, .. } = applied else {
             return Err(AdminError::new("XX000", format!("the map answered {tag} with {applied:?}")));
         };
         self.notice(format!("operation {id} has begun; WAIT OPERATION {id} follows it to its end")).await;
-        Ok(operation_answer(tag, id))
+        Ok(operation_result(tag, id))
     }
 }
 
@@ -127,6 +131,6 @@ impl Session {
 pub const OPERATION_COLUMNS: &[Column] =
     &[super::result::text("operation", "The id to pass to `WAIT OPERATION`.")];
 
-fn operation_answer(tag: &'static str, id: OperationId) -> Answer {
-    Answer::Rows { tag, columns: OPERATION_COLUMNS, rows: vec![vec![id.to_string().into()]] }
+fn operation_result(tag: &'static str, id: OperationId) -> StatementResult {
+    StatementResult::Rows { tag, columns: OPERATION_COLUMNS, rows: vec![vec![id.to_string().into()]] }
 }

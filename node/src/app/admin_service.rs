@@ -3,13 +3,15 @@
 use crate::admin::AdminError;
 use crate::admin::context::{AdminContext, PoolView, RingRow};
 use futures::future::BoxFuture;
-use quorate_model::{Applied, Command, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
+use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::PoolRow;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
-use quorate_reconfig_agent::protocol::{Request, ask_capacities, ask_disks, ask_reports, collect_reports};
+use quorate_reconfig_agent::protocol::{
+    AgentRequest, ask_capacities, ask_disks, ask_reports, collect_reports,
+};
 use quorate_ring::Ring;
 use quorate_transport::{Peers, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,13 +23,13 @@ use tokio::sync::watch;
 const REPORTS_DEADLINE: Duration = Duration::from_millis(500);
 const SUSPECT_DEADLINE: Duration = Duration::from_secs(2);
 
-pub struct Operator {
+pub struct AdminService {
     pub node: NodeId,
     pub map: MapHandle,
     pub agent: Agent,
     pub ring: Ring,
     pub peers: Arc<Peers>,
-    pub pools: PoolsTeller,
+    pub pools: PoolReporter,
     pub reconnect: Reconnecter,
 }
 
@@ -35,10 +37,10 @@ pub struct Operator {
 pub type Reconnecter = Box<dyn Fn(DatabaseId) -> BoxFuture<'static, Vec<NodeId>> + Send + Sync>;
 
 /// Returns the local proxy's pools, and the reason for each pinned session.
-pub type PoolsTeller = Box<dyn Fn() -> (Vec<PoolRow>, Vec<(DatabaseId, Box<str>)>) + Send + Sync>;
+pub type PoolReporter = Box<dyn Fn() -> (Vec<PoolRow>, Vec<(DatabaseId, Box<str>)>) + Send + Sync>;
 
 #[async_trait::async_trait]
-impl AdminContext for Operator {
+impl AdminContext for AdminService {
     fn node(&self) -> NodeId {
         self.node
     }
@@ -51,7 +53,7 @@ impl AdminContext for Operator {
         self.map.watch()
     }
 
-    async fn propose(&self, command: Command) -> Result<Applied, MapError> {
+    async fn propose(&self, command: Command) -> Result<CommandResult, MapError> {
         self.map.propose(command).await
     }
 
@@ -75,7 +77,7 @@ impl AdminContext for Operator {
         ask_capacities(self.peers.as_ref(), &self.map(), REPORTS_DEADLINE).await
     }
 
-    async fn answering(&self) -> usize {
+    async fn reachable_nodes(&self) -> usize {
         ask_reports(self.peers.as_ref(), REPORTS_DEADLINE).await.len()
     }
 
@@ -128,7 +130,7 @@ impl AdminContext for Operator {
 
     async fn suspect(&self, node: NodeId) -> Result<(), AdminError> {
         let leader = self.map.leadership().borrow().leader.ok_or(MapError::NoLeader)?;
-        let body = encode(&Request::Doubt(node));
+        let body = encode(&AgentRequest::Doubt(node));
         self.peers
             .call(leader, Service::Agent, body, SUSPECT_DEADLINE)
             .await

@@ -1,14 +1,14 @@
 //! Adapters between crates that do not depend on each other.
 
 use quorate_model::{
-    Applied, Command, Commits, DatabaseId, Epoch, GateReport, LeaseTargets, Lsn, NodeId, PartitionMap, Reads,
-    ReplicaId,
+    Command, CommandResult, Commits, DatabaseId, Epoch, GateReport, LeaseTargets, Lsn, NodeId, PartitionMap,
+    Reads, ReplicaId,
 };
 use quorate_partition_map::{MapError, MapHandle};
-use quorate_proxy::{Evidence, Gates};
+use quorate_proxy::{Gates, QuorumChecks};
 use quorate_reconfig_agent::agent::{Agent, BootTime, GateControl};
-use quorate_reconfig_agent::map::{Leader, Map, ProposeError};
-use quorate_ring::{Leases, Ring};
+use quorate_reconfig_agent::map::{Leader, MapAccess, ProposeError};
+use quorate_ring::{LeaseAgent, Ring};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,12 +18,12 @@ use tokio::sync::watch;
 pub struct MapBridge(pub MapHandle);
 
 #[async_trait::async_trait]
-impl Map for MapBridge {
+impl MapAccess for MapBridge {
     fn watch(&self) -> watch::Receiver<Arc<PartitionMap>> {
         self.0.watch()
     }
 
-    async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
+    async fn propose(&self, command: Command) -> Result<CommandResult, ProposeError> {
         self.0.propose(command).await.map_err(|e| match e {
             MapError::Refused(refusal) => ProposeError::Refused(refusal),
             other => ProposeError::Unavailable(other.to_string()),
@@ -71,7 +71,7 @@ impl GateControl for GateBridge {
     }
 
     async fn park(&self, database: DatabaseId, drain: Duration) -> (u32, u32) {
-        let parked = self.gates.gate(database).park(drain).await;
+        let parked = self.gates.gate(database).drain(drain).await;
         (parked.kept, parked.cut)
     }
 
@@ -109,7 +109,7 @@ impl GateControl for GateBridge {
 pub struct EvidenceBridge(pub Agent);
 
 #[async_trait::async_trait]
-impl Evidence for EvidenceBridge {
+impl QuorumChecks for EvidenceBridge {
     async fn confirm(&self, database: DatabaseId, epoch: Epoch) -> bool {
         self.0.confirm(database, epoch).await
     }
@@ -119,14 +119,15 @@ impl Evidence for EvidenceBridge {
     }
 }
 
-/// The replica agent's leases, for the ring. Empty until the agent runs: nothing is granted before (R7).
+/// The replica agent's leases, for the ring. Empty until the agent runs: nothing is granted before
+/// (safety:closed-after-start).
 #[derive(Default)]
 pub struct LeaseBridge(pub OnceLock<Agent>);
 
-impl Leases for LeaseBridge {
+impl LeaseAgent for LeaseBridge {
     fn wants(&self) -> Vec<LeaseTargets> {
         let Some(agent) = self.0.get() else { return Vec::new() };
-        agent.lease_wants()
+        agent.lease_targets()
     }
 
     fn knows_replicas(&self, node: NodeId) -> bool {

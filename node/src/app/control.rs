@@ -1,16 +1,17 @@
 //! Starts a node's control plane: map, ring, coordinator, agent and gates. It uses no sockets, files or
 //! PostgreSQL directly, so the simulator runs the same code.
 //!
-//! The agent, which opens tunnels and gates, starts only after a linearizable read of the map (R7).
+//! The agent, which opens tunnels and gates, starts only after a linearizable read of the map
+//! (safety:closed-after-start).
 
 use super::bridges::{self, EvidenceBridge, GateBridge, LeaseBridge, MapBridge};
 use quorate_model::{Command, NodeRecord};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
-use quorate_reconfig_agent::agent::{Agent, Host};
+use quorate_reconfig_agent::agent::{Agent, ReplicaHost};
 use quorate_reconfig_agent::coordinator::Coordinator;
 use quorate_reconfig_agent::decide::Timers;
-use quorate_reconfig_agent::map::Map;
+use quorate_reconfig_agent::map::MapAccess;
 use quorate_ring::{Ring, RingEvent};
 use quorate_transport::PeerNetwork;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 const MAP_PAUSE: Duration = Duration::from_millis(200);
 
 /// The real or simulated services that the control plane runs on.
-pub struct Ground {
+pub struct Platform {
     pub record: NodeRecord,
     pub timers: Timers,
     pub map: MapHandle,
@@ -31,25 +32,25 @@ pub struct Ground {
     /// The bridge that the ring was started with; empty until the agent runs.
     pub leases: Arc<LeaseBridge>,
     pub gates: Arc<Gates>,
-    pub host: Arc<dyn Host>,
+    pub host: Arc<dyn ReplicaHost>,
 }
 
 /// Returns when the map is current and the agent runs. Cancelled by `stop`.
-pub async fn start(ground: Ground, stop: CancellationToken) -> anyhow::Result<Agent> {
-    let Ground { record, timers, map, peers, ring, ring_events, leases, gates, host } = ground;
+pub async fn start(ground: Platform, stop: CancellationToken) -> anyhow::Result<Agent> {
+    let Platform { record, timers, map, peers, ring, ring_events, leases, gates, host } = ground;
     let node = record.id;
-    // State from before the restart is not trusted until the map is current (R7).
+    // State from before the restart is not trusted until the map is current (safety:closed-after-start).
     wait_for_map(&map, &stop).await?;
     tracing::info!(%node, "the partition map is current");
     register(&map, record, &stop).await?;
 
     let bridge = Arc::new(GateBridge { gates: gates.clone(), ring: OnceLock::from(ring.clone()) });
     let leader = bridges::leader(&map);
-    let shared_map: Arc<dyn Map> = Arc::new(MapBridge(map));
+    let shared_map: Arc<dyn MapAccess> = Arc::new(MapBridge(map));
     let coordinator =
         Coordinator::start(node, timers, shared_map.clone(), leader.clone(), peers.clone(), stop.clone());
     tokio::spawn(relay_suspicions(ring_events, coordinator.clone()));
-    tokio::spawn(doubt_lost(peers.clone(), ring, stop.clone()));
+    tokio::spawn(probe_lost_peers(peers.clone(), ring, stop.clone()));
 
     let agent = Agent::start(node, host, shared_map, leader, peers, bridge, stop);
     gates.set_evidence(Arc::new(EvidenceBridge(agent.clone())));
@@ -104,12 +105,12 @@ async fn relay_suspicions(mut events: tokio::sync::mpsc::Receiver<RingEvent>, co
 }
 
 /// A broken connection makes the ring probe that node immediately.
-async fn doubt_lost(peers: Arc<dyn PeerNetwork>, ring: Ring, stop: CancellationToken) {
+async fn probe_lost_peers(peers: Arc<dyn PeerNetwork>, ring: Ring, stop: CancellationToken) {
     let mut lost = peers.on_lost();
     loop {
         tokio::select! {
             node = lost.recv() => match node {
-                Ok(node) => ring.doubt(node),
+                Ok(node) => ring.probe(node),
                 Err(tokio::sync::broadcast::error::RecvError::Lagged(_)) => {}
                 Err(tokio::sync::broadcast::error::RecvError::Closed) => return,
             },

@@ -1,21 +1,21 @@
 //! Finds the disks that this node uses.
 
 use crate::config::Config;
-use quorate_model::Kept;
-use quorate_reconfig_agent::agent::Place;
+use quorate_model::DiskContent;
+use quorate_reconfig_agent::agent::MonitoredDirectory;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// One entry per disk, named by the first configured directory on it.
-pub fn places(config: &Config) -> Vec<Place> {
+pub fn places(config: &Config) -> Vec<MonitoredDirectory> {
     let data = &config.data_dir;
     let mut uses = vec![
-        (Kept::Copies, part_of(data, "replicas")),
-        (Kept::Map, part_of(data, "map")),
-        (Kept::Sockets, config.run_dir.clone()),
+        (DiskContent::Copies, part_of(data, "replicas")),
+        (DiskContent::Map, part_of(data, "map")),
+        (DiskContent::Sockets, config.run_dir.clone()),
     ];
-    uses.extend(log_directory().map(|directory| (Kept::Log, directory)));
+    uses.extend(log_directory().map(|directory| (DiskContent::Log, directory)));
     by_disk(uses, device)
 }
 
@@ -25,13 +25,16 @@ fn part_of(data: &Path, name: &str) -> PathBuf {
     if device(&part) == device(data) { data.to_owned() } else { part }
 }
 
-fn by_disk(uses: Vec<(Kept, PathBuf)>, device: impl Fn(&Path) -> Option<u64>) -> Vec<Place> {
-    let mut disks: Vec<(Option<u64>, Place)> = Vec::new();
+fn by_disk(
+    uses: Vec<(DiskContent, PathBuf)>,
+    device: impl Fn(&Path) -> Option<u64>,
+) -> Vec<MonitoredDirectory> {
+    let mut disks: Vec<(Option<u64>, MonitoredDirectory)> = Vec::new();
     for (kept, directory) in uses {
         let on = device(&directory);
         match disks.iter_mut().find(|(known, _)| on.is_some() && *known == on) {
             Some((_, place)) => place.keeps.push(kept),
-            None => disks.push((on, Place { directory, keeps: vec![kept] })),
+            None => disks.push((on, MonitoredDirectory { directory, keeps: vec![kept] })),
         }
     }
     disks.into_iter().map(|(_, place)| place).collect()
@@ -56,8 +59,12 @@ mod tests {
 
     #[test]
     fn directories_are_grouped_by_disk() {
-        let uses =
-            [(Kept::Copies, "/data"), (Kept::Map, "/map"), (Kept::Sockets, "/data/run"), (Kept::Log, "/x")];
+        let uses = [
+            (DiskContent::Copies, "/data"),
+            (DiskContent::Map, "/map"),
+            (DiskContent::Sockets, "/data/run"),
+            (DiskContent::Log, "/x"),
+        ];
         let uses = uses.map(|(kept, directory)| (kept, PathBuf::from(directory))).to_vec();
         let device = |path: &Path| match path {
             path if path.starts_with("/data") => Some(1),
@@ -67,9 +74,9 @@ mod tests {
         let reported: Vec<_> =
             by_disk(uses, device).into_iter().map(|place| (place.directory, place.keeps)).collect();
         let expected = [
-            ("/data", vec![Kept::Copies, Kept::Sockets]),
-            ("/map", vec![Kept::Map]),
-            ("/x", vec![Kept::Log]),
+            ("/data", vec![DiskContent::Copies, DiskContent::Sockets]),
+            ("/map", vec![DiskContent::Map]),
+            ("/x", vec![DiskContent::Log]),
         ];
         assert_eq!(reported, expected.map(|(directory, keeps)| (PathBuf::from(directory), keeps)));
     }

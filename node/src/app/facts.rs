@@ -1,6 +1,6 @@
 //! What this node records about itself in the map, beside its `NodeRecord`.
 
-use super::Plan;
+use super::NodeSettings;
 use quorate_model::{Command, Facts, NodeId, Release};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_reconfig_agent::instance::Postgres;
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// All facts of this node. Collected once, when the daemon starts.
-pub(super) fn collect(plan: &Plan, postgres: &Postgres) -> Facts {
+pub(super) fn collect(plan: &NodeSettings, postgres: &Postgres) -> Facts {
     let mut facts = postgres.facts();
     facts.extend(plan.file_settings.iter().map(|(setting, value)| (setting.file_fact(), value.to_string())));
     facts

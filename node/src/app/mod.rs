@@ -11,20 +11,20 @@ mod run;
 mod settings;
 mod streams;
 
-pub use admin_service::Operator;
+pub use admin_service::AdminService;
 pub use bridges::LeaseBridge;
-pub use control::Ground;
+pub use control::Platform;
 pub use run::run;
-use streams::Streams;
+use streams::StreamRuntime;
 
 use quorate_model::{ClusterSetting, NodeId, NodeRecord};
 use quorate_partition_map::{MapConfig, MapHandle};
 use quorate_proxy::{ClientTls, Gates, Proxy, ProxyConfig};
-use quorate_reconfig_agent::agent::{Agent, Disks, HostConfig, PostgresHost};
+use quorate_reconfig_agent::agent::{Agent, DiskMonitor, HostConfig, PostgresHost};
 use quorate_reconfig_agent::decide::Timers;
-use quorate_reconfig_agent::instance::{Limits, OsUser, Postgres};
+use quorate_reconfig_agent::instance::{InstanceLimits, OsUser, Postgres};
 use quorate_ring::{Ring, RingConfig};
-use quorate_throttle::Admission;
+use quorate_throttle::SessionLimiter;
 use quorate_transport::{Identity, Peers};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 
 /// Everything the parts need, checked and resolved by [`crate::config`].
-pub struct Plan {
+pub struct NodeSettings {
     pub record: NodeRecord,
     pub peer_listen: SocketAddr,
     pub ring_listen: SocketAddr,
@@ -50,14 +50,14 @@ pub struct Plan {
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
     pub pg_bin: Option<PathBuf>,
-    pub disks: Arc<Disks>,
+    pub disks: Arc<DiskMonitor>,
     pub timers: Timers,
     pub suspect_after: Duration,
     pub lease: Duration,
     pub hold: Duration,
     pub server_lifetime: Duration,
     pub busy_poll: Duration,
-    pub limits: Limits,
+    pub limits: InstanceLimits,
     pub file_settings: Vec<(ClusterSetting, u32)>,
     pub max_sessions_node: u32,
     pub max_sessions_server: u32,
@@ -69,16 +69,16 @@ pub struct Plan {
 
 /// A running node.
 pub struct App {
-    pub operator: Arc<Operator>,
-    agent_done: CancellationToken,
+    pub operator: Arc<AdminService>,
+    transport_stop: CancellationToken,
     map: MapHandle,
     agent: Agent,
     _proxy: Proxy,
-    _streams: Streams,
+    _streams: StreamRuntime,
 }
 
 /// Starts a node up to the point where it serves. Cancelled by `stop`.
-pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
+pub async fn start(plan: NodeSettings, stop: CancellationToken) -> anyhow::Result<App> {
     let node = plan.record.id;
     let postgres = Postgres::locate(plan.pg_bin.as_deref())?;
     let user = OsUser::for_instances()?;
@@ -90,7 +90,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
     user.check_reaches(&replicas_dir)?;
     user.check_reaches(&plan.run_dir)?;
 
-    let streams = Streams::start(plan.workers)?;
+    let streams = StreamRuntime::start(plan.workers)?;
     let peers = Peers::with_streams(identity, plan.peers.clone(), streams.handle());
     let listener = TcpListener::bind(plan.peer_listen).await?;
     // Outlives `stop`: while instances stop, their walsenders still ship the end of the log.
@@ -103,7 +103,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
         ..MapConfig::new(node, plan.data_dir.join("map"), nodes)
     };
     let map = MapHandle::start(map_config, peers.clone()).await?;
-    plan.disks.hear_of_map(map.fault());
+    plan.disks.watch_map_fault(map.fault());
 
     let leases = Arc::new(LeaseBridge::default());
     let ring_config = RingConfig {
@@ -128,7 +128,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
         disks: plan.disks,
         map: map.watch(),
     };
-    let ground = Ground {
+    let ground = Platform {
         record: plan.record.clone(),
         timers: plan.timers.clone(),
         map: map.clone(),
@@ -144,7 +144,7 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
     tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(map.clone(), node, agent.clone())));
     settings::start(node, &map, &agent, peers.clone(), &stop);
 
-    let admission = Admission::new(plan.max_sessions_node, plan.max_sessions_server);
+    let admission = SessionLimiter::new(plan.max_sessions_node, plan.max_sessions_server);
     let proxy = Proxy::start(
         ProxyConfig {
             tls: plan.client_tls.clone(),
@@ -162,10 +162,17 @@ pub async fn start(plan: Plan, stop: CancellationToken) -> anyhow::Result<App> {
         admission,
         stop.clone(),
     )?;
-    let (pools, reconnect) = (Box::new(proxy.pools_teller()), Box::new(proxy.reconnecter()));
-    let operator =
-        Arc::new(Operator { node, map: map.clone(), agent: agent.clone(), ring, peers, pools, reconnect });
-    Ok(App { operator, agent_done: transport_stop, map, agent, _proxy: proxy, _streams: streams })
+    let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
+    let operator = Arc::new(AdminService {
+        node,
+        map: map.clone(),
+        agent: agent.clone(),
+        ring,
+        peers,
+        pools,
+        reconnect,
+    });
+    Ok(App { operator, transport_stop, map, agent, _proxy: proxy, _streams: streams })
 }
 
 impl App {
@@ -174,7 +181,7 @@ impl App {
         if tokio::time::timeout(STOP_LIMIT, self.agent.stopped()).await.is_err() {
             tracing::warn!("not every instance stopped in time");
         }
-        self.agent_done.cancel();
+        self.transport_stop.cancel();
         self.map.shutdown().await;
     }
 }

@@ -1,18 +1,18 @@
 //! `quorate node`: opens the ports, starts the node and waits for a signal.
 
-use super::{Plan, disks, start};
-use crate::admin::{AdminServer, Operator};
+use super::{NodeSettings, disks, start};
+use crate::admin::{AdminLogin, AdminServer};
 use crate::config::Config;
-use crate::health::{self, Standing};
-use crate::http::{self, Health};
+use crate::health::{self, Readiness};
+use crate::http::{self, HealthPage};
 use crate::telemetry;
 use anyhow::Context;
 use quorate_model::{Capacity, NodeId, NodeRecord};
 use quorate_proxy::{ClientTls, scram};
-use quorate_reconfig_agent::agent::Disks;
+use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::Timers;
-use quorate_reconfig_agent::instance::Limits;
+use quorate_reconfig_agent::instance::InstanceLimits;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,19 +28,19 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
     tokio::spawn(cancel_on_signal(stop.clone())?);
     let metrics = telemetry::init_metrics()?;
-    let (standing, seen) = watch::channel(Standing::Starting);
+    let (standing, seen) = watch::channel(Readiness::Starting);
     std::fs::create_dir_all(&config.data_dir)?;
     std::fs::create_dir_all(&config.run_dir)?;
-    let disks = Disks::watch(disks::places(&config));
-    let health = Health { node: config.name.clone(), standing: seen, disks: disks.clone(), metrics };
+    let disks = DiskMonitor::watch(disks::places(&config));
+    let health = HealthPage { node: config.name.clone(), readiness: seen, disks: disks.clone(), metrics };
     let listener = bind(config.listen.http, "http").await?;
     tokio::spawn(http::serve(listener, health, stop.clone()));
     tokio::spawn(crate::metrics::follow_disks(disks.clone(), stop.clone()));
     let admin = bind(config.listen.admin, "admin").await?;
     let password = read_secret(&config.admin.password_file)?;
     let verifier =
-        scram::Verifier::parse(&scram::verifier(&password)).context("not a SCRAM-SHA-256 verifier")?;
-    let operator = Operator { user: config.admin.user.clone(), verifier };
+        scram::ScramVerifier::parse(&scram::verifier(&password)).context("not a SCRAM-SHA-256 verifier")?;
+    let operator = AdminLogin { user: config.admin.user.clone(), verifier };
 
     // The pid file is informational, so a full disk must not prevent startup.
     if let Err(error) =
@@ -92,12 +92,12 @@ fn client_tls(directory: &Path) -> anyhow::Result<Arc<ClientTls>> {
     Ok(ClientTls::load(&directory.join("node.pem"), &directory.join("node.key"))?)
 }
 
-fn plan(config: &Config, disks: Arc<Disks>) -> anyhow::Result<Plan> {
+fn plan(config: &Config, disks: Arc<DiskMonitor>) -> anyhow::Result<NodeSettings> {
     let id = NodeId(config.id);
     let listen = &config.listen;
     let timings = &config.timings;
     let file_settings = config.limits.cluster_settings();
-    Ok(Plan {
+    Ok(NodeSettings {
         record: NodeRecord {
             id,
             name: config.name.clone(),
@@ -132,10 +132,10 @@ fn plan(config: &Config, disks: Arc<Disks>) -> anyhow::Result<Plan> {
         hold: Duration::from_secs(timings.hold_s),
         server_lifetime: Duration::from_secs(timings.server_lifetime_s),
         busy_poll: Duration::from_micros(timings.busy_poll_us),
-        limits: Limits {
+        limits: InstanceLimits {
             capacity: file_settings.iter().fold(Capacity::default(), |all, (s, value)| all.with(*s, *value)),
             shared_buffers_mib: config.limits.shared_buffers_mib,
-            ..Limits::default()
+            ..InstanceLimits::default()
         },
         file_settings,
         max_sessions_node: config.limits.max_sessions,
@@ -143,7 +143,7 @@ fn plan(config: &Config, disks: Arc<Disks>) -> anyhow::Result<Plan> {
         logins_per_second: config.limits.max_logins_per_second_per_server,
         max_pooled: config.limits.max_pooled_connections as usize,
         workers: match config.limits.workers {
-            0 => quorate_proxy::usual_workers(),
+            0 => quorate_proxy::default_workers(),
             workers => workers,
         },
         client_tls: Some(client_tls(&config.tls_dir)?),

@@ -6,16 +6,16 @@
 use std::io;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-pub struct Streams(Option<Runtime>);
+pub struct StreamRuntime(Option<Runtime>);
 
-impl Streams {
-    pub fn start(threads: usize) -> io::Result<Streams> {
+impl StreamRuntime {
+    pub fn start(threads: usize) -> io::Result<StreamRuntime> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(threads.max(1))
             .thread_name("streams")
             .enable_all()
             .build()?;
-        Ok(Streams(Some(runtime)))
+        Ok(StreamRuntime(Some(runtime)))
     }
 
     pub fn handle(&self) -> Handle {
@@ -23,7 +23,7 @@ impl Streams {
     }
 }
 
-impl Drop for Streams {
+impl Drop for StreamRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             // Dropping a runtime blocks, which is not allowed inside a task.

@@ -8,7 +8,7 @@
 //! DIR/demo.json           written when all is ready
 //! ```
 
-use crate::config::{Admin, Config, Limits, Listen, Peer, Timings};
+use crate::config::{AdminConfig, Config, LimitsConfig, Listen, Peer, Timings};
 use anyhow::{Context, bail, ensure};
 use quorate_model::NodeId;
 use quorate_transport::authority::Authority;
@@ -57,9 +57,9 @@ impl Layout {
         );
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o755).create(directory)?;
-        let lock = take(&mark)?;
+        let lock = lock_marker(&mark)?;
         if fresh && used {
-            super::leftovers::kill_former(directory)?;
+            super::leftovers::kill_leftovers(directory)?;
             for entry in fs::read_dir(directory)? {
                 let path = entry?.path();
                 if path != mark {
@@ -123,7 +123,7 @@ impl Layout {
     }
 
     /// Scripts treat the existence of demo.json as readiness.
-    pub fn forget_json(&self) -> anyhow::Result<()> {
+    pub fn remove_json(&self) -> anyhow::Result<()> {
         match fs::remove_file(self.json()) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
             _ => Ok(()),
@@ -176,12 +176,12 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
         cluster_key_file: directory.join("cluster.key"),
         pg_bin: std::env::var_os("QUORATE_PG_BIN").map(PathBuf::from),
         listen: Listen { client: at(0, i), admin: at(100, i), peer: at(200, i), http: at(300, i) },
-        admin: Admin { user: "admin".to_owned(), password_file: directory.join("admin.password") },
+        admin: AdminConfig { user: "admin".to_owned(), password_file: directory.join("admin.password") },
         peers: (1..=count)
             .map(|n| Peer { id: u64::from(n), name: format!("n{n}"), peer: at(200, n) })
             .collect(),
         timings: Timings { replace_after_s: 15, ..Timings::default() },
-        limits: Limits { max_connections: Some(120), ..Limits::default() },
+        limits: LimitsConfig { max_connections: Some(120), ..LimitsConfig::default() },
         name,
     }
 }
@@ -202,7 +202,7 @@ fn run_dir(home: &Path) -> PathBuf {
 }
 
 /// Creates and locks the marker file.
-fn take(mark: &Path) -> anyhow::Result<File> {
+fn lock_marker(mark: &Path) -> anyhow::Result<File> {
     let mut file = fs::OpenOptions::new().create(true).truncate(false).write(true).open(mark)?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}

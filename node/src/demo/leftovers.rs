@@ -17,7 +17,7 @@ pub fn is_quorate(pid: u32) -> bool {
 }
 
 /// Running nodes of an earlier demo, found by their pid files.
-fn former(directory: &Path) -> Vec<u32> {
+fn find_leftovers(directory: &Path) -> Vec<u32> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     entries
         .flatten()
@@ -38,10 +38,10 @@ fn signal_all(pids: &[u32], signal: Signal) {
 }
 
 /// Kills leftover nodes and waits until they have exited.
-pub fn kill_former(directory: &Path) -> anyhow::Result<()> {
+pub fn kill_leftovers(directory: &Path) -> anyhow::Result<()> {
     let began = Instant::now();
     loop {
-        let left = former(directory);
+        let left = find_leftovers(directory);
         if left.is_empty() {
             return Ok(());
         }
@@ -54,8 +54,8 @@ pub fn kill_former(directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Stops leftover nodes with SIGTERM, and with SIGKILL after a timeout.
-pub async fn end_former(directory: &Path, progress: &impl Fn(&str)) -> anyhow::Result<()> {
-    let left = former(directory);
+pub async fn stop_leftovers(directory: &Path, progress: &impl Fn(&str)) -> anyhow::Result<()> {
+    let left = find_leftovers(directory);
     if left.is_empty() {
         return Ok(());
     }
@@ -64,10 +64,10 @@ pub async fn end_former(directory: &Path, progress: &impl Fn(&str)) -> anyhow::R
     signal_all(&left, Signal::CONT);
     let began = Instant::now();
     while began.elapsed() < STOP_LIMIT {
-        if former(directory).is_empty() {
+        if find_leftovers(directory).is_empty() {
             return Ok(());
         }
         tokio::time::sleep(POLL).await;
     }
-    kill_former(directory)
+    kill_leftovers(directory)
 }

@@ -5,11 +5,11 @@ mod leftovers;
 mod nodes;
 mod setup;
 
-use crate::telemetry::tell;
+use crate::telemetry::print_line;
 use anyhow::Context;
 use clap::Args;
 use layout::Layout;
-use nodes::Nodes;
+use nodes::DemoNodes;
 use quorate_reconfig_agent::instance::OsUser;
 use std::io::Write;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 const START_LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
-pub struct Options {
+pub struct DemoArgs {
     /// Number of nodes, 3 to 9.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(3..=9))]
     nodes: u16,
@@ -35,9 +35,9 @@ pub struct Options {
     fresh: bool,
 }
 
-pub async fn run(options: Options) -> anyhow::Result<()> {
+pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
     let began = Instant::now();
-    let progress = |text: &str| tell(&format!("[{:5.1} s] {text}", began.elapsed().as_secs_f64()));
+    let progress = |text: &str| print_line(&format!("[{:5.1} s] {text}", began.elapsed().as_secs_f64()));
     let directory = match options.dir {
         Some(given) => std::path::absolute(given)?,
         None => layout::default_directory()?,
@@ -50,11 +50,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .with_context(|| format!("the demo cannot be laid out in {}", directory.display()))?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    layout.forget_json()?;
-    leftovers::end_former(&layout.directory, &progress).await?;
+    layout.remove_json()?;
+    leftovers::stop_leftovers(&layout.directory, &progress).await?;
     layout.check_ports()?;
     progress(&format!("starting {} nodes in {}", options.nodes, directory.display()));
-    let mut nodes = Nodes::start(&layout)?;
+    let mut nodes = DemoNodes::start(&layout)?;
     let ready = async {
         nodes.wait_ready(&layout).await?;
         progress("all nodes are ready");
@@ -88,7 +88,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         tokio::select! {
             _ = interrupt.recv() => break,
             _ = terminate.recv() => break,
-            ended = nodes.next_end() => tell(&format!(
+            ended = nodes.next_end() => print_line(&format!(
                 "{} ended ({}); to start it again: {}",
                 ended.name,
                 ended.status,
@@ -97,10 +97,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         }
     }
     progress("stopping");
-    let forgotten = layout.forget_json();
+    let forgotten = layout.remove_json();
     nodes.stop().await;
     // Nodes that were started again by hand belong to the demo as well.
-    leftovers::end_former(&layout.directory, &progress).await?;
+    leftovers::stop_leftovers(&layout.directory, &progress).await?;
     progress("stopped; the data stays");
     forgotten
 }

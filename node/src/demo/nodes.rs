@@ -17,19 +17,19 @@ use tokio::sync::mpsc;
 const HTTP_LIMIT: Duration = Duration::from_secs(2);
 
 /// A node's process that ended by itself.
-pub struct Ended {
+pub struct NodeExit {
     pub name: String,
     pub status: String,
 }
 
-pub struct Nodes {
+pub struct DemoNodes {
     pids: Vec<(String, u32)>,
-    ends: mpsc::Receiver<Ended>,
+    ends: mpsc::Receiver<NodeExit>,
     running: tokio_util::task::TaskTracker,
 }
 
-impl Nodes {
-    pub fn start(layout: &Layout) -> anyhow::Result<Nodes> {
+impl DemoNodes {
+    pub fn start(layout: &Layout) -> anyhow::Result<DemoNodes> {
         let (sender, ends) = mpsc::channel(64);
         let running = tokio_util::task::TaskTracker::new();
         let mut pids = Vec::new();
@@ -62,10 +62,10 @@ impl Nodes {
             running.spawn(async move {
                 let status = child.wait().await.map_or_else(|e| e.to_string(), |s| s.to_string());
                 // The receiver is gone when the demo is stopping.
-                let _ = sender.send(Ended { name, status }).await;
+                let _ = sender.send(NodeExit { name, status }).await;
             });
         }
-        Ok(Nodes { pids, ends, running })
+        Ok(DemoNodes { pids, ends, running })
     }
 
     pub fn pid(&self, name: &str) -> Option<u32> {
@@ -94,7 +94,7 @@ impl Nodes {
         Ok(())
     }
 
-    pub async fn next_end(&mut self) -> Ended {
+    pub async fn next_end(&mut self) -> NodeExit {
         match self.ends.recv().await {
             Some(ended) => ended,
             None => std::future::pending().await,
@@ -163,7 +163,7 @@ impl Nodes {
     }
 
     async fn drain(&mut self) {
-        let Nodes { ends, running, .. } = self;
+        let DemoNodes { ends, running, .. } = self;
         tokio::select! {
             () = running.wait() => {}
             () = async { while ends.recv().await.is_some() {} } => {}

@@ -1,7 +1,7 @@
 //! Creates the demo's logical server and database, and formats the welcome text.
 
 use super::layout::Layout;
-use super::nodes::Nodes;
+use super::nodes::DemoNodes;
 use anyhow::Context;
 use comfy_table::{Table, presets};
 use std::time::Duration;
@@ -77,7 +77,7 @@ fn is_not_admitted(error: &anyhow::Error) -> bool {
 }
 
 /// The table, the connection string, and three things to try.
-pub fn welcome(layout: &Layout, nodes: &Nodes) -> String {
+pub fn welcome(layout: &Layout, nodes: &DemoNodes) -> String {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_BORDERS_ONLY);
     table.set_header(["node", "client", "admin", "http", "pid", "data"]);

@@ -3,9 +3,9 @@
 use super::page::ReferencePage;
 use crate::admin::parser::parse;
 use crate::admin::result::fields;
-use crate::admin::statements::{ORDERS, Spec};
+use crate::admin::statements::{STATEMENTS, StatementSpec};
 use pgwire::api::portal::Format;
-use quorate_model::Options;
+use quorate_model::DatabaseOptions;
 use quorate_model::operation::MAX_KEY;
 
 #[test]
@@ -19,11 +19,11 @@ fn page_is_current() {
          For drivers, the port also answers `SELECT 1` and `SHOW` of common settings, and ignores `SET`, `RESET`,\n\
          `DISCARD` and transaction control: `ROLLBACK` undoes nothing. See also the [error codes](errors.md)."
     ));
-    for spec in ORDERS.iter().filter(|spec| !spec.help.is_empty()) {
+    for spec in STATEMENTS.iter().filter(|spec| !spec.help.is_empty()) {
         describe(&mut page, spec);
     }
     page.heading("Defaults of database options");
-    let Options { reads, commits, outcomes, pool_mode, pool_size } = Options::default();
+    let DatabaseOptions { reads, commits, outcomes, pool_mode, pool_size } = DatabaseOptions::default();
     page.table(&["Option", "Default"]);
     page.row("reads", &[reads.name()]);
     page.row("commits", &[commits.name()]);
@@ -33,7 +33,7 @@ fn page_is_current() {
     page.check("statements.md");
 }
 
-fn describe(page: &mut ReferencePage, spec: &Spec) {
+fn describe(page: &mut ReferencePage, spec: &StatementSpec) {
     let name = spec.words.join(" ");
     assert!(spec.example.starts_with(&name), "{name} needs an example");
     page.heading(&name);

@@ -1,10 +1,10 @@
 //! The task that polls the voters and starts elections.
 
-use super::schedule::{Now, Schedule};
-use crate::contact::Contact;
+use super::schedule::{ElectionTimes, Schedule};
+use crate::contact::LeaderContact;
 use crate::store::LogStore;
 use crate::types::{Metrics, Raft};
-use crate::wire::{Answer, Poll, Question};
+use crate::wire::{MapRequest, MapResponse, Poll};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
@@ -20,7 +20,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(60);
 /// How long an election may take before the next attempt.
 const ELECTION_TIME: Duration = Duration::from_millis(150);
 /// How often a leader or learner checks whether its role has changed.
-const IDLE_LOOK: Duration = Duration::from_millis(250);
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Campaign {
     pub(crate) node: NodeId,
@@ -28,7 +28,7 @@ pub(crate) struct Campaign {
     pub(crate) raft: Raft,
     pub(crate) peers: Arc<dyn PeerNetwork>,
     pub(crate) store: LogStore,
-    pub(crate) contact: Arc<Contact>,
+    pub(crate) contact: Arc<LeaderContact>,
 }
 
 impl Campaign {
@@ -47,26 +47,26 @@ pub(crate) async fn run(campaign: Campaign) {
     let mut poll_timeout = POLL_TIMEOUT;
     loop {
         let now = Instant::now();
-        let heard_at = campaign.contact.heard_at();
+        let last_contact = campaign.contact.last_contact();
         // Later contact with the leader cancels a lost connection.
-        lost_at = lost_at.filter(|at| *at >= heard_at);
+        lost_at = lost_at.filter(|at| *at >= last_contact);
         let wake = {
             let seen = metrics.borrow();
-            match campaign.line(&seen) {
-                Some((place, line)) => campaign.schedule.due(Now {
-                    heard_at,
+            match campaign.rank(&seen) {
+                Some((rank, candidates)) => campaign.schedule.due(ElectionTimes {
+                    last_contact,
                     leader_lost: lost_at.is_some(),
-                    place,
-                    line,
+                    rank,
+                    candidates,
                     last_attempt,
                 }),
-                None => now + IDLE_LOOK,
+                None => now + IDLE_INTERVAL,
             }
         };
         if wake <= now {
             // Round trips may be slower than the last poll allowed. Raft's own requests time out after one lease.
             poll_timeout = match last_attempt {
-                Some(at) if at > heard_at => {
+                Some(at) if at > last_contact => {
                     (poll_timeout * 2).min(campaign.schedule.lease).max(POLL_TIMEOUT)
                 }
                 _ => POLL_TIMEOUT,
@@ -91,7 +91,7 @@ pub(crate) async fn run(campaign: Campaign) {
 
 impl Campaign {
     /// This voter's rank among the candidates, and their number.
-    fn line(&self, metrics: &Metrics) -> Option<(u32, u32)> {
+    fn rank(&self, metrics: &Metrics) -> Option<(u32, u32)> {
         if metrics.state == ServerState::Leader {
             return None;
         }
@@ -99,8 +99,8 @@ impl Campaign {
         let mut voters: Vec<u64> = membership.voter_ids().collect();
         voters.retain(|id| Some(*id) != metrics.current_leader);
         voters.sort_unstable();
-        let place = voters.iter().position(|id| *id == self.node.0)?;
-        Some((u32::try_from(place).ok()?, u32::try_from(voters.len()).ok()?))
+        let rank = voters.iter().position(|id| *id == self.node.0)?;
+        Some((u32::try_from(rank).ok()?, u32::try_from(voters.len()).ok()?))
     }
 
     /// Polls the voters and starts an election if a majority agrees. Returns the time at which the attempt
@@ -110,9 +110,9 @@ impl Campaign {
             let seen = metrics.borrow_and_update();
             (seen.current_leader, seen.membership_config.membership().get_joint_config().clone())
         };
-        let before = self.contact.heard_at();
+        let before = self.contact.last_contact();
         // A leader, possibly this node, may have been elected during the poll.
-        if !self.poll(leader, &configs, poll_timeout).await || self.contact.heard_at() > before {
+        if !self.poll(leader, &configs, poll_timeout).await || self.contact.last_contact() > before {
             return Instant::now();
         }
         tracing::info!(node = %self.node, former = ?leader, "the map's leader is unreachable; starting an election");
@@ -126,7 +126,7 @@ impl Campaign {
     /// Whether a majority (of each configuration in force) would vote for this node, and no leader objects.
     async fn poll(&self, leader: Option<u64>, configs: &[BTreeSet<u64>], limit: Duration) -> bool {
         let begun = Instant::now();
-        let question = encode(&Question::WouldVote { last: self.store.last() });
+        let question = encode(&MapRequest::WouldVote { last: self.store.last() });
         let others = configs.iter().flatten().copied().filter(|id| *id != self.node.0);
         let others: BTreeSet<u64> = others.collect();
         let mut asked: FuturesUnordered<_> = others
@@ -146,10 +146,10 @@ impl Campaign {
             let Ok(Some((id, answer))) = timeout_at(deadline, asked.next()).await else { break };
             leader_pending &= leader != Some(id);
             match answer.ok().and_then(|body| decode(&body).ok()) {
-                Some(Answer::Poll(Poll::Yes)) => {
+                Some(MapResponse::Poll(Poll::Yes)) => {
                     willing.insert(id);
                 }
-                Some(Answer::Poll(Poll::Leading)) => return false,
+                Some(MapResponse::Poll(Poll::Leading)) => return false,
                 _ => {}
             }
         }

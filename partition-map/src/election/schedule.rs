@@ -19,29 +19,29 @@ pub(crate) struct Schedule {
 
 /// What the schedule depends on.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Now {
-    pub(crate) heard_at: Instant,
+pub(crate) struct ElectionTimes {
+    pub(crate) last_contact: Instant,
     /// The connection to the leader broke.
     pub(crate) leader_lost: bool,
     /// This node's rank among the voters other than the leader, from 0.
-    pub(crate) place: u32,
+    pub(crate) rank: u32,
     /// The number of those voters.
-    pub(crate) line: u32,
+    pub(crate) candidates: u32,
     pub(crate) last_attempt: Option<Instant>,
 }
 
 impl Schedule {
     /// When this voter polls, unless a leader contacts it first.
-    pub(crate) fn due(&self, now: Now) -> Instant {
+    pub(crate) fn due(&self, now: ElectionTimes) -> Instant {
         let silence = if now.leader_lost {
-            self.lease + LEASE_MARGIN + LOST_STEP * now.place
+            self.lease + LEASE_MARGIN + LOST_STEP * now.rank
         } else {
             let span = self.max.saturating_sub(self.min);
-            (self.min + span * now.place / now.line.max(1)).max(self.lease + LEASE_MARGIN)
+            (self.min + span * now.rank / now.candidates.max(1)).max(self.lease + LEASE_MARGIN)
         };
-        let due = now.heard_at + silence;
+        let due = now.last_contact + silence;
         match now.last_attempt {
-            Some(attempt) => due.max(attempt + RETRY_PAUSE + LOST_STEP * now.place),
+            Some(attempt) => due.max(attempt + RETRY_PAUSE + LOST_STEP * now.rank),
             None => due,
         }
     }
@@ -58,21 +58,28 @@ mod tests {
     #[test]
     fn candidates_are_staggered_and_wait_for_the_lease() {
         let schedule = Schedule { lease: ms(250), min: ms(250), max: ms(500) };
-        let heard_at = Instant::now();
-        let base = Now { heard_at, leader_lost: false, place: 0, line: 2, last_attempt: None };
-        assert_eq!(schedule.due(base) - heard_at, ms(260));
-        assert_eq!(schedule.due(Now { place: 1, ..base }) - heard_at, ms(375));
-        let lost = Now { leader_lost: true, ..base };
-        assert_eq!(schedule.due(lost) - heard_at, ms(260));
-        assert_eq!(schedule.due(Now { place: 1, ..lost }) - heard_at, ms(300));
+        let last_contact = Instant::now();
+        let base =
+            ElectionTimes { last_contact, leader_lost: false, rank: 0, candidates: 2, last_attempt: None };
+        assert_eq!(schedule.due(base) - last_contact, ms(260));
+        assert_eq!(schedule.due(ElectionTimes { rank: 1, ..base }) - last_contact, ms(375));
+        let lost = ElectionTimes { leader_lost: true, ..base };
+        assert_eq!(schedule.due(lost) - last_contact, ms(260));
+        assert_eq!(schedule.due(ElectionTimes { rank: 1, ..lost }) - last_contact, ms(300));
     }
 
     #[test]
     fn attempts_are_spaced() {
         let schedule = Schedule { lease: ms(250), min: ms(250), max: ms(500) };
-        let heard_at = Instant::now();
-        let attempt = heard_at + ms(400);
-        let now = Now { heard_at, leader_lost: true, place: 1, line: 2, last_attempt: Some(attempt) };
+        let last_contact = Instant::now();
+        let attempt = last_contact + ms(400);
+        let now = ElectionTimes {
+            last_contact,
+            leader_lost: true,
+            rank: 1,
+            candidates: 2,
+            last_attempt: Some(attempt),
+        };
         assert_eq!(schedule.due(now) - attempt, ms(90));
     }
 }

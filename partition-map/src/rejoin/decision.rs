@@ -1,16 +1,16 @@
 //! Decides from the peers' reports whether this node's state is outdated. Pure.
 
-use crate::rollback::{DurableMark, KnownVoters, Own};
+use crate::rollback::{DurableMark, KnownVoters, StoreSummary};
 use quorate_model::NodeId;
 use std::collections::BTreeMap;
 
 /// What a peer reports about this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Memory {
+pub(crate) enum PeerReport {
     /// The peer runs release 0.1, which records no incarnations.
-    Older,
-    Of {
-        life: Option<u64>,
+    Unsupported,
+    Known {
+        incarnation: Option<u64>,
         /// The peer's map contains this node.
         registered: bool,
         /// The peer has a log.
@@ -23,66 +23,68 @@ pub(crate) enum Memory {
     },
 }
 
-impl Memory {
+impl PeerReport {
     /// A peer that knows nothing of an established node has lost its own state, so its report does not count.
-    fn is_ignorant(&self, own: Own) -> bool {
+    fn has_lost_state(&self, own: StoreSummary) -> bool {
         !own.is_empty
-            && own.life.is_some()
-            && matches!(self, Memory::Of { life: None, registered: false, .. })
+            && own.incarnation.is_some()
+            && matches!(self, PeerReport::Known { incarnation: None, registered: false, .. })
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Welcome,
+pub(crate) enum StartupDecision {
+    Intact,
     /// This node has lost votes or acknowledged entries.
-    Forgetful,
+    Outdated,
     /// Too few voters with intact state have answered.
     Wait {
-        ignorant: Vec<NodeId>,
+        emptied: Vec<NodeId>,
     },
 }
 
 /// Decides from the peers' reports. `voters` comes from this node's log.
-pub(crate) fn judge(
+pub(crate) fn decide(
     me: NodeId,
-    own: Own,
-    reports: &BTreeMap<NodeId, Memory>,
+    own: StoreSummary,
+    reports: &BTreeMap<NodeId, PeerReport>,
     voters: &KnownVoters,
-) -> Verdict {
-    let knows_more = |memory: &Memory| match *memory {
-        Memory::Older => false,
-        Memory::Of { life, registered, durable, .. } => {
-            life > own.life || durable > own.durable || (own.is_empty && registered)
+) -> StartupDecision {
+    let knows_more = |memory: &PeerReport| match *memory {
+        PeerReport::Unsupported => false,
+        PeerReport::Known { incarnation, registered, durable, .. } => {
+            incarnation > own.incarnation || durable > own.durable || (own.is_empty && registered)
         }
     };
     if reports.values().any(knows_more) {
-        return Verdict::Forgetful;
+        return StartupDecision::Outdated;
     }
     let ignorant: Vec<NodeId> =
-        reports.iter().filter(|(_, m)| m.is_ignorant(own)).map(|(node, _)| *node).collect();
-    let counts = |node| node == me || reports.get(&node).is_some_and(|m| !m.is_ignorant(own));
+        reports.iter().filter(|(_, m)| m.has_lost_state(own)).map(|(node, _)| *node).collect();
+    let counts = |node| node == me || reports.get(&node).is_some_and(|m| !m.has_lost_state(own));
     let voters = newest_voters(voters, own, reports);
     // An empty node may have been part of a quorum of the existing group. Either the leader must answer, or
     // enough voters to include another member of any such quorum.
-    let exists = reports.values().any(|m| matches!(m, Memory::Of { initialised: true, .. }));
-    let is_led = reports.values().any(|m| matches!(m, Memory::Of { leads: true, .. }));
+    let exists = reports.values().any(|m| matches!(m, PeerReport::Known { initialised: true, .. }));
+    let is_led = reports.values().any(|m| matches!(m, PeerReport::Known { leads: true, .. }));
     let enough = if own.is_empty && exists && !is_led {
         voters.exceed(|all| all - all / 2, counts)
     } else {
         voters.exceed(|all| all / 2, counts)
     };
-    if enough { Verdict::Welcome } else { Verdict::Wait { ignorant } }
+    if enough { StartupDecision::Intact } else { StartupDecision::Wait { emptied: ignorant } }
 }
 
 /// The voters of the most recent log. After a long absence, a node may know only voters that were replaced.
 pub(super) fn newest_voters<'a>(
     local: &'a KnownVoters,
-    own: Own,
-    reports: &'a BTreeMap<NodeId, Memory>,
+    own: StoreSummary,
+    reports: &'a BTreeMap<NodeId, PeerReport>,
 ) -> &'a KnownVoters {
-    reports.values().filter(|memory| !memory.is_ignorant(own)).fold(local, |newest, memory| match memory {
-        Memory::Of { voters, .. } if voters.as_of > newest.as_of && !voters.configs.is_empty() => voters,
+    reports.values().filter(|memory| !memory.has_lost_state(own)).fold(local, |newest, memory| match memory {
+        PeerReport::Known { voters, .. } if voters.as_of > newest.as_of && !voters.configs.is_empty() => {
+            voters
+        }
         _ => newest,
     })
 }
@@ -94,17 +96,31 @@ mod tests {
 
     const ME: NodeId = NodeId(1);
 
-    fn memory(life: Option<u64>, initialised: bool, leads: bool) -> Memory {
+    fn memory(incarnation: Option<u64>, initialised: bool, leads: bool) -> PeerReport {
         let (durable, voters) = Default::default();
-        Memory::Of { life, registered: life.is_some(), initialised, leads, durable, voters }
+        PeerReport::Known {
+            incarnation,
+            registered: incarnation.is_some(),
+            initialised,
+            leads,
+            durable,
+            voters,
+        }
     }
 
-    fn knows(life: Option<u64>) -> Memory {
-        memory(life, true, false)
+    fn knows(incarnation: Option<u64>) -> PeerReport {
+        memory(incarnation, true, false)
     }
 
-    fn witness(durable: DurableMark, voters: KnownVoters) -> Memory {
-        Memory::Of { life: Some(7), registered: true, initialised: true, leads: false, durable, voters }
+    fn witness(durable: DurableMark, voters: KnownVoters) -> PeerReport {
+        PeerReport::Known {
+            incarnation: Some(7),
+            registered: true,
+            initialised: true,
+            leads: false,
+            durable,
+            voters,
+        }
     }
 
     fn mark(term: u64, index: u64) -> DurableMark {
@@ -116,27 +132,27 @@ mod tests {
         KnownVoters { as_of: mark(1, index).last, configs: configs.iter().copied().map(Into::into).collect() }
     }
 
-    fn decided(own: Own, reports: &[(u64, Memory)]) -> Verdict {
+    fn decided(own: StoreSummary, reports: &[(u64, PeerReport)]) -> StartupDecision {
         let reports = reports.iter().map(|(node, memory)| (NodeId(*node), memory.clone())).collect();
-        judge(ME, own, &reports, &voters(5, &[[1, 2, 3]]))
+        decide(ME, own, &reports, &voters(5, &[[1, 2, 3]]))
     }
 
     #[test]
     fn a_log_may_shrink_only_under_a_later_leader() {
         let seen = [(2, witness(mark(1, 9), KnownVoters::default()))];
-        let with = |durable| decided(Own { life: Some(7), is_empty: false, durable }, &seen);
-        assert_eq!(with(mark(1, 9)), Verdict::Welcome);
-        assert_eq!(with(mark(1, 8)), Verdict::Forgetful);
-        assert_eq!(with(DurableMark { last: mark(1, 8).last, ..mark(2, 0) }), Verdict::Welcome);
+        let with = |durable| decided(StoreSummary { incarnation: Some(7), is_empty: false, durable }, &seen);
+        assert_eq!(with(mark(1, 9)), StartupDecision::Intact);
+        assert_eq!(with(mark(1, 8)), StartupDecision::Outdated);
+        assert_eq!(with(DurableMark { last: mark(1, 8).last, ..mark(2, 0) }), StartupDecision::Intact);
     }
 
     #[test]
     fn the_voters_of_the_most_recent_log_are_counted() {
-        let own = Own { life: Some(7), is_empty: false, durable: mark(1, 5) };
+        let own = StoreSummary { incarnation: Some(7), is_empty: false, durable: mark(1, 5) };
         let welcome = |nodes: &[u64], voters: KnownVoters| {
             let reports: Vec<_> =
                 nodes.iter().map(|node| (*node, witness(own.durable, voters.clone()))).collect();
-            decided(own, &reports) == Verdict::Welcome
+            decided(own, &reports) == StartupDecision::Intact
         };
         assert!(welcome(&[4, 5], voters(9, &[[4, 5, 6]])));
         assert!(!welcome(&[2, 3], voters(9, &[[4, 5, 6]])), "they vote no more");
@@ -147,28 +163,28 @@ mod tests {
 
     #[test]
     fn a_store_is_used_unless_a_peer_knows_a_later_incarnation() {
-        let own = Own { life: Some(7), is_empty: false, durable: mark(1, 5) };
-        assert_eq!(decided(own, &[(2, knows(Some(7)))]), Verdict::Welcome);
+        let own = StoreSummary { incarnation: Some(7), is_empty: false, durable: mark(1, 5) };
+        assert_eq!(decided(own, &[(2, knows(Some(7)))]), StartupDecision::Intact);
         assert_eq!(
             decided(own, &[(2, knows(Some(6)))]),
-            Verdict::Welcome,
+            StartupDecision::Intact,
             "the peer missed the announcement"
         );
-        assert_eq!(decided(own, &[(2, knows(Some(7))), (4, knows(Some(8)))]), Verdict::Forgetful);
-        assert_eq!(decided(own, &[(2, Memory::Older)]), Verdict::Welcome);
-        assert_eq!(decided(own, &[]), Verdict::Wait { ignorant: vec![] });
+        assert_eq!(decided(own, &[(2, knows(Some(7))), (4, knows(Some(8)))]), StartupDecision::Outdated);
+        assert_eq!(decided(own, &[(2, PeerReport::Unsupported)]), StartupDecision::Intact);
+        assert_eq!(decided(own, &[]), StartupDecision::Wait { emptied: vec![] });
         // The peer has lost its state.
-        assert_eq!(decided(own, &[(2, knows(None))]), Verdict::Wait { ignorant: vec![NodeId(2)] });
+        assert_eq!(decided(own, &[(2, knows(None))]), StartupDecision::Wait { emptied: vec![NodeId(2)] });
     }
 
     #[test]
     fn an_empty_store_is_used_only_by_a_new_node() {
-        let own = Own { life: None, is_empty: true, durable: DurableMark::default() };
+        let own = StoreSummary { incarnation: None, is_empty: true, durable: DurableMark::default() };
         let (fresh, leader) = (memory(None, false, false), memory(None, true, true));
-        assert_eq!(decided(own, &[(2, fresh)]), Verdict::Welcome, "a new cluster");
-        assert_eq!(decided(own, &[(2, knows(None))]), Verdict::Wait { ignorant: vec![] });
-        assert_eq!(decided(own, &[(2, knows(None)), (3, knows(None))]), Verdict::Welcome);
-        assert_eq!(decided(own, &[(2, leader)]), Verdict::Welcome);
-        assert_eq!(decided(own, &[(2, knows(Some(1)))]), Verdict::Forgetful);
+        assert_eq!(decided(own, &[(2, fresh)]), StartupDecision::Intact, "a new cluster");
+        assert_eq!(decided(own, &[(2, knows(None))]), StartupDecision::Wait { emptied: vec![] });
+        assert_eq!(decided(own, &[(2, knows(None)), (3, knows(None))]), StartupDecision::Intact);
+        assert_eq!(decided(own, &[(2, leader)]), StartupDecision::Intact);
+        assert_eq!(decided(own, &[(2, knows(Some(1)))]), StartupDecision::Outdated);
     }
 }

@@ -11,9 +11,9 @@
 mod decision;
 pub(crate) mod responder;
 
-use crate::rollback::{KnownVoters, Own};
-use crate::wire::{Answer, Question};
-use decision::{Memory, Verdict, judge, newest_voters};
+use crate::rollback::{KnownVoters, StoreSummary};
+use crate::wire::{MapRequest, MapResponse};
+use decision::{PeerReport, StartupDecision, decide, newest_voters};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use quorate_model::NodeId;
@@ -32,43 +32,43 @@ const LEAVE_PAUSE: Duration = Duration::from_millis(250);
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 
 /// The requesting side of the check.
-pub(crate) struct Visitor<'a> {
+pub(crate) struct StartupCheck<'a> {
     pub(crate) me: NodeId,
     pub(crate) others: BTreeSet<NodeId>,
-    pub(crate) own: Own,
+    pub(crate) own: StoreSummary,
     pub(crate) voters: KnownVoters,
     pub(crate) peers: &'a dyn PeerNetwork,
     pub(crate) fault: &'a watch::Sender<Option<String>>,
 }
 
-impl Visitor<'_> {
+impl StartupCheck<'_> {
     /// Whether this node's state may be used. Queries the peers until that is known.
-    pub(crate) async fn is_welcome(&mut self) -> bool {
+    pub(crate) async fn is_intact(&mut self) -> bool {
         let (own, begun) = (self.own, Instant::now());
         loop {
-            let verdict = |reports: &_| judge(self.me, own, reports, &self.voters);
+            let verdict = |reports: &_| decide(self.me, own, reports, &self.voters);
             // A peer may have missed the last announcement, so only a negative result ends the round early.
-            let is_clear = |reports: &_| matches!(verdict(reports), Verdict::Forgetful);
-            let reports = self.recall(is_clear).await;
+            let is_clear = |reports: &_| matches!(verdict(reports), StartupDecision::Outdated);
+            let reports = self.query_peers(is_clear).await;
             let verdict = verdict(&reports);
             self.learn_voters(&reports);
             match verdict {
-                Verdict::Welcome => return true,
-                Verdict::Forgetful => return false,
-                Verdict::Wait { ignorant } => {
-                    let exists = |m: &Memory| matches!(m, Memory::Of { initialised: true, .. });
+                StartupDecision::Intact => return true,
+                StartupDecision::Outdated => return false,
+                StartupDecision::Wait { emptied } => {
+                    let exists = |m: &PeerReport| matches!(m, PeerReport::Known { initialised: true, .. });
                     if own.is_empty && reports.values().any(exists) {
-                        self.say(
+                        self.report_fault(
                             "this node has no copy of the partition map, and too few voters answer to confirm that it is a new node"
                                 .to_owned(),
                         );
-                    } else if !ignorant.is_empty() {
-                        self.say(format!(
+                    } else if !emptied.is_empty() {
+                        self.report_fault(format!(
                             "{} of the partition map's voters have lost their copies of it, and too few intact copies remain",
-                            ignorant.len()
+                            emptied.len()
                         ));
                     } else if begun.elapsed() >= REPORT_AFTER {
-                        self.say(
+                        self.report_fault(
                             "the partition map has not been read yet: most of its voters are down, unreachable or in another cluster"
                                 .to_owned(),
                         );
@@ -79,46 +79,48 @@ impl Visitor<'_> {
         }
     }
 
-    async fn recall(
+    async fn query_peers(
         &self,
-        is_enough: impl Fn(&BTreeMap<NodeId, Memory>) -> bool,
-    ) -> BTreeMap<NodeId, Memory> {
-        self.gather(|node| self.recall_one(node), is_enough).await
+        is_enough: impl Fn(&BTreeMap<NodeId, PeerReport>) -> bool,
+    ) -> BTreeMap<NodeId, PeerReport> {
+        self.gather(|node| self.query_peer(node), is_enough).await
     }
 
-    async fn recall_one(&self, node: NodeId) -> Option<Memory> {
-        match self.ask_one(node, &Question::Recall).await.ok()? {
-            Answer::Recalled { life, registered, initialised, leads } => {
-                let (durable, voters) = match self.call(node, &Question::Evidence).await {
-                    Ok(Answer::Evidence { durable, voters }) => (durable, voters),
+    async fn query_peer(&self, node: NodeId) -> Option<PeerReport> {
+        match self.ask_one(node, &MapRequest::LastIncarnation).await.ok()? {
+            MapResponse::LastIncarnation { incarnation, registered, initialised, leads } => {
+                let (durable, voters) = match self.call(node, &MapRequest::Evidence).await {
+                    Ok(MapResponse::Evidence { durable, voters }) => (durable, voters),
                     // The peer runs release 0.2. This node's map may be too old to show that.
                     Err(CallError::Refused(_)) => Default::default(),
                     _ => return None,
                 };
-                Some(Memory::Of { life, registered, initialised, leads, durable, voters })
+                Some(PeerReport::Known { incarnation, registered, initialised, leads, durable, voters })
             }
-            Answer::Status { .. } => Some(Memory::Older),
+            MapResponse::Status { .. } => Some(PeerReport::Unsupported),
             _ => None,
         }
     }
 
-    fn learn_voters(&mut self, reports: &BTreeMap<NodeId, Memory>) {
+    fn learn_voters(&mut self, reports: &BTreeMap<NodeId, PeerReport>) {
         self.voters = newest_voters(&self.voters, self.own, reports).clone();
     }
 
     /// Announces the incarnation, and returns when a majority of the voters has stored it.
-    pub(crate) async fn announce(&mut self, life: u64) {
+    pub(crate) async fn announce(&mut self, incarnation: u64) {
         loop {
-            let read = |answer| matches!(answer, Ok(Answer::Noted | Answer::Status { .. })).then_some(());
+            let read = |answer| {
+                matches!(answer, Ok(MapResponse::Recorded | MapResponse::Status { .. })).then_some(())
+            };
             let is_enough = |noted: &BTreeMap<NodeId, ()>| {
                 self.voters.exceed(|all| all / 2, |node| node == self.me || noted.contains_key(&node))
             };
             // Wait for all reachable peers: each one can detect a later loss of state.
             let everybody = |noted: &BTreeMap<NodeId, ()>| noted.len() == self.others.len();
-            if is_enough(&self.ask(&Question::Live { life }, read, everybody).await) {
+            if is_enough(&self.ask(&MapRequest::Announce { incarnation }, read, everybody).await) {
                 return;
             }
-            let reports = self.recall(|_| false).await;
+            let reports = self.query_peers(|_| false).await;
             self.learn_voters(&reports);
             sleep(PAUSE).await;
         }
@@ -127,28 +129,28 @@ impl Visitor<'_> {
     /// Has the leader remove this node from the group. Returns the incarnation to rejoin with: at least the
     /// given one, and later than any that a peer reports, because the clock that numbered those may have been
     /// ahead.
-    pub(crate) async fn leave(&mut self, mut life: u64) -> u64 {
-        self.say(
+    pub(crate) async fn leave(&mut self, mut incarnation: u64) -> u64 {
+        self.report_fault(
             "this node's copy of the partition map was lost or is outdated; the node rejoins as soon as the other voters form a majority"
                 .to_owned(),
         );
         loop {
-            let read = |answer| matches!(answer, Ok(Answer::Left)).then_some(());
-            if !self.ask(&Question::Leave { life }, read, |left| !left.is_empty()).await.is_empty() {
-                return life;
+            let read = |answer| matches!(answer, Ok(MapResponse::Left)).then_some(());
+            if !self.ask(&MapRequest::Leave { incarnation }, read, |left| !left.is_empty()).await.is_empty() {
+                return incarnation;
             }
-            let reports = self.recall(|_| false).await;
+            let reports = self.query_peers(|_| false).await;
             self.learn_voters(&reports);
-            let lives = reports.into_values().filter_map(|memory| match memory {
-                Memory::Of { life, .. } => life,
-                Memory::Older => None,
+            let incarnations = reports.into_values().filter_map(|memory| match memory {
+                PeerReport::Known { incarnation, .. } => incarnation,
+                PeerReport::Unsupported => None,
             });
-            life = life.max(lives.max().map_or(0, |latest| latest + 1));
+            incarnation = incarnation.max(incarnations.max().map_or(0, |latest| latest + 1));
             sleep(LEAVE_PAUSE).await;
         }
     }
 
-    fn say(&self, fault: String) {
+    fn report_fault(&self, fault: String) {
         self.fault.send_if_modified(|known| {
             let is_new = known.as_ref() != Some(&fault);
             if is_new {
@@ -161,8 +163,8 @@ impl Visitor<'_> {
 
     async fn ask<T>(
         &self,
-        question: &Question,
-        read: fn(Result<Answer, ()>) -> Option<T>,
+        question: &MapRequest,
+        read: fn(Result<MapResponse, ()>) -> Option<T>,
         is_enough: impl Fn(&BTreeMap<NodeId, T>) -> bool,
     ) -> BTreeMap<NodeId, T> {
         self.gather(|node| self.ask_one(node, question).map(read), is_enough).await
@@ -189,10 +191,10 @@ impl Visitor<'_> {
     }
 
     /// Returns the peer's status instead if its release does not understand the request.
-    async fn ask_one(&self, node: NodeId, question: &Question) -> Result<Answer, ()> {
+    async fn ask_one(&self, node: NodeId, question: &MapRequest) -> Result<MapResponse, ()> {
         let mut answer = self.call(node, question).await;
         if matches!(answer, Err(CallError::Refused(_))) {
-            let status = self.call(node, &Question::Status).await;
+            let status = self.call(node, &MapRequest::Status).await;
             // Retry: the peer may have registered the service only after the first call.
             answer = self.call(node, question).await;
             if matches!(answer, Err(CallError::Refused(_))) {
@@ -202,7 +204,7 @@ impl Visitor<'_> {
         answer.map_err(|_| ())
     }
 
-    async fn call(&self, node: NodeId, question: &Question) -> Result<Answer, CallError> {
+    async fn call(&self, node: NodeId, question: &MapRequest) -> Result<MapResponse, CallError> {
         let body = self.peers.call(node, Service::Map, encode(question), ROUND).await?;
         decode(&body).map_err(CallError::Refused)
     }

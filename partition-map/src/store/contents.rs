@@ -1,7 +1,7 @@
 //! The persistent state and the writes that change it, independent of the medium.
 
 use super::error::DiskError;
-use crate::types::{Entry, LogId, Vote};
+use crate::types::{LogId, RaftEntry, Vote};
 use openraft::{EmptyNode, SnapshotMeta};
 use quorate_model::{ClusterId, NodeId};
 use serde::Serialize;
@@ -14,22 +14,22 @@ pub(super) const FORMAT: u32 = 2;
 
 /// An entry and its encoded size.
 #[derive(Clone, Debug)]
-pub(crate) struct Held {
-    pub(crate) entry: Entry,
+pub(crate) struct StoredEntry {
+    pub(crate) entry: RaftEntry,
     pub(crate) bytes: usize,
 }
 
 /// The log as it is kept in memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
-    pub(crate) entries: BTreeMap<u64, Held>,
+    pub(crate) entries: BTreeMap<u64, StoredEntry>,
     pub(crate) purged: Option<LogId>,
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     /// This node's incarnation (see [`crate::rejoin`]).
-    pub(crate) life: Option<u64>,
+    pub(crate) incarnation: Option<u64>,
     /// The latest incarnation that each peer announced.
-    pub(crate) lives: BTreeMap<NodeId, u64>,
+    pub(crate) peer_incarnations: BTreeMap<NodeId, u64>,
     /// The cluster that this copy belongs to.
     pub(crate) cluster: Option<ClusterId>,
 }
@@ -49,14 +49,14 @@ pub(crate) struct StoredSnapshot {
 
 /// The whole persistent state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Loaded {
+pub(crate) struct StoreContents {
     pub(crate) log: Log,
     pub(crate) snapshot: Option<StoredSnapshot>,
 }
 
 /// One change of the file; several make a transaction.
 #[derive(Debug)]
-pub(crate) enum Change {
+pub(crate) enum DiskWrite {
     Append(Vec<(u64, Vec<u8>)>),
     /// Removes this entry and all later ones.
     Truncate {
@@ -69,13 +69,13 @@ pub(crate) enum Change {
     Vote(Vote),
     Committed(LogId),
     Snapshot(StoredSnapshot),
-    Life(u64),
+    Incarnation(u64),
     /// Replaces the incarnations of all peers.
-    Lives(BTreeMap<NodeId, u64>),
+    PeerIncarnations(BTreeMap<NodeId, u64>),
     Cluster(ClusterId),
 }
 
-impl Loaded {
+impl StoreContents {
     /// The last entry, which may be in a snapshot behind which the log was not purged yet.
     pub(super) fn last(&self) -> Option<LogId> {
         self.log.last().max(self.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id))
@@ -87,17 +87,17 @@ impl Loaded {
     }
 
     /// The writes that reproduce this state in an empty file.
-    pub(super) fn changes(&self) -> Result<Vec<Change>, DiskError> {
+    pub(super) fn changes(&self) -> Result<Vec<DiskWrite>, DiskError> {
         let mut changes = Vec::new();
-        changes.extend(self.snapshot.clone().map(Change::Snapshot));
-        changes.extend(self.log.purged.map(|up_to| Change::Purge { up_to }));
-        changes.extend(self.log.vote.map(Change::Vote));
-        changes.extend(self.log.committed.map(Change::Committed));
-        changes.extend(self.log.life.map(Change::Life));
-        changes.push(Change::Lives(self.log.lives.clone()));
-        changes.extend(self.log.cluster.map(Change::Cluster));
+        changes.extend(self.snapshot.clone().map(DiskWrite::Snapshot));
+        changes.extend(self.log.purged.map(|up_to| DiskWrite::Purge { up_to }));
+        changes.extend(self.log.vote.map(DiskWrite::Vote));
+        changes.extend(self.log.committed.map(DiskWrite::Committed));
+        changes.extend(self.log.incarnation.map(DiskWrite::Incarnation));
+        changes.push(DiskWrite::PeerIncarnations(self.log.peer_incarnations.clone()));
+        changes.extend(self.log.cluster.map(DiskWrite::Cluster));
         let entries = self.log.entries.iter().map(|(index, held)| Ok((*index, encode(&held.entry)?)));
-        changes.push(Change::Append(entries.collect::<Result<_, DiskError>>()?));
+        changes.push(DiskWrite::Append(entries.collect::<Result<_, DiskError>>()?));
         Ok(changes)
     }
 }

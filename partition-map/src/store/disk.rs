@@ -1,6 +1,6 @@
 //! The redb file. All calls block; once the file is open, only the writer thread uses it.
 
-use super::contents::{Change, FORMAT, Held, Loaded, Log, StoredSnapshot, decode, encode};
+use super::contents::{DiskWrite, FORMAT, Log, StoreContents, StoredEntry, StoredSnapshot, decode, encode};
 use super::error::DiskError;
 use super::legacy;
 use super::reserve::Reserve;
@@ -20,14 +20,14 @@ const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 /// redb would use up to 1 GiB; everything is cached above it already.
 const CACHE_BYTES: usize = 4 * 1024 * 1024;
 
-pub(crate) struct Disk {
+pub(crate) struct MapFile {
     database: Database,
     reserve: Reserve,
 }
 
-impl Disk {
+impl MapFile {
     /// Opens or creates the file, converting it from an earlier format if necessary.
-    pub(crate) fn open(path: &Path, node: NodeId) -> Result<(Disk, Loaded), DiskError> {
+    pub(crate) fn open(path: &Path, node: NodeId) -> Result<(MapFile, StoreContents), DiskError> {
         // Discard an interrupted rewrite. The file that it was to replace is intact.
         if let Err(error) = std::fs::remove_file(unfinished(path))
             && error.kind() != std::io::ErrorKind::NotFound
@@ -37,12 +37,12 @@ impl Disk {
         if !path.try_exists()? {
             // Create by rename: redb permanently refuses a file whose creation a crash or a full disk
             // interrupted.
-            return Ok((Disk::write_anew(path, node, &Loaded::default())?, Loaded::default()));
+            return Ok((MapFile::rewrite(path, node, &StoreContents::default())?, StoreContents::default()));
         }
-        match Disk::at(path, node) {
+        match MapFile::at(path, node) {
             Err(DiskError::Older) => {
                 let loaded = legacy::read(path, node)?;
-                let disk = Disk::write_anew(path, node, &loaded)?;
+                let disk = MapFile::rewrite(path, node, &loaded)?;
                 tracing::info!(%node, "converted the map's log to the current format");
                 Ok((disk, loaded))
             }
@@ -58,24 +58,24 @@ impl Disk {
 
     /// Atomically replaces the file. The old file is never reused: after a failed flush, reads do not show
     /// what is on the disk.
-    pub(crate) fn write_anew(path: &Path, node: NodeId, contents: &Loaded) -> Result<Disk, DiskError> {
+    pub(crate) fn rewrite(path: &Path, node: NodeId, contents: &StoreContents) -> Result<MapFile, DiskError> {
         let unfinished = unfinished(path);
         match std::fs::remove_file(&unfinished) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}
         }
-        let disk = Disk::at(&unfinished, node)?;
+        let disk = MapFile::at(&unfinished, node)?;
         disk.commit(&contents.changes()?)?;
         std::fs::rename(&unfinished, path)?;
         flush_directory(path)?;
         Ok(disk)
     }
 
-    fn at(path: &Path, node: NodeId) -> Result<Disk, DiskError> {
+    fn at(path: &Path, node: NodeId) -> Result<MapFile, DiskError> {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         let backend = FileBackend::new(file.try_clone()?);
         let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend)?;
-        let disk = Disk { database, reserve: Reserve::of(file) };
+        let disk = MapFile { database, reserve: Reserve::of(file) };
         let write = disk.begin()?;
         {
             write.open_table(LOG)?;
@@ -96,10 +96,13 @@ impl Disk {
     }
 
     /// Applies the changes atomically and durably.
-    pub(crate) fn commit<'a>(&self, changes: impl IntoIterator<Item = &'a Change>) -> Result<(), DiskError> {
+    pub(crate) fn commit<'a>(
+        &self,
+        changes: impl IntoIterator<Item = &'a DiskWrite>,
+    ) -> Result<(), DiskError> {
         let write = self.begin()?;
         for change in changes {
-            make(&write, change)?;
+            apply_write(&write, change)?;
         }
         write.commit()?;
         self.reserve.keep();
@@ -121,28 +124,28 @@ fn flush_directory(path: &Path) -> std::io::Result<()> {
         .try_for_each(|directory| File::open(directory)?.sync_all())
 }
 
-fn make(write: &WriteTransaction, change: &Change) -> Result<(), DiskError> {
+fn apply_write(write: &WriteTransaction, change: &DiskWrite) -> Result<(), DiskError> {
     match change {
-        Change::Append(entries) => {
+        DiskWrite::Append(entries) => {
             let mut log = write.open_table(LOG)?;
             for (index, bytes) in entries {
                 log.insert(index, bytes.as_slice())?;
             }
         }
-        Change::Truncate { from } => write.open_table(LOG)?.retain_in(*from.., |_, _| false)?,
-        Change::Purge { up_to } => {
+        DiskWrite::Truncate { from } => write.open_table(LOG)?.retain_in(*from.., |_, _| false)?,
+        DiskWrite::Purge { up_to } => {
             write.open_table(LOG)?.retain_in(..=up_to.index, |_, _| false)?;
             put(write, "purged", up_to)?;
         }
-        Change::Vote(vote) => put(write, "vote", vote)?,
-        Change::Committed(committed) => put(write, "committed", committed)?,
-        Change::Snapshot(snapshot) => {
+        DiskWrite::Vote(vote) => put(write, "vote", vote)?,
+        DiskWrite::Committed(committed) => put(write, "committed", committed)?,
+        DiskWrite::Snapshot(snapshot) => {
             put(write, "snapshot-meta", &snapshot.meta)?;
             write.open_table(META)?.insert("snapshot", snapshot.data.as_slice())?;
         }
-        Change::Life(life) => put(write, "life", life)?,
-        Change::Lives(lives) => put(write, "lives", lives)?,
-        Change::Cluster(cluster) => put(write, "cluster", cluster)?,
+        DiskWrite::Incarnation(incarnation) => put(write, "life", incarnation)?,
+        DiskWrite::PeerIncarnations(incarnations) => put(write, "lives", incarnations)?,
+        DiskWrite::Cluster(cluster) => put(write, "cluster", cluster)?,
     }
     Ok(())
 }
@@ -174,7 +177,7 @@ where
     }
 }
 
-fn load(database: &Database) -> Result<Loaded, DiskError> {
+fn load(database: &Database) -> Result<StoreContents, DiskError> {
     let read = database.begin_read()?;
     let meta = read.open_table(META)?;
     let mut log = Log {
@@ -182,20 +185,20 @@ fn load(database: &Database) -> Result<Loaded, DiskError> {
         purged: value(&meta, "purged")?,
         vote: value(&meta, "vote")?,
         committed: value(&meta, "committed")?,
-        life: value(&meta, "life")?,
-        lives: value(&meta, "lives")?.unwrap_or_default(),
+        incarnation: value(&meta, "life")?,
+        peer_incarnations: value(&meta, "lives")?.unwrap_or_default(),
         cluster: value(&meta, "cluster")?,
     };
     for row in read.open_table(LOG)?.iter()? {
         let (index, bytes) = row?;
-        let held = Held { entry: decode("a log entry", bytes.value())?, bytes: bytes.value().len() };
+        let held = StoredEntry { entry: decode("a log entry", bytes.value())?, bytes: bytes.value().len() };
         log.entries.insert(index.value(), held);
     }
     let snapshot = match (value(&meta, "snapshot-meta")?, meta.get("snapshot")?) {
         (Some(meta), Some(data)) => Some(StoredSnapshot { meta, data: Arc::new(data.value().to_vec()) }),
         _ => None,
     };
-    Ok(Loaded { log, snapshot })
+    Ok(StoreContents { log, snapshot })
 }
 
 fn value<T: DeserializeOwned>(
@@ -214,10 +217,10 @@ mod tests {
     fn a_file_belongs_to_one_node() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("map.redb");
-        drop(Disk::open(&path, NodeId(1)).unwrap());
-        let refused = Disk::open(&path, NodeId(2)).err().unwrap();
+        drop(MapFile::open(&path, NodeId(1)).unwrap());
+        let refused = MapFile::open(&path, NodeId(2)).err().unwrap();
         assert_eq!(refused.to_string(), "it is of node 1, not 2");
-        Disk::open(&path, NodeId(1)).unwrap();
+        MapFile::open(&path, NodeId(1)).unwrap();
     }
 
     /// Runs again in a process whose limit on file sizes ends it while it creates the file.
@@ -225,7 +228,7 @@ mod tests {
     fn an_interrupted_first_start_leaves_no_partial_file() {
         const PATH: &str = "QUORATE_TEST_MAP_FILE";
         if let Ok(path) = std::env::var(PATH) {
-            return drop(Disk::open(Path::new(&path), NodeId(1)));
+            return drop(MapFile::open(Path::new(&path), NodeId(1)));
         }
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("map.redb");
@@ -236,6 +239,6 @@ mod tests {
             .output()
             .unwrap();
         assert!(unfinished(&path).exists() && !path.exists());
-        Disk::open(&path, NodeId(1)).unwrap();
+        MapFile::open(&path, NodeId(1)).unwrap();
     }
 }

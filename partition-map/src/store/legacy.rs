@@ -1,6 +1,6 @@
 //! Reads files of release 0.1: the same tables in the format of redb 2.
 
-use super::contents::{FORMAT, Held, Loaded, Log, StoredSnapshot, decode};
+use super::contents::{FORMAT, Log, StoreContents, StoredEntry, StoredSnapshot, decode};
 use super::error::DiskError;
 use quorate_model::NodeId;
 use redb_2::{Database, ReadableTable, TableDefinition};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 
-pub(super) fn read(path: &Path, node: NodeId) -> Result<Loaded, DiskError> {
+pub(super) fn read(path: &Path, node: NodeId) -> Result<StoreContents, DiskError> {
     load(path, node).map_err(|error| match error {
         Fault::Redb(error) => DiskError::Content(error.to_string()),
         Fault::Content(error) => error,
@@ -29,7 +29,7 @@ impl<E: Into<redb_2::Error>> From<E> for Fault {
     }
 }
 
-fn load(path: &Path, node: NodeId) -> Result<Loaded, Fault> {
+fn load(path: &Path, node: NodeId) -> Result<StoreContents, Fault> {
     let database = Database::open(path)?;
     let read = database.begin_read()?;
     let meta = read.open_table(META)?;
@@ -51,13 +51,13 @@ fn load(path: &Path, node: NodeId) -> Result<Loaded, Fault> {
     for row in read.open_table(LOG)?.iter()? {
         let (index, bytes) = row?;
         let entry = decode("a log entry", bytes.value()).map_err(Fault::Content)?;
-        log.entries.insert(index.value(), Held { entry, bytes: bytes.value().len() });
+        log.entries.insert(index.value(), StoredEntry { entry, bytes: bytes.value().len() });
     }
     let snapshot = match (value(&meta, "snapshot-meta")?, meta.get("snapshot")?) {
         (Some(meta), Some(data)) => Some(StoredSnapshot { meta, data: Arc::new(data.value().to_vec()) }),
         _ => None,
     };
-    Ok(Loaded { log, snapshot })
+    Ok(StoreContents { log, snapshot })
 }
 
 fn value<T: DeserializeOwned>(

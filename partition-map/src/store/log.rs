@@ -1,10 +1,10 @@
 //! Raft's log, read from memory and written through to the disk.
 
-use super::contents::{Change, Held, Log, encode};
-use super::machine::Kept;
-use super::writer::Writer;
+use super::contents::{DiskWrite, Log, StoredEntry, encode};
+use super::machine::SnapshotStatus;
+use super::writer::StoreWriter;
 use crate::rollback::DurableMark;
-use crate::types::{Entry, LogId, Proposal, StorageError, Types, Vote};
+use crate::types::{LogId, MapProposal, RaftEntry, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::Mutex;
@@ -22,15 +22,24 @@ const READ_BYTES: usize = 4 * 1024 * 1024;
 #[derive(Clone)]
 pub(crate) struct LogStore {
     log: Arc<Mutex<Log>>,
-    writer: Writer,
-    kept: watch::Receiver<Kept>,
+    writer: StoreWriter,
+    snapshot_status: watch::Receiver<SnapshotStatus>,
     /// Serializes announcements, so that a repeated one is not confirmed while the first is being written.
-    noting: Arc<tokio::sync::Mutex<()>>,
+    announcement_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl LogStore {
-    pub(crate) fn new(writer: Writer, log: Log, kept: watch::Receiver<Kept>) -> Self {
-        LogStore { log: Arc::new(Mutex::new(log)), writer, kept, noting: Arc::default() }
+    pub(crate) fn new(
+        writer: StoreWriter,
+        log: Log,
+        snapshot_status: watch::Receiver<SnapshotStatus>,
+    ) -> Self {
+        LogStore {
+            log: Arc::new(Mutex::new(log)),
+            writer,
+            snapshot_status,
+            announcement_lock: Arc::default(),
+        }
     }
 
     /// The end of the log, written or about to be.
@@ -38,18 +47,18 @@ impl LogStore {
         self.log.lock().last()
     }
 
-    pub(crate) fn life(&self) -> Option<u64> {
-        self.log.lock().life
+    pub(crate) fn incarnation(&self) -> Option<u64> {
+        self.log.lock().incarnation
     }
 
     /// The latest incarnation that a peer announced.
-    pub(crate) fn life_of(&self, node: NodeId) -> Option<u64> {
-        self.log.lock().lives.get(&node).copied()
+    pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<u64> {
+        self.log.lock().peer_incarnations.get(&node).copied()
     }
 
     /// Whether the log contains a registration of that node.
     pub(crate) fn registers(&self, node: NodeId) -> bool {
-        let registers = |proposal: &Proposal| match &proposal.command {
+        let registers = |proposal: &MapProposal| match &proposal.command {
             Command::RegisterNode(record) => record.id == node,
             _ => false,
         };
@@ -60,30 +69,30 @@ impl LogStore {
     }
 
     /// Durably records a peer's incarnation.
-    pub(crate) async fn remember(&self, node: NodeId, life: u64) -> io::Result<()> {
-        let _alone = self.noting.lock().await;
+    pub(crate) async fn record_incarnation(&self, node: NodeId, incarnation: u64) -> io::Result<()> {
+        let _alone = self.announcement_lock.lock().await;
         let before;
-        let lives = {
+        let incarnations = {
             let mut log = self.log.lock();
-            let known = log.lives.entry(node).or_default();
-            if *known >= life {
+            let known = log.peer_incarnations.entry(node).or_default();
+            if *known >= incarnation {
                 return Ok(());
             }
-            before = std::mem::replace(known, life);
-            log.lives.clone()
+            before = std::mem::replace(known, incarnation);
+            log.peer_incarnations.clone()
         };
-        let written = self.writer.write(Change::Lives(lives)).await;
+        let written = self.writer.write(DiskWrite::PeerIncarnations(incarnations)).await;
         if written.is_err() {
             // A retry must not find the value and confirm it as durable.
-            self.log.lock().lives.insert(node, before);
+            self.log.lock().peer_incarnations.insert(node, before);
         }
         written
     }
 
     /// Durably records this node's incarnation.
-    pub(crate) async fn begin_life(&self, life: u64) -> io::Result<()> {
-        self.log.lock().life = Some(life);
-        self.writer.write(Change::Life(life)).await
+    pub(crate) async fn set_incarnation(&self, incarnation: u64) -> io::Result<()> {
+        self.log.lock().incarnation = Some(incarnation);
+        self.writer.write(DiskWrite::Incarnation(incarnation)).await
     }
 
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
@@ -91,9 +100,9 @@ impl LogStore {
     }
 
     /// Durably records the cluster's id.
-    pub(crate) async fn belong_to(&self, cluster: ClusterId) -> io::Result<()> {
+    pub(crate) async fn set_cluster(&self, cluster: ClusterId) -> io::Result<()> {
         self.log.lock().cluster = Some(cluster);
-        self.writer.write(Change::Cluster(cluster)).await
+        self.writer.write(DiskWrite::Cluster(cluster)).await
     }
 
     /// The voters of the last membership entry that has not been purged.
@@ -133,11 +142,15 @@ impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         Ok(self.log.lock().entries.range(range).map(|(_, held)| held.entry.clone()).collect())
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         let mut bytes = 0;
         let log = self.log.lock();
         let fits = log.entries.range(start..end).take_while(|(_, held)| {
@@ -162,7 +175,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        self.writer.write(Change::Vote(*vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
+        self.writer.write(DiskWrite::Vote(*vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
         self.log.lock().vote = Some(*vote);
         Ok(())
     }
@@ -183,7 +196,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut encoded = Vec::new();
@@ -192,7 +205,7 @@ impl RaftLogStorage<Types> for LogStore {
             for entry in entries {
                 let bytes = encode(&entry).map_err(|e| StorageIOError::write_log_entry(entry.log_id, &e))?;
                 let index = entry.log_id.index;
-                log.entries.insert(index, Held { entry, bytes: bytes.len() });
+                log.entries.insert(index, StoredEntry { entry, bytes: bytes.len() });
                 encoded.push((index, bytes));
             }
         }
@@ -202,14 +215,21 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError> {
         drop(self.log.lock().entries.split_off(&from.index));
-        let change = Change::Truncate { from: from.index };
+        let change = DiskWrite::Truncate { from: from.index };
         self.writer.write(change).await.map_err(|e| StorageIOError::write_logs(&e).into())
     }
 
     /// Raft purges while a received snapshot is still being written. This waits for the snapshot, or a crash
     /// could leave the disk with neither it nor the entries.
     async fn purge(&mut self, up_to: LogId) -> Result<(), StorageError> {
-        if self.kept.wait_for(|kept| kept.until >= Some(up_to.index) || !kept.receiving).await.is_err() {
+        if self
+            .snapshot_status
+            .wait_for(|snapshot_status| {
+                snapshot_status.until >= Some(up_to.index) || !snapshot_status.receiving
+            })
+            .await
+            .is_err()
+        {
             let error = io::Error::other("the snapshot that covers the purged entries was not written");
             return Err(StorageIOError::write_logs(&error).into());
         }
@@ -218,7 +238,7 @@ impl RaftLogStorage<Types> for LogStore {
             log.purged = Some(up_to);
             log.entries = log.entries.split_off(&(up_to.index + 1));
         }
-        let change = Change::Purge { up_to };
+        let change = DiskWrite::Purge { up_to };
         self.writer.write_later(change).await.map_err(|e| StorageIOError::write_logs(&e).into())
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! The state itself is not stored. A restarted node rebuilds it from the last snapshot and the committed log.
 
-use super::contents::{Change, StoredSnapshot};
-use super::writer::Writer;
+use super::contents::{DiskWrite, StoredSnapshot};
+use super::writer::StoreWriter;
 use crate::state::MapState;
-use crate::types::{Entry, LogId, Membership, Outcomes, StorageError, Types};
+use crate::types::{LogId, Membership, ProposalResults, RaftEntry, StorageError, Types};
 use openraft::storage::RaftStateMachine;
 use openraft::{
     EmptyNode, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageIOError,
@@ -17,20 +17,20 @@ use tokio::sync::{Mutex, watch};
 
 /// The map as the rest of the node sees it. Outlives a reopen of the store.
 #[derive(Clone)]
-pub(crate) struct Shown {
+pub(crate) struct PublishedMap {
     pub(crate) map: watch::Sender<Arc<PartitionMap>>,
     /// The map is at least this new.
     pub(crate) applied: watch::Sender<Option<LogId>>,
 }
 
-impl Shown {
-    pub(crate) fn new() -> Shown {
-        Shown { map: watch::Sender::default(), applied: watch::Sender::default() }
+impl PublishedMap {
+    pub(crate) fn new() -> PublishedMap {
+        PublishedMap { map: watch::Sender::default(), applied: watch::Sender::default() }
     }
 
     /// Sends the map before the index, so that a reader woken by the index finds the matching map. Skips the
     /// older states that a reopened store replays.
-    fn show(&self, state: &MapState) {
+    fn publish(&self, state: &MapState) {
         if index(*self.applied.borrow()) > index(state.last_applied) {
             return;
         }
@@ -45,69 +45,69 @@ fn index(id: Option<LogId>) -> Option<u64> {
     id.map(|id| id.index)
 }
 
-pub(super) type Current = Arc<Mutex<Option<StoredSnapshot>>>;
+pub(super) type CurrentSnapshot = Arc<Mutex<Option<StoredSnapshot>>>;
 
 /// The last index of the durable snapshot, and whether another snapshot is being received.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct SnapshotStatus {
     pub(super) until: Option<u64>,
     pub(super) receiving: bool,
 }
 
 /// Dropped with the last state machine or builder, which fails any wait for a snapshot.
-pub(super) type Keeping = Arc<watch::Sender<Kept>>;
+pub(super) type SnapshotStatusSender = Arc<watch::Sender<SnapshotStatus>>;
 
-pub(crate) struct Machine {
+pub(crate) struct MapStateMachine {
     state: MapState,
-    current: Current,
-    kept: Keeping,
-    writer: Writer,
+    current: CurrentSnapshot,
+    kept: SnapshotStatusSender,
+    writer: StoreWriter,
     node: NodeId,
-    shown: Shown,
+    shown: PublishedMap,
 }
 
-impl Machine {
+impl MapStateMachine {
     pub(super) fn new(
-        writer: Writer,
+        writer: StoreWriter,
         state: MapState,
-        current: Current,
-        kept: Keeping,
+        current: CurrentSnapshot,
+        kept: SnapshotStatusSender,
         node: NodeId,
-        shown: Shown,
-    ) -> Machine {
-        shown.show(&state);
-        Machine { state, current, kept, writer, node, shown }
+        shown: PublishedMap,
+    ) -> MapStateMachine {
+        shown.publish(&state);
+        MapStateMachine { state, current, kept, writer, node, shown }
     }
 
-    fn apply_one(&mut self, entry: Entry) -> Outcomes {
+    fn apply_one(&mut self, entry: RaftEntry) -> ProposalResults {
         self.state.last_applied = Some(entry.log_id);
         match entry.payload {
-            EntryPayload::Blank => Outcomes::default(),
+            EntryPayload::Blank => ProposalResults::default(),
             EntryPayload::Membership(membership) => {
                 self.state.membership = Membership::new(Some(entry.log_id), membership);
-                Outcomes::default()
+                ProposalResults::default()
             }
             EntryPayload::Normal(proposals) => {
-                Outcomes(proposals.0.into_iter().map(|proposal| self.state.apply(proposal)).collect())
+                ProposalResults(proposals.0.into_iter().map(|proposal| self.state.apply(proposal)).collect())
             }
         }
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for MapStateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), StorageError> {
         Ok((self.state.last_applied, self.state.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Outcomes>, StorageError>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ProposalResults>, StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let outcomes = entries.into_iter().map(|entry| self.apply_one(entry)).collect();
-        self.shown.show(&self.state);
+        self.shown.publish(&self.state);
         Ok(outcomes)
     }
 
@@ -136,12 +136,12 @@ impl RaftStateMachine<Types> for Machine {
             StorageIOError::read_snapshot(Some(meta.signature()), &std::io::Error::other(reason))
         })?;
         let stored = StoredSnapshot { meta: meta.clone(), data: Arc::new(data) };
-        keep(&self.writer, &self.current, &self.kept, stored).await?;
+        store_snapshot(&self.writer, &self.current, &self.kept, stored).await?;
         self.state = state;
         // Raft relies on the snapshot's metadata, so that takes precedence.
         self.state.last_applied = meta.last_log_id;
         self.state.membership = meta.last_membership.clone();
-        self.shown.show(&self.state);
+        self.shown.publish(&self.state);
         self.kept.send_modify(|kept| kept.receiving = false);
         Ok(())
     }
@@ -154,9 +154,9 @@ impl RaftStateMachine<Types> for Machine {
 /// Builds a snapshot from a copy of the state.
 pub(crate) struct Builder {
     state: MapState,
-    current: Current,
-    kept: Keeping,
-    writer: Writer,
+    current: CurrentSnapshot,
+    kept: SnapshotStatusSender,
+    writer: StoreWriter,
     node: NodeId,
 }
 
@@ -171,7 +171,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         };
         let stored = StoredSnapshot { meta, data: Arc::new(data) };
         let snapshot = readable(&stored);
-        keep(&self.writer, &self.current, &self.kept, stored).await?;
+        store_snapshot(&self.writer, &self.current, &self.kept, stored).await?;
         Ok(snapshot)
     }
 }
@@ -182,10 +182,10 @@ fn readable(stored: &StoredSnapshot) -> Snapshot<Types> {
 
 /// Makes a snapshot durable, unless there is a newer one: building one and receiving one may overlap, and the
 /// log may have been purged up to the newer one.
-async fn keep(
-    writer: &Writer,
-    current: &Current,
-    kept: &Keeping,
+async fn store_snapshot(
+    writer: &StoreWriter,
+    current: &CurrentSnapshot,
+    kept: &SnapshotStatusSender,
     stored: StoredSnapshot,
 ) -> Result<(), StorageError> {
     let mut current = current.lock().await;
@@ -193,7 +193,7 @@ async fn keep(
         return Ok(());
     }
     let signature = stored.meta.signature();
-    let written = writer.write(Change::Snapshot(stored.clone())).await;
+    let written = writer.write(DiskWrite::Snapshot(stored.clone())).await;
     written.map_err(|e| StorageIOError::write_snapshot(Some(signature), &e))?;
     kept.send_modify(|kept| kept.until = index(stored.meta.last_log_id));
     *current = Some(stored);

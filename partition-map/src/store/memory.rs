@@ -1,6 +1,6 @@
 //! A simulated disk. It outlives its node, takes time to flush, and loses unflushed writes.
 
-use super::contents::{Change, Held, Loaded, decode};
+use super::contents::{DiskWrite, StoreContents, StoredEntry, decode};
 use super::error::DiskError;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,13 +16,17 @@ pub struct MemoryDisk(Arc<Inner>);
 struct Inner {
     /// Why nothing can be written now.
     fault: Mutex<Option<String>>,
-    kept: Mutex<Loaded>,
+    contents: Mutex<StoreContents>,
     pace: Pace,
 }
 
 impl MemoryDisk {
     pub fn new(pace: impl Fn() -> Duration + Send + Sync + 'static) -> MemoryDisk {
-        MemoryDisk(Arc::new(Inner { fault: Mutex::default(), kept: Mutex::default(), pace: Box::new(pace) }))
+        MemoryDisk(Arc::new(Inner {
+            fault: Mutex::default(),
+            contents: Mutex::default(),
+            pace: Box::new(pace),
+        }))
     }
 
     /// From now on each flush fails for this reason; with `None`, none does.
@@ -34,7 +38,7 @@ impl MemoryDisk {
     #[cfg(test)]
     pub(crate) fn snapshot(&self) -> MemoryDisk {
         let copy = MemoryDisk::new(|| Duration::from_millis(1));
-        *copy.0.kept.lock() = self.load();
+        *copy.0.contents.lock() = self.load();
         copy
     }
 
@@ -46,51 +50,51 @@ impl MemoryDisk {
         }
     }
 
-    pub(super) fn load(&self) -> Loaded {
-        self.0.kept.lock().clone()
+    pub(super) fn load(&self) -> StoreContents {
+        self.0.contents.lock().clone()
     }
 
     /// Replaces the contents atomically.
-    pub(super) async fn write_anew(&self, contents: &Loaded) -> Result<(), DiskError> {
+    pub(super) async fn rewrite(&self, contents: &StoreContents) -> Result<(), DiskError> {
         self.flush().await?;
-        *self.0.kept.lock() = contents.clone();
+        *self.0.contents.lock() = contents.clone();
         Ok(())
     }
 
     /// Applies all changes when the flush ends, and none if the node dies before.
     pub(super) async fn commit<'a>(
         &self,
-        changes: impl IntoIterator<Item = &'a Change>,
+        changes: impl IntoIterator<Item = &'a DiskWrite>,
     ) -> Result<(), DiskError> {
         self.flush().await?;
-        let mut kept = self.0.kept.lock();
+        let mut kept = self.0.contents.lock();
         for change in changes {
-            kept.make(change)?;
+            kept.apply_write(change)?;
         }
         Ok(())
     }
 }
 
-impl Loaded {
-    fn make(&mut self, change: &Change) -> Result<(), DiskError> {
+impl StoreContents {
+    fn apply_write(&mut self, change: &DiskWrite) -> Result<(), DiskError> {
         match change {
-            Change::Append(entries) => {
+            DiskWrite::Append(entries) => {
                 for (index, bytes) in entries {
-                    let held = Held { entry: decode("a log entry", bytes)?, bytes: bytes.len() };
+                    let held = StoredEntry { entry: decode("a log entry", bytes)?, bytes: bytes.len() };
                     self.log.entries.insert(*index, held);
                 }
             }
-            Change::Truncate { from } => drop(self.log.entries.split_off(from)),
-            Change::Purge { up_to } => {
+            DiskWrite::Truncate { from } => drop(self.log.entries.split_off(from)),
+            DiskWrite::Purge { up_to } => {
                 self.log.entries = self.log.entries.split_off(&(up_to.index + 1));
                 self.log.purged = Some(*up_to);
             }
-            Change::Vote(vote) => self.log.vote = Some(*vote),
-            Change::Committed(committed) => self.log.committed = Some(*committed),
-            Change::Snapshot(snapshot) => self.snapshot = Some(snapshot.clone()),
-            Change::Life(life) => self.log.life = Some(*life),
-            Change::Lives(lives) => self.log.lives.clone_from(lives),
-            Change::Cluster(cluster) => self.log.cluster = Some(*cluster),
+            DiskWrite::Vote(vote) => self.log.vote = Some(*vote),
+            DiskWrite::Committed(committed) => self.log.committed = Some(*committed),
+            DiskWrite::Snapshot(snapshot) => self.snapshot = Some(snapshot.clone()),
+            DiskWrite::Incarnation(incarnation) => self.log.incarnation = Some(*incarnation),
+            DiskWrite::PeerIncarnations(incarnations) => self.log.peer_incarnations.clone_from(incarnations),
+            DiskWrite::Cluster(cluster) => self.log.cluster = Some(*cluster),
         }
         Ok(())
     }

@@ -22,23 +22,23 @@ mod writer;
 
 pub(crate) use error::DiskError;
 pub(crate) use log::LogStore;
-pub(crate) use machine::{Machine, Shown};
+pub(crate) use machine::{MapStateMachine, PublishedMap};
 pub use memory::MemoryDisk;
 
-use crate::rollback::{DurableMark, KnownVoters, Own};
+use crate::rollback::{DurableMark, KnownVoters, StoreSummary};
 use crate::state::MapState;
-use contents::{Loaded, Log};
-use disk::Disk;
-use machine::{Current, Kept};
+use contents::{Log, StoreContents};
+use disk::MapFile;
+use machine::{CurrentSnapshot, SnapshotStatus};
 use quorate_model::NodeId;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
-use writer::Writer;
+use writer::StoreWriter;
 
 /// Where a node's copy is kept.
 #[derive(Clone)]
-pub(crate) enum Place {
+pub(crate) enum StoreLocation {
     File(PathBuf),
     /// Requires a Tokio runtime.
     Memory(MemoryDisk),
@@ -46,41 +46,41 @@ pub(crate) enum Place {
 
 /// An open store. Raft owns its state machine.
 pub(crate) struct Store {
-    place: Place,
+    place: StoreLocation,
     node: NodeId,
     pub(crate) log: LogStore,
-    snapshot: Current,
+    snapshot: CurrentSnapshot,
 }
 
 impl Store {
     /// Opens or creates the store.
     pub(crate) async fn open(
-        place: Place,
+        place: StoreLocation,
         node: NodeId,
-        shown: Shown,
-    ) -> Result<(Store, Machine), DiskError> {
+        shown: PublishedMap,
+    ) -> Result<(Store, MapStateMachine), DiskError> {
         let (writer, loaded) = match &place {
-            Place::Memory(disk) => (Writer::start_in_memory(disk.clone()), disk.load()),
-            Place::File(path) => {
+            StoreLocation::Memory(disk) => (StoreWriter::start_in_memory(disk.clone()), disk.load()),
+            StoreLocation::File(path) => {
                 let path = path.clone();
                 let (disk, loaded) = blocking(move || {
                     if let Some(directory) = path.parent() {
                         std::fs::create_dir_all(directory)?;
                     }
-                    Disk::open(&path, node)
+                    MapFile::open(&path, node)
                 })
                 .await?;
-                (Writer::start(disk)?, loaded)
+                (StoreWriter::start(disk)?, loaded)
             }
         };
         Store::assemble(place, node, writer, loaded, shown)
     }
 
-    pub(crate) async fn own(&self) -> Own {
+    pub(crate) async fn summary(&self) -> StoreSummary {
         let loaded = self.loaded().await;
         let durable =
             DurableMark { vote: loaded.log.vote.unwrap_or_default().leader_id, last: loaded.last() };
-        Own { life: loaded.log.life, is_empty: loaded.is_empty(), durable }
+        StoreSummary { incarnation: loaded.log.incarnation, is_empty: loaded.is_empty(), durable }
     }
 
     /// Whether entries were purged that no snapshot covers, as release 0.1 could leave it.
@@ -98,56 +98,62 @@ impl Store {
         KnownVoters { as_of, configs: self.log.voter_configs().or(of_snapshot).unwrap_or_default() }
     }
 
-    async fn loaded(&self) -> Loaded {
-        Loaded { log: self.log.contents(), snapshot: self.snapshot.lock().await.clone() }
+    async fn loaded(&self) -> StoreContents {
+        StoreContents { log: self.log.contents(), snapshot: self.snapshot.lock().await.clone() }
     }
 
     /// Rewrites the store from memory into a new file. That is safe: memory holds only what was due to be
     /// written, and no failed write was acknowledged.
-    pub(crate) async fn reopen(&self, shown: Shown) -> Result<(Store, Machine), DiskError> {
+    pub(crate) async fn reopen(&self, shown: PublishedMap) -> Result<(Store, MapStateMachine), DiskError> {
         // Close first, so that later writes fail instead of being lost.
         self.log.close().await;
-        self.write_anew(self.loaded().await, shown).await
+        self.rewrite(self.loaded().await, shown).await
     }
 
     /// Discards Raft's state. Keeps the cluster's id and the incarnations that peers announced.
-    pub(crate) async fn begin_anew(&self, shown: Shown) -> Result<(Store, Machine), DiskError> {
+    pub(crate) async fn reset(&self, shown: PublishedMap) -> Result<(Store, MapStateMachine), DiskError> {
         self.log.close().await;
-        let Log { lives, cluster, .. } = self.loaded().await.log;
-        let loaded = Loaded { log: Log { lives, cluster, ..Log::default() }, snapshot: None };
-        self.write_anew(loaded, shown).await
+        let Log { peer_incarnations, cluster, .. } = self.loaded().await.log;
+        let loaded =
+            StoreContents { log: Log { peer_incarnations, cluster, ..Log::default() }, snapshot: None };
+        self.rewrite(loaded, shown).await
     }
 
-    async fn write_anew(&self, loaded: Loaded, shown: Shown) -> Result<(Store, Machine), DiskError> {
+    async fn rewrite(
+        &self,
+        loaded: StoreContents,
+        shown: PublishedMap,
+    ) -> Result<(Store, MapStateMachine), DiskError> {
         let writer = match &self.place {
-            Place::Memory(disk) => {
-                disk.write_anew(&loaded).await?;
-                Writer::start_in_memory(disk.clone())
+            StoreLocation::Memory(disk) => {
+                disk.rewrite(&loaded).await?;
+                StoreWriter::start_in_memory(disk.clone())
             }
-            Place::File(path) => {
+            StoreLocation::File(path) => {
                 let (path, node, contents) = (path.clone(), self.node, loaded.clone());
-                Writer::start(blocking(move || Disk::write_anew(&path, node, &contents)).await?)?
+                StoreWriter::start(blocking(move || MapFile::rewrite(&path, node, &contents)).await?)?
             }
         };
         Store::assemble(self.place.clone(), self.node, writer, loaded, shown)
     }
 
     fn assemble(
-        place: Place,
+        place: StoreLocation,
         node: NodeId,
-        writer: Writer,
-        loaded: Loaded,
-        shown: Shown,
-    ) -> Result<(Store, Machine), DiskError> {
+        writer: StoreWriter,
+        loaded: StoreContents,
+        shown: PublishedMap,
+    ) -> Result<(Store, MapStateMachine), DiskError> {
         let state = match &loaded.snapshot {
             Some(snapshot) => MapState::decode(&snapshot.data).map_err(DiskError::Content)?,
             None => MapState::default(),
         };
         let held = loaded.snapshot.as_ref().and_then(|snapshot| snapshot.meta.last_log_id);
-        let (kept, durable) = watch::channel(Kept { until: held.map(|id| id.index), receiving: false });
+        let (kept, durable) =
+            watch::channel(SnapshotStatus { until: held.map(|id| id.index), receiving: false });
         let log = LogStore::new(writer.clone(), loaded.log, durable);
-        let snapshot = Current::new(loaded.snapshot.into());
-        let machine = Machine::new(writer, state, snapshot.clone(), Arc::new(kept), node, shown);
+        let snapshot = CurrentSnapshot::new(loaded.snapshot.into());
+        let machine = MapStateMachine::new(writer, state, snapshot.clone(), Arc::new(kept), node, shown);
         Ok((Store { place, node, log, snapshot }, machine))
     }
 }

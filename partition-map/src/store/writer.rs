@@ -1,8 +1,8 @@
 //! The writer thread. Jobs become durable in order, and those that queue up share one transaction. The first
 //! failure stops all writes, because the file's contents are then unknown (see [`super::Store::reopen`]).
 
-use super::contents::Change;
-use super::disk::Disk;
+use super::contents::DiskWrite;
+use super::disk::MapFile;
 use super::error::DiskError;
 use super::memory::MemoryDisk;
 use crate::types::{LogId, Types};
@@ -18,13 +18,13 @@ const QUEUE_JOBS: usize = 256;
 const BATCH_JOBS: usize = 64;
 
 struct Job {
-    change: Option<Change>,
-    done: Done,
+    change: Option<DiskWrite>,
+    done: JobCompletion,
 }
 
 /// How a job's completion is reported.
-enum Done {
-    Nobody,
+enum JobCompletion {
+    Unreported,
     Flushed(LogFlushed<Types>),
     Reply(oneshot::Sender<io::Result<()>>),
     /// The file is closed first, and the thread ends.
@@ -32,15 +32,15 @@ enum Done {
 }
 
 #[derive(Clone)]
-pub(crate) struct Writer {
+pub(crate) struct StoreWriter {
     jobs: mpsc::Sender<Job>,
     committed: Arc<Mutex<Option<LogId>>>,
     failure: watch::Sender<Option<String>>,
 }
 
-impl Writer {
-    pub(crate) fn start(disk: Disk) -> Result<Writer, DiskError> {
-        let (writer, queue) = Writer::new();
+impl StoreWriter {
+    pub(crate) fn start(disk: MapFile) -> Result<StoreWriter, DiskError> {
+        let (writer, queue) = StoreWriter::new();
         let writing = run(Medium::File(disk), queue, writer.committed.clone(), writer.failure.clone());
         // A dedicated thread, so that a slow flush blocks no task.
         let thread = std::thread::Builder::new().name("map-log".to_owned());
@@ -49,36 +49,36 @@ impl Writer {
     }
 
     /// Must be called on a runtime.
-    pub(crate) fn start_in_memory(disk: MemoryDisk) -> Writer {
-        let (writer, queue) = Writer::new();
+    pub(crate) fn start_in_memory(disk: MemoryDisk) -> StoreWriter {
+        let (writer, queue) = StoreWriter::new();
         tokio::spawn(run(Medium::Memory(disk), queue, writer.committed.clone(), writer.failure.clone()));
         writer
     }
 
-    fn new() -> (Writer, mpsc::Receiver<Job>) {
+    fn new() -> (StoreWriter, mpsc::Receiver<Job>) {
         let (jobs, queue) = mpsc::channel(QUEUE_JOBS);
-        (Writer { jobs, committed: Arc::default(), failure: watch::Sender::default() }, queue)
+        (StoreWriter { jobs, committed: Arc::default(), failure: watch::Sender::default() }, queue)
     }
 
     /// Queues the entries. Raft is notified when they are durable.
     pub(crate) async fn append(&self, entries: Vec<(u64, Vec<u8>)>, flushed: LogFlushed<Types>) {
-        let job = Job { change: Some(Change::Append(entries)), done: Done::Flushed(flushed) };
+        let job = Job { change: Some(DiskWrite::Append(entries)), done: JobCompletion::Flushed(flushed) };
         if let Err(mpsc::error::SendError(job)) = self.jobs.send(job).await {
-            job.done.tell(Err(closed()));
+            job.done.notify(Err(closed()));
         }
     }
 
     /// Writes, and returns when it is durable.
-    pub(crate) async fn write(&self, change: Change) -> io::Result<()> {
+    pub(crate) async fn write(&self, change: DiskWrite) -> io::Result<()> {
         let (reply, done) = oneshot::channel();
-        let job = Job { change: Some(change), done: Done::Reply(reply) };
+        let job = Job { change: Some(change), done: JobCompletion::Reply(reply) };
         self.jobs.send(job).await.map_err(|_| closed())?;
         done.await.unwrap_or_else(|_| Err(closed()))
     }
 
     /// Queues a write in order, without waiting for it.
-    pub(crate) async fn write_later(&self, change: Change) -> io::Result<()> {
-        let job = Job { change: Some(change), done: Done::Nobody };
+    pub(crate) async fn write_later(&self, change: DiskWrite) -> io::Result<()> {
+        let job = Job { change: Some(change), done: JobCompletion::Unreported };
         self.jobs.send(job).await.map_err(|_| closed())
     }
 
@@ -96,30 +96,30 @@ impl Writer {
     /// Returns when everything is written and the file is closed.
     pub(crate) async fn close(&self) {
         let (reply, done) = oneshot::channel();
-        if self.jobs.send(Job { change: None, done: Done::Closed(reply) }).await.is_ok() {
+        if self.jobs.send(Job { change: None, done: JobCompletion::Closed(reply) }).await.is_ok() {
             let _ = done.await;
         }
     }
 }
 
-impl Done {
-    fn tell(self, result: io::Result<()>) {
+impl JobCompletion {
+    fn notify(self, result: io::Result<()>) {
         match self {
-            Done::Nobody | Done::Closed(_) => {}
-            Done::Flushed(flushed) => flushed.log_io_completed(result),
+            JobCompletion::Unreported | JobCompletion::Closed(_) => {}
+            JobCompletion::Flushed(flushed) => flushed.log_io_completed(result),
             // The caller may have been cancelled.
-            Done::Reply(reply) => drop(reply.send(result)),
+            JobCompletion::Reply(reply) => drop(reply.send(result)),
         }
     }
 }
 
 enum Medium {
-    File(Disk),
+    File(MapFile),
     Memory(MemoryDisk),
 }
 
 impl Medium {
-    async fn commit(&self, changes: impl IntoIterator<Item = &Change>) -> Result<(), DiskError> {
+    async fn commit(&self, changes: impl IntoIterator<Item = &DiskWrite>) -> Result<(), DiskError> {
         match self {
             Medium::File(disk) => disk.commit(changes),
             Medium::Memory(disk) => disk.commit(changes).await,
@@ -144,7 +144,7 @@ async fn run(
             let Ok(job) = queue.try_recv() else { break };
             jobs.push(job);
         }
-        let latest = committed.lock().take().map(Change::Committed);
+        let latest = committed.lock().take().map(DiskWrite::Committed);
         let changes = jobs.iter().filter_map(|job| job.change.as_ref()).chain(latest.as_ref());
         if failed.is_none()
             && let Err(error) = disk.commit(changes).await
@@ -156,8 +156,8 @@ async fn run(
         let mut closing = None;
         for job in jobs {
             match job.done {
-                Done::Closed(reply) => closing = Some(reply),
-                done => done.tell(failed.clone().map_or(Ok(()), |reason| Err(io::Error::other(reason)))),
+                JobCompletion::Closed(reply) => closing = Some(reply),
+                done => done.notify(failed.clone().map_or(Ok(()), |reason| Err(io::Error::other(reason)))),
             }
         }
         if let Some(reply) = closing {

@@ -3,7 +3,7 @@
 use super::links::{FilteredPeers, Links};
 use crate::{Leadership, MapConfig, MapError, MapHandle, MemoryDisk};
 use parking_lot::{Mutex, MutexGuard};
-use quorate_model::{Applied, Command, NodeId, Refusal, ServerOption};
+use quorate_model::{Command, CommandError, CommandResult, NodeId, ServerOption};
 use quorate_transport::authority::Authority;
 use quorate_transport::{Identity, Peers};
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,9 +233,9 @@ async fn a_cluster_forms_and_every_node_can_propose_and_read() {
     for node in (1..=4).map(NodeId) {
         let name = format!("by{node}");
         let applied = cluster.map(node).propose(server(&name)).await.unwrap();
-        assert!(matches!(applied, Applied::Server(_)));
+        assert!(matches!(applied, CommandResult::Server(_)));
         let refused = cluster.map(node).propose(server(&name)).await;
-        assert!(matches!(refused, Err(MapError::Refused(Refusal::AlreadyExists(_)))), "{refused:?}");
+        assert!(matches!(refused, Err(MapError::Refused(CommandError::AlreadyExists(_)))), "{refused:?}");
         // A read after a barrier sees the change on every node.
         for reader in (1..=4).map(NodeId) {
             cluster.map(reader).read_barrier().await.unwrap();
@@ -344,7 +344,7 @@ async fn without_a_quorum_nothing_is_done_and_a_leader_alone_is_none() {
     for node in &others {
         cluster.restart(*node).await;
     }
-    assert!(matches!(proposing.await.unwrap(), Ok(Applied::Server(_))));
+    assert!(matches!(proposing.await.unwrap(), Ok(CommandResult::Server(_))));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, LONG, server, until};
 use crate::MemoryDisk;
 use crate::state::MapState;
-use crate::store::{Place, Shown, Store};
+use crate::store::{PublishedMap, Store, StoreLocation};
 use crate::types::LogId;
 use openraft::SnapshotMeta;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
@@ -101,7 +101,8 @@ async fn nodes_that_start_while_all_disks_are_full_find_each_other_when_they_are
 async fn the_log_is_purged_only_when_the_snapshot_behind_it_is_on_the_disk() {
     const SOON: Duration = Duration::from_millis(200);
     let disk = MemoryDisk::new(|| Duration::from_millis(1));
-    let (store, mut machine) = Store::open(Place::Memory(disk), NodeId(1), Shown::new()).await.unwrap();
+    let (store, mut machine) =
+        Store::open(StoreLocation::Memory(disk), NodeId(1), PublishedMap::new()).await.unwrap();
     let id = |index| LogId::new(openraft::CommittedLeaderId::new(1, 1), index);
     let purge = |index| {
         let mut log = store.log.clone();
@@ -144,12 +145,12 @@ async fn a_file_of_the_earlier_format_is_converted() {
         write.commit().unwrap();
     }
     for _ in 0..2 {
-        let opened = Store::open(Place::File(path.clone()), NodeId(1), Shown::new()).await;
+        let opened = Store::open(StoreLocation::File(path.clone()), NodeId(1), PublishedMap::new()).await;
         let (mut store, _) = opened.unwrap();
         let kept = openraft::storage::RaftLogStorage::read_vote(&mut store.log).await.unwrap();
         assert_eq!(kept, Some(vote));
         store.log.close().await;
     }
-    let refused = Store::open(Place::File(path), NodeId(2), Shown::new()).await.err().unwrap();
+    let refused = Store::open(StoreLocation::File(path), NodeId(2), PublishedMap::new()).await.err().unwrap();
     assert_eq!(refused.to_string(), "it is of node 1, not 2");
 }

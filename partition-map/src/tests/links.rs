@@ -1,12 +1,12 @@
 //! A filter on the calls between the nodes of a test. A busy machine can cause an election at any time, so a test that
 //! depends on who leads names the only candidate.
 
-use crate::wire::Question;
+use crate::wire::MapRequest;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::{ClusterId, NodeId};
-use quorate_transport::{CallError, Fault, Handler, PeerNetwork, Peers, Service, decode};
+use quorate_transport::{CallError, Handler, PeerNetwork, Peers, RpcError, Service, decode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,13 +31,13 @@ pub(super) struct Links {
 impl Links {
     fn passes(&mut self, from: NodeId, to: NodeId, service: Service, body: &Bytes) -> bool {
         match (service == Service::Map).then(|| decode(body).unwrap()) {
-            Some(Question::WouldVote { .. }) => {
+            Some(MapRequest::WouldVote { .. }) => {
                 self.polled.insert(from);
                 if self.candidate.is_some_and(|only| only != from) {
                     return false;
                 }
             }
-            Some(Question::Leave { .. }) => _ = self.leaving.insert(from),
+            Some(MapRequest::Leave { .. }) => _ = self.leaving.insert(from),
             _ => {}
         }
         !self.cut.contains(&(from, to))
@@ -69,7 +69,7 @@ impl PeerNetwork for FilteredPeers {
         if !self.links.lock().passes(self.me(), to, service, &body) {
             return Err(CallError::Unreachable("dropped by the test".to_owned()));
         }
-        let is_poll = service == Service::Map && matches!(decode(&body), Ok(Question::WouldVote { .. }));
+        let is_poll = service == Service::Map && matches!(decode(&body), Ok(MapRequest::WouldVote { .. }));
         let delay = self.links.lock().poll_delay.filter(|_| is_poll);
         if let Some(delay) = delay {
             tokio::time::sleep(delay.min(limit)).await;
@@ -105,9 +105,9 @@ struct Incoming {
 
 #[async_trait]
 impl Handler for Incoming {
-    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, Fault> {
+    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
         if !self.links.lock().passes(from, self.me, self.service, &body) {
-            return Err(Fault::new("dropped by the test"));
+            return Err(RpcError::new("dropped by the test"));
         }
         self.handler.call(from, body).await
     }

@@ -1,6 +1,6 @@
 //! openraft's own tests of a store.
 
-use crate::store::{LogStore, Machine, Place, Shown, Store};
+use crate::store::{LogStore, MapStateMachine, PublishedMap, Store, StoreLocation};
 use crate::types::{StorageError, Types};
 use openraft::StorageIOError;
 use openraft::testing::{StoreBuilder, Suite};
@@ -9,11 +9,11 @@ use tempfile::TempDir;
 
 struct Builder;
 
-impl StoreBuilder<Types, LogStore, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError> {
+impl StoreBuilder<Types, LogStore, MapStateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStore, MapStateMachine), StorageError> {
         let dir = tempfile::tempdir().map_err(|e| StorageIOError::write(&e))?;
-        let place = Place::File(dir.path().join("map.redb"));
-        let opened = Store::open(place, NodeId(1), Shown::new()).await;
+        let place = StoreLocation::File(dir.path().join("map.redb"));
+        let opened = Store::open(place, NodeId(1), PublishedMap::new()).await;
         let (store, machine) = opened.map_err(|e| StorageIOError::write(&e))?;
         Ok((dir, store.log, machine))
     }

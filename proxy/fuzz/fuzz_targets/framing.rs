@@ -5,8 +5,8 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_proxy_fuzz::Dice;
-use quorate_proxy_fuzz::pipe::buffer::{LANE_BYTES, MAX_WHOLE_BYTES, MessageBuffer, NextMessage};
 use quorate_proxy_fuzz::codec::header::{BadLength, Header};
+use quorate_proxy_fuzz::pipe::buffer::{BUFFER_BYTES, MAX_WHOLE_BYTES, MessageBuffer, NextMessage};
 
 /// Messages whose text is inspected.
 fn whole(tag: u8) -> bool {
@@ -63,16 +63,16 @@ fuzz_target!(|input: &[u8]| {
     let bad = loop {
         match lane.front(whole) {
             Ok(NextMessage::Whole(Header { tag, total })) => {
-                let message = &lane.unjudged()[..total];
+                let message = &lane.unprocessed()[..total];
                 assert_eq!(message[0], tag);
                 seen.push((tag, total));
                 lane.pass(total);
             }
             Ok(NextMessage::Large(header)) => {
-                assert!(header.total > LANE_BYTES);
+                assert!(header.total > BUFFER_BYTES);
                 assert!(!whole(header.tag) || header.total > MAX_WHOLE_BYTES, "it was to be seen whole");
                 seen.push((header.tag, header.total));
-                assert!(!hides || lane.judged() + 5 <= shown, "a hidden header was judged");
+                assert!(!hides || lane.processed() + 5 <= shown, "a hidden header was processed");
                 lane.begin_large(header);
             }
             Ok(NextMessage::Part(bytes)) => lane.pass(bytes),
@@ -97,12 +97,12 @@ fuzz_target!(|input: &[u8]| {
                     lane.fill(bytes);
                     fed += bytes;
                 }
-                let held = lane.unsent().len() + lane.unjudged().len();
-                assert!(held <= 2 * (MAX_WHOLE_BYTES + LANE_BYTES), "{held} bytes are held");
+                let held = lane.unsent().len() + lane.unprocessed().len();
+                assert!(held <= 2 * (MAX_WHOLE_BYTES + BUFFER_BYTES), "{held} bytes are held");
             }
         }
         assert_eq!(lane.received(), fed as u64);
-        assert!(!hides || lane.judged() <= shown, "what is hidden was judged");
+        assert!(!hides || lane.processed() <= shown, "what is hidden was processed");
     };
     sent.extend_from_slice(lane.unsent());
     assert_eq!(bad, ends_badly, "a length that none can have is found, and no other");
@@ -110,6 +110,6 @@ fuzz_target!(|input: &[u8]| {
     // The last message may be too incomplete to process.
     let unseen: usize = expected[seen.len()..].len();
     assert!(unseen <= usize::from(!bad), "{unseen} messages were not found");
-    assert_eq!(sent.len() as u64, lane.judged());
+    assert_eq!(sent.len() as u64, lane.processed());
     assert_eq!(sent, stream[..sent.len()], "bytes leave as they came");
 });

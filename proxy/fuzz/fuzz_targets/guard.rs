@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_proxy_fuzz::Dice;
-use quorate_proxy_fuzz::sql::guard::{self, Marks, StreamedText};
+use quorate_proxy_fuzz::sql::guard::{self, StreamedText, TextFlags};
 
 /// The guard's keywords and their delimiters.
 const WORDS: [&str; 34] = [
@@ -44,7 +44,7 @@ const WORDS: [&str; 34] = [
     "$$",
 ];
 
-const ALL: [Marks; 2] = [Marks::SYNCHRONOUS_COMMIT, Marks::MAY_COMMIT];
+const ALL: [TextFlags; 2] = [TextFlags::SYNCHRONOUS_COMMIT, TextFlags::MAY_COMMIT];
 
 fuzz_target!(|input: &[u8]| {
     let half = input.len() / 2;
@@ -58,7 +58,7 @@ fuzz_target!(|input: &[u8]| {
     let whole = guard::read(&text);
     // The full check must not panic, or find anything that the prefilter missed.
     if guard::refuses(&text) {
-        assert!(whole.has(Marks::SYNCHRONOUS_COMMIT));
+        assert!(whole.has(TextFlags::SYNCHRONOUS_COMMIT));
     }
     let mut dice = Dice(&input[half..]);
     let (mut streamed, mut rest, mut marks) = (StreamedText::default(), &text[..], Vec::new());

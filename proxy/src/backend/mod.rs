@@ -4,10 +4,10 @@ pub mod abandoned;
 
 use crate::codec::startup::startup_message;
 use crate::config::{ATTACH_DEADLINE, CATALOG_WAIT};
-use crate::gate::Pass;
-use crate::gate::postmaster::Postmaster;
+use crate::gate::SessionPermit;
+use crate::gate::postmaster::PostmasterProbe;
 use crate::pipe::stream::Stream;
-use crate::protocol::cancelled_commit::Egress;
+use crate::protocol::cancelled_commit::CancelledCommitFilter;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,41 +15,51 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 
 #[derive(Debug)]
-pub struct Server {
+pub struct BackendConnection {
     pub stream: Stream,
     /// None for a remote backend, whose gate holds the permit.
-    pub pass: Option<Pass>,
+    pub permit: Option<SessionPermit>,
     /// None for a remote backend.
-    pub postmaster: Option<Arc<Postmaster>>,
+    pub postmaster: Option<Arc<PostmasterProbe>>,
     pub socket: PathBuf,
     /// Connection time.
     pub since: Instant,
-    pub egress: Egress,
+    pub cancelled_commit: CancelledCommitFilter,
     /// Remaining output is still read.
-    pub deaf: bool,
-    pub dirty: bool,
+    pub write_failed: bool,
+    pub unflushed: bool,
     /// The write side was shut down.
-    pub told_end: bool,
+    pub write_closed: bool,
     /// The remote gate reports the effects of requests.
     pub reports: bool,
 }
 
-impl Server {
-    pub fn local(stream: Stream, pass: Pass, postmaster: Arc<Postmaster>, socket: PathBuf) -> Self {
-        Server { pass: Some(pass), postmaster: Some(postmaster), socket, ..Server::remote(stream) }
+impl BackendConnection {
+    pub fn local(
+        stream: Stream,
+        pass: SessionPermit,
+        postmaster: Arc<PostmasterProbe>,
+        socket: PathBuf,
+    ) -> Self {
+        BackendConnection {
+            permit: Some(pass),
+            postmaster: Some(postmaster),
+            socket,
+            ..BackendConnection::remote(stream)
+        }
     }
 
     pub fn remote(stream: Stream) -> Self {
-        Server {
+        BackendConnection {
             stream,
-            pass: None,
+            permit: None,
             postmaster: None,
             socket: PathBuf::new(),
             since: Instant::now(),
-            egress: Egress::default(),
-            deaf: false,
-            dirty: false,
-            told_end: false,
+            cancelled_commit: CancelledCommitFilter::default(),
+            write_failed: false,
+            unflushed: false,
+            write_closed: false,
             reports: false,
         }
     }
@@ -57,11 +67,11 @@ impl Server {
     /// The stream offset up to which output may leave. If it is below `received`, a change or the backend's
     /// exit wakes the session.
     #[inline]
-    pub fn leaves_until(&mut self, received: u64) -> u64 {
-        let (Some(pass), Some(postmaster)) = (&mut self.pass, &self.postmaster) else { return u64::MAX };
-        let until = pass.leaves_until(received);
+    pub fn releasable_until(&mut self, received: u64) -> u64 {
+        let (Some(pass), Some(postmaster)) = (&mut self.permit, &self.postmaster) else { return u64::MAX };
+        let until = pass.releasable_until(received);
         // Checked last, because it costs a system call.
-        if until > 0 && postmaster.lives() { until } else { 0 }
+        if until > 0 && postmaster.is_alive() { until } else { 0 }
     }
 }
 
@@ -70,12 +80,12 @@ const OWN_PARAMETERS: [(&str, &str); 1] = [("synchronous_commit", "on")];
 
 /// Connects to the PostgreSQL whose socket is in `directory` and sends the startup message.
 pub async fn connect(
-    pass: Pass,
+    pass: SessionPermit,
     directory: PathBuf,
     user: &str,
     name: &str,
     parameters: &[(String, String)],
-) -> io::Result<Server> {
+) -> io::Result<BackendConnection> {
     let own = OWN_PARAMETERS.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let parameters = [parameters, &own].concat();
     let path = directory.join(".s.PGSQL.5432");
@@ -87,5 +97,5 @@ pub async fn connect(
     let (stream, postmaster) = timeout(ATTACH_DEADLINE, connecting).await??;
     // Overlaps with the start of the backend.
     pass.gate().catalog.until_read(pass.generation(), CATALOG_WAIT).await;
-    Ok(Server::local(stream, pass, postmaster, directory))
+    Ok(BackendConnection::local(stream, pass, postmaster, directory))
 }

@@ -8,7 +8,7 @@
 use quorate_model::{DatabaseId, Epoch};
 use serde::{Deserialize, Serialize};
 
-pub const CONTROL: u8 = 0x01;
+pub const GATE_MESSAGE_TAG: u8 = 0x01;
 
 /// Capability bits of a [`GateHandshake`]. A gate sends only announced messages, because older nodes reject
 /// others.
@@ -27,7 +27,7 @@ pub mod understands {
 ///
 /// New fields go last: older nodes ignore them, and [`GateHandshake::parse`] must tolerate their absence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hello {
+pub struct GateHandshake {
     pub database: DatabaseId,
     /// The sender's epoch. A gate in an older term refuses the session.
     pub epoch: Epoch,
@@ -39,8 +39,8 @@ pub struct Hello {
     pub understands: u32,
 }
 
-impl Hello {
-    pub fn parse(bytes: &[u8]) -> Result<Hello, quorate_transport::Fault> {
+impl GateHandshake {
+    pub fn parse(bytes: &[u8]) -> Result<GateHandshake, quorate_transport::RpcError> {
         quorate_transport::decode(bytes).or_else(|fault| {
             // Older nodes send no capabilities.
             let nothing = quorate_transport::encode(&0u32);
@@ -51,16 +51,16 @@ impl Hello {
 
 /// New variants go last and need a capability bit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Control {
+pub enum GateMessage {
     /// The gate is missing or not open in that epoch. The entry node rereads the map.
     NotOpen { why: String },
     /// The stream ends. `rest`: withheld output, only for finding replies to the entry node's own queries.
-    Ended { why: String, end: End, delivered: u64, rest: Vec<u8> },
+    Ended { why: String, end: StreamEnd, delivered: u64, rest: Vec<u8> },
     /// The session was admitted in this epoch, which may be newer than the entry node's map.
     Entered { epoch: Epoch },
     /// Effects of the requests that end with the next ReadyForQuery; omitted if there are none. An empty
     /// report at the start announces that the gate sends them.
-    Executed(Report),
+    Executed(EffectsReport),
     /// The rows of a state query that the gate ran before draining the session. `kinds` and `names`: what it
     /// covered.
     Holds { kinds: u32, names: Vec<Box<[u8]>>, messages: Vec<u8> },
@@ -68,7 +68,7 @@ pub enum Control {
 
 /// How a backend was taken from a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum End {
+pub enum StreamEnd {
     /// Between transactions, for a switchover.
     Released,
     /// During a transaction, at a switchover's deadline.
@@ -79,25 +79,25 @@ pub enum End {
     Over,
 }
 
-impl Control {
+impl GateMessage {
     /// The message, header included.
     pub fn bytes(&self) -> Vec<u8> {
         let body = quorate_transport::encode(self);
         let mut out = Vec::with_capacity(body.len() + 5);
-        let start = super::reply::begin(&mut out, CONTROL);
+        let start = super::reply::begin(&mut out, GATE_MESSAGE_TAG);
         out.extend_from_slice(&body);
         super::reply::end(&mut out, start);
         out
     }
 
-    pub fn parse(body: &[u8]) -> Option<Control> {
+    pub fn parse(body: &[u8]) -> Option<GateMessage> {
         quorate_transport::decode(body).ok()
     }
 }
 
 /// Effects of executed statements, for the entry node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct EffectsReport {
     /// Bits of [`Effects`].
     pub effects: u32,
     pub settings: Vec<Box<[u8]>>,
@@ -112,11 +112,12 @@ mod tests {
 
     #[test]
     fn survives_the_wire() {
-        let control = Control::Ended { why: "x".into(), end: End::Released, delivered: 7, rest: vec![1] };
+        let control =
+            GateMessage::Ended { why: "x".into(), end: StreamEnd::Released, delivered: 7, rest: vec![1] };
         let bytes = control.bytes();
-        assert_eq!(bytes[0], CONTROL);
-        assert_eq!(Control::parse(&bytes[5..]), Some(control));
-        assert_eq!(Control::parse(b""), None);
+        assert_eq!(bytes[0], GATE_MESSAGE_TAG);
+        assert_eq!(GateMessage::parse(&bytes[5..]), Some(control));
+        assert_eq!(GateMessage::parse(b""), None);
     }
 
     #[test]
@@ -138,12 +139,12 @@ mod tests {
             parameters: vec![("a".into(), "b".into())],
         };
         let Former { user, name, parameters, .. } = former();
-        let hello = Hello { database, epoch, user, name, parameters, understands: understands::ALL };
+        let hello = GateHandshake { database, epoch, user, name, parameters, understands: understands::ALL };
         let encoded = quorate_transport::encode(&hello);
         assert_eq!(quorate_transport::decode::<Former>(&encoded), Ok(former()));
-        assert_eq!(Hello::parse(&encoded), Ok(hello.clone()));
+        assert_eq!(GateHandshake::parse(&encoded), Ok(hello.clone()));
         let encoded = quorate_transport::encode(&former());
-        assert_eq!(Hello::parse(&encoded), Ok(Hello { understands: 0, ..hello }));
-        assert!(Hello::parse(&encoded[..4]).is_err());
+        assert_eq!(GateHandshake::parse(&encoded), Ok(GateHandshake { understands: 0, ..hello }));
+        assert!(GateHandshake::parse(&encoded[..4]).is_err());
     }
 }

@@ -5,7 +5,7 @@
 //! anyway. A `client_min_messages` above `warning` would hide the warning of a cancelled quorum wait. Any
 //! finding is logged and makes the gate strict until it is removed.
 
-use super::queries::Finding;
+use super::queries::WeakeningSetting;
 use super::{Gate, Gates};
 use quorate_model::PartitionMap;
 use std::collections::BTreeMap;
@@ -17,11 +17,11 @@ use tokio_util::sync::CancellationToken;
 /// Ticks between audits of a database.
 const AUDIT_EVERY: u32 = 30;
 /// Interval between checks for newly opened gates.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Audits each gate's database when it opens and then periodically, until `stop`.
 pub async fn run(gates: Arc<Gates>, map: watch::Receiver<Arc<PartitionMap>>, stop: CancellationToken) {
-    let mut tick = tokio::time::interval(LOOK_EVERY);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // By database: the generation that was audited last, and the ticks until the next time.
     let mut audited: BTreeMap<_, (u64, u32)> = BTreeMap::new();
@@ -54,7 +54,7 @@ impl Gate {
     /// Audits the database `name`. On failure the previous result stays in force.
     pub async fn audit(&self, name: &str) {
         let Ok(passing) = self.passing() else { return };
-        let findings = match self.control.weakening_settings(&passing.socket, name).await {
+        let findings = match self.queries.weakening_settings(&passing.socket, name).await {
             Ok(findings) => findings,
             Err(error) => {
                 return tracing::info!(database = %self.database(), %error, "the settings could not be audited");
@@ -64,7 +64,7 @@ impl Gate {
             return;
         }
         match findings.first() {
-            Some(Finding { of, setting }) => tracing::warn!(
+            Some(WeakeningSetting { of, setting }) => tracing::warn!(
                 database = %self.database(), of, setting, found = findings.len(),
                 "a setting could weaken commits; until it is gone, commits are strict"
             ),

@@ -6,11 +6,11 @@
 //! A late cancel cannot hit the next request: the session starts none between the last check and the delivery
 //! of the signal.
 
-use super::{Gate, Passing};
+use super::{Gate, OpenGate};
 use crate::codec::startup::cancel_request;
 use crate::pipe::simulated::instances;
 use crate::pipe::stream::Stream;
-use crate::session_handle::Slot;
+use crate::session_handle::SessionHandle;
 use quorate_transport::LocalStream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,14 +20,14 @@ use tokio::time::Instant;
 /// How long a cancel is held at most.
 const HOLD: Duration = Duration::from_secs(60);
 /// Interval between checks of the backend's wait event.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest time for Postgres to take the request.
 const SEND_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Gate {
     /// Cancels the request in flight on backend `pid`, if any.
     pub(crate) async fn cancel(&self, pid: i32, secret: u32) {
-        let is_there = |slot: &Slot| {
+        let is_there = |slot: &SessionHandle| {
             slot.backend()
                 .is_some_and(|b| b.database == self.database() && b.pid == pid && b.secret == secret)
         };
@@ -36,11 +36,11 @@ impl Gate {
         let until = Instant::now() + HOLD;
         while asked_for.is_busy() && slot.activity() == asked_for && is_there(&slot) && Instant::now() < until
         {
-            let Ok(Passing { generation, socket, .. }) = self.passing() else {
-                tokio::time::sleep(LOOK_EVERY).await;
+            let Ok(OpenGate { generation, socket, .. }) = self.passing() else {
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
-            match self.control.waits_for_quorum(generation, &socket, pid).await {
+            match self.queries.waits_for_quorum(generation, &socket, pid).await {
                 Ok(false) if slot.activity() != asked_for => return,
                 Ok(false) => {
                     let _begins_nothing = slot.cancelling();
@@ -58,7 +58,7 @@ impl Gate {
                 Ok(true) => {}
                 Err(error) => tracing::warn!(database = %self.database(), %error, "a cancel request is held"),
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Keeps a gate's [`KnownCatalog`](crate::KnownCatalog) current: reads it when the gate opens and after DDL.
 
-use super::{Gate, Passing, definitions};
-use crate::pipe::simulated::aside;
+use super::{Gate, OpenGate, definitions};
+use crate::pipe::simulated::run_blocking;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Interval between checks for DDL that no session reported.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Limits catalog reads to a tenth of the time.
 const REST_FACTOR: u32 = 9;
@@ -20,7 +20,7 @@ const AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 impl Gate {
     /// Keeps the catalog of database `name` current until this generation ends.
-    pub(super) fn follow_catalog(self: &Arc<Self>, name: &str, passing: &Passing) {
+    pub(super) fn follow_catalog(self: &Arc<Self>, name: &str, passing: &OpenGate) {
         if self.catalog.begin_generation(passing.generation) {
             let socket = passing.socket.clone();
             tokio::spawn(follow(Arc::clone(self), name.to_owned(), passing.generation, socket));
@@ -46,12 +46,12 @@ async fn follow(gate: Arc<Gate>, name: String, generation: u64, socket: PathBuf)
         };
         let begun = Instant::now();
         let known = counted.filter(|_| read == Some(since));
-        match definitions::look(&socket, &name, known).await {
+        match definitions::read_if_changed(&socket, &name, known).await {
             Ok((now, definitions)) => {
                 counted = Some(now);
                 if let Some(definitions) = definitions {
                     // Slow for large catalogs, and sessions share this thread.
-                    let Some(new) = aside(|| definitions.catalog()).await else { return };
+                    let Some(new) = run_blocking(|| definitions.catalog()).await else { return };
                     if catalog.end_reading(since, generation, new) {
                         read = Some(since);
                         tracing::debug!(database = %gate.database(), took = ?begun.elapsed(), "the catalog was read");
@@ -69,7 +69,7 @@ async fn follow(gate: Arc<Gate>, name: String, generation: u64, socket: PathBuf)
         tokio::time::sleep(rest).await;
         if catalog.begin_reading() == read {
             // Waits for DDL or the next periodic check.
-            let _ = tokio::time::timeout(LOOK_EVERY, wake.changed()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, wake.changed()).await;
         }
     }
 }

@@ -3,8 +3,8 @@
 //! The queries filter on the server: an expression matters only if it calls a user-defined function or a
 //! built-in one with effects.
 
-use super::queries::{NoAnswer, connect};
-use crate::sql::{Catalog, Definitions, Effects, Object, Source, When};
+use super::queries::{GateQueryError, connect};
+use crate::sql::{AccessKind, Catalog, CatalogObject, Definitions, Effects, FunctionSource};
 use std::path::Path;
 use std::time::Duration;
 use tokio_postgres::types::Type;
@@ -97,27 +97,27 @@ const COUNTED: &str = "SELECT coalesce(sum(pg_stat_get_tuples_inserted(c) + pg_s
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Returns the current change count, and the definitions if it differs from `counted`.
-pub(super) async fn look(
+pub(super) async fn read_if_changed(
     socket: &Path,
     name: &str,
     counted: Option<i64>,
-) -> Result<(i64, Option<Definitions>), NoAnswer> {
+) -> Result<(i64, Option<Definitions>), GateQueryError> {
     let looking = async {
         let line = connect(0, socket, name).await?;
         let now: i64 = line.client.query_typed_one(COUNTED, &[]).await?.try_get(0)?;
         let definitions = if counted == Some(now) { None } else { Some(read(&line.client).await?) };
         Ok((now, definitions))
     };
-    tokio::time::timeout(DEADLINE, looking).await.unwrap_or_else(|_| Err(NoAnswer::late()))
+    tokio::time::timeout(DEADLINE, looking).await.unwrap_or_else(|_| Err(GateQueryError::late()))
 }
 
 /// The catalog of the database of that name, as it is now.
-pub async fn read_catalog(socket: &Path, name: &str) -> Result<Catalog, NoAnswer> {
-    let (_, definitions) = look(socket, name, None).await?;
+pub async fn read_catalog(socket: &Path, name: &str) -> Result<Catalog, GateQueryError> {
+    let (_, definitions) = read_if_changed(socket, name, None).await?;
     Ok(definitions.unwrap_or_default().catalog())
 }
 
-fn expression(all: &mut Definitions, of: Object, whens: &[When], tree: Option<&str>) {
+fn expression(all: &mut Definitions, of: CatalogObject, whens: &[AccessKind], tree: Option<&str>) {
     if let Some(tree) = tree {
         whens.iter().for_each(|when| all.expression(of, *when, tree));
     }
@@ -143,19 +143,20 @@ async fn read(client: &Client) -> Result<Definitions, Error> {
     let relations = all.relations();
     if !relations.is_empty() {
         for row in client.query_typed(NAMES, &[(&relations, Type::OID_ARRAY)]).await? {
-            all.name(Object::Relation(row.try_get(0)?), row.try_get(1)?);
+            all.name(CatalogObject::Relation(row.try_get(0)?), row.try_get(1)?);
         }
     }
     Ok(all)
 }
 
 async fn read_tables(client: &Client, all: &mut Definitions) -> Result<(), Error> {
-    let writes = [When::Inserts, When::Updates];
+    let writes = [AccessKind::Inserts, AccessKind::Updates];
     for row in client.query_typed(TRIGGERS, &[]).await? {
-        let (relation, function) = (Object::Relation(row.try_get(0)?), Object::Function(row.try_get(1)?));
-        for (when, column) in [(When::Inserts, 2), (When::Updates, 3)] {
+        let (relation, function) =
+            (CatalogObject::Relation(row.try_get(0)?), CatalogObject::Function(row.try_get(1)?));
+        for (when, column) in [(AccessKind::Inserts, 2), (AccessKind::Updates, 3)] {
             if row.try_get(column)? {
-                all.leads((relation, when), (function, When::Any));
+                all.add_dependency((relation, when), (function, AccessKind::Any));
                 expression(all, relation, &[when], row.try_get(4)?);
             }
         }
@@ -166,34 +167,34 @@ async fn read_tables(client: &Client, all: &mut Definitions) -> Result<(), Error
             Some(tree) if row.try_get(1)? => all.view(oid, tree),
             // A materialized view's rule runs on REFRESH.
             tree => {
-                expression(all, Object::Relation(oid), &writes, tree);
-                expression(all, Object::Relation(oid), &writes, row.try_get(3)?);
+                expression(all, CatalogObject::Relation(oid), &writes, tree);
+                expression(all, CatalogObject::Relation(oid), &writes, row.try_get(3)?);
             }
         }
     }
     for row in client.query_typed(POLICIES, &[]).await? {
-        let relation = Object::Relation(row.try_get(0)?);
-        expression(all, relation, &[When::Any], row.try_get(1)?);
+        let relation = CatalogObject::Relation(row.try_get(0)?);
+        expression(all, relation, &[AccessKind::Any], row.try_get(1)?);
         expression(all, relation, &writes, row.try_get(2)?);
     }
     for row in client.query_typed(IDENTITIES, &[]).await? {
-        all.does(Object::Relation(row.try_get(0)?), When::Inserts, Effects::SEQUENCE);
+        all.add_effects(CatalogObject::Relation(row.try_get(0)?), AccessKind::Inserts, Effects::SEQUENCE);
     }
     for row in client.query_typed(EXPRESSIONS, &[]).await? {
-        expression(all, Object::Relation(row.try_get(0)?), &writes, row.try_get(1)?);
+        expression(all, CatalogObject::Relation(row.try_get(0)?), &writes, row.try_get(1)?);
     }
     for row in client.query_typed(DEPENDENTS, &[]).await? {
-        let function = (Object::Function(row.try_get(1)?), When::Any);
+        let function = (CatalogObject::Function(row.try_get(1)?), AccessKind::Any);
         match row.try_get(0)? {
             // A domain's constraint.
-            0 => all.leads((Object::Implicit, When::Any), function),
-            relation => {
-                writes.iter().for_each(|when| all.leads((Object::Relation(relation), *when), function))
-            }
+            0 => all.add_dependency((CatalogObject::Implicit, AccessKind::Any), function),
+            relation => writes
+                .iter()
+                .for_each(|when| all.add_dependency((CatalogObject::Relation(relation), *when), function)),
         }
     }
     for row in client.query_typed(DOMAINS, &[]).await? {
-        expression(all, Object::Implicit, &[When::Any], row.try_get(0)?);
+        expression(all, CatalogObject::Implicit, &[AccessKind::Any], row.try_get(0)?);
     }
     Ok(())
 }
@@ -203,23 +204,27 @@ async fn read_functions(client: &Client, all: &mut Definitions) -> Result<(), Er
         let (oid, volatile) = (row.try_get(0)?, row.try_get(3)?);
         let source = row.try_get::<_, Option<&str>>(4)?.unwrap_or_default();
         let source = match row.try_get(2)? {
-            "sql" => Source::Sql(source),
-            "plpgsql" => Source::PlPgSql(source),
-            "c" | "internal" => Source::Compiled { volatile },
-            _ => Source::Other,
+            "sql" => FunctionSource::Sql(source),
+            "plpgsql" => FunctionSource::PlPgSql(source),
+            "c" | "internal" => FunctionSource::Compiled { volatile },
+            _ => FunctionSource::Other,
         };
         all.function(oid, row.try_get(1)?, source);
         for column in [5, 6] {
-            expression(all, Object::Function(oid), &[When::Any], row.try_get(column)?);
+            expression(all, CatalogObject::Function(oid), &[AccessKind::Any], row.try_get(column)?);
         }
     }
     for row in client.query_typed(AGGREGATES, &[]).await? {
-        let (aggregate, function) = (Object::Function(row.try_get(0)?), Object::Function(row.try_get(1)?));
-        all.leads((aggregate, When::Any), (function, When::Any));
+        let (aggregate, function) =
+            (CatalogObject::Function(row.try_get(0)?), CatalogObject::Function(row.try_get(1)?));
+        all.add_dependency((aggregate, AccessKind::Any), (function, AccessKind::Any));
     }
-    for (sql, object) in [(IMPLICIT, Object::Implicit), (EVENT_TRIGGERS, Object::Definition)] {
+    for (sql, object) in [(IMPLICIT, CatalogObject::Implicit), (EVENT_TRIGGERS, CatalogObject::Definition)] {
         for row in client.query_typed(sql, &[]).await? {
-            all.leads((object, When::Any), (Object::Function(row.try_get(0)?), When::Any));
+            all.add_dependency(
+                (object, AccessKind::Any),
+                (CatalogObject::Function(row.try_get(0)?), AccessKind::Any),
+            );
         }
     }
     Ok(())
@@ -230,8 +235,11 @@ async fn read_relatives(client: &Client, all: &mut Definitions) -> Result<(), Er
     let children = client.query_typed_one(CHILDREN, &[]).await?;
     let lists: (Option<Vec<u32>>, Option<Vec<u32>>) = (children.try_get(0)?, children.try_get(1)?);
     for (parent, child) in lists.0.iter().flatten().zip(lists.1.iter().flatten()) {
-        for when in [When::Inserts, When::Updates] {
-            all.leads((Object::Relation(*parent), when), (Object::Relation(*child), when));
+        for when in [AccessKind::Inserts, AccessKind::Updates] {
+            all.add_dependency(
+                (CatalogObject::Relation(*parent), when),
+                (CatalogObject::Relation(*child), when),
+            );
         }
     }
     let cascades = client.query_typed_one(CASCADES, &[]).await?;
@@ -239,10 +247,11 @@ async fn read_relatives(client: &Client, all: &mut Definitions) -> Result<(), Er
     let defaults: Option<Vec<bool>> = cascades.try_get(2)?;
     let lists = lists.0.iter().flatten().zip(lists.1.iter().flatten()).zip(defaults.iter().flatten());
     for ((parent, child), defaults) in lists {
-        let (from, to) = ((Object::Relation(*parent), When::Updates), Object::Relation(*child));
-        all.leads(from, (to, When::Updates));
+        let (from, to) =
+            ((CatalogObject::Relation(*parent), AccessKind::Updates), CatalogObject::Relation(*child));
+        all.add_dependency(from, (to, AccessKind::Updates));
         if *defaults {
-            all.leads(from, (to, When::Inserts));
+            all.add_dependency(from, (to, AccessKind::Inserts));
         }
     }
     Ok(())

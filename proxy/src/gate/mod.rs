@@ -5,7 +5,8 @@
 //! primary keeps its sessions; closing and draining end it. All other state is behind a mutex.
 //!
 //! Output leaves only for a session of the open generation, during the lease or after a confirmation that
-//! began after the output was received (I7). A new gate has no lease. Terms never decrease (I5).
+//! began after the output was received (safety:fresh-reads). A new gate has no lease. Terms never decrease
+//! (safety:one-primary).
 
 pub mod audit;
 mod cancel;
@@ -19,19 +20,19 @@ mod registry;
 mod shared_checks;
 
 pub use definitions::read_catalog;
-pub use permit::Pass;
-pub use quorum_checks::{Commits, Evidence, Reads};
+pub use permit::SessionPermit;
+pub use quorum_checks::{Commits, QuorumChecks, Reads};
 pub use registry::Gates;
 
-use crate::codec::gate_message::End;
+use crate::codec::gate_message::StreamEnd;
 use crate::known_catalog::KnownCatalog;
-use crate::session_handle::Slot;
+use crate::session_handle::SessionHandle;
 use parking_lot::Mutex;
-use postmaster::Met;
-use queries::Control;
+use postmaster::ProbeCache;
+use queries::GateQueries;
 use quorate_clock::{BootTime, boot_now};
 use quorate_model::{DatabaseId, Epoch, GateReport};
-use shared_checks::Rounds;
+use shared_checks::SharedChecks;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -49,7 +50,7 @@ enum State {
     Held,
     Open,
     /// Open only for transactions in progress.
-    Parking,
+    Draining,
 }
 
 #[derive(Debug)]
@@ -58,30 +59,30 @@ struct Inner {
     generation: u64,
     epoch: Epoch,
     socket: PathBuf,
-    sessions: HashMap<u64, Arc<Slot>>,
+    sessions: HashMap<u64, Arc<SessionHandle>>,
     next_session: u64,
     /// Sessions that left between transactions since draining began.
     released: u32,
     /// Why the generation before this one ended.
-    ended: (End, String),
+    ended: (StreamEnd, String),
 }
 
 /// The gate's state as one session sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Door {
+pub enum GateView {
     Open,
     Held,
     /// Leave at the end of the transaction.
-    Parking,
+    Draining,
     /// The session's generation has ended.
     Ended {
-        end: End,
+        end: StreamEnd,
         why: String,
     },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Parked {
+pub struct DrainResult {
     /// Sessions that were between transactions and go on elsewhere.
     pub kept: u32,
     /// Sessions that were still in a transaction at the deadline.
@@ -95,7 +96,7 @@ pub struct NotOpen(pub String);
 
 /// Snapshot of an open gate.
 #[derive(Clone, Debug)]
-pub(crate) struct Passing {
+pub(crate) struct OpenGate {
     pub generation: u64,
     pub epoch: Epoch,
     pub socket: PathBuf,
@@ -115,14 +116,14 @@ pub struct Gate {
     weakened: AtomicBool,
     /// Sessions that hold results back until the lease is renewed.
     waiting: AtomicU32,
-    confirmations: Rounds,
-    evidence: Rounds,
-    source: Arc<OnceLock<Arc<dyn Evidence>>>,
+    confirmations: SharedChecks,
+    evidence: SharedChecks,
+    source: Arc<OnceLock<Arc<dyn QuorumChecks>>>,
     inner: Mutex<Inner>,
     /// Signals changes of `inner`.
     changes: watch::Sender<u64>,
-    pub(crate) control: Control,
-    pub(crate) postmaster: Met,
+    pub(crate) queries: GateQueries,
+    pub(crate) postmaster: ProbeCache,
     pub catalog: Arc<KnownCatalog>,
     /// Notified when the gate opens.
     opened: Arc<Notify>,
@@ -136,7 +137,11 @@ impl std::fmt::Debug for Gate {
 
 impl Gate {
     /// Confirmations and evidence checks fail until `source` is set.
-    fn new(database: DatabaseId, source: Arc<OnceLock<Arc<dyn Evidence>>>, opened: Arc<Notify>) -> Arc<Gate> {
+    fn new(
+        database: DatabaseId,
+        source: Arc<OnceLock<Arc<dyn QuorumChecks>>>,
+        opened: Arc<Notify>,
+    ) -> Arc<Gate> {
         Arc::new(Gate {
             database,
             passing: AtomicU64::new(0),
@@ -145,8 +150,8 @@ impl Gate {
             strict: AtomicBool::new(false),
             weakened: AtomicBool::new(false),
             waiting: AtomicU32::new(0),
-            confirmations: Rounds::default(),
-            evidence: Rounds::default(),
+            confirmations: SharedChecks::default(),
+            evidence: SharedChecks::default(),
             source,
             inner: Mutex::new(Inner {
                 state: State::Closed,
@@ -156,11 +161,11 @@ impl Gate {
                 sessions: HashMap::new(),
                 next_session: 0,
                 released: 0,
-                ended: (End::Lost, "the gate was closed".to_owned()),
+                ended: (StreamEnd::Lost, "the gate was closed".to_owned()),
             }),
             changes: watch::Sender::new(0),
-            control: Control::default(),
-            postmaster: Met::default(),
+            queries: GateQueries::default(),
+            postmaster: ProbeCache::default(),
             catalog: Arc::default(),
             opened,
         })
@@ -173,18 +178,18 @@ impl Gate {
     /// Admits sessions to the PostgreSQL whose socket is in `socket`. Held sessions resume.
     pub fn open(&self, epoch: Epoch, socket: PathBuf) {
         let mut inner = self.inner.lock();
-        if epoch.reign() < inner.epoch.reign() {
+        if epoch.term() < inner.epoch.term() {
             tracing::error!(database = %self.database, %epoch, "refused to open a gate in an older term");
             return;
         }
         if inner.socket != socket && inner.state != State::Closed {
-            self.end(&mut inner, End::Lost, "the server was replaced");
+            self.end(&mut inner, StreamEnd::Lost, "the server was replaced");
         }
         inner.epoch = epoch;
         inner.socket = socket;
         inner.state = State::Open;
         self.passing.store(inner.generation, Ordering::SeqCst);
-        self.tell(inner);
+        self.notify_sessions(inner);
         self.opened.notify_one();
         tracing::info!(database = %self.database, %epoch, "gate open");
     }
@@ -197,7 +202,7 @@ impl Gate {
         }
         inner.state = State::Held;
         self.passing.store(0, Ordering::SeqCst);
-        self.tell(inner);
+        self.notify_sessions(inner);
     }
 
     /// Ends every session's backend stream.
@@ -208,20 +213,20 @@ impl Gate {
         }
         inner.state = State::Closed;
         self.lease_until.store(0, Ordering::SeqCst);
-        self.end(&mut inner, End::Lost, reason);
-        self.tell(inner);
+        self.end(&mut inner, StreamEnd::Lost, reason);
+        self.notify_sessions(inner);
         tracing::info!(database = %self.database, reason, "gate closed");
     }
 
     /// Ends the generation. Its sessions notice at their next check.
-    fn end(&self, inner: &mut Inner, end: End, why: &str) {
+    fn end(&self, inner: &mut Inner, end: StreamEnd, why: &str) {
         self.passing.store(0, Ordering::SeqCst);
         inner.generation += 1;
         self.catalog.end_generation();
         inner.ended = (end, why.to_owned());
     }
 
-    fn tell(&self, inner: parking_lot::MutexGuard<'_, Inner>) {
+    fn notify_sessions(&self, inner: parking_lot::MutexGuard<'_, Inner>) {
         inner.sessions.values().for_each(|slot| slot.signal());
         drop(inner);
         self.changes.send_modify(|n| *n += 1);
@@ -229,32 +234,32 @@ impl Gate {
 
     /// For a switchover: sessions leave at the end of their transaction; those that have not after `drain` are cut.
     /// Afterwards the gate is held and has no sessions.
-    pub async fn park(&self, drain: Duration) -> Parked {
+    pub async fn drain(&self, drain: Duration) -> DrainResult {
         let mut changes = self.changes.subscribe();
         {
             let mut inner = self.inner.lock();
             if inner.state != State::Open {
-                return Parked::default();
+                return DrainResult::default();
             }
-            inner.state = State::Parking;
+            inner.state = State::Draining;
             inner.released = 0;
-            self.tell(inner);
+            self.notify_sessions(inner);
         }
         self.until_empty(&mut changes, drain).await;
         let parked = {
             let mut inner = self.inner.lock();
-            let parked = Parked { kept: inner.released, cut: inner.sessions.len() as u32 };
-            if inner.state != State::Parking {
+            let parked = DrainResult { kept: inner.released, cut: inner.sessions.len() as u32 };
+            if inner.state != State::Draining {
                 // A concurrent state change takes precedence.
                 return parked;
             }
             inner.state = State::Held;
             self.end(
                 &mut inner,
-                End::Cut,
+                StreamEnd::Cut,
                 "the primary is being moved to another node and the transaction took too long to wait for",
             );
-            self.tell(inner);
+            self.notify_sessions(inner);
             parked
         };
         self.until_empty(&mut changes, CUT_GRACE).await;
@@ -290,7 +295,7 @@ impl Gate {
         let inner = self.inner.lock();
         match inner.state {
             State::Closed => GateReport::Closed,
-            State::Held | State::Parking => GateReport::Held,
+            State::Held | State::Draining => GateReport::Held,
             State::Open => GateReport::Open(inner.epoch),
         }
     }
@@ -305,12 +310,14 @@ impl Gate {
     }
 
     /// Succeeds while the gate is open or draining.
-    pub(crate) fn passing(&self) -> Result<Passing, NotOpen> {
+    pub(crate) fn passing(&self) -> Result<OpenGate, NotOpen> {
         let inner = self.inner.lock();
         match inner.state {
-            State::Open | State::Parking => {
-                Ok(Passing { generation: inner.generation, epoch: inner.epoch, socket: inner.socket.clone() })
-            }
+            State::Open | State::Draining => Ok(OpenGate {
+                generation: inner.generation,
+                epoch: inner.epoch,
+                socket: inner.socket.clone(),
+            }),
             State::Closed => Err(NotOpen("the gate is closed".to_owned())),
             State::Held => Err(NotOpen("the gate is held".to_owned())),
         }
@@ -320,17 +327,17 @@ impl Gate {
         self.passing.load(Ordering::SeqCst) == generation
     }
 
-    pub(crate) fn slots(&self) -> Vec<Arc<Slot>> {
+    pub(crate) fn slots(&self) -> Vec<Arc<SessionHandle>> {
         self.inner.lock().sessions.values().cloned().collect()
     }
 
     /// Admits a session once the gate is open in the term of `epoch` or later.
     pub async fn enter(
         self: &Arc<Self>,
-        slot: &Arc<Slot>,
+        slot: &Arc<SessionHandle>,
         epoch: Epoch,
         until: Instant,
-    ) -> Result<(Pass, PathBuf), NotOpen> {
+    ) -> Result<(SessionPermit, PathBuf), NotOpen> {
         let mut changes = self.changes.subscribe();
         loop {
             changes.borrow_and_update();
@@ -345,49 +352,57 @@ impl Gate {
     }
 
     /// Admits a session with a pooled backend of `generation`, if that is still open.
-    pub fn enter_again(self: &Arc<Self>, slot: &Arc<Slot>, generation: u64) -> Option<Pass> {
+    pub fn enter_again(
+        self: &Arc<Self>,
+        slot: &Arc<SessionHandle>,
+        generation: u64,
+    ) -> Option<SessionPermit> {
         let mut inner = self.inner.lock();
         if inner.state != State::Open || inner.generation != generation {
             return None;
         }
-        Some(self.take_in(&mut inner, slot))
+        Some(self.admit(&mut inner, slot))
     }
 
-    fn take_in(self: &Arc<Self>, inner: &mut Inner, slot: &Arc<Slot>) -> Pass {
+    fn admit(self: &Arc<Self>, inner: &mut Inner, slot: &Arc<SessionHandle>) -> SessionPermit {
         inner.next_session += 1;
         let session = inner.next_session;
         inner.sessions.insert(session, Arc::clone(slot));
-        Pass::new(Arc::clone(self), Arc::clone(slot), inner.generation, inner.epoch, session)
+        SessionPermit::new(Arc::clone(self), Arc::clone(slot), inner.generation, inner.epoch, session)
     }
 
     pub fn is_generation(&self, generation: u64) -> bool {
         self.inner.lock().generation == generation
     }
 
-    fn try_enter(self: &Arc<Self>, slot: &Arc<Slot>, epoch: Epoch) -> Result<(Pass, PathBuf), NotOpen> {
+    fn try_enter(
+        self: &Arc<Self>,
+        slot: &Arc<SessionHandle>,
+        epoch: Epoch,
+    ) -> Result<(SessionPermit, PathBuf), NotOpen> {
         let mut inner = self.inner.lock();
         match inner.state {
-            State::Open if inner.epoch.reign() < epoch.reign() => {
+            State::Open if inner.epoch.term() < epoch.term() => {
                 return Err(NotOpen("the gate is open in an older epoch only".to_owned()));
             }
             State::Open => {}
             State::Closed => return Err(NotOpen("the gate is closed".to_owned())),
-            State::Held | State::Parking => return Err(NotOpen("the gate is held".to_owned())),
+            State::Held | State::Draining => return Err(NotOpen("the gate is held".to_owned())),
         }
-        let pass = self.take_in(&mut inner, slot);
+        let pass = self.admit(&mut inner, slot);
         Ok((pass, inner.socket.clone()))
     }
 
-    fn door(&self, generation: u64) -> Door {
+    fn view(&self, generation: u64) -> GateView {
         let inner = self.inner.lock();
         if inner.generation != generation {
             let (end, why) = inner.ended.clone();
-            return Door::Ended { end, why };
+            return GateView::Ended { end, why };
         }
         match inner.state {
-            State::Open => Door::Open,
-            State::Parking => Door::Parking,
-            State::Held | State::Closed => Door::Held,
+            State::Open => GateView::Open,
+            State::Draining => GateView::Draining,
+            State::Held | State::Closed => GateView::Held,
         }
     }
 

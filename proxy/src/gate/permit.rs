@@ -1,9 +1,9 @@
 //! One session's right to a backend behind a gate: whether requests may go in and results may leave.
 
-use super::quorum_checks::{Kind, Reads};
-use super::shared_checks::Claim;
-use super::{Door, Gate};
-use crate::session_handle::Slot;
+use super::quorum_checks::{CheckKind, Reads};
+use super::shared_checks::CheckedUpTo;
+use super::{Gate, GateView};
+use crate::session_handle::SessionHandle;
 use quorate_model::Epoch;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,30 +13,36 @@ use tokio::time::Instant;
 
 /// The session leaves the gate when this is dropped.
 #[derive(Debug)]
-pub struct Pass {
+pub struct SessionPermit {
     gate: Arc<Gate>,
-    slot: Arc<Slot>,
+    slot: Arc<SessionHandle>,
     generation: u64,
     epoch: Epoch,
     session: u64,
     /// Counted in the gate's `waiting`.
     waiting: bool,
-    confirmed: Claim,
-    evidenced: Claim,
+    confirmed: CheckedUpTo,
+    evidenced: CheckedUpTo,
     released: bool,
 }
 
-impl Pass {
-    pub(super) fn new(gate: Arc<Gate>, slot: Arc<Slot>, generation: u64, epoch: Epoch, session: u64) -> Pass {
-        Pass {
+impl SessionPermit {
+    pub(super) fn new(
+        gate: Arc<Gate>,
+        slot: Arc<SessionHandle>,
+        generation: u64,
+        epoch: Epoch,
+        session: u64,
+    ) -> SessionPermit {
+        SessionPermit {
             gate,
             slot,
             generation,
             epoch,
             session,
             waiting: false,
-            confirmed: Claim::default(),
-            evidenced: Claim::default(),
+            confirmed: CheckedUpTo::default(),
+            evidenced: CheckedUpTo::default(),
             released: false,
         }
     }
@@ -73,13 +79,13 @@ impl Pass {
     /// The offset in the backend's stream up to which output may leave. If it is below `received`, a change
     /// wakes the session.
     #[inline]
-    pub fn leaves_until(&mut self, received: u64) -> u64 {
+    pub fn releasable_until(&mut self, received: u64) -> u64 {
         match self.gate.reads() {
             Reads::Lease if self.may_leave() => u64::MAX,
             Reads::Confirm if self.may_enter() => {
-                let Pass { gate, slot, session, confirmed, .. } = self;
-                let ask = || gate.ask(Kind::Confirmation, *session, slot);
-                confirmed.until(gate.rounds(Kind::Confirmation), received, ask)
+                let SessionPermit { gate, slot, session, confirmed, .. } = self;
+                let ask = || gate.request_check(CheckKind::Confirmation, *session, slot);
+                confirmed.until(gate.rounds(CheckKind::Confirmation), received, ask)
             }
             // A gate that is held or has ended lets out nothing, confirmed or not.
             Reads::Lease | Reads::Confirm => 0,
@@ -98,12 +104,12 @@ impl Pass {
     /// Whether the WAL as of the arrival of the output before `position` is on a quorum. After `false`, a
     /// change wakes the session.
     pub fn is_on_quorum(&mut self, position: u64, received: u64) -> bool {
-        let Pass { gate, slot, session, evidenced, .. } = self;
+        let SessionPermit { gate, slot, session, evidenced, .. } = self;
         if evidenced.cleared() >= position {
             return true;
         }
-        let ask = || gate.ask(Kind::Evidence, *session, slot);
-        evidenced.until(gate.rounds(Kind::Evidence), received, ask) >= position
+        let ask = || gate.request_check(CheckKind::Evidence, *session, slot);
+        evidenced.until(gate.rounds(CheckKind::Evidence), received, ask) >= position
     }
 
     /// Whether the lease lets received results leave. After `false`, a change wakes the session.
@@ -136,20 +142,20 @@ impl Pass {
 
     /// Whether the last confirmation succeeded. If not, requests another.
     fn is_confirmable(&mut self) -> bool {
-        if !self.gate.rounds(Kind::Confirmation).is_failing() {
+        if !self.gate.rounds(CheckKind::Confirmation).is_failing() {
             return true;
         }
-        self.gate.ask(Kind::Confirmation, self.session, &self.slot);
+        self.gate.request_check(CheckKind::Confirmation, self.session, &self.slot);
         false
     }
 
     /// Waits until the backend's startup messages may leave.
-    pub async fn is_vouched(&self, until: Instant) -> bool {
-        self.gate.vouches(self.generation, until).await
+    pub async fn wait_until_releasable(&self, until: Instant) -> bool {
+        self.gate.wait_until_releasable(self.generation, until).await
     }
 
-    pub fn door(&self) -> Door {
-        self.gate.door(self.generation)
+    pub fn gate_view(&self) -> GateView {
+        self.gate.view(self.generation)
     }
 
     /// Leaves between transactions.
@@ -159,16 +165,16 @@ impl Pass {
 
     /// Waits for everything this session has done to be on a quorum.
     pub async fn barrier(&self, limit: Duration, socket: &Path) -> bool {
-        self.gate.control.barrier(self.generation, socket, limit).await
+        self.gate.queries.barrier(self.generation, socket, limit).await
     }
 }
 
-impl Drop for Pass {
+impl Drop for SessionPermit {
     fn drop(&mut self) {
         if self.waiting {
             self.stop_waiting();
         }
-        for kind in [Kind::Confirmation, Kind::Evidence] {
+        for kind in [CheckKind::Confirmation, CheckKind::Evidence] {
             self.gate.rounds(kind).leave(self.session);
         }
         self.gate.left(self.session, self.released);

@@ -8,7 +8,7 @@
 //! notifies waiters (`do_exit`). Neither a signal nor a pidfd proves that the pipe is open; mapped memory
 //! does.
 
-use crate::pipe::simulated::{Lives, instances};
+use crate::pipe::simulated::{LivenessProbe, instances};
 use crate::pipe::stream::Stream;
 use parking_lot::Mutex;
 use quorate_transport::LocalStream;
@@ -19,7 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::net::UnixStream;
 
-pub struct Postmaster(Process);
+pub struct PostmasterProbe(Process);
 
 enum Process {
     Real {
@@ -27,21 +27,21 @@ enum Process {
         /// A `/proc` file, immune to pid reuse. It reads as empty or zero once the process has no memory.
         memory: File,
     },
-    Simulated(Lives),
+    Simulated(LivenessProbe),
 }
 
-impl std::fmt::Debug for Postmaster {
+impl std::fmt::Debug for PostmasterProbe {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Postmaster({:?})", self.pid())
     }
 }
 
-impl Postmaster {
-    fn open(pid: i32) -> io::Result<Postmaster> {
+impl PostmasterProbe {
+    fn open(pid: i32) -> io::Result<PostmasterProbe> {
         // Read for every result. The first is five times cheaper, but missing in kernels without core dumps.
         let open = |name: &str| File::open(format!("/proc/{pid}/{name}"));
         let memory = open("coredump_filter").or_else(|_| open("statm"))?;
-        Ok(Postmaster(Process::Real { pid, memory }))
+        Ok(PostmasterProbe(Process::Real { pid, memory }))
     }
 
     fn pid(&self) -> Option<i32> {
@@ -53,7 +53,7 @@ impl Postmaster {
 
     /// True if the process had not begun to exit at the time of the call.
     #[inline]
-    pub fn lives(&self) -> bool {
+    pub fn is_alive(&self) -> bool {
         let mut said = [0; 2];
         match &self.0 {
             Process::Real { memory, .. } => matches!(memory.read_at(&mut said, 0), Ok(1..)) && said != *b"0 ",
@@ -64,17 +64,17 @@ impl Postmaster {
 
 /// The probe that a gate's sessions share.
 #[derive(Debug, Default)]
-pub struct Met(Mutex<Option<Arc<Postmaster>>>);
+pub struct ProbeCache(Mutex<Option<Arc<PostmasterProbe>>>);
 
 /// The first connection finds the pid and the second confirms it. A restart in between needs more.
 const ATTEMPTS: usize = 4;
 
-impl Met {
+impl ProbeCache {
     /// Connects and returns a probe of the postmaster that listens on the socket.
-    pub async fn connect(&self, path: &Path) -> io::Result<(Stream, Arc<Postmaster>)> {
+    pub async fn connect(&self, path: &Path) -> io::Result<(Stream, Arc<PostmasterProbe>)> {
         if let Some(instances) = instances() {
             let (stream, lives) = instances.connect(path)?;
-            return Ok((stream.into(), Arc::new(Postmaster(Process::Simulated(lives)))));
+            return Ok((stream.into(), Arc::new(PostmasterProbe(Process::Simulated(lives)))));
         }
         for _ in 0..ATTEMPTS {
             let met = self.0.lock().clone();
@@ -85,10 +85,10 @@ impl Met {
             })?;
             // The probe was opened before connecting, so it belongs to the listener and not to a reuse of its
             // pid.
-            if let Some(postmaster) = met.filter(|met| met.pid() == Some(pid) && met.lives()) {
+            if let Some(postmaster) = met.filter(|met| met.pid() == Some(pid) && met.is_alive()) {
                 return Ok((LocalStream::try_from(stream)?.into(), postmaster));
             }
-            let opened = Arc::new(Postmaster::open(pid)?);
+            let opened = Arc::new(PostmasterProbe::open(pid)?);
             *self.0.lock() = Some(opened);
         }
         Err(io::Error::new(
@@ -110,17 +110,17 @@ mod tests {
     fn a_process_that_has_ended_does_not_live_whether_it_was_reaped_or_not() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         let pid = child.id() as i32;
-        let met = Postmaster::open(pid).unwrap();
+        let met = PostmasterProbe::open(pid).unwrap();
         let memory = File::open(format!("/proc/{pid}/statm")).unwrap();
-        let other = Postmaster(Process::Real { pid, memory });
-        assert!(met.lives() && other.lives());
+        let other = PostmasterProbe(Process::Real { pid, memory });
+        assert!(met.is_alive() && other.is_alive());
         child.kill().unwrap();
-        while met.lives() || other.lives() {
+        while met.is_alive() || other.is_alive() {
             sleep(Duration::from_millis(1));
         }
         let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         assert!(state.contains(" Z "), "not reaped yet: {state}");
         child.wait().unwrap();
-        assert!(!met.lives() && !other.lives());
+        assert!(!met.is_alive() && !other.is_alive());
     }
 }

@@ -20,7 +20,7 @@ use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
 
 /// The database for instance-wide queries. It holds no tenant data.
 const MAINTENANCE_DATABASE: &str = "postgres";
-const QUESTION_DEADLINE: Duration = Duration::from_secs(5);
+const QUERY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// What a login is checked against.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,23 +45,23 @@ impl std::fmt::Debug for RoleRecord {
 /// The instance did not answer; the text is for the log.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct NoAnswer(String);
+pub struct GateQueryError(String);
 
-impl NoAnswer {
-    pub(super) fn late() -> NoAnswer {
-        NoAnswer("no answer in time".to_owned())
+impl GateQueryError {
+    pub(super) fn late() -> GateQueryError {
+        GateQueryError("no answer in time".to_owned())
     }
 }
 
-impl From<tokio_postgres::Error> for NoAnswer {
+impl From<tokio_postgres::Error> for GateQueryError {
     fn from(error: tokio_postgres::Error) -> Self {
-        NoAnswer(error.to_string())
+        GateQueryError(error.to_string())
     }
 }
 
 /// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fate {
+pub enum XactStatus {
     /// Committed before the current gate opened, and therefore on a quorum.
     Committed,
     /// Committed by the current primary, possibly without waiting for a quorum.
@@ -74,25 +74,29 @@ pub enum Fate {
 }
 
 #[derive(Debug, Default)]
-pub struct Control {
-    questions: Mutex<Option<Line>>,
-    barriers: Mutex<Option<Line>>,
+pub struct GateQueries {
+    questions: Mutex<Option<GateConnection>>,
+    barriers: Mutex<Option<GateConnection>>,
 }
 
-pub(super) struct Line {
+pub(super) struct GateConnection {
     generation: u64,
     pub(super) client: Client,
     /// A commit on this connection did not wait for its quorum.
     cut_short: Arc<AtomicBool>,
 }
 
-impl std::fmt::Debug for Line {
+impl std::fmt::Debug for GateConnection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Line({})", self.generation)
     }
 }
 
-pub(super) async fn connect(generation: u64, socket: &Path, database: &str) -> Result<Line, NoAnswer> {
+pub(super) async fn connect(
+    generation: u64,
+    socket: &Path,
+    database: &str,
+) -> Result<GateConnection, GateQueryError> {
     let mut config = tokio_postgres::Config::new();
     config
         .host_path(socket)
@@ -104,12 +108,12 @@ pub(super) async fn connect(generation: u64, socket: &Path, database: &str) -> R
             "-c search_path=pg_catalog -c synchronous_commit=on -c statement_timeout=0 \
              -c default_transaction_read_only=off",
         )
-        .connect_timeout(QUESTION_DEADLINE);
+        .connect_timeout(QUERY_DEADLINE);
     let cut_short = Arc::new(AtomicBool::new(false));
     let client = match instances() {
         Some(instances) => {
             let connected = instances.connect(&socket.join(".s.PGSQL.5432"));
-            let (stream, _) = connected.map_err(|error| NoAnswer(error.to_string()))?;
+            let (stream, _) = connected.map_err(|error| GateQueryError(error.to_string()))?;
             let (client, connection) = config.connect_raw(stream, NoTls).await?;
             listen(connection, Arc::clone(&cut_short));
             client
@@ -120,7 +124,7 @@ pub(super) async fn connect(generation: u64, socket: &Path, database: &str) -> R
             client
         }
     };
-    Ok(Line { generation, client, cut_short })
+    Ok(GateConnection { generation, client, cut_short })
 }
 
 /// Drives the connection and sets `seen` if one of its commits did not wait for the quorum.
@@ -141,11 +145,11 @@ where
 }
 
 /// The connection for this generation; reconnects if necessary.
-async fn line<'a>(
-    held: &'a mut Option<Line>,
+async fn connection<'a>(
+    held: &'a mut Option<GateConnection>,
     generation: u64,
     socket: &Path,
-) -> Result<&'a mut Line, NoAnswer> {
+) -> Result<&'a mut GateConnection, GateQueryError> {
     if held.as_ref().is_some_and(|l| l.generation != generation || l.client.is_closed()) {
         *held = None;
     }
@@ -155,26 +159,26 @@ async fn line<'a>(
     }
 }
 
-impl Control {
+impl GateQueries {
     async fn ask<T>(
         &self,
         generation: u64,
         socket: &Path,
         question: impl AsyncFnOnce(&Client) -> Result<T, tokio_postgres::Error>,
-    ) -> Result<T, NoAnswer> {
+    ) -> Result<T, GateQueryError> {
         let asking = async {
             let mut held = self.questions.lock().await;
-            let line = line(&mut held, generation, socket).await?;
+            let line = connection(&mut held, generation, socket).await?;
             Ok(question(&line.client).await?)
         };
-        match tokio::time::timeout(QUESTION_DEADLINE, asking).await {
+        match tokio::time::timeout(QUERY_DEADLINE, asking).await {
             Ok(answer) => answer,
             Err(_) => {
                 // The next query must not queue behind a reply that may never come.
                 if let Ok(mut held) = self.questions.try_lock() {
                     *held = None;
                 }
-                Err(NoAnswer::late())
+                Err(GateQueryError::late())
             }
         }
     }
@@ -186,7 +190,7 @@ impl Control {
         socket: &Path,
         role: &str,
         database: &str,
-    ) -> Result<Option<RoleRecord>, NoAnswer> {
+    ) -> Result<Option<RoleRecord>, GateQueryError> {
         // PostgreSQL itself reports a missing database later.
         const SQL: &str = "SELECT rolpassword, coalesce(rolvaliduntil < now(), false), rolcanlogin, \
             coalesce((SELECT has_database_privilege(r.oid, d.oid, 'CONNECT') FROM pg_database d WHERE datname = $2), true), \
@@ -206,7 +210,12 @@ impl Control {
     }
 
     /// Whether a backend waits for the quorum of its commit.
-    pub async fn waits_for_quorum(&self, generation: u64, socket: &Path, pid: i32) -> Result<bool, NoAnswer> {
+    pub async fn waits_for_quorum(
+        &self,
+        generation: u64,
+        socket: &Path,
+        pid: i32,
+    ) -> Result<bool, GateQueryError> {
         const SQL: &str = "SELECT 1 FROM pg_stat_activity WHERE pid = $1 AND wait_event = 'SyncRep'";
         self.ask(generation, socket, async |client| {
             Ok(!client.query_typed(SQL, &[(&pid, Type::INT4)]).await?.is_empty())
@@ -220,13 +229,13 @@ impl Control {
     /// transaction. Each promotion therefore first records the lowest id beyond all that its WAL shows as
     /// ended (`quorate.reigns.horizon`, see `instance::promote`). No earlier transaction at or above it
     /// committed.
-    pub async fn fate(
+    pub async fn xact_status(
         &self,
         generation: u64,
         socket: &Path,
         since: Epoch,
         id: u64,
-    ) -> Result<Fate, NoAnswer> {
+    ) -> Result<XactStatus, GateQueryError> {
         const SQL: &str = "WITH later AS (SELECT horizon FROM quorate.reigns \
                 WHERE (data_loss, primary_epoch) > ($1, $2) AND horizon IS NOT NULL) \
             SELECT CASE \
@@ -250,18 +259,18 @@ impl Control {
                 Err(error) => return Err(error),
             };
             Ok(match told.as_deref() {
-                Some("committed") if promoted => Fate::Committed,
-                Some("committed") => Fate::CommittedHere,
-                Some("aborted") => Fate::Aborted,
-                Some("in progress") => Fate::InProgress,
-                _ => Fate::Unknown,
+                Some("committed") if promoted => XactStatus::Committed,
+                Some("committed") => XactStatus::CommittedHere,
+                Some("aborted") => XactStatus::Aborted,
+                Some("in progress") => XactStatus::InProgress,
+                _ => XactStatus::Unknown,
             })
         })
         .await
     }
 
     /// The current end of the WAL, including unflushed records.
-    pub async fn end_of_log(&self, generation: u64, socket: &Path) -> Result<Lsn, NoAnswer> {
+    pub async fn wal_insert_lsn(&self, generation: u64, socket: &Path) -> Result<Lsn, GateQueryError> {
         const SQL: &str = "SELECT pg_current_wal_insert_lsn()";
         self.ask(generation, socket, async |client| {
             let end: PgLsn = client.query_typed_one(SQL, &[]).await?.try_get(0)?;
@@ -273,7 +282,11 @@ impl Control {
     /// Settings of roles, databases and functions that could weaken commits, and UPDATE on `pg_settings` if
     /// it cannot be revoked. Connects separately, because functions and views are visible only inside their
     /// database.
-    pub async fn weakening_settings(&self, socket: &Path, name: &str) -> Result<Vec<Finding>, NoAnswer> {
+    pub async fn weakening_settings(
+        &self,
+        socket: &Path,
+        name: &str,
+    ) -> Result<Vec<WeakeningSetting>, GateQueryError> {
         const OF_ROLES: &str = "SELECT concat_ws(' in ', 'role ' || quote_ident(r.rolname), \
             'database ' || quote_ident(d.datname)), s FROM pg_db_role_setting x \
             CROSS JOIN LATERAL unnest(x.setconfig) s \
@@ -290,29 +303,29 @@ impl Control {
                 // A concurrent REVOKE may have caused the error.
                 let may_update: bool = line.client.query_typed_one(MAY_UPDATE, &[]).await?.try_get(0)?;
                 let (of, setting) = ("the role PUBLIC".to_owned(), "UPDATE on pg_settings".to_owned());
-                findings.extend(may_update.then_some(Finding { of, setting }));
+                findings.extend(may_update.then_some(WeakeningSetting { of, setting }));
             }
             for sql in [OF_ROLES, OF_FUNCTIONS] {
                 for row in line.client.query_typed(sql, &[]).await? {
                     let (of, setting): (String, String) = (row.try_get(0)?, row.try_get(1)?);
                     if weakens(&setting) {
-                        findings.push(Finding { of, setting });
+                        findings.push(WeakeningSetting { of, setting });
                     }
                 }
             }
             Ok(findings)
         };
-        tokio::time::timeout(QUESTION_DEADLINE, looking).await.unwrap_or_else(|_| Err(NoAnswer::late()))
+        tokio::time::timeout(QUERY_DEADLINE, looking).await.unwrap_or_else(|_| Err(GateQueryError::late()))
     }
 
     /// Commits a WAL record and waits for the quorum, which then has all earlier WAL too.
     pub async fn barrier(&self, generation: u64, socket: &Path, limit: Duration) -> bool {
         let passing = async {
             let mut held = self.barriers.lock().await;
-            let line = line(&mut held, generation, socket).await?;
+            let line = connection(&mut held, generation, socket).await?;
             line.cut_short.store(false, Ordering::Release);
             line.client.batch_execute("SELECT pg_logical_emit_message(true, 'quorate', 'barrier')").await?;
-            Ok::<bool, NoAnswer>(!line.cut_short.load(Ordering::Acquire))
+            Ok::<bool, GateQueryError>(!line.cut_short.load(Ordering::Acquire))
         };
         match tokio::time::timeout(limit, passing).await {
             Ok(Ok(passed)) => passed,
@@ -332,7 +345,7 @@ impl Control {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct WeakeningSetting {
     /// The role, database or function that has the setting.
     pub of: String,
     /// `name=value`, as PostgreSQL keeps it.

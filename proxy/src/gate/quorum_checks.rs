@@ -6,8 +6,8 @@
 //!   role or function can weaken this check.
 
 use super::Gate;
-use super::shared_checks::{Rounds, Ticket};
-use crate::session_handle::Slot;
+use super::shared_checks::{CheckTicket, SharedChecks};
+use crate::session_handle::SessionHandle;
 use async_trait::async_trait;
 pub use quorate_model::{Commits, Reads};
 use quorate_model::{DatabaseId, Epoch, Lsn};
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 /// Asks the voters of a database whose primary is on this node.
 #[async_trait]
-pub trait Evidence: Send + Sync + 'static {
+pub trait QuorumChecks: Send + Sync + 'static {
     /// Whether, at some time after the call, enough voters of every configuration in force followed the term
     /// of `epoch` to rule out an election without the primary.
     async fn confirm(&self, database: DatabaseId, epoch: Epoch) -> bool;
@@ -29,16 +29,16 @@ pub trait Evidence: Send + Sync + 'static {
 }
 
 /// Interval between checks for a missing lease or confirmation.
-const VOUCH_PAUSE: Duration = Duration::from_millis(5);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Pause after a round that did not succeed.
 const FAILED_PAUSE: Duration = Duration::from_millis(20);
 /// After this wait a barrier flushes the WAL. Otherwise only the WAL writer flushes an asynchronous commit.
-const UNPUSHED: Duration = Duration::from_millis(5);
+const WAIT_BEFORE_BARRIER: Duration = Duration::from_millis(5);
 /// Longest wait of one round for the quorum.
 const QUORUM_LIMIT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum CheckKind {
     Confirmation,
     Evidence,
 }
@@ -80,12 +80,12 @@ impl Gate {
         self.weakened.swap(weakened, Ordering::SeqCst) != weakened
     }
 
-    fn evidence_source(&self) -> Option<Arc<dyn Evidence>> {
+    fn evidence_source(&self) -> Option<Arc<dyn QuorumChecks>> {
         self.source.get().cloned()
     }
 
     /// Waits for a lease or confirmation that lets an already received result of `generation` leave.
-    pub(crate) async fn vouches(&self, generation: u64, until: Instant) -> bool {
+    pub(crate) async fn wait_until_releasable(&self, generation: u64, until: Instant) -> bool {
         loop {
             let vouched = match self.reads() {
                 Reads::Lease => self.is_leased(),
@@ -94,31 +94,36 @@ impl Gate {
             if vouched || !self.passes(generation) || Instant::now() >= until {
                 return vouched && self.passes(generation);
             }
-            tokio::time::sleep(VOUCH_PAUSE).await;
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
         }
     }
 
-    pub(super) fn rounds(&self, kind: Kind) -> &Rounds {
+    pub(super) fn rounds(&self, kind: CheckKind) -> &SharedChecks {
         match kind {
-            Kind::Confirmation => &self.confirmations,
-            Kind::Evidence => &self.evidence,
+            CheckKind::Confirmation => &self.confirmations,
+            CheckKind::Evidence => &self.evidence,
         }
     }
 
     /// Joins the next round. The first requester's runtime drives the rounds.
-    pub(super) fn ask(self: &Arc<Self>, kind: Kind, session: u64, slot: &Arc<Slot>) -> Ticket {
-        let (ticket, drive) = self.rounds(kind).ask(session, slot);
+    pub(super) fn request_check(
+        self: &Arc<Self>,
+        kind: CheckKind,
+        session: u64,
+        slot: &Arc<SessionHandle>,
+    ) -> CheckTicket {
+        let (ticket, drive) = self.rounds(kind).request(session, slot);
         if drive {
             tokio::spawn(Arc::clone(self).drive(kind));
         }
         ticket
     }
 
-    async fn drive(self: Arc<Self>, kind: Kind) {
+    async fn drive(self: Arc<Self>, kind: CheckKind) {
         while let Some(round) = self.rounds(kind).begin() {
             let succeeded = match kind {
-                Kind::Confirmation => self.confirm().await,
-                Kind::Evidence => self.gather().await,
+                CheckKind::Confirmation => self.confirm().await,
+                CheckKind::Evidence => self.check_wal_on_quorum().await,
             };
             self.rounds(kind).end(round, succeeded);
             if !succeeded {
@@ -134,20 +139,20 @@ impl Gate {
     }
 
     /// On success, all WAL written before the call is on a quorum.
-    async fn gather(&self) -> bool {
+    async fn check_wal_on_quorum(&self) -> bool {
         let (Some(evidence), Ok(passing)) = (self.evidence_source(), self.passing()) else { return false };
         let (database, epoch) = (self.database(), passing.epoch);
-        let lsn = match self.control.end_of_log(passing.generation, &passing.socket).await {
+        let lsn = match self.queries.wal_insert_lsn(passing.generation, &passing.socket).await {
             Ok(lsn) => lsn,
             Err(error) => {
                 tracing::info!(%database, %error, "the WAL position is unknown; commits wait");
                 return false;
             }
         };
-        if evidence.on_quorum(database, epoch, lsn, UNPUSHED).await {
+        if evidence.on_quorum(database, epoch, lsn, WAIT_BEFORE_BARRIER).await {
             return true;
         }
-        self.control.barrier(passing.generation, &passing.socket, QUORUM_LIMIT).await
+        self.queries.barrier(passing.generation, &passing.socket, QUORUM_LIMIT).await
             && evidence.on_quorum(database, epoch, lsn, QUORUM_LIMIT).await
     }
 }

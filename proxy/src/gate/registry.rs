@@ -1,6 +1,6 @@
 //! The gates of this node, by database.
 
-use super::{Evidence, Gate};
+use super::{Gate, QuorumChecks};
 use parking_lot::Mutex;
 use quorate_model::DatabaseId;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub struct Gates {
     gates: Mutex<BTreeMap<DatabaseId, Arc<Gate>>>,
-    evidence: Arc<OnceLock<Arc<dyn Evidence>>>,
+    evidence: Arc<OnceLock<Arc<dyn QuorumChecks>>>,
     /// Wakes the audit when a gate opens.
     pub(super) opened: Arc<Notify>,
 }
@@ -22,7 +22,7 @@ impl Gates {
     }
 
     /// Sets the source of confirmations and evidence for all gates. Later calls are ignored.
-    pub fn set_evidence(&self, evidence: Arc<dyn Evidence>) {
+    pub fn set_evidence(&self, evidence: Arc<dyn QuorumChecks>) {
         let _ = self.evidence.set(evidence);
     }
 

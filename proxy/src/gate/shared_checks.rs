@@ -3,7 +3,7 @@
 //!
 //! This module only tracks the waiters; the caller performs the check.
 
-use crate::session_handle::Slot;
+use crate::session_handle::SessionHandle;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The number of a round; passed when it or a later one succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(u64);
+pub struct CheckTicket(u64);
 
 #[derive(Debug, Default)]
-pub struct Rounds {
+pub struct SharedChecks {
     /// The latest round that succeeded.
     passed: AtomicU64,
     /// The latest round that ended did not succeed.
@@ -29,12 +29,12 @@ struct Inner {
     /// A task is driving the rounds.
     driven: bool,
     /// By session number.
-    waiting: HashMap<u64, (Ticket, Arc<Slot>)>,
+    waiting: HashMap<u64, (CheckTicket, Arc<SessionHandle>)>,
 }
 
-impl Rounds {
+impl SharedChecks {
     #[inline]
-    pub fn has_passed(&self, ticket: Ticket) -> bool {
+    pub fn has_passed(&self, ticket: CheckTicket) -> bool {
         self.passed.load(Ordering::SeqCst) >= ticket.0
     }
 
@@ -45,9 +45,9 @@ impl Rounds {
 
     /// Joins the next round; the session is woken when it passes. If the flag is true, the caller must drive
     /// rounds until [`SharedChecks::begin`] returns None.
-    pub fn ask(&self, session: u64, slot: &Arc<Slot>) -> (Ticket, bool) {
+    pub fn request(&self, session: u64, slot: &Arc<SessionHandle>) -> (CheckTicket, bool) {
         let mut inner = self.inner.lock();
-        let ticket = Ticket(inner.begun + 1);
+        let ticket = CheckTicket(inner.begun + 1);
         inner.waiting.insert(session, (ticket, Arc::clone(slot)));
         (ticket, !std::mem::replace(&mut inner.driven, true))
     }
@@ -57,17 +57,17 @@ impl Rounds {
     }
 
     /// Begins the next round. None: no session waits, and the driver must stop.
-    pub fn begin(&self) -> Option<Ticket> {
+    pub fn begin(&self) -> Option<CheckTicket> {
         let mut inner = self.inner.lock();
         if inner.waiting.is_empty() {
             inner.driven = false;
             return None;
         }
         inner.begun += 1;
-        Some(Ticket(inner.begun))
+        Some(CheckTicket(inner.begun))
     }
 
-    pub fn end(&self, round: Ticket, succeeded: bool) {
+    pub fn end(&self, round: CheckTicket, succeeded: bool) {
         let mut inner = self.inner.lock();
         self.failing.store(!succeeded, Ordering::SeqCst);
         if !succeeded {
@@ -86,15 +86,15 @@ impl Rounds {
 
 /// How much of one backend's output is covered by successful rounds, as stream offsets.
 #[derive(Debug, Default)]
-pub struct Claim {
+pub struct CheckedUpTo {
     /// The requested round and the offset that it will cover.
-    asked: Option<(Ticket, u64)>,
+    asked: Option<(CheckTicket, u64)>,
     cleared: u64,
 }
 
-impl Claim {
+impl CheckedUpTo {
     /// Returns the covered offset, and requests another round if it is below `received`.
-    pub fn until(&mut self, rounds: &Rounds, received: u64, ask: impl FnOnce() -> Ticket) -> u64 {
+    pub fn until(&mut self, rounds: &SharedChecks, received: u64, ask: impl FnOnce() -> CheckTicket) -> u64 {
         if let Some((ticket, upto)) = self.asked
             && rounds.has_passed(ticket)
         {
@@ -119,11 +119,11 @@ mod tests {
 
     #[test]
     fn a_round_does_not_serve_later_requests() {
-        let (rounds, slot) = (Rounds::default(), Arc::new(Slot::default()));
-        let (early, drives) = rounds.ask(1, &slot);
+        let (rounds, slot) = (SharedChecks::default(), Arc::new(SessionHandle::default()));
+        let (early, drives) = rounds.request(1, &slot);
         assert!(drives);
         let first = rounds.begin().unwrap();
-        let (late, drives) = rounds.ask(2, &slot);
+        let (late, drives) = rounds.request(2, &slot);
         assert!(!drives, "one driver is enough");
         rounds.end(first, true);
         assert!(rounds.has_passed(early));
@@ -132,13 +132,13 @@ mod tests {
         rounds.end(second, true);
         assert!(rounds.has_passed(late));
         assert_eq!(rounds.begin(), None);
-        assert!(rounds.ask(3, &slot).1, "nobody drove any more");
+        assert!(rounds.request(3, &slot).1, "nobody drove any more");
     }
 
     #[test]
     fn a_round_that_failed_serves_nobody_and_the_next_one_all() {
-        let (rounds, slot) = (Rounds::default(), Arc::new(Slot::default()));
-        let (ticket, _) = rounds.ask(1, &slot);
+        let (rounds, slot) = (SharedChecks::default(), Arc::new(SessionHandle::default()));
+        let (ticket, _) = rounds.request(1, &slot);
         let failed = rounds.begin().unwrap();
         rounds.end(failed, false);
         assert!(!rounds.has_passed(ticket) && rounds.is_failing());
@@ -149,17 +149,17 @@ mod tests {
 
     #[test]
     fn a_session_that_left_needs_no_round() {
-        let (rounds, slot) = (Rounds::default(), Arc::new(Slot::default()));
-        rounds.ask(1, &slot);
+        let (rounds, slot) = (SharedChecks::default(), Arc::new(SessionHandle::default()));
+        rounds.request(1, &slot);
         rounds.leave(1);
         assert_eq!(rounds.begin(), None);
     }
 
     #[test]
     fn a_claim_covers_what_was_received_when_it_was_made() {
-        let (rounds, slot) = (Rounds::default(), Arc::new(Slot::default()));
-        let mut claim = Claim::default();
-        let ask = || rounds.ask(1, &slot).0;
+        let (rounds, slot) = (SharedChecks::default(), Arc::new(SessionHandle::default()));
+        let mut claim = CheckedUpTo::default();
+        let ask = || rounds.request(1, &slot).0;
         assert_eq!(claim.until(&rounds, 10, ask), 0);
         let round = rounds.begin().unwrap();
         assert_eq!(claim.until(&rounds, 25, ask), 0);

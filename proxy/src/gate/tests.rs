@@ -12,13 +12,13 @@ fn open_gate() -> Arc<Gate> {
     gate
 }
 
-async fn entered(gate: &Arc<Gate>) -> (Pass, Arc<Slot>) {
-    let slot = Arc::new(Slot::default());
+async fn entered(gate: &Arc<Gate>) -> (SessionPermit, Arc<SessionHandle>) {
+    let slot = Arc::new(SessionHandle::default());
     (gate.enter(&slot, FIRST, Instant::now()).await.unwrap().0, slot)
 }
 
-fn may_leave(pass: &mut Pass) -> bool {
-    let until = pass.leaves_until(1);
+fn may_leave(pass: &mut SessionPermit) -> bool {
+    let until = pass.releasable_until(1);
     assert!(until == 0 || pass.may_begin(), "what may leave may begin");
     until > 0
 }
@@ -43,12 +43,16 @@ async fn a_held_gate_keeps_its_sessions_and_a_closed_one_ends_them() {
     let (mut pass, slot) = entered(&gate).await;
     let before = slot.signals();
     gate.hold();
-    assert_eq!((pass.door(), pass.may_enter(), may_leave(&mut pass)), (Door::Held, false, false));
+    assert_eq!((pass.gate_view(), pass.may_enter(), may_leave(&mut pass)), (GateView::Held, false, false));
     assert_ne!(slot.signals(), before);
     gate.open(SECOND, "/a".into());
-    assert_eq!((pass.door(), may_leave(&mut pass)), (Door::Open, true), "re-elected without a restart");
+    assert_eq!(
+        (pass.gate_view(), may_leave(&mut pass)),
+        (GateView::Open, true),
+        "re-elected without a restart"
+    );
     gate.close("why");
-    assert_eq!(pass.door(), Door::Ended { end: End::Lost, why: "why".into() });
+    assert_eq!(pass.gate_view(), GateView::Ended { end: StreamEnd::Lost, why: "why".into() });
     gate.open(SECOND, "/a".into());
     gate.set_lease(u64::MAX);
     assert!(!may_leave(&mut pass), "a session never passes in a later generation");
@@ -58,13 +62,13 @@ async fn a_held_gate_keeps_its_sessions_and_a_closed_one_ends_them() {
 }
 
 #[tokio::test]
-async fn reigns_do_not_go_back() {
+async fn terms_do_not_go_back() {
     let gate = open_gate();
     gate.open(SECOND, "/a".into());
     gate.close("x");
     gate.open(FIRST, "/a".into());
     assert_eq!(gate.report(), GateReport::Closed);
-    let slot = Arc::new(Slot::default());
+    let slot = Arc::new(SessionHandle::default());
     gate.open(SECOND, "/a".into());
     let third = Epoch::new(0, 3, 0);
     assert!(gate.enter(&slot, third, Instant::now()).await.is_err(), "the one looked for is newer");
@@ -77,18 +81,18 @@ async fn draining_counts_kept_and_cut_sessions() {
     let (busy, _) = entered(&gate).await;
     let parking = tokio::spawn({
         let gate = Arc::clone(&gate);
-        async move { gate.park(Duration::from_millis(50)).await }
+        async move { gate.drain(Duration::from_millis(50)).await }
     });
-    while idle.door() != Door::Parking {
+    while idle.gate_view() != GateView::Draining {
         tokio::task::yield_now().await;
     }
     idle.release();
-    while busy.door() == Door::Parking {
+    while busy.gate_view() == GateView::Draining {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(matches!(busy.door(), Door::Ended { end: End::Cut, .. }));
+    assert!(matches!(busy.gate_view(), GateView::Ended { end: StreamEnd::Cut, .. }));
     drop(busy);
-    assert_eq!(parking.await.unwrap(), Parked { kept: 1, cut: 1 });
+    assert_eq!(parking.await.unwrap(), DrainResult { kept: 1, cut: 1 });
     assert_eq!(gate.report(), GateReport::Held);
 }
 
@@ -100,7 +104,7 @@ struct Voters {
 }
 
 #[async_trait::async_trait]
-impl Evidence for Voters {
+impl QuorumChecks for Voters {
     async fn confirm(&self, _: DatabaseId, epoch: Epoch) -> bool {
         assert_eq!(epoch, FIRST);
         self.asked.fetch_add(1, Ordering::SeqCst);
@@ -115,13 +119,13 @@ impl Evidence for Voters {
 
 #[tokio::test]
 async fn a_confirmation_covers_earlier_output_and_needs_no_lease() {
-    let (source, voters) = (Arc::<OnceLock<Arc<dyn Evidence>>>::default(), Arc::new(Voters::default()));
+    let (source, voters) = (Arc::<OnceLock<Arc<dyn QuorumChecks>>>::default(), Arc::new(Voters::default()));
     let gate = Gate::new(DatabaseId(1), Arc::clone(&source), Arc::default());
     gate.open(FIRST, "/a".into());
     gate.set_reads(Reads::Confirm);
     let (mut pass, _) = entered(&gate).await;
     gate.set_lease(u64::MAX);
-    assert_eq!(pass.leaves_until(10), 0, "a lease is not what counts");
+    assert_eq!(pass.releasable_until(10), 0, "a lease is not what counts");
     gate.drop_lease();
     assert!(source.set(voters.clone()).is_ok());
     let pause = || tokio::time::sleep(Duration::from_millis(5));
@@ -129,23 +133,23 @@ async fn a_confirmation_covers_earlier_output_and_needs_no_lease() {
     while voters.asked.load(Ordering::SeqCst) < 2 {
         pause().await;
     }
-    assert_eq!(pass.leaves_until(10), 0);
+    assert_eq!(pass.releasable_until(10), 0);
     assert!(!pass.may_begin(), "no result could leave");
     voters.obey.store(true, Ordering::SeqCst);
     let mut vouched = 0;
     while vouched == 0 {
         pause().await;
-        vouched = pass.leaves_until(25);
+        vouched = pass.releasable_until(25);
     }
     assert_eq!(vouched, 10, "what came later waits for the next round");
-    while pass.leaves_until(25) == 10 {
+    while pass.releasable_until(25) == 10 {
         pause().await;
     }
-    assert_eq!(pass.leaves_until(25), 25);
+    assert_eq!(pass.releasable_until(25), 25);
     assert!(pass.may_begin());
     let asked = voters.asked.load(Ordering::SeqCst);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(voters.asked.load(Ordering::SeqCst), asked, "nobody waits, so nobody is asked");
     gate.hold();
-    assert_eq!(pass.leaves_until(25), 0, "confirmed or not, a held gate lets nothing out");
+    assert_eq!(pass.releasable_until(25), 0, "confirmed or not, a held gate lets nothing out");
 }

@@ -16,7 +16,7 @@ use crate::codec::header::{BadLength, Header, peek};
 use std::cell::RefCell;
 
 /// Capacity of a pooled buffer: several reads of what Postgres flushes at a time (8 KiB).
-pub const LANE_BYTES: usize = 32 * 1024;
+pub const BUFFER_BYTES: usize = 32 * 1024;
 /// The buffer grows up to this size for a message that must be read whole.
 pub const MAX_WHOLE_BYTES: usize = 1024 * 1024;
 /// Free buffers that a thread keeps.
@@ -27,11 +27,11 @@ thread_local! {
 }
 
 fn take_buffer() -> Box<[u8]> {
-    POOL.with_borrow_mut(Vec::pop).unwrap_or_else(|| vec![0; LANE_BYTES].into_boxed_slice())
+    POOL.with_borrow_mut(Vec::pop).unwrap_or_else(|| vec![0; BUFFER_BYTES].into_boxed_slice())
 }
 
 fn give_back(buffer: Box<[u8]>) {
-    if buffer.len() == LANE_BYTES {
+    if buffer.len() == BUFFER_BYTES {
         POOL.with_borrow_mut(|pool| {
             if pool.len() < MAX_POOLED {
                 pool.push(buffer);
@@ -57,7 +57,7 @@ pub enum NextMessage {
 pub struct MessageBuffer {
     data: Box<[u8]>,
     sent: usize,
-    judged: usize,
+    processed: usize,
     filled: usize,
     /// Unprocessed bytes of the current large message.
     left: usize,
@@ -74,7 +74,7 @@ impl Default for MessageBuffer {
         MessageBuffer {
             data: Box::default(),
             sent: 0,
-            judged: 0,
+            processed: 0,
             filled: 0,
             left: 0,
             wanted: 0,
@@ -86,29 +86,29 @@ impl Default for MessageBuffer {
 
 impl MessageBuffer {
     pub fn unsent(&self) -> &[u8] {
-        &self.data[self.sent..self.judged]
+        &self.data[self.sent..self.processed]
     }
 
-    pub fn unjudged(&self) -> &[u8] {
-        &self.data[self.judged..self.filled]
+    pub fn unprocessed(&self) -> &[u8] {
+        &self.data[self.processed..self.filled]
     }
 
     pub fn has_unsent(&self) -> bool {
-        self.sent < self.judged
+        self.sent < self.processed
     }
 
-    pub fn has_unjudged(&self) -> bool {
-        self.judged < self.filled
+    pub fn has_unprocessed(&self) -> bool {
+        self.processed < self.filled
     }
 
     /// Stream offset up to which input is processed.
-    pub fn judged(&self) -> u64 {
+    pub fn processed(&self) -> u64 {
         self.position
     }
 
     /// How much of the stream has been received.
     pub fn received(&self) -> u64 {
-        self.position + (self.filled - self.judged) as u64
+        self.position + (self.filled - self.processed) as u64
     }
 
     /// Hides input from this stream offset on.
@@ -124,12 +124,12 @@ impl MessageBuffer {
     /// Whether there is room for another read.
     pub fn has_space(&self) -> bool {
         let held = self.filled - self.sent;
-        held < self.wanted.max(LANE_BYTES)
+        held < self.wanted.max(BUFFER_BYTES)
     }
 
     pub fn advance(&mut self, bytes: usize) {
         self.sent += bytes;
-        debug_assert!(self.sent <= self.judged);
+        debug_assert!(self.sent <= self.processed);
         self.release_if_empty();
     }
 
@@ -152,7 +152,7 @@ impl MessageBuffer {
     #[inline]
     pub fn front(&mut self, whole: impl Fn(u8) -> bool) -> Result<NextMessage, BadLength> {
         let hidden = self.received().saturating_sub(self.shown) as usize;
-        let available = (self.filled - self.judged).saturating_sub(hidden);
+        let available = (self.filled - self.processed).saturating_sub(hidden);
         if self.left > 0 {
             return Ok(if available == 0 {
                 NextMessage::Nothing
@@ -161,12 +161,12 @@ impl MessageBuffer {
             });
         }
         // A hidden header must not be parsed either.
-        let shown = &self.data[self.judged..self.judged + available];
+        let shown = &self.data[self.processed..self.processed + available];
         let Some(header) = peek(shown)? else { return Ok(NextMessage::Nothing) };
         if header.total <= available {
             return Ok(NextMessage::Whole(header));
         }
-        if header.total > LANE_BYTES && !(header.total <= MAX_WHOLE_BYTES && whole(header.tag)) {
+        if header.total > BUFFER_BYTES && !(header.total <= MAX_WHOLE_BYTES && whole(header.tag)) {
             return Ok(NextMessage::Large(header));
         }
         self.wanted = header.total;
@@ -182,11 +182,11 @@ impl MessageBuffer {
     /// Forwards the next `bytes`.
     #[inline]
     pub fn pass(&mut self, bytes: usize) {
-        self.judged += bytes;
+        self.processed += bytes;
         self.position += bytes as u64;
         self.left = self.left.saturating_sub(bytes);
         self.wanted = 0;
-        debug_assert!(self.judged <= self.filled);
+        debug_assert!(self.processed <= self.filled);
     }
 
     /// Drops the next `bytes`.
@@ -194,7 +194,7 @@ impl MessageBuffer {
         self.position += bytes as u64;
         self.left = self.left.saturating_sub(bytes);
         self.wanted = 0;
-        self.data.copy_within(self.judged + bytes..self.filled, self.judged);
+        self.data.copy_within(self.processed + bytes..self.filled, self.processed);
         self.filled -= bytes;
         self.release_if_empty();
     }
@@ -209,9 +209,9 @@ impl MessageBuffer {
     /// Sends `bytes` before the unprocessed input.
     pub fn insert(&mut self, bytes: &[u8]) {
         self.reserve(bytes.len());
-        self.data.copy_within(self.judged..self.filled, self.judged + bytes.len());
-        self.data[self.judged..self.judged + bytes.len()].copy_from_slice(bytes);
-        self.judged += bytes.len();
+        self.data.copy_within(self.processed..self.filled, self.processed + bytes.len());
+        self.data[self.processed..self.processed + bytes.len()].copy_from_slice(bytes);
+        self.processed += bytes.len();
         self.filled += bytes.len();
     }
 
@@ -219,20 +219,20 @@ impl MessageBuffer {
     pub fn put_back(&mut self, bytes: &[u8]) {
         debug_assert_eq!(self.left, 0);
         self.insert(bytes);
-        self.judged -= bytes.len();
+        self.processed -= bytes.len();
     }
 
     /// Also forgets the rest of a large message.
-    pub fn discard_unjudged(&mut self) {
+    pub fn discard_unprocessed(&mut self) {
         self.position = self.received();
-        self.filled = self.judged;
+        self.filled = self.processed;
         self.left = 0;
         self.wanted = 0;
         self.release_if_empty();
     }
 
     pub fn discard_unsent(&mut self) {
-        self.sent = self.judged;
+        self.sent = self.processed;
         self.release_if_empty();
     }
 
@@ -240,23 +240,23 @@ impl MessageBuffer {
     pub fn release_if_empty(&mut self) {
         if self.sent == self.filled && !self.data.is_empty() {
             give_back(std::mem::take(&mut self.data));
-            (self.sent, self.judged, self.filled, self.wanted) = (0, 0, 0, 0);
+            (self.sent, self.processed, self.filled, self.wanted) = (0, 0, 0, 0);
         }
     }
 
     /// Makes room for `more` bytes behind `filled`.
     fn reserve(&mut self, more: usize) {
-        if self.data.is_empty() && more <= LANE_BYTES {
+        if self.data.is_empty() && more <= BUFFER_BYTES {
             self.data = take_buffer();
         }
-        let needed = (self.filled + more).max(self.judged + self.wanted);
+        let needed = (self.filled + more).max(self.processed + self.wanted);
         if needed <= self.data.len() {
             return;
         }
         self.compact();
-        let needed = (self.filled + more).max(self.judged + self.wanted);
+        let needed = (self.filled + more).max(self.processed + self.wanted);
         if needed > self.data.len() {
-            let mut larger = vec![0; needed.next_power_of_two().max(LANE_BYTES)].into_boxed_slice();
+            let mut larger = vec![0; needed.next_power_of_two().max(BUFFER_BYTES)].into_boxed_slice();
             larger[..self.filled].copy_from_slice(&self.data[..self.filled]);
             give_back(std::mem::replace(&mut self.data, larger));
         }
@@ -265,7 +265,7 @@ impl MessageBuffer {
     /// Moves what is held to the start of the buffer.
     fn compact(&mut self) {
         self.data.copy_within(self.sent..self.filled, 0);
-        self.judged -= self.sent;
+        self.processed -= self.sent;
         self.filled -= self.sent;
         self.sent = 0;
     }
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn large_messages_stream_and_wanted_ones_grow() {
         let mut buffer = MessageBuffer::default();
-        push(&mut buffer, &message(b'D', LANE_BYTES)[..100]);
+        push(&mut buffer, &message(b'D', BUFFER_BYTES)[..100]);
         let NextMessage::Large(header) = buffer.front(|_| false).unwrap() else { panic!("large") };
         buffer.begin_large(header);
         assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Part(100));
@@ -324,7 +324,7 @@ mod tests {
         assert!(!buffer.at_boundary());
 
         let mut buffer = MessageBuffer::default();
-        let big = message(b'Q', 3 * LANE_BYTES);
+        let big = message(b'Q', 3 * BUFFER_BYTES);
         push(&mut buffer, &big[..100]);
         assert_eq!(buffer.front(|t| t == b'Q').unwrap(), NextMessage::Nothing);
         push(&mut buffer, &big[100..]);
@@ -339,8 +339,8 @@ mod tests {
     #[test]
     fn hidden_bytes_are_not_processed() {
         let mut buffer = MessageBuffer::default();
-        push(&mut buffer, &[message(b'A', 0), message(b'B', 0), message(b'D', LANE_BYTES)].concat()[..200]);
-        assert_eq!((buffer.judged(), buffer.received()), (0, 200));
+        push(&mut buffer, &[message(b'A', 0), message(b'B', 0), message(b'D', BUFFER_BYTES)].concat()[..200]);
+        assert_eq!((buffer.processed(), buffer.received()), (0, 200));
         buffer.show_until(7);
         assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Whole(Header { tag: b'A', total: 5 }));
         buffer.pass(5);
@@ -352,14 +352,14 @@ mod tests {
         assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Part(6));
         buffer.pass(6);
         assert_eq!(buffer.front(|_| false).unwrap(), NextMessage::Nothing);
-        assert_eq!((buffer.judged(), buffer.received()), (16, 200));
-        buffer.discard_unjudged();
-        assert_eq!((buffer.judged(), buffer.received()), (200, 200));
+        assert_eq!((buffer.processed(), buffer.received()), (16, 200));
+        buffer.discard_unprocessed();
+        assert_eq!((buffer.processed(), buffer.received()), (200, 200));
     }
 
     #[test]
     fn a_hidden_header_says_nothing() {
-        for hidden in [message(b'D', LANE_BYTES), b"D\xff\xff\xff\xff".to_vec()] {
+        for hidden in [message(b'D', BUFFER_BYTES), b"D\xff\xff\xff\xff".to_vec()] {
             let mut buffer = MessageBuffer::default();
             push(&mut buffer, &[&message(b'A', 0)[..], &hidden[..5]].concat());
             buffer.show_until(5);

@@ -13,15 +13,15 @@ pub trait MemoryStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {
     /// Whether the reader at the other end is gone.
     fn is_reset(&self) -> bool;
     /// Whether it leads to another node.
-    fn leads_away(&self) -> bool;
+    fn is_remote(&self) -> bool;
 }
 
 /// Returns whether a postmaster is alive.
-pub type Lives = Arc<dyn Fn() -> bool + Send + Sync>;
+pub type LivenessProbe = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Finds simulated instances by the paths of their sockets.
 pub trait MemoryInstances: Send + Sync {
-    fn connect(&self, socket: &Path) -> io::Result<(Box<dyn MemoryStream>, Lives)>;
+    fn connect(&self, socket: &Path) -> io::Result<(Box<dyn MemoryStream>, LivenessProbe)>;
 }
 
 static INSTANCES: OnceLock<Box<dyn MemoryInstances>> = OnceLock::new();
@@ -37,7 +37,7 @@ pub(crate) fn instances() -> Option<&'static dyn MemoryInstances> {
 
 /// Runs `work` on a blocking thread, or inline in a simulation to stay deterministic. None: the runtime is
 /// shutting down.
-pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     match instances() {
         Some(_) => Some(work()),
         None => tokio::task::spawn_blocking(work).await.ok(),

@@ -14,12 +14,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 pub struct Stream {
-    pub socket: Socket,
+    pub socket: StreamSocket,
     /// The last read was a [`Stream::poll_read_with`] that returned Pending.
-    will_call: bool,
+    waker_registered: bool,
 }
 
-pub enum Socket {
+pub enum StreamSocket {
     /// A client without TLS.
     Tcp(TcpStream),
     /// A client with TLS.
@@ -38,39 +38,39 @@ pub struct Counted<S> {
     written: u64,
 }
 
-impl<S: Into<Socket>> From<S> for Stream {
+impl<S: Into<StreamSocket>> From<S> for Stream {
     fn from(socket: S) -> Stream {
-        Stream { socket: socket.into(), will_call: false }
+        Stream { socket: socket.into(), waker_registered: false }
     }
 }
 
-impl From<TcpStream> for Socket {
-    fn from(tcp: TcpStream) -> Socket {
-        Socket::Tcp(tcp)
+impl From<TcpStream> for StreamSocket {
+    fn from(tcp: TcpStream) -> StreamSocket {
+        StreamSocket::Tcp(tcp)
     }
 }
 
-impl From<TlsStream<TcpStream>> for Socket {
-    fn from(tls: TlsStream<TcpStream>) -> Socket {
-        Socket::Tls(Box::new(tls))
+impl From<TlsStream<TcpStream>> for StreamSocket {
+    fn from(tls: TlsStream<TcpStream>) -> StreamSocket {
+        StreamSocket::Tls(Box::new(tls))
     }
 }
 
-impl From<LocalStream> for Socket {
-    fn from(unix: LocalStream) -> Socket {
-        Socket::Unix(unix)
+impl From<LocalStream> for StreamSocket {
+    fn from(unix: LocalStream) -> StreamSocket {
+        StreamSocket::Unix(unix)
     }
 }
 
-impl From<PeerStream> for Socket {
-    fn from(peer: PeerStream) -> Socket {
-        Socket::Peer(Box::new(Counted { stream: peer, written: 0 }))
+impl From<PeerStream> for StreamSocket {
+    fn from(peer: PeerStream) -> StreamSocket {
+        StreamSocket::Peer(Box::new(Counted { stream: peer, written: 0 }))
     }
 }
 
-impl From<Box<dyn MemoryStream>> for Socket {
-    fn from(stream: Box<dyn MemoryStream>) -> Socket {
-        Socket::Memory(Box::new(Counted { stream, written: 0 }))
+impl From<Box<dyn MemoryStream>> for StreamSocket {
+    fn from(stream: Box<dyn MemoryStream>) -> StreamSocket {
+        StreamSocket::Memory(Box::new(Counted { stream, written: 0 }))
     }
 }
 
@@ -78,39 +78,41 @@ impl Stream {
     /// Whether a read is pointless: the last one was pending, and this stream's own waker has not fired.
     #[inline]
     pub fn is_quiet(&self, waker: &SocketWaker) -> bool {
-        self.will_call && !waker.was_called()
+        self.waker_registered && !waker.was_woken()
     }
 
     /// Reads, or registers the socket's waker.
     #[inline]
-    pub fn hear(&mut self, waker: &SocketWaker, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let heard = waker.listen(|cx| Pin::new(&mut *self).poll_read(cx, buffer));
-        self.will_call = heard.is_pending();
+    pub fn poll_read_with(&mut self, waker: &SocketWaker, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let heard = waker.poll_with(|cx| Pin::new(&mut *self).poll_read(cx, buffer));
+        self.waker_registered = heard.is_pending();
         heard
     }
 
     /// Whether written bytes may stay inside until they are flushed.
     pub fn buffers(&self) -> bool {
-        matches!(self.socket, Socket::Tls(_) | Socket::Peer(_))
+        matches!(self.socket, StreamSocket::Tls(_) | StreamSocket::Peer(_))
     }
 
     /// Bytes written since it was opened: only counted towards another node, and 0 elsewhere.
     pub fn written(&self) -> u64 {
         match &self.socket {
-            Socket::Peer(s) => s.written,
-            Socket::Memory(s) if s.stream.leads_away() => s.written,
-            Socket::Tcp(_) | Socket::Tls(_) | Socket::Unix(_) | Socket::Memory(_) => 0,
+            StreamSocket::Peer(s) => s.written,
+            StreamSocket::Memory(s) if s.stream.is_remote() => s.written,
+            StreamSocket::Tcp(_) | StreamSocket::Tls(_) | StreamSocket::Unix(_) | StreamSocket::Memory(_) => {
+                0
+            }
         }
     }
 
     /// Whether the kernel has neither data nor EOF.
     pub fn is_silent(&self) -> bool {
         match &self.socket {
-            Socket::Tcp(s) => quorate_transport::is_silent(s),
-            Socket::Tls(s) => quorate_transport::is_silent(s.get_ref().0),
-            Socket::Unix(s) => s.is_silent(),
-            Socket::Peer(s) => s.stream.is_silent(),
-            Socket::Memory(s) => s.stream.is_silent(),
+            StreamSocket::Tcp(s) => quorate_transport::is_silent(s),
+            StreamSocket::Tls(s) => quorate_transport::is_silent(s.get_ref().0),
+            StreamSocket::Unix(s) => s.is_silent(),
+            StreamSocket::Peer(s) => s.stream.is_silent(),
+            StreamSocket::Memory(s) => s.stream.is_silent(),
         }
     }
 
@@ -118,11 +120,11 @@ impl Stream {
     pub fn is_reset(&self) -> bool {
         let has_error = |tcp: &TcpStream| !matches!(tcp.take_error(), Ok(None));
         match &self.socket {
-            Socket::Tcp(s) => has_error(s),
-            Socket::Tls(s) => has_error(s.get_ref().0),
-            Socket::Unix(_) => false,
-            Socket::Peer(s) => s.stream.is_reset(),
-            Socket::Memory(s) => s.stream.is_reset(),
+            StreamSocket::Tcp(s) => has_error(s),
+            StreamSocket::Tls(s) => has_error(s.get_ref().0),
+            StreamSocket::Unix(_) => false,
+            StreamSocket::Peer(s) => s.stream.is_reset(),
+            StreamSocket::Memory(s) => s.stream.is_reset(),
         }
     }
 
@@ -130,10 +132,12 @@ impl Stream {
     /// only probed.
     pub fn read_now(&self, buffer: &mut [u8]) -> ReadNow {
         match &self.socket {
-            Socket::Tcp(s) => ReadNow::read(s, buffer),
-            Socket::Unix(s) => ReadNow::read(s, buffer),
-            Socket::Tls(_) | Socket::Peer(_) | Socket::Memory(_) if self.is_silent() => ReadNow::Nothing,
-            Socket::Tls(_) | Socket::Peer(_) | Socket::Memory(_) => ReadNow::Something,
+            StreamSocket::Tcp(s) => ReadNow::read(s, buffer),
+            StreamSocket::Unix(s) => ReadNow::read(s, buffer),
+            StreamSocket::Tls(_) | StreamSocket::Peer(_) | StreamSocket::Memory(_) if self.is_silent() => {
+                ReadNow::Nothing
+            }
+            StreamSocket::Tls(_) | StreamSocket::Peer(_) | StreamSocket::Memory(_) => ReadNow::Something,
         }
     }
 }
@@ -164,14 +168,14 @@ impl ReadNow {
 macro_rules! each {
     ($stream:expr, $inner:ident => $call:expr) => {
         match &mut $stream.get_mut().socket {
-            Socket::Tcp($inner) => $call,
-            Socket::Tls($inner) => $call,
-            Socket::Unix($inner) => $call,
-            Socket::Peer(counted) => {
+            StreamSocket::Tcp($inner) => $call,
+            StreamSocket::Tls($inner) => $call,
+            StreamSocket::Unix($inner) => $call,
+            StreamSocket::Peer(counted) => {
                 let $inner = &mut counted.stream;
                 $call
             }
-            Socket::Memory(counted) => {
+            StreamSocket::Memory(counted) => {
                 let $inner = &mut counted.stream;
                 $call
             }
@@ -186,7 +190,7 @@ impl AsyncRead for Stream {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         // This read replaces the registered waker.
-        self.will_call = false;
+        self.waker_registered = false;
         each!(self, s => Pin::new(s).poll_read(cx, buf))
     }
 }
@@ -196,9 +200,9 @@ impl AsyncWrite for Stream {
         let written = each!(self.as_mut(), s => Pin::new(s).poll_write(cx, buf));
         if let Poll::Ready(Ok(bytes)) = &written {
             match &mut self.socket {
-                Socket::Peer(counted) => counted.written += *bytes as u64,
-                Socket::Memory(counted) => counted.written += *bytes as u64,
-                Socket::Tcp(_) | Socket::Tls(_) | Socket::Unix(_) => {}
+                StreamSocket::Peer(counted) => counted.written += *bytes as u64,
+                StreamSocket::Memory(counted) => counted.written += *bytes as u64,
+                StreamSocket::Tcp(_) | StreamSocket::Tls(_) | StreamSocket::Unix(_) => {}
             }
         }
         written
@@ -216,11 +220,11 @@ impl AsyncWrite for Stream {
 impl std::fmt::Debug for Stream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match &self.socket {
-            Socket::Tcp(_) => "Tcp",
-            Socket::Tls(_) => "Tls",
-            Socket::Unix(_) => "Unix",
-            Socket::Peer(_) => "Peer",
-            Socket::Memory(_) => "Memory",
+            StreamSocket::Tcp(_) => "Tcp",
+            StreamSocket::Tls(_) => "Tls",
+            StreamSocket::Unix(_) => "Unix",
+            StreamSocket::Peer(_) => "Peer",
+            StreamSocket::Memory(_) => "Memory",
         })
     }
 }

@@ -1,14 +1,14 @@
 //! An idle server in a pool.
 
-use crate::backend::Server;
+use crate::backend::BackendConnection;
 use crate::gate::Gate;
-use crate::gate::postmaster::Postmaster;
-use crate::pipe::stream::{Socket, Stream};
+use crate::gate::postmaster::PostmasterProbe;
+use crate::pipe::stream::{Stream, StreamSocket};
 use crate::protocol::params::Params;
-use crate::protocol::settings::{Missing, Settings};
+use crate::protocol::settings::{SessionSettings, SettingsDiff};
 use crate::protocol::statement_cache::ServerStatements;
 use crate::route::Primary;
-use crate::session_handle::Slot;
+use crate::session_handle::SessionHandle;
 use quorate_model::NodeId;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -19,14 +19,14 @@ use tokio::time::Instant;
 
 /// What is known of a server besides its stream.
 #[derive(Debug)]
-pub struct State {
+pub struct IdleState {
     pub primary: Primary,
     pub pid: i32,
     pub secret: u32,
     /// As reported by the server.
     pub params: Params,
     /// Session settings in force on the server.
-    pub settings: Settings,
+    pub settings: SessionSettings,
     /// The server may have further, unknown settings.
     pub is_unclean: bool,
     /// Its remote gate reports the effects of requests.
@@ -36,15 +36,15 @@ pub struct State {
     pub statements: ServerStatements,
 }
 
-impl State {
+impl IdleState {
     /// The changes needed for a client with these settings. None: the server cannot be used.
-    pub fn missing(&self, wanted: &Settings) -> Option<Missing> {
+    pub fn missing(&self, wanted: &SessionSettings) -> Option<SettingsDiff> {
         let missing = wanted.missing_at(&self.settings)?;
         if !self.is_unclean {
             return Some(missing);
         }
-        let all = wanted.missing_at(&Settings::default())?;
-        Some(Missing { resets: true, ..all })
+        let all = wanted.missing_at(&SessionSettings::default())?;
+        Some(SettingsDiff { resets: true, ..all })
     }
 
     /// Whether `client` could see another client's sequence values.
@@ -58,53 +58,58 @@ impl State {
 struct BehindGate {
     gate: Arc<Gate>,
     generation: u64,
-    postmaster: Arc<Postmaster>,
+    postmaster: Arc<PostmasterProbe>,
     socket: PathBuf,
 }
 
 /// Holds no client state other than what [`IdleState`] records.
 #[derive(Debug)]
-pub struct Idle {
+pub struct IdleServer {
     stream: Stream,
     gate: Option<BehindGate>,
     /// Connection time.
     pub since: Instant,
-    pub state: State,
+    pub state: IdleState,
 }
 
-impl Idle {
+impl IdleServer {
     /// Takes a server out of a session that has nothing in flight and no transaction open.
-    pub fn new(server: Server, state: State) -> Idle {
-        let Server { stream, pass, postmaster, socket, since, .. } = server;
-        let gate = pass.zip(postmaster).map(|(pass, postmaster)| {
-            let (gate, generation) = (Arc::clone(pass.gate()), pass.generation());
-            pass.release();
+    pub fn new(server: BackendConnection, state: IdleState) -> IdleServer {
+        let BackendConnection { stream, permit, postmaster, socket, since, .. } = server;
+        let gate = permit.zip(postmaster).map(|(permit, postmaster)| {
+            let (gate, generation) = (Arc::clone(permit.gate()), permit.generation());
+            permit.release();
             BehindGate { gate, generation, postmaster, socket }
         });
-        Idle { stream, gate, since, state }
+        IdleServer { stream, gate, since, state }
     }
 
     /// Hands the server to a session if it is alive and belongs to `primary`. Moves its socket to this
     /// worker.
-    pub fn take(self, slot: &Arc<Slot>, primary: Primary, is_ours: bool) -> Option<(Server, State)> {
-        let Idle { stream, gate, since, state } = self;
+    pub fn take(
+        self,
+        slot: &Arc<SessionHandle>,
+        primary: Primary,
+        is_ours: bool,
+    ) -> Option<(BackendConnection, IdleState)> {
+        let IdleServer { stream, gate, since, state } = self;
         if state.primary.node != primary.node
             || state.primary.replica != primary.replica
-            || !state.primary.epoch.same_reign(primary.epoch)
+            || !state.primary.epoch.same_term(primary.epoch)
         {
             return None;
         }
         let stream = match stream.socket {
-            Socket::Unix(stream) if !is_ours => stream.moved().ok()?.into(),
+            StreamSocket::Unix(stream) if !is_ours => stream.moved().ok()?.into(),
             other => other.into(),
         };
         let stream = silent(stream)?;
         let mut server = match gate {
             Some(BehindGate { gate, generation, postmaster, socket }) => {
-                Server::local(stream, gate.enter_again(slot, generation)?, postmaster, socket)
+                BackendConnection::local(stream, gate.enter_again(slot, generation)?, postmaster, socket)
             }
             None => {
-                let mut server = Server::remote(stream);
+                let mut server = BackendConnection::remote(stream);
                 server.reports = state.reports;
                 server
             }
@@ -114,10 +119,9 @@ impl Idle {
     }
 
     /// Whether [`IdleServer::take`] would refuse it.
-    pub fn is_over(&self, node: NodeId, primary: Option<Primary>) -> bool {
+    pub fn is_obsolete(&self, node: NodeId, primary: Option<Primary>) -> bool {
         let same = primary.is_some_and(|primary| {
-            self.state.primary.replica == primary.replica
-                && self.state.primary.epoch.same_reign(primary.epoch)
+            self.state.primary.replica == primary.replica && self.state.primary.epoch.same_term(primary.epoch)
         });
         !same
             || self.gate.as_ref().is_some_and(|behind| !behind.gate.is_generation(behind.generation))
@@ -128,7 +132,7 @@ impl Idle {
 /// Returns the stream if it has no input. An idle server sends only when it exits or its configuration
 /// changes.
 fn silent(mut stream: Stream) -> Option<Stream> {
-    if let Socket::Unix(stream) = &stream.socket {
+    if let StreamSocket::Unix(stream) = &stream.socket {
         // Ask the kernel, because this thread's runtime may not have seen the EOF yet.
         if !stream.is_silent() {
             return None;

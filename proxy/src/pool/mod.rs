@@ -8,15 +8,15 @@ pub mod idle_server;
 pub mod scheduler;
 
 use crate::protocol::params::Params;
-use crate::protocol::settings::Settings;
+use crate::protocol::settings::SessionSettings;
 use crate::protocol::statement_cache::StatementCache;
-use crate::route::{Place as Where, Primary, Target, place};
-use crate::session_handle::Slot;
-use idle_server::Idle;
+use crate::route::{Primary, PrimaryLocation as Where, Target, locate_primary};
+use crate::session_handle::SessionHandle;
+use idle_server::IdleServer;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, PoolMode, ServerId};
 pub use scheduler::PoolRow;
-use scheduler::{Asked, Asker, Grant, Places};
+use scheduler::{Grant, PoolDecision, PoolRequest, PoolScheduler};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -42,27 +42,27 @@ pub fn set_worker(number: usize) {
 
 /// Clients with equal keys share servers.
 #[derive(Debug)]
-pub struct Key {
+pub struct PoolKey {
     user: String,
     parameters: Vec<(String, String)>,
     /// Role and database settings at login. A server started with other ones does not fit.
     defaults: String,
     /// Cached ParameterStatus values by startup settings, ignoring `application_name`.
-    welcomes: Mutex<Vec<(Settings, Params)>>,
+    welcomes: Mutex<Vec<(SessionSettings, Params)>>,
 }
 
 /// Cached startup settings per key. A login with other settings needs a server.
 const MAX_WELCOMES: usize = 64;
 
-impl Key {
+impl PoolKey {
     fn is_of(&self, user: &str, parameters: &[(String, String)], defaults: &str) -> bool {
         self.user == user && self.parameters == parameters && self.defaults == defaults
     }
 }
 
-impl Key {
+impl PoolKey {
     /// The cached parameters for a client with these startup settings.
-    pub fn welcome(&self, start: &Settings) -> Option<Params> {
+    pub fn welcome(&self, start: &SessionSettings) -> Option<Params> {
         let nameless = start.nameless();
         let welcomes = self.welcomes.lock();
         let (_, params) = welcomes.iter().find(|(known, _)| *known == nameless)?;
@@ -75,7 +75,7 @@ impl Key {
     }
 
     /// Caches the parameters that a server reported for these startup settings.
-    pub fn welcomes(&self, start: &Settings, params: &Params) {
+    pub fn welcomes(&self, start: &SessionSettings, params: &Params) {
         let nameless = start.nameless();
         let mut welcomes = self.welcomes.lock();
         if welcomes.len() < MAX_WELCOMES && !welcomes.iter().any(|(known, _)| *known == nameless) {
@@ -84,19 +84,19 @@ impl Key {
     }
 }
 
-impl PartialEq for Key {
-    fn eq(&self, other: &Key) -> bool {
+impl PartialEq for PoolKey {
+    fn eq(&self, other: &PoolKey) -> bool {
         std::ptr::eq(self, other) || self.is_of(&other.user, &other.parameters, &other.defaults)
     }
 }
 
 /// An idle server and the worker whose runtime owns its socket.
-type Server = (usize, Box<Idle>);
+type Server = (usize, Box<IdleServer>);
 
 pub struct Pools {
     node: NodeId,
-    places: Mutex<Places<Arc<Key>, Server, Arc<Turn>>>,
-    keys: Mutex<HashMap<DatabaseId, Vec<Arc<Key>>>>,
+    places: Mutex<PoolScheduler<Arc<PoolKey>, Server, Arc<PoolWaiter>>>,
+    keys: Mutex<HashMap<DatabaseId, Vec<Arc<PoolKey>>>>,
     pub statements: Arc<StatementCache>,
     began: Instant,
     /// Age at which an idle server is closed.
@@ -106,10 +106,10 @@ pub struct Pools {
 }
 
 /// The right to one server connection, released on drop.
-pub struct Place {
+pub struct ServerPermit {
     pools: Arc<Pools>,
     database: DatabaseId,
-    key: Arc<Key>,
+    key: Arc<PoolKey>,
     since: Instant,
     server: Option<Server>,
     /// Already released.
@@ -117,24 +117,24 @@ pub struct Place {
 }
 
 /// The result of requesting a permit.
-pub enum Line {
-    Place(Place),
-    Wait(Waiting),
+pub enum PoolReply {
+    Place(ServerPermit),
+    Wait(PoolTicket),
     /// Too many clients of the tenant wait on this node.
     Full,
 }
 
 /// A position in the queue, given up on drop.
-pub struct Waiting {
+pub struct PoolTicket {
     pools: Arc<Pools>,
     database: DatabaseId,
     ticket: u64,
-    turn: Arc<Turn>,
+    turn: Arc<PoolWaiter>,
 }
 
 /// Receives permits for one session. Reused for all its waits.
-pub struct Turn {
-    slot: Arc<Slot>,
+pub struct PoolWaiter {
+    slot: Arc<SessionHandle>,
     wait: Mutex<Wait>,
 }
 
@@ -142,15 +142,15 @@ enum Wait {
     Not,
     /// With this ticket.
     Waits(u64),
-    Granted(Place),
+    Granted(ServerPermit),
 }
 
-impl Turn {
-    pub fn new(slot: &Arc<Slot>) -> Arc<Turn> {
-        Arc::new(Turn { slot: Arc::clone(slot), wait: Mutex::new(Wait::Not) })
+impl PoolWaiter {
+    pub fn new(slot: &Arc<SessionHandle>) -> Arc<PoolWaiter> {
+        Arc::new(PoolWaiter { slot: Arc::clone(slot), wait: Mutex::new(Wait::Not) })
     }
 
-    fn comes(&self, ticket: u64, place: Place) {
+    fn grant(&self, ticket: u64, place: ServerPermit) {
         let mut wait = self.wait.lock();
         if matches!(*wait, Wait::Waits(its) if its == ticket) {
             *wait = Wait::Granted(place);
@@ -170,7 +170,7 @@ impl Pools {
     pub fn new(node: NodeId, limit: usize, max_waiting: usize, lifetime: Duration) -> Arc<Pools> {
         Arc::new(Pools {
             node,
-            places: Mutex::new(Places::new(limit, max_waiting)),
+            places: Mutex::new(PoolScheduler::new(limit, max_waiting)),
             keys: Mutex::default(),
             statements: Arc::default(),
             began: Instant::now(),
@@ -180,7 +180,7 @@ impl Pools {
     }
 
     /// Interns the key for this user, startup parameters and role and database settings.
-    pub fn key(&self, target: &Target, parameters: &[(String, String)], defaults: &str) -> Arc<Key> {
+    pub fn key(&self, target: &Target, parameters: &[(String, String)], defaults: &str) -> Arc<PoolKey> {
         let mut keys = self.keys.lock();
         if keys.values().map(Vec::len).sum::<usize>() >= MAX_KEYS {
             keys.retain(|_, keys| {
@@ -192,7 +192,7 @@ impl Pools {
         if let Some(known) = keys.iter().find(|k| k.is_of(&target.user, parameters, defaults)) {
             return Arc::clone(known);
         }
-        let key = Arc::new(Key {
+        let key = Arc::new(PoolKey {
             user: target.user.clone(),
             parameters: parameters.to_vec(),
             defaults: defaults.to_owned(),
@@ -203,15 +203,15 @@ impl Pools {
     }
 
     /// Takes one of the database's `size` permits or joins the queue.
-    pub fn ask(
+    pub fn acquire(
         self: &Arc<Self>,
         database: DatabaseId,
         tenant: ServerId,
         size: u16,
-        key: &Arc<Key>,
-        turn: &Arc<Turn>,
-    ) -> Line {
-        let asker = Asker {
+        key: &Arc<PoolKey>,
+        turn: &Arc<PoolWaiter>,
+    ) -> PoolReply {
+        let asker = PoolRequest {
             database,
             tenant,
             size: usize::from(size),
@@ -220,31 +220,36 @@ impl Pools {
             now: self.began.elapsed(),
         };
         let mut places = self.places.lock();
-        let asked = places.ask(asker, turn);
-        if let Asked::Wait(ticket) = asked {
+        let asked = places.acquire(asker, turn);
+        if let PoolDecision::Wait(ticket) = asked {
             // Set under the scheduler's lock, before a grant can arrive.
             *turn.wait.lock() = Wait::Waits(ticket);
         }
         // The pool may have grown since earlier clients began to wait.
-        let grants = if matches!(asked, Asked::Wait(_)) { places.grants() } else { Vec::new() };
+        let grants = if matches!(asked, PoolDecision::Wait(_)) { places.grants() } else { Vec::new() };
         drop(places);
         self.deliver(grants);
         match asked {
-            Asked::Granted { server, evicted } => {
+            PoolDecision::Granted { server, evicted } => {
                 drop(evicted);
-                Line::Place(self.place(database, key, server))
+                PoolReply::Place(self.place(database, key, server))
             }
-            Asked::Wait(ticket) => {
+            PoolDecision::Wait(ticket) => {
                 let turn = Arc::clone(turn);
-                Line::Wait(Waiting { pools: Arc::clone(self), database, ticket, turn })
+                PoolReply::Wait(PoolTicket { pools: Arc::clone(self), database, ticket, turn })
             }
-            Asked::Full => Line::Full,
+            PoolDecision::Full => PoolReply::Full,
         }
     }
 
-    fn place(self: &Arc<Self>, database: DatabaseId, key: &Arc<Key>, server: Option<Server>) -> Place {
+    fn place(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        key: &Arc<PoolKey>,
+        server: Option<Server>,
+    ) -> ServerPermit {
         let (pools, key, since) = (Arc::clone(self), Arc::clone(key), Instant::now());
-        Place { pools, database, key, since, server, over: false }
+        ServerPermit { pools, database, key, since, server, over: false }
     }
 
     /// Prevents reuse of all current servers of the database.
@@ -259,11 +264,11 @@ impl Pools {
         self.replaced.lock().get(&database).is_some_and(|replaced| since <= *replaced)
     }
 
-    fn is_old(&self, database: DatabaseId, server: &Idle) -> bool {
+    fn is_old(&self, database: DatabaseId, server: &IdleServer) -> bool {
         server.since.elapsed() >= self.lifetime || self.is_replaced(database, server.since)
     }
 
-    fn give_back(self: &Arc<Self>, place: &Place, server: Option<Idle>) {
+    fn give_back(self: &Arc<Self>, place: &ServerPermit, server: Option<IdleServer>) {
         let now = self.began.elapsed();
         let mut places = self.places.lock();
         // Checked under the lock, so that a concurrent `replace_servers` cannot miss this server.
@@ -280,18 +285,18 @@ impl Pools {
         self.deliver(grants);
     }
 
-    fn deliver(self: &Arc<Self>, grants: Vec<Grant<Arc<Key>, Server, Arc<Turn>>>) {
+    fn deliver(self: &Arc<Self>, grants: Vec<Grant<Arc<PoolKey>, Server, Arc<PoolWaiter>>>) {
         for grant in grants {
             drop(grant.evicted);
             let place = self.place(grant.database, &grant.key, grant.server);
-            grant.teller.comes(grant.ticket, place);
+            grant.waiter.grant(grant.ticket, place);
         }
     }
 
     /// Closes expired and obsolete idle servers.
     pub fn sweep(self: &Arc<Self>, map: &PartitionMap) {
         let before = self.began.elapsed().saturating_sub(IDLE_FOR);
-        let primary = |database| match place(map, database) {
+        let primary = |database| match locate_primary(map, database) {
             Where::At { node, replica, epoch } => Some(Primary::new(node, replica, epoch)),
             _ => None,
         };
@@ -301,7 +306,7 @@ impl Pools {
             map.databases.get(&database).is_some_and(|d| d.options.pool_mode == PoolMode::Transaction)
         };
         let over = |database, (_, idle): &Server| {
-            !shares(database) || idle.is_over(self.node, primary(database)) || self.is_old(database, idle)
+            !shares(database) || idle.is_obsolete(self.node, primary(database)) || self.is_old(database, idle)
         };
         let mut places = self.places.lock();
         let swept = places.sweep(before, over);
@@ -318,25 +323,25 @@ impl Pools {
     }
 }
 
-impl Place {
+impl ServerPermit {
     /// The idle server that came with the permit.
-    pub fn server(&self) -> Option<&Idle> {
+    pub fn server(&self) -> Option<&IdleServer> {
         self.server.as_ref().map(|(_, idle)| &**idle)
     }
 
     /// Also returns whether this worker owns its socket.
-    pub fn take_server(&mut self) -> Option<(Idle, bool)> {
+    pub fn take_server(&mut self) -> Option<(IdleServer, bool)> {
         self.server.take().map(|(worker, idle)| (*idle, worker == WORKER.get()))
     }
 
     /// Returns the permit with a reusable server.
-    pub fn release(mut self, server: Idle) {
+    pub fn release(mut self, server: IdleServer) {
         self.over = true;
         Arc::clone(&self.pools).give_back(&self, Some(server));
     }
 }
 
-impl Drop for Place {
+impl Drop for ServerPermit {
     fn drop(&mut self) {
         if !self.over {
             self.over = true;
@@ -346,8 +351,8 @@ impl Drop for Place {
     }
 }
 
-impl Waiting {
-    pub fn poll_granted(&mut self, cx: &Context<'_>) -> Poll<Place> {
+impl PoolTicket {
+    pub fn poll_granted(&mut self, cx: &Context<'_>) -> Poll<ServerPermit> {
         self.turn.slot.register(cx.waker());
         let mut wait = self.turn.wait.lock();
         match std::mem::replace(&mut *wait, Wait::Not) {
@@ -359,12 +364,12 @@ impl Waiting {
         }
     }
 
-    pub async fn granted(&mut self) -> Place {
+    pub async fn granted(&mut self) -> ServerPermit {
         poll_fn(|cx| self.poll_granted(cx)).await
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PoolTicket {
     fn drop(&mut self) {
         let wait = std::mem::replace(&mut *self.turn.wait.lock(), Wait::Not);
         if matches!(wait, Wait::Waits(_)) {
@@ -385,11 +390,11 @@ mod tests {
             Target { database, server, user: "u".to_owned(), name: "d".to_owned(), mock_secret: Vec::new() };
         let pools = Pools::new(NodeId(1), 8, 8, Duration::MAX);
         let key = pools.key(&target, &[], "");
-        let ask = |size| pools.ask(database, server, size, &key, &Turn::new(&Arc::default()));
-        let Line::Place(_only) = ask(1) else { panic!("there was one") };
-        let Line::Wait(mut first) = ask(1) else { panic!("there was another one") };
-        let Line::Wait(mut second) = ask(3) else { panic!("others have waited for longer") };
-        let granted = |who: &mut Waiting| who.poll_granted(&Context::from_waker(std::task::Waker::noop()));
+        let ask = |size| pools.acquire(database, server, size, &key, &PoolWaiter::new(&Arc::default()));
+        let PoolReply::Place(_only) = ask(1) else { panic!("there was one") };
+        let PoolReply::Wait(mut first) = ask(1) else { panic!("there was another one") };
+        let PoolReply::Wait(mut second) = ask(3) else { panic!("others have waited for longer") };
+        let granted = |who: &mut PoolTicket| who.poll_granted(&Context::from_waker(std::task::Waker::noop()));
         let (first, second) = (granted(&mut first), granted(&mut second));
         assert!(first.is_ready() && second.is_ready());
     }
@@ -401,17 +406,17 @@ mod tests {
             Target { database, server, user: "u".to_owned(), name: "d".to_owned(), mock_secret: Vec::new() };
         let pools = Pools::new(NodeId(1), 1, 8, Duration::MAX);
         let key = pools.key(&target, &[], "");
-        let turn = Turn::new(&Arc::default());
-        let ask = || pools.ask(database, server, 1, &key, &turn);
-        let Line::Place(only) = ask() else { panic!("there was one") };
-        let Line::Wait(first) = ask() else { panic!("there was another one") };
+        let turn = PoolWaiter::new(&Arc::default());
+        let ask = || pools.acquire(database, server, 1, &key, &turn);
+        let PoolReply::Place(only) = ask() else { panic!("there was one") };
+        let PoolReply::Wait(first) = ask() else { panic!("there was another one") };
         let late = first.ticket;
         drop(first);
-        let Line::Wait(mut second) = ask() else { panic!("there was another one") };
+        let PoolReply::Wait(mut second) = ask() else { panic!("there was another one") };
         let waiting = || pools.places.lock().rows(Duration::ZERO)[0].waiting;
         assert_eq!(waiting(), 1);
         // The stale grant is released and goes to the next waiter.
-        turn.comes(late, only);
+        turn.grant(late, only);
         let granted = second.poll_granted(&Context::from_waker(std::task::Waker::noop()));
         assert!(granted.is_ready());
         assert_eq!(waiting(), 0);

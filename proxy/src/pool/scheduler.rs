@@ -5,13 +5,13 @@
 //! between tenants.
 
 use quorate_model::{DatabaseId, ServerId};
-use quorate_throttle::Turns;
+use quorate_throttle::FairQueue;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// `K`: the key that clients must share to reuse a server. `S`: an idle server. `W`: notifies a waiter.
 #[derive(Debug)]
-pub struct Places<K, S, W> {
+pub struct PoolScheduler<K, S, W> {
     /// Places of the node.
     limit: usize,
     /// How many clients of one tenant may wait.
@@ -21,7 +21,7 @@ pub struct Places<K, S, W> {
     /// Clients that wait, of all databases.
     waiting: usize,
     databases: BTreeMap<DatabaseId, Database<K, S, W>>,
-    turns: Turns,
+    turns: FairQueue,
     tickets: u64,
 }
 
@@ -50,11 +50,11 @@ struct Waiting<K, W> {
     ticket: u64,
     key: K,
     since: Duration,
-    teller: W,
+    waiter: W,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Asker<'a, K> {
+pub struct PoolRequest<'a, K> {
     pub database: DatabaseId,
     pub tenant: ServerId,
     /// Places of the database.
@@ -65,7 +65,7 @@ pub struct Asker<'a, K> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Asked<S> {
+pub enum PoolDecision<S> {
     /// A place and its idle server, if any. The caller must close `evicted`.
     Granted { server: Option<S>, evicted: Option<S> },
     /// The ticket identifies the wait.
@@ -79,7 +79,7 @@ pub enum Asked<S> {
 pub struct Grant<K, S, W> {
     pub database: DatabaseId,
     pub key: K,
-    pub teller: W,
+    pub waiter: W,
     pub ticket: u64,
     pub server: Option<S>,
     pub evicted: Option<S>,
@@ -97,22 +97,22 @@ pub struct PoolRow {
     pub longest: Duration,
 }
 
-impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
+impl<K: PartialEq + Clone, S, W: Clone> PoolScheduler<K, S, W> {
     pub fn new(limit: usize, max_waiting: usize) -> Self {
-        Places {
+        PoolScheduler {
             limit,
             max_waiting,
             taken: 0,
             waiting: 0,
             databases: BTreeMap::new(),
-            turns: Turns::default(),
+            turns: FairQueue::default(),
             tickets: 0,
         }
     }
 
     /// Grants a place or queues the request.
-    pub fn ask(&mut self, asker: Asker<'_, K>, teller: &W) -> Asked<S> {
-        let Asker { database: id, tenant, size, key, worker, now } = asker;
+    pub fn acquire(&mut self, asker: PoolRequest<'_, K>, waiter: &W) -> PoolDecision<S> {
+        let PoolRequest { database: id, tenant, size, key, worker, now } = asker;
         let new = || Database { tenant, size, taken: 0, idle: Vec::new(), waiting: VecDeque::new() };
         let database = self.databases.entry(id).or_insert_with(new);
         database.size = size;
@@ -120,21 +120,21 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
             && let Some((server, evicted)) = self.take(id, key, worker)
         {
             self.turns.begin(tenant);
-            return Asked::Granted { server, evicted };
+            return PoolDecision::Granted { server, evicted };
         }
         let of_tenant = self.databases.values().filter(|d| d.tenant == tenant);
         if of_tenant.map(|d| d.waiting.len()).sum::<usize>() >= self.max_waiting {
-            return Asked::Full;
+            return PoolDecision::Full;
         }
         self.tickets += 1;
         let ticket = self.tickets;
         if let Some(database) = self.databases.get_mut(&id) {
-            let (key, teller) = (key.clone(), teller.clone());
-            database.waiting.push_back(Waiting { ticket, key, since: now, teller });
+            let (key, waiter) = (key.clone(), waiter.clone());
+            database.waiting.push_back(Waiting { ticket, key, since: now, waiter });
             self.waiting += 1;
         }
         self.turns.wait(tenant);
-        Asked::Wait(ticket)
+        PoolDecision::Wait(ticket)
     }
 
     /// Prefers a place with a matching server, then a free one, then evicts an idle server.
@@ -219,7 +219,7 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
         self.waiting -= 1;
         self.turns.begin(tenant);
         self.rest_if_served(tenant);
-        Some(Grant { database: id, key, teller: first.teller, ticket: first.ticket, server, evicted })
+        Some(Grant { database: id, key, waiter: first.waiter, ticket: first.ticket, server, evicted })
     }
 
     /// Updates pool sizes, which may allow new grants.
@@ -255,7 +255,7 @@ impl<K: PartialEq + Clone, S, W: Clone> Places<K, S, W> {
 
     fn rest_if_served(&mut self, tenant: ServerId) {
         if !self.databases.values().any(|d| d.tenant == tenant && !d.waiting.is_empty()) {
-            self.turns.rest(tenant);
+            self.turns.stop_waiting(tenant);
         }
     }
 
@@ -300,7 +300,7 @@ mod tests {
     const D: DatabaseId = DatabaseId(1);
     const MS: Duration = Duration::from_millis(1);
 
-    type Of = Places<char, u32, &'static str>;
+    type Of = PoolScheduler<char, u32, &'static str>;
 
     fn ask(
         places: &mut Of,
@@ -308,13 +308,13 @@ mod tests {
         tenant: ServerId,
         key: char,
         who: &'static str,
-    ) -> Asked<u32> {
-        let asker = Asker { database, tenant, size: 2, key: &key, worker: 0, now: MS };
-        places.ask(asker, &who)
+    ) -> PoolDecision<u32> {
+        let asker = PoolRequest { database, tenant, size: 2, key: &key, worker: 0, now: MS };
+        places.acquire(asker, &who)
     }
 
-    fn granted(server: Option<u32>, evicted: Option<u32>) -> Asked<u32> {
-        Asked::Granted { server, evicted }
+    fn granted(server: Option<u32>, evicted: Option<u32>) -> PoolDecision<u32> {
+        PoolDecision::Granted { server, evicted }
     }
 
     #[test]
@@ -341,14 +341,14 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(ask(&mut places, D, T, 'a', "in use"), granted(None, None));
         }
-        let Asked::Wait(_) = ask(&mut places, D, T, 'a', "first") else { panic!("waits") };
-        let Asked::Wait(second) = ask(&mut places, D, T, 'a', "second") else { panic!("waits") };
-        assert_eq!(ask(&mut places, D, T, 'a', "third"), Asked::Full);
+        let PoolDecision::Wait(_) = ask(&mut places, D, T, 'a', "first") else { panic!("waits") };
+        let PoolDecision::Wait(second) = ask(&mut places, D, T, 'a', "second") else { panic!("waits") };
+        assert_eq!(ask(&mut places, D, T, 'a', "third"), PoolDecision::Full);
         assert!(places.next().is_none());
         places.give_back(D, MS, Some(('a', 0, 1)), MS);
-        assert!(matches!(ask(&mut places, D, T, 'a', "overtakes"), Asked::Full), "nobody overtakes");
+        assert!(matches!(ask(&mut places, D, T, 'a', "overtakes"), PoolDecision::Full), "nobody overtakes");
         let grant = places.next().unwrap_or_else(|| panic!("somebody waits"));
-        assert_eq!((grant.teller, grant.server), ("first", Some(1)));
+        assert_eq!((grant.waiter, grant.server), ("first", Some(1)));
         assert!(places.next().is_none());
         assert!(places.give_up(D, second) && !places.give_up(D, second));
         assert_eq!(places.rows(MS)[0].waiting, 0);
@@ -362,8 +362,8 @@ mod tests {
             assert_eq!(ask(&mut places, D, T, 'a', "t"), granted(None, None));
         }
         for _ in 0..20 {
-            assert!(matches!(ask(&mut places, D, T, 'a', "t"), Asked::Wait(_)));
-            assert!(matches!(ask(&mut places, e, u, 'a', "u"), Asked::Wait(_)));
+            assert!(matches!(ask(&mut places, D, T, 'a', "t"), PoolDecision::Wait(_)));
+            assert!(matches!(ask(&mut places, e, u, 'a', "u"), PoolDecision::Wait(_)));
         }
         let mut served = BTreeMap::<_, u32>::new();
         let mut holder = D;
@@ -371,8 +371,8 @@ mod tests {
             // Each holds it for longer than a round.
             places.give_back(holder, 20 * MS, Some(('a', 0, 7)), MS);
             let grant = places.next().unwrap_or_else(|| panic!("somebody waits"));
-            holder = if grant.teller == "t" { D } else { e };
-            *served.entry(grant.teller).or_default() += 1;
+            holder = if grant.waiter == "t" { D } else { e };
+            *served.entry(grant.waiter).or_default() += 1;
             assert!(places.next().is_none(), "one place came back");
         }
         assert!(served.values().all(|n| (8..=12).contains(n)), "{served:?}");
@@ -386,8 +386,8 @@ mod tests {
         }
         places.give_back(D, MS, Some(('a', 0, 1)), 2 * MS);
         // The pool is made smaller.
-        let asker = Asker { database: D, tenant: T, size: 1, key: &'b', worker: 0, now: MS };
-        assert_eq!(places.ask(asker, &"b"), granted(None, Some(1)));
+        let asker = PoolRequest { database: D, tenant: T, size: 1, key: &'b', worker: 0, now: MS };
+        assert_eq!(places.acquire(asker, &"b"), granted(None, Some(1)));
         assert_eq!(places.give_back(D, MS, Some(('a', 0, 2)), 2 * MS), Some(2));
         assert_eq!(places.give_back(D, MS, Some(('b', 0, 3)), 2 * MS), None);
         assert!(places.sweep(2 * MS, |_, _| false).is_empty());

@@ -24,7 +24,7 @@ pub fn ends_only_backend(body: &[u8]) -> bool {
 }
 
 /// Searches withheld output. The message may leave without a lease, because it reveals no data.
-pub fn farewell(mut rest: &[u8]) -> Option<&[u8]> {
+pub fn find_exit_message(mut rest: &[u8]) -> Option<&[u8]> {
     while let Ok(Some(header)) = peek(rest)
         && header.total <= rest.len()
     {

@@ -29,7 +29,7 @@ pub static ALONE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 
 /// Whether a Query is a single BEGIN or START TRANSACTION without options.
 #[inline]
-pub fn opens_plainly(text: &[u8]) -> bool {
+pub fn is_plain_begin(text: &[u8]) -> bool {
     // Runs for every Query outside a block.
     text.len() <= MAX_TEXT && is_plain(text)
 }
@@ -91,7 +91,7 @@ mod tests {
             "start  transaction",
             "START TRANSACTION;\n",
         ] {
-            assert!(opens_plainly(format!("{text}\0").as_bytes()), "{text}");
+            assert!(is_plain_begin(format!("{text}\0").as_bytes()), "{text}");
         }
         for text in [
             "begin isolation level serializable",
@@ -107,10 +107,10 @@ mod tests {
             "select 1",
             "",
         ] {
-            assert!(!opens_plainly(format!("{text}\0").as_bytes()), "{text}");
+            assert!(!is_plain_begin(format!("{text}\0").as_bytes()), "{text}");
         }
-        assert!(!opens_plainly(b"begin"), "not a whole text");
-        assert!(!opens_plainly(b"begin\0x\0"), "something behind it");
+        assert!(!is_plain_begin(b"begin"), "not a whole text");
+        assert!(!is_plain_begin(b"begin\0x\0"), "something behind it");
     }
 
     #[test]

@@ -25,7 +25,7 @@ enum State {
 
 /// What to do with a message of the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FilterAction {
     Pass,
     Drop,
     /// Send this in its place.
@@ -37,11 +37,11 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Default)]
-pub struct Egress {
+pub struct CancelledCommitFilter {
     state: State,
 }
 
-impl Egress {
+impl CancelledCommitFilter {
     /// If so, every message must pass through the filter.
     pub fn is_dropping(&self) -> bool {
         self.state != State::Passing
@@ -52,28 +52,28 @@ impl Egress {
     }
 
     /// `body` may be only the start of the message.
-    pub fn judge(&mut self, tag: u8, body: &[u8]) -> Verdict {
+    pub fn on_server_message(&mut self, tag: u8, body: &[u8]) -> FilterAction {
         if self.state == State::Passing {
             if tag == b'N' && is_cancelled_wait(body) {
                 self.state = State::Dropping;
                 // The backend is terminating and sends nothing more. The entry node resolves the commit.
                 if field(body, b'C') == Some(ADMIN_SHUTDOWN) {
-                    return Verdict::Drop;
+                    return FilterAction::Drop;
                 }
-                return Verdict::Replace(unknown_completion().bytes());
+                return FilterAction::Replace(unknown_completion().bytes());
             }
-            return Verdict::Pass;
+            return FilterAction::Pass;
         }
         match tag {
-            b'Z' if self.state == State::Dropping => Verdict::Barrier,
+            b'Z' if self.state == State::Dropping => FilterAction::Barrier,
             b'Z' => {
                 self.state = State::Passing;
-                Verdict::Pass
+                FilterAction::Pass
             }
             // Asynchronous messages are not part of the reply.
-            b'S' | b'A' => Verdict::Pass,
-            b'G' => Verdict::FailCopy,
-            _ => Verdict::Drop,
+            b'S' | b'A' => FilterAction::Pass,
+            b'G' => FilterAction::FailCopy,
+            _ => FilterAction::Drop,
         }
     }
 }
@@ -113,28 +113,36 @@ mod tests {
 
     #[test]
     fn a_cancelled_wait_never_becomes_a_success() {
-        let mut egress = Egress::default();
-        assert_eq!(egress.judge(b'N', &notice("WARNING", "other")), Verdict::Pass);
-        assert_eq!(egress.judge(b'N', &notice("NOTICE", "SyncRepWaitForLSN")), Verdict::Pass);
-        assert_eq!(egress.judge(b'C', b"COMMIT\0"), Verdict::Pass);
-        let Verdict::Replace(error) = egress.judge(b'N', &notice("WARNING", "SyncRepWaitForLSN")) else {
+        let mut egress = CancelledCommitFilter::default();
+        assert_eq!(egress.on_server_message(b'N', &notice("WARNING", "other")), FilterAction::Pass);
+        assert_eq!(
+            egress.on_server_message(b'N', &notice("NOTICE", "SyncRepWaitForLSN")),
+            FilterAction::Pass
+        );
+        assert_eq!(egress.on_server_message(b'C', b"COMMIT\0"), FilterAction::Pass);
+        let FilterAction::Replace(error) =
+            egress.on_server_message(b'N', &notice("WARNING", "SyncRepWaitForLSN"))
+        else {
             panic!("replaced")
         };
         assert_eq!(field(&error[5..], b'C'), Some(&b"40003"[..]));
-        assert_eq!(egress.judge(b'C', b"COMMIT\0"), Verdict::Drop);
-        assert_eq!(egress.judge(b'S', b"a\0b\0"), Verdict::Pass);
-        assert_eq!(egress.judge(b'N', &notice("WARNING", "SyncRepWaitForLSN")), Verdict::Drop);
-        assert_eq!(egress.judge(b'G', b""), Verdict::FailCopy);
-        assert_eq!(egress.judge(b'Z', b"I"), Verdict::Barrier);
-        assert_eq!(egress.judge(b'Z', b"I"), Verdict::Barrier);
+        assert_eq!(egress.on_server_message(b'C', b"COMMIT\0"), FilterAction::Drop);
+        assert_eq!(egress.on_server_message(b'S', b"a\0b\0"), FilterAction::Pass);
+        assert_eq!(
+            egress.on_server_message(b'N', &notice("WARNING", "SyncRepWaitForLSN")),
+            FilterAction::Drop
+        );
+        assert_eq!(egress.on_server_message(b'G', b""), FilterAction::FailCopy);
+        assert_eq!(egress.on_server_message(b'Z', b"I"), FilterAction::Barrier);
+        assert_eq!(egress.on_server_message(b'Z', b"I"), FilterAction::Barrier);
         egress.barrier_passed();
-        assert_eq!(egress.judge(b'Z', b"I"), Verdict::Pass);
-        assert_eq!(egress.judge(b'C', b"SELECT 1\0"), Verdict::Pass);
+        assert_eq!(egress.on_server_message(b'Z', b"I"), FilterAction::Pass);
+        assert_eq!(egress.on_server_message(b'C', b"SELECT 1\0"), FilterAction::Pass);
         // The warning of a terminating backend is dropped, as is any success after it.
         let ending = b"SWARNING\0VWARNING\0C57P01\0Mcanceling\0RSyncRepWaitForLSN\0\0";
-        assert_eq!(egress.judge(b'N', ending), Verdict::Drop);
-        assert_eq!(egress.judge(b'C', b"COMMIT\0"), Verdict::Drop);
-        assert_eq!(egress.judge(b'Z', b"I"), Verdict::Barrier);
+        assert_eq!(egress.on_server_message(b'N', ending), FilterAction::Drop);
+        assert_eq!(egress.on_server_message(b'C', b"COMMIT\0"), FilterAction::Drop);
+        assert_eq!(egress.on_server_message(b'Z', b"I"), FilterAction::Barrier);
     }
 
     #[test]

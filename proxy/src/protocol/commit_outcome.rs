@@ -19,7 +19,7 @@ const IN_FAILED_TRANSACTION: &[u8] = b"25P02";
 
 /// A statement's effect on its transaction, by its first word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Kind {
+pub enum StatementKind {
     /// May read COPY data or commit internally.
     #[default]
     Other,
@@ -32,50 +32,54 @@ pub enum Kind {
     Commits,
 }
 
-impl Kind {
+impl StatementKind {
     /// Classifies a text, with or without terminator. It runs for every statement, so it rarely reads past
     /// the first word.
-    pub fn of(text: &[u8]) -> Kind {
+    pub fn of(text: &[u8]) -> StatementKind {
         let text = text.trim_ascii_start();
         let word = text.iter().position(|b| !b.is_ascii_alphabetic()).unwrap_or(text.len());
         let (word, rest) = text.split_at(word);
         // The first letter leaves at most three candidates.
-        let words: &[(&[u8], Kind)] = match word.first().map(u8::to_ascii_lowercase) {
-            Some(b's') => &[(b"select", Kind::Reads), (b"start", Kind::Begins), (b"show", Kind::Reads)],
-            Some(b'u') => &[(b"update", Kind::Writes)],
-            Some(b'i') => &[(b"insert", Kind::Writes)],
-            Some(b'd') => &[(b"delete", Kind::Writes)],
-            Some(b'w') => &[(b"with", Kind::Writes)],
-            Some(b'm') => &[(b"merge", Kind::Writes)],
-            Some(b'b') => &[(b"begin", Kind::Begins)],
-            Some(b'c') => &[(b"commit", Kind::Commits)],
-            Some(b'e') => &[(b"end", Kind::Commits)],
-            Some(b'v') => &[(b"values", Kind::Reads)],
-            Some(b't') => &[(b"table", Kind::Reads)],
+        let words: &[(&[u8], StatementKind)] = match word.first().map(u8::to_ascii_lowercase) {
+            Some(b's') => &[
+                (b"select", StatementKind::Reads),
+                (b"start", StatementKind::Begins),
+                (b"show", StatementKind::Reads),
+            ],
+            Some(b'u') => &[(b"update", StatementKind::Writes)],
+            Some(b'i') => &[(b"insert", StatementKind::Writes)],
+            Some(b'd') => &[(b"delete", StatementKind::Writes)],
+            Some(b'w') => &[(b"with", StatementKind::Writes)],
+            Some(b'm') => &[(b"merge", StatementKind::Writes)],
+            Some(b'b') => &[(b"begin", StatementKind::Begins)],
+            Some(b'c') => &[(b"commit", StatementKind::Commits)],
+            Some(b'e') => &[(b"end", StatementKind::Commits)],
+            Some(b'v') => &[(b"values", StatementKind::Reads)],
+            Some(b't') => &[(b"table", StatementKind::Reads)],
             _ => &[],
         };
         let Some((_, kind)) = words.iter().find(|(known, _)| word.eq_ignore_ascii_case(known)) else {
-            return Kind::Other;
+            return StatementKind::Other;
         };
         let ends_there = rest.first().is_none_or(|b| b.is_ascii_whitespace() || matches!(b, b';' | 0));
         let is_so = match kind {
-            Kind::Commits => {
+            StatementKind::Commits => {
                 let rest = whole(rest);
                 let rest = rest.strip_suffix(b";").unwrap_or(rest).trim_ascii();
                 [&b""[..], b"work", b"transaction"].iter().any(|w| rest.eq_ignore_ascii_case(w))
             }
-            Kind::Begins => {
+            StatementKind::Begins => {
                 let rest = whole(rest);
                 ends_there && !rest.strip_suffix(b";").unwrap_or(rest).contains(&b';')
             }
-            Kind::Reads | Kind::Writes | Kind::Other => ends_there,
+            StatementKind::Reads | StatementKind::Writes | StatementKind::Other => ends_there,
         };
-        if is_so { *kind } else { Kind::Other }
+        if is_so { *kind } else { StatementKind::Other }
     }
 }
 
 /// The command tag of a statement that opens a block.
-pub fn opened(text: &[u8]) -> &'static str {
+pub fn begin_tag(text: &[u8]) -> &'static str {
     match text.trim_ascii_start().first() {
         Some(b's' | b'S') => "START TRANSACTION",
         _ => "BEGIN",
@@ -96,17 +100,17 @@ pub struct Batch {
 }
 
 impl Batch {
-    pub fn add(&mut self, kind: Kind) {
+    pub fn add(&mut self, kind: StatementKind) {
         match kind {
-            Kind::Other => self.other = true,
-            Kind::Writes => self.writes = true,
-            Kind::Begins => self.begins = true,
-            Kind::Reads | Kind::Commits => {}
+            StatementKind::Other => self.other = true,
+            StatementKind::Writes => self.writes = true,
+            StatementKind::Begins => self.begins = true,
+            StatementKind::Reads | StatementKind::Commits => {}
         }
     }
 
     /// False if a statement could take the following messages for COPY data.
-    pub fn takes_question(self) -> bool {
+    pub fn allows_xid_query(self) -> bool {
         !self.other
     }
 
@@ -157,7 +161,7 @@ pub enum XidReply {
 
 /// Whom a server message belongs to during the proxy's own request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyOwner {
+pub enum XidReplyOwner {
     /// Part of the reply to the proxy.
     Ours,
     /// The end of that reply.
@@ -170,27 +174,27 @@ pub enum ReplyOwner {
 
 /// What is needed to answer the commit in flight if its reply is lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outcome {
+pub struct CommitOutcome {
     /// The xid query was sent and the commit is unanswered.
     open: bool,
-    learnt: Option<XidReply>,
+    xid: Option<XidReply>,
     /// Tags of the client's messages after the query.
     behind: Vec<u8>,
     /// Too many messages, or another statement, followed the query.
     more: bool,
     /// Reply messages that the client already received.
-    told: usize,
+    forwarded: usize,
     /// The CloseComplete of the query's portal has arrived.
     closed: bool,
     failed: bool,
 }
 
-impl Outcome {
-    pub fn ask(&mut self) {
+impl CommitOutcome {
+    pub fn on_query_sent(&mut self) {
         self.open = true;
         self.behind.clear();
         self.more = false;
-        self.told = 0;
+        self.forwarded = 0;
     }
 
     /// Records a client message after the query. `portal`: a Describe refers to a portal.
@@ -207,7 +211,7 @@ impl Outcome {
     }
 
     /// A statement other than the commit follows the query.
-    pub fn spoil(&mut self) {
+    pub fn invalidate(&mut self) {
         self.more = true;
     }
 
@@ -215,26 +219,26 @@ impl Outcome {
     #[inline]
     pub fn answered(&mut self) {
         self.open = false;
-        self.learnt = None;
+        self.xid = None;
         self.failed = false;
     }
 
     /// An earlier request's ReadyForQuery arrived while the latest query is unanswered.
     #[inline]
     pub fn answered_before(&mut self) {
-        self.learnt = None;
+        self.xid = None;
         self.failed = false;
     }
 
     /// The xid is known and the commit's reply is outstanding.
     #[inline]
     pub fn awaits_answer(&self) -> bool {
-        self.learnt.is_some()
+        self.xid.is_some()
     }
 
     #[inline]
-    pub fn tell(&mut self) {
-        self.told += usize::from(self.learnt.is_some());
+    pub fn count_forwarded(&mut self) {
+        self.forwarded += usize::from(self.xid.is_some());
     }
 
     /// The query failed, so the transaction did not commit, and the client has the error.
@@ -252,49 +256,49 @@ impl Outcome {
     }
 
     /// Handles a reply to [`call`].
-    pub fn hear_call(&mut self, tag: u8, body: &[u8]) -> ReplyOwner {
+    pub fn on_call_reply(&mut self, tag: u8, body: &[u8]) -> XidReplyOwner {
         match tag {
             b'V' => {
-                self.learnt = Some(learn(body));
-                ReplyOwner::Ours
+                self.xid = Some(parse_xid(body));
+                XidReplyOwner::Ours
             }
-            b'Z' => ReplyOwner::End,
-            b'E' if is_fatal(body) => ReplyOwner::Others,
+            b'Z' => XidReplyOwner::End,
+            b'E' if is_fatal(body) => XidReplyOwner::Others,
             b'E' if field(body, b'C') == Some(IN_FAILED_TRANSACTION) => {
                 // The COMMIT will report ROLLBACK.
-                self.learnt = Some(XidReply::NoId);
-                ReplyOwner::Ours
+                self.xid = Some(XidReply::NoId);
+                XidReplyOwner::Ours
             }
             b'E' => {
-                self.learnt = Some(XidReply::NoId);
+                self.xid = Some(XidReply::NoId);
                 self.failed = true;
-                ReplyOwner::Failed
+                XidReplyOwner::Failed
             }
-            _ => ReplyOwner::Others,
+            _ => XidReplyOwner::Others,
         }
     }
 
     /// Handles a reply to [`STATEMENT`], starting with its ParseComplete.
-    pub fn hear_statement(&mut self, tag: u8, body: &[u8]) -> ReplyOwner {
+    pub fn on_statement_reply(&mut self, tag: u8, body: &[u8]) -> XidReplyOwner {
         match tag {
             b'D' => {
                 // Skip the column count.
-                self.learnt = Some(learn(body.get(2..).unwrap_or_default()));
-                ReplyOwner::Ours
+                self.xid = Some(parse_xid(body.get(2..).unwrap_or_default()));
+                XidReplyOwner::Ours
             }
             b'3' if std::mem::replace(&mut self.closed, true) => {
                 self.closed = false;
-                ReplyOwner::End
+                XidReplyOwner::End
             }
-            b'1' | b'2' | b'3' | b'C' => ReplyOwner::Ours,
-            _ => ReplyOwner::Others,
+            b'1' | b'2' | b'3' | b'C' => XidReplyOwner::Ours,
+            _ => XidReplyOwner::Others,
         }
     }
 
     /// After losing the backend with one reply outstanding: the xid, and the rest of the reply to send if it
     /// committed.
     pub fn at_loss(&self) -> Option<(XidReply, Vec<u8>)> {
-        let learnt = self.learnt?;
+        let learnt = self.xid?;
         let ends = matches!(self.behind.last(), Some(b'Q' | b'S'));
         let others = self.behind.split_last().map_or(&[][..], |(_, others)| others);
         let executed = self.behind.iter().filter(|tag| **tag == b'E').count();
@@ -316,7 +320,7 @@ impl Outcome {
                 _ => return None,
             }
         }
-        Some((learnt, answer.split_off(self.told.min(answer.len())).concat()))
+        Some((learnt, answer.split_off(self.forwarded.min(answer.len())).concat()))
     }
 }
 
@@ -333,7 +337,7 @@ fn complete() -> Vec<u8> {
 }
 
 /// Parses a length-prefixed value; length -1 is NULL.
-fn learn(value: &[u8]) -> XidReply {
+fn parse_xid(value: &[u8]) -> XidReply {
     match value.split_first_chunk::<4>() {
         Some(([0, 0, 0, 8], id)) => {
             <[u8; 8]>::try_from(id).map_or(XidReply::NoId, |id| XidReply::Id(u64::from_be_bytes(id)))
@@ -350,54 +354,54 @@ mod tests {
     #[test]
     fn statements_are_classified_by_their_first_words() {
         for (text, kind) in [
-            ("commit", Kind::Commits),
-            (" END Transaction ;\0", Kind::Commits),
-            ("COMMIT WORK", Kind::Commits),
-            ("commit and chain", Kind::Other),
-            ("commit prepared 'x'", Kind::Other),
-            ("commit; select 1", Kind::Other),
-            ("Insert into t values (1)", Kind::Writes),
-            ("with x as (select 1) insert into t select * from x", Kind::Writes),
-            ("select 1", Kind::Reads),
-            ("BEGIN;", Kind::Begins),
-            ("start transaction", Kind::Begins),
-            ("begin; insert into t values (1); commit;", Kind::Other),
-            ("copy t from stdin", Kind::Other),
-            ("/* a */ insert into t values (1)", Kind::Other),
-            ("selectx", Kind::Other),
-            ("select$1", Kind::Other),
-            ("", Kind::Other),
+            ("commit", StatementKind::Commits),
+            (" END Transaction ;\0", StatementKind::Commits),
+            ("COMMIT WORK", StatementKind::Commits),
+            ("commit and chain", StatementKind::Other),
+            ("commit prepared 'x'", StatementKind::Other),
+            ("commit; select 1", StatementKind::Other),
+            ("Insert into t values (1)", StatementKind::Writes),
+            ("with x as (select 1) insert into t select * from x", StatementKind::Writes),
+            ("select 1", StatementKind::Reads),
+            ("BEGIN;", StatementKind::Begins),
+            ("start transaction", StatementKind::Begins),
+            ("begin; insert into t values (1); commit;", StatementKind::Other),
+            ("copy t from stdin", StatementKind::Other),
+            ("/* a */ insert into t values (1)", StatementKind::Other),
+            ("selectx", StatementKind::Other),
+            ("select$1", StatementKind::Other),
+            ("", StatementKind::Other),
         ] {
-            assert_eq!(Kind::of(text.as_bytes()), kind, "{text}");
+            assert_eq!(StatementKind::of(text.as_bytes()), kind, "{text}");
         }
     }
 
     #[test]
     fn an_id_is_learnt_and_the_rest_of_the_answer_known() {
-        let mut outcome = Outcome::default();
-        outcome.ask();
+        let mut outcome = CommitOutcome::default();
+        outcome.on_query_sent();
         outcome.behind(b'Q', false);
         assert_eq!(outcome.at_loss(), None);
-        assert_eq!(outcome.hear_call(b'V', &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 2]), ReplyOwner::Ours);
-        assert_eq!(outcome.hear_call(b'Z', b"T"), ReplyOwner::End);
+        assert_eq!(outcome.on_call_reply(b'V', &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 2]), XidReplyOwner::Ours);
+        assert_eq!(outcome.on_call_reply(b'Z', b"T"), XidReplyOwner::End);
         let (learnt, answer) = outcome.at_loss().unwrap();
         assert_eq!(learnt, XidReply::Id((1 << 32) + 2));
         assert_eq!(answer, b"C\0\0\0\x0bCOMMIT\0Z\0\0\0\x05I");
         outcome.answered();
         assert_eq!(outcome.at_loss(), None);
 
-        outcome.ask();
+        outcome.on_query_sent();
         for (tag, portal) in [(b'P', false), (b'B', false), (b'D', true), (b'E', false), (b'S', false)] {
             outcome.behind(tag, portal);
         }
-        assert_eq!(outcome.hear_call(b'V', &[0xff; 4]), ReplyOwner::Ours);
+        assert_eq!(outcome.on_call_reply(b'V', &[0xff; 4]), XidReplyOwner::Ours);
         let (learnt, answer) = outcome.at_loss().unwrap();
         assert_eq!(learnt, XidReply::NoId);
         let tags: Vec<u8> =
             answer.split_inclusive(|b| *b == 4 || *b == b'I').filter_map(|m| m.first().copied()).collect();
         assert_eq!(tags[..3], *b"12n");
-        outcome.tell();
-        outcome.tell();
+        outcome.count_forwarded();
+        outcome.count_forwarded();
         assert_eq!(outcome.at_loss().unwrap().1[0], b'n', "it has been told the first two");
         // With a later request in flight, the outstanding reply is ambiguous.
         outcome.behind(b'Q', false);
@@ -406,24 +410,24 @@ mod tests {
 
     #[test]
     fn a_question_within_a_batch_ends_with_its_second_close() {
-        let mut outcome = Outcome::default();
-        outcome.ask();
+        let mut outcome = CommitOutcome::default();
+        outcome.on_query_sent();
         outcome.behind(b'S', false);
         let row = [&[0, 1, 0, 0, 0, 8][..], &7u64.to_be_bytes()].concat();
-        let heard: Vec<ReplyOwner> =
+        let heard: Vec<XidReplyOwner> =
             [(b'1', &b""[..]), (b'2', b""), (b'D', &row), (b'C', b"SELECT 1\0"), (b'3', b""), (b'3', b"")]
                 .iter()
-                .map(|(tag, body)| outcome.hear_statement(*tag, body))
+                .map(|(tag, body)| outcome.on_statement_reply(*tag, body))
                 .collect();
         assert_eq!(
             heard,
             [
-                ReplyOwner::Ours,
-                ReplyOwner::Ours,
-                ReplyOwner::Ours,
-                ReplyOwner::Ours,
-                ReplyOwner::Ours,
-                ReplyOwner::End
+                XidReplyOwner::Ours,
+                XidReplyOwner::Ours,
+                XidReplyOwner::Ours,
+                XidReplyOwner::Ours,
+                XidReplyOwner::Ours,
+                XidReplyOwner::End
             ]
         );
         assert_eq!(outcome.at_loss(), Some((XidReply::Id(7), ready_for_query(b'I').to_vec())));
@@ -431,11 +435,11 @@ mod tests {
 
     #[test]
     fn an_error_of_the_question_is_the_clients_unless_the_transaction_had_failed() {
-        let mut outcome = Outcome::default();
-        assert_eq!(outcome.hear_call(b'E', b"SERROR\0VERROR\0C25P02\0Mx\0\0"), ReplyOwner::Ours);
+        let mut outcome = CommitOutcome::default();
+        assert_eq!(outcome.on_call_reply(b'E', b"SERROR\0VERROR\0C25P02\0Mx\0\0"), XidReplyOwner::Ours);
         assert!(!outcome.has_failed());
-        assert_eq!(outcome.hear_call(b'E', b"SFATAL\0VFATAL\0C57P01\0Mx\0\0"), ReplyOwner::Others);
-        assert_eq!(outcome.hear_call(b'E', b"SERROR\0VERROR\0C57014\0Mx\0\0"), ReplyOwner::Failed);
+        assert_eq!(outcome.on_call_reply(b'E', b"SFATAL\0VFATAL\0C57P01\0Mx\0\0"), XidReplyOwner::Others);
+        assert_eq!(outcome.on_call_reply(b'E', b"SERROR\0VERROR\0C57014\0Mx\0\0"), XidReplyOwner::Failed);
         assert!(outcome.has_failed());
         outcome.answered();
         assert!(!outcome.has_failed());

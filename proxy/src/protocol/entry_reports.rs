@@ -1,9 +1,9 @@
 //! What a gate reports to the entry node of a remote session. Only the gate knows the catalog.
 
-use super::executed::Done;
+use super::executed::Execution;
 use super::state_query::StateQuery;
-use super::unasked::Unasked;
-use crate::codec::gate_message::Report;
+use super::unasked::UnqueriedChanges;
+use crate::codec::gate_message::EffectsReport;
 
 /// Unused on the entry node.
 #[derive(Debug, Default)]
@@ -11,15 +11,15 @@ pub struct EntryReports {
     /// The entry node understands reports.
     pub enabled: bool,
     /// Sent before the next ReadyForQuery.
-    pub pending: Report,
+    pub pending: EffectsReport,
     /// Some if the entry node accepts a state report on draining.
-    pub unasked: Option<Box<Unasked>>,
+    pub unasked: Option<Box<UnqueriedChanges>>,
     /// The entry node's state query in progress.
     pub observed_query: Option<Box<StateQuery>>,
 }
 
 impl EntryReports {
-    pub fn on_executed(&mut self, done: &Done<'_>) {
+    pub fn on_executed(&mut self, done: &Execution<'_>) {
         self.pending.add(done);
         if let Some(unasked) = &mut self.unasked {
             unasked.executed(done.reading, done.unread);

@@ -3,7 +3,7 @@
 //! PostgreSQL's own wait suffices unless the session may have turned `synchronous_commit` off or hidden the
 //! warning of a cancelled wait.
 
-use super::state_query::Answer;
+use super::state_query::BackendState;
 
 /// One session's need for evidence.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ impl CommitEvidence {
     }
 
     /// The backend's actual settings replace the guess from statement texts.
-    pub fn on_server_state(&mut self, state: Option<&Answer>) {
+    pub fn on_server_state(&mut self, state: Option<&BackendState>) {
         if let Some(weakens) = state.and_then(|state| state.weakens_commits) {
             self.required = weakens || self.required_by_startup;
         }

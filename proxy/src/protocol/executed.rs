@@ -5,11 +5,11 @@
 
 use super::prepared::PreparedStatements;
 use crate::codec::frontend::bound_value;
-use crate::codec::gate_message::Report;
+use crate::codec::gate_message::EffectsReport;
 use crate::codec::header::{HEADER_BYTES, c_string};
-use crate::known_catalog::{Defining, KnownCatalog};
-use crate::sql::named::{self, Named, Verb};
-use crate::sql::{self, ANY_VARIABLE, Effects, Reading, TextReader};
+use crate::known_catalog::{DdlGuard, KnownCatalog};
+use crate::sql::named::{self, PreparedReference, Verb};
+use crate::sql::{self, ANY_VARIABLE, Effects, StreamingAnalyser, TextAnalysis};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -39,14 +39,14 @@ fn is_harmless_call(function: u32) -> bool {
 }
 
 /// Prefix of the names of the proxy's own statements.
-pub const OURS: &[u8] = b"\x01quorate";
+pub const PROXY_NAME_PREFIX: &[u8] = b"\x01quorate";
 
 /// Limits for remembered texts of SQL PREPARE. The effects of others are unknown.
 const MAX_BY_SQL: usize = 256;
 const MAX_BY_SQL_BYTES: usize = 16 * 1024;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Place {
+pub struct MessagePosition {
     /// It may end a transaction block.
     pub ends_block: bool,
     /// ReadyForQuery messages due until it is answered.
@@ -63,8 +63,8 @@ struct Reader {
 
 impl Reader {
     /// Returns the text's effects and whether the catalog was unknown.
-    fn read(&self, text: &[u8], catalog: Option<&Arc<KnownCatalog>>) -> (Reading, bool) {
-        let read = if self.standard_strings { sql::read_standard } else { sql::read };
+    fn read(&self, text: &[u8], catalog: Option<&Arc<KnownCatalog>>) -> (TextAnalysis, bool) {
+        let read = if self.standard_strings { sql::analyse_standard } else { sql::analyse };
         let text = c_string(text).map_or(text, |(text, _)| text);
         let known = catalog.and_then(|catalog| catalog.current().1).filter(|_| self.defined.is_none());
         let (mut reading, unread) = match known {
@@ -91,7 +91,7 @@ impl Reader {
 
     /// Assumes that the statement set every variable that a database object may set.
     #[cold]
-    fn presume(&self, reading: &mut Reading, catalog: Option<&Arc<KnownCatalog>>) {
+    fn presume(&self, reading: &mut TextAnalysis, catalog: Option<&Arc<KnownCatalog>>) {
         let presumed = catalog.map(|catalog| catalog.presumed()).unwrap_or_default();
         for name in presumed.variables.iter().chain(self.defined.iter().flatten()) {
             if **name == *ANY_VARIABLE {
@@ -115,12 +115,12 @@ impl Reader {
 const MAX_MENTIONS: usize = 256;
 const MENTION_BYTES: usize = 300;
 
-impl Report {
+impl EffectsReport {
     pub fn is_nothing(&self) -> bool {
         self.effects == 0 && self.placeholders.is_empty() && !self.unread
     }
 
-    pub fn add(&mut self, done: &Done<'_>) {
+    pub fn add(&mut self, done: &Execution<'_>) {
         self.effects |= done.reading.effects.bits();
         self.unread |= done.unread;
         for (all, more) in [
@@ -133,23 +133,28 @@ impl Report {
         }
     }
 
-    pub fn reading(self) -> Reading {
-        let Report { effects, settings, placeholders, unread: _ } = self;
-        Reading { effects: Effects::from_bits(effects), settings, placeholders, ..Reading::default() }
+    pub fn reading(self) -> TextAnalysis {
+        let EffectsReport { effects, settings, placeholders, unread: _ } = self;
+        TextAnalysis {
+            effects: Effects::from_bits(effects),
+            settings,
+            placeholders,
+            ..TextAnalysis::default()
+        }
     }
 }
 
 /// The effects of one executed statement.
 #[derive(Debug)]
-pub struct Done<'a> {
-    pub reading: &'a Reading,
+pub struct Execution<'a> {
+    pub reading: &'a TextAnalysis,
     /// The catalog was unknown, so `reading` rests on the presumed one.
     pub unread: bool,
 }
 
-impl Done<'_> {
+impl Execution<'_> {
     pub fn is_nothing(&self) -> bool {
-        let Reading { effects, settings, placeholders, .. } = self.reading;
+        let TextAnalysis { effects, settings, placeholders, .. } = self.reading;
         effects.is_none() && settings.is_empty() && placeholders.is_empty() && !self.unread
     }
 
@@ -168,7 +173,7 @@ pub struct LargeText {
     /// Bytes of the message before its text.
     skip: usize,
     ended: bool,
-    reader: TextReader,
+    reader: StreamingAnalyser,
     /// Variables mentioned, in case the text is DDL. `last` keeps the tail, where a mention may begin.
     mentions: Vec<Box<[u8]>>,
     last: Vec<u8>,
@@ -185,7 +190,7 @@ impl LargeText {
         };
         let known = catalog.map(|catalog| catalog.presumed());
         let known = known.map(|presumed| Arc::clone(&presumed.catalog)).unwrap_or_default();
-        let reader = TextReader::new(Some(known));
+        let reader = StreamingAnalyser::new(Some(known));
         LargeText { skip: HEADER_BYTES + name, ended: false, reader, mentions: Vec::new(), last: Vec::new() }
     }
 
@@ -207,7 +212,7 @@ impl LargeText {
         }
     }
 
-    pub fn finish(self) -> Reading {
+    pub fn finish(self) -> TextAnalysis {
         let mut reading = self.reader.finish();
         if reading.effects.has(Effects::DEFINES) {
             reading.mentions = self.mentions;
@@ -217,23 +222,23 @@ impl LargeText {
 }
 
 #[derive(Debug, Default)]
-pub struct Executed {
+pub struct EffectsTracker {
     reader: Reader,
     /// Effects of the current message.
-    now: Reading,
+    now: TextAnalysis,
     /// Catalog version and effects of the unnamed statement. Survives a change of backend, as the statement
     /// does.
-    unnamed: Option<(u64, Reading, bool)>,
+    unnamed: Option<(u64, TextAnalysis, bool)>,
     /// Combined effects of the statements that exceed the limits for remembering.
-    beyond: Reading,
+    beyond: TextAnalysis,
     /// Texts of SQL PREPARE by name.
     by_sql: BTreeMap<Box<[u8]>, Box<[u8]>>,
     /// Held during DDL or its commit, for `defined_after` more replies.
-    defining: Option<Defining>,
+    defining: Option<DdlGuard>,
     defined_after: usize,
 }
 
-impl Executed {
+impl EffectsTracker {
     /// Records `standard_conforming_strings`.
     pub fn has_standard_strings(&mut self, standard: bool) {
         self.reader.standard_strings = standard;
@@ -245,10 +250,10 @@ impl Executed {
         &mut self,
         tag: u8,
         body: &[u8],
-        place: Place,
+        place: MessagePosition,
         catalog: Option<&Arc<KnownCatalog>>,
         prepared: &mut PreparedStatements,
-    ) -> Option<Done<'_>> {
+    ) -> Option<Execution<'_>> {
         let unread = match tag {
             b'Q' => {
                 let (reading, unread) = self.read(body, catalog, prepared);
@@ -256,8 +261,10 @@ impl Executed {
                 unread
             }
             // The entry node's own queries. Clients cannot use these names.
-            b'P' if body.starts_with(OURS) => return None,
-            b'B' if c_string(body).is_some_and(|(_, rest)| rest.starts_with(OURS)) => return None,
+            b'P' if body.starts_with(PROXY_NAME_PREFIX) => return None,
+            b'B' if c_string(body).is_some_and(|(_, rest)| rest.starts_with(PROXY_NAME_PREFIX)) => {
+                return None;
+            }
             b'P' => {
                 if body.first() == Some(&0) {
                     let number = number_of(catalog);
@@ -281,18 +288,18 @@ impl Executed {
                 if function.is_some_and(is_harmless_call) {
                     return None;
                 }
-                self.now = Reading { effects: Effects::UNKNOWN, ..Reading::default() };
+                self.now = TextAnalysis { effects: Effects::UNKNOWN, ..TextAnalysis::default() };
                 false
             }
             _ => return None,
         };
         self.note_definitions(place, catalog);
-        let done = Done { reading: &self.now, unread };
+        let done = Execution { reading: &self.now, unread };
         (!done.is_nothing()).then_some(done)
     }
 
     /// Invalidates the shared catalog when DDL runs or commits.
-    fn note_definitions(&mut self, place: Place, catalog: Option<&Arc<KnownCatalog>>) {
+    fn note_definitions(&mut self, place: MessagePosition, catalog: Option<&Arc<KnownCatalog>>) {
         let defines = self.now.effects.has(Effects::DEFINES);
         if defines {
             self.reader.defines(std::mem::take(&mut self.now.mentions));
@@ -311,7 +318,7 @@ impl Executed {
         text: &[u8],
         catalog: Option<&Arc<KnownCatalog>>,
         prepared: &PreparedStatements,
-    ) -> (Reading, bool) {
+    ) -> (TextAnalysis, bool) {
         let text = c_string(text).map_or(text, |(text, _)| text);
         let (reading, unread) = self.reader.read(text, catalog);
         let names = Effects::PREPARED.with(Effects::ANY_SETTING);
@@ -328,12 +335,12 @@ impl Executed {
         text: &[u8],
         catalog: Option<&Arc<KnownCatalog>>,
         prepared: &PreparedStatements,
-    ) -> (Reading, bool) {
-        let mut all = (Reading::default(), false);
+    ) -> (TextAnalysis, bool) {
+        let mut all = (TextAnalysis::default(), false);
         for statement in named::statements(text) {
             let whole = &text[statement.range];
             let (reading, unread) = match (&statement.named, statement.body) {
-                (Some(Named { verb: Verb::Execute, name, .. }), _) => {
+                (Some(PreparedReference { verb: Verb::Execute, name, .. }), _) => {
                     let known = prepared.get(name).map(|statement| statement.text());
                     match self.by_sql.get(name).map(|body| &**body).or(known) {
                         Some(body) => {
@@ -347,13 +354,13 @@ impl Executed {
                         None => self.reader.read(whole, catalog),
                     }
                 }
-                (Some(Named { verb: Verb::Prepare, name, .. }), Some(body)) => {
+                (Some(PreparedReference { verb: Verb::Prepare, name, .. }), Some(body)) => {
                     if self.by_sql.len() < MAX_BY_SQL && body.len() <= MAX_BY_SQL_BYTES {
                         self.by_sql.insert(name.clone(), text[body].into());
                     } else {
                         self.by_sql.remove(name);
                     }
-                    (Reading { effects: Effects::PREPARED, ..Reading::default() }, false)
+                    (TextAnalysis { effects: Effects::PREPARED, ..TextAnalysis::default() }, false)
                 }
                 _ => self.reader.read(whole, catalog),
             };
@@ -369,10 +376,10 @@ impl Executed {
     /// Records the result of a [`LargeText`].
     pub fn on_large_text(
         &mut self,
-        reading: Reading,
-        place: Place,
+        reading: TextAnalysis,
+        place: MessagePosition,
         catalog: Option<&Arc<KnownCatalog>>,
-    ) -> Done<'_> {
+    ) -> Execution<'_> {
         self.now = reading;
         let unread =
             self.reader.defined.is_some() || catalog.is_none_or(|catalog| catalog.current().1.is_none());
@@ -381,7 +388,7 @@ impl Executed {
         }
         self.unnamed = Some((number_of(catalog), self.now.clone(), unread));
         self.note_definitions(place, catalog);
-        Done { reading: &self.now, unread }
+        Execution { reading: &self.now, unread }
     }
 
     /// The effects of the statement that is bound.
@@ -391,7 +398,7 @@ impl Executed {
         catalog: Option<&Arc<KnownCatalog>>,
         prepared: &mut PreparedStatements,
     ) -> bool {
-        let unknown = || Reading { effects: Effects::UNKNOWN, ..Reading::default() };
+        let unknown = || TextAnalysis { effects: Effects::UNKNOWN, ..TextAnalysis::default() };
         let Some((_, rest)) = c_string(body) else {
             self.now = unknown();
             return false;
@@ -403,7 +410,7 @@ impl Executed {
         let unread = if name.is_empty() {
             // The server has no unnamed statement either.
             let Some((number, reading, unread)) = self.unnamed.clone() else {
-                self.now = Reading::default();
+                self.now = TextAnalysis::default();
                 return false;
             };
             self.now = reading;
@@ -418,11 +425,11 @@ impl Executed {
                 && read_with == number
                 && self.reader.defined.is_none()
             {
-                self.now = Reading { effects, ..Reading::default() };
+                self.now = TextAnalysis { effects, ..TextAnalysis::default() };
                 return false;
             }
             let (reading, unread) = self.reader.read(statement.text(), catalog);
-            let is_plain = reading == Reading { effects: reading.effects, ..Reading::default() };
+            let is_plain = reading == TextAnalysis { effects: reading.effects, ..TextAnalysis::default() };
             statement.effects = (is_plain && !unread).then_some((number, reading.effects));
             self.now = reading;
             unread
@@ -447,7 +454,7 @@ impl Executed {
             match bound_value(values, parameter) {
                 Some(name) => {
                     let name: Box<[u8]> = name.to_ascii_lowercase().into();
-                    if super::settings::is_own(&name) {
+                    if super::settings::is_custom(&name) {
                         self.now.placeholders.push(name.clone());
                     }
                     self.now.effects = self.now.effects.with(Effects::SETTINGS);
@@ -459,8 +466,8 @@ impl Executed {
     }
 
     /// Records a statement that SQL PREPARE created in `text`.
-    pub fn has(&mut self, name: &[u8], text: &[u8]) {
-        let makes = |statement: &named::Statement| {
+    pub fn remember_prepare(&mut self, name: &[u8], text: &[u8]) {
+        let makes = |statement: &named::StatementSpan| {
             statement.named.as_ref().is_some_and(|named| named.verb == Verb::Prepare && *named.name == *name)
         };
         let body = named::statements(text).into_iter().rfind(makes).and_then(|statement| statement.body);
@@ -487,7 +494,7 @@ impl Executed {
     pub fn on_detach(&mut self) {
         let (unnamed, beyond) = (self.unnamed.take(), std::mem::take(&mut self.beyond));
         let reader = Reader { standard_strings: self.reader.standard_strings, defined: None };
-        *self = Executed { reader, unnamed, beyond, ..Executed::default() };
+        *self = EffectsTracker { reader, unnamed, beyond, ..EffectsTracker::default() };
     }
 }
 

@@ -6,7 +6,7 @@
 //! block, the client is outside it.
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Abort {
+pub enum PendingError {
     /// The reply to the client's next request.
     Next { error: Vec<u8>, in_block: bool },
     /// The error was sent; messages are dropped until Sync.
@@ -41,7 +41,7 @@ pub enum LocalReply {
 /// What remains of a transaction that was lost with its backend.
 #[derive(Debug, Default)]
 pub struct FailedBlock {
-    pub pending: Option<Abort>,
+    pub pending: Option<PendingError>,
     /// The current backend was put into a failed block in place of the lost transaction.
     pub restored: bool,
 }
@@ -56,16 +56,16 @@ impl FailedBlock {
             (b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'S' | b'F', None) => LocalReply::NeedsBackend,
             // tokio-postgres ignores the reply to a Close. It would miss the error, and its COMMIT would then
             // roll back without one.
-            (b'C', Some(Abort::Next { in_block: true, .. })) if whole => LocalReply::Closed,
-            (b'S', Some(Abort::Next { in_block: true, .. })) => LocalReply::Synced,
-            (b'Q' | b'F' | b'S', Some(Abort::Next { error, in_block })) => {
+            (b'C', Some(PendingError::Next { in_block: true, .. })) if whole => LocalReply::Closed,
+            (b'S', Some(PendingError::Next { in_block: true, .. })) => LocalReply::Synced,
+            (b'Q' | b'F' | b'S', Some(PendingError::Next { error, in_block })) => {
                 LocalReply::Whole { error: std::mem::take(error), in_block: *in_block && !ends }
             }
-            (b'P' | b'B' | b'E' | b'D' | b'C', Some(Abort::Next { error, in_block })) => {
+            (b'P' | b'B' | b'E' | b'D' | b'C', Some(PendingError::Next { error, in_block })) => {
                 LocalReply::Begin { error: std::mem::take(error), in_block: *in_block && !ends }
             }
-            (b'S', Some(Abort::SkipToSync { in_block })) => LocalReply::Ready { in_block: *in_block },
-            (b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F', Some(Abort::SkipToSync { in_block })) => {
+            (b'S', Some(PendingError::SkipToSync { in_block })) => LocalReply::Ready { in_block: *in_block },
+            (b'Q' | b'P' | b'B' | b'E' | b'D' | b'C' | b'F', Some(PendingError::SkipToSync { in_block })) => {
                 *in_block &= !ends;
                 LocalReply::Drop
             }

@@ -7,7 +7,7 @@ use super::prepared::PreparedStatements;
 use crate::codec::frontend::{bound_count, bound_value};
 use crate::codec::header::c_string;
 use crate::codec::reply::{ErrorReply, begin, end, put_c_string};
-use crate::sql::guard::{self, Marks};
+use crate::sql::guard::{self, TextFlags};
 use crate::sql::{self, Catalog};
 use std::sync::LazyLock;
 
@@ -26,7 +26,7 @@ pub struct Guard {
 impl Guard {
     /// Whether a client message is refused.
     #[inline]
-    pub fn refuses(&mut self, tag: u8, body: &[u8], marks: Marks, prepared: &PreparedStatements) -> bool {
+    pub fn refuses(&mut self, tag: u8, body: &[u8], marks: TextFlags, prepared: &PreparedStatements) -> bool {
         match tag {
             b'Q' => marks.any() && guard::refuses_marked(body, marks),
             b'P' if marks.any() => self.refuses_text(body, marks),
@@ -36,9 +36,9 @@ impl Guard {
     }
 
     #[cold]
-    fn refuses_text(&mut self, body: &[u8], marks: Marks) -> bool {
+    fn refuses_text(&mut self, body: &[u8], marks: TextFlags) -> bool {
         let Some((name, text)) = c_string(body) else { return false };
-        if marks.has(Marks::SET_CONFIG) {
+        if marks.has(TextFlags::SET_CONFIG) {
             let named_by = named_by(text);
             self.names_settings |= !named_by.is_empty();
             if name.is_empty() {
@@ -94,7 +94,7 @@ impl Guard {
 fn named_by(text: &[u8]) -> Vec<u16> {
     static NOTHING_DEFINED: LazyLock<Catalog> = LazyLock::new(Catalog::default);
     let text = c_string(text).map_or(text, |(text, _)| text);
-    sql::read(text, Some(&NOTHING_DEFINED)).named_by
+    sql::analyse(text, Some(&NOTHING_DEFINED)).named_by
 }
 
 /// The message to send in place of a refused Query, Parse or Bind with this body.
@@ -143,7 +143,7 @@ mod tests {
             let mut guard = Guard::default();
             let body = [b"\0", text.as_bytes(), &[0; 3]].concat();
             assert!(!guard.refuses(b'P', &body, guard::read(text.as_bytes()), &prepared));
-            guard.refuses(b'B', &bind(values), Marks::default(), &prepared)
+            guard.refuses(b'B', &bind(values), TextFlags::default(), &prepared)
         };
         let set = "select set_config($1, $2, false)";
         assert!(refuses(set, &[b"synchronous_commit", b"off"]));

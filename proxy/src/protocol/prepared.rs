@@ -1,6 +1,6 @@
 //! Remembers the client's successful Parse messages, to prepare them again on another backend.
 
-use super::commit_outcome::Kind;
+use super::commit_outcome::StatementKind;
 use super::settings::ReadingStyle;
 use crate::codec::header::c_string;
 use crate::sql::{self, Catalog, Effects};
@@ -40,7 +40,7 @@ impl Prepared {
 }
 
 /// By the client's names. Includes the unnamed statement only while a later batch may bind it.
-pub type Statements = BTreeMap<Box<[u8]>, Prepared>;
+pub type StatementTexts = BTreeMap<Box<[u8]>, Prepared>;
 
 /// A Parse that was sent and not answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ struct Pending {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PreparedStatements {
-    statements: Statements,
+    statements: StatementTexts,
     bytes: usize,
     /// The unnamed statement's Parse body until its batch binds it. Reused, because most clients send one per
     /// statement.
@@ -82,7 +82,7 @@ pub struct PreparedStatements {
 fn may_restyle(text: &[u8]) -> bool {
     static NOTHING_DEFINED: LazyLock<Catalog> = LazyLock::new(Catalog::default);
     let text = c_string(text).map_or(text, |(text, _)| text);
-    let reading = sql::read(text, Some(&NOTHING_DEFINED));
+    let reading = sql::analyse(text, Some(&NOTHING_DEFINED));
     reading.effects.has(Effects::ANY_SETTING)
         || !reading.named_by.is_empty()
         || reading.settings.iter().any(|name| ReadingStyle::has(name) || **name == *b"*")
@@ -123,7 +123,7 @@ impl PreparedStatements {
         &self.style
     }
 
-    pub fn statements(&self) -> &Statements {
+    pub fn statements(&self) -> &StatementTexts {
         &self.statements
     }
 
@@ -273,8 +273,8 @@ impl PreparedStatements {
         }
     }
 
-    pub fn kind(&self, name: &[u8]) -> Kind {
-        self.get(name).map_or(Kind::Other, |statement| Kind::of(statement.text()))
+    pub fn kind(&self, name: &[u8]) -> StatementKind {
+        self.get(name).map_or(StatementKind::Other, |statement| StatementKind::of(statement.text()))
     }
 
     /// A Sync that followed `parses_sent` Parse messages was answered. The unanswered ones among them failed.

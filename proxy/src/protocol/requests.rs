@@ -9,15 +9,15 @@ mod loss;
 mod outstanding;
 mod own_queries;
 
-use super::commit_outcome::{Batch, Kind, Outcome};
+use super::commit_outcome::{Batch, CommitOutcome, StatementKind};
 use super::prepared::PreparedStatements;
 use super::session_state::SessionState;
 use super::settings::ReadingStyle;
-use super::state_query::{Answer, Asks};
-use crate::sql::guard::{self, Marks};
-pub use loss::{Committing, Loss};
-use outstanding::{CopyIn, Outstanding, Wait};
-pub use own_queries::Question;
+use super::state_query::{BackendState, StateRequest};
+use crate::sql::guard::{self, TextFlags};
+pub use loss::{Committing, LossEffect};
+use outstanding::{CopyIn, Outstanding, PendingReply};
+pub use own_queries::XidQuery;
 use std::collections::{BTreeSet, VecDeque};
 
 /// At this many unanswered requests the relay stops reading from the client.
@@ -25,7 +25,7 @@ pub const MAX_OUTSTANDING: usize = 64 * 1024;
 
 /// What a statement that was prepared may do to the transaction block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Does {
+struct StatementEffect {
     commits: bool,
     /// May commit or roll back.
     ends: bool,
@@ -33,9 +33,9 @@ struct Does {
     leaves: bool,
 }
 
-impl Does {
-    fn more(&mut self, marks: Marks) {
-        self.commits |= marks.has(Marks::MAY_COMMIT);
+impl StatementEffect {
+    fn more(&mut self, marks: TextFlags) {
+        self.commits |= marks.has(TextFlags::MAY_COMMIT);
         self.ends |= marks.may_end_block();
         self.leaves |= marks.leaves_block();
     }
@@ -85,7 +85,7 @@ struct XidQueryState {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tracker {
+pub struct RequestTracker {
     /// Of the last ReadyForQuery: idle `I`, in a transaction `T`, in a failed one `E`.
     status: u8,
     waits: Outstanding,
@@ -98,18 +98,18 @@ pub struct Tracker {
     /// The server waits for the client's copy data.
     copy_in: bool,
     /// The unnamed statement, and all named ones together.
-    unnamed: Does,
-    named: Does,
+    unnamed: StatementEffect,
+    named: StatementEffect,
     /// A statement that may commit was bound in this transaction.
     bound_commits: bool,
     state: SessionState,
     prepared: PreparedStatements,
     /// Indexes of unanswered Parse messages that the proxy inserted.
     ours: VecDeque<u32>,
-    outcome: Outcome,
+    outcome: CommitOutcome,
     /// The kinds of statements bound in the current batch.
     bound: Batch,
-    unnamed_kind: Kind,
+    unnamed_kind: StatementKind,
     /// This is the entry node, which moves the session to a new backend.
     remembers: bool,
     /// Counts started requests, so that a cancel can identify one.
@@ -119,24 +119,24 @@ pub struct Tracker {
     xid_query: XidQueryState,
 }
 
-impl Default for Tracker {
+impl Default for RequestTracker {
     fn default() -> Self {
-        Tracker {
+        RequestTracker {
             status: b'I',
             waits: Outstanding::default(),
             batch: false,
             bare_sync: false,
             opens: None,
             copy_in: false,
-            unnamed: Does::default(),
-            named: Does::default(),
+            unnamed: StatementEffect::default(),
+            named: StatementEffect::default(),
             bound_commits: false,
             state: SessionState::default(),
             prepared: PreparedStatements::default(),
             ours: VecDeque::new(),
-            outcome: Outcome::default(),
+            outcome: CommitOutcome::default(),
             bound: Batch::default(),
-            unnamed_kind: Kind::Other,
+            unnamed_kind: StatementKind::Other,
             remembers: false,
             in_flight: InFlight::default(),
             since_ready: SinceReady::default(),
@@ -146,14 +146,14 @@ impl Default for Tracker {
     }
 }
 
-impl Tracker {
-    pub fn remembering() -> Tracker {
-        Tracker { remembers: true, ..Tracker::default() }
+impl RequestTracker {
+    pub fn at_entry() -> RequestTracker {
+        RequestTracker { remembers: true, ..RequestTracker::default() }
     }
 
     /// A tracker for the gate's side of a remote session.
-    pub fn at_gate() -> Tracker {
-        Tracker { prepared: PreparedStatements::default().at_gate(), ..Tracker::default() }
+    pub fn at_gate() -> RequestTracker {
+        RequestTracker { prepared: PreparedStatements::default().at_gate(), ..RequestTracker::default() }
     }
 
     /// Marks the session as pooled: its statements have generated names on the server.
@@ -179,7 +179,12 @@ impl Tracker {
         self.in_flight.ends
             && !matches!(
                 self.waits.front(),
-                Some(Wait::Call | Wait::Own | Wait::Restore | Wait::Statement(_))
+                Some(
+                    PendingReply::Call
+                        | PendingReply::Own
+                        | PendingReply::Restore
+                        | PendingReply::Statement(_)
+                )
             )
     }
 
@@ -203,25 +208,25 @@ impl Tracker {
     }
 
     /// A statement that is not remembered gets the combined effects of all named ones.
-    fn does(&self, statement: &[u8]) -> Does {
+    fn effect_of(&self, statement: &[u8]) -> StatementEffect {
         if statement.is_empty() {
             return self.unnamed;
         }
         let Some(prepared) = self.prepared.get(statement).filter(|_| self.named.ends) else {
             return self.named;
         };
-        let mut does = Does::default();
+        let mut does = StatementEffect::default();
         does.more(guard::read(prepared.text()));
         does
     }
 
     /// Whether a prepared statement is meant to end the block.
     pub fn leaves_block_by(&self, statement: &[u8]) -> bool {
-        self.does(statement).leaves
+        self.effect_of(statement).leaves
     }
 
     /// Records the status of a ReadyForQuery that the proxy sent itself.
-    pub fn is_told(&mut self, status: u8) {
+    pub fn set_status(&mut self, status: u8) {
         self.status = status;
     }
 
@@ -232,7 +237,7 @@ impl Tracker {
 
     /// The deferred BEGIN is sent, before the client's next message or `alone`.
     pub fn open_block(&mut self, alone: bool) {
-        self.waits.push(Wait::Open { alone });
+        self.waits.push(PendingReply::Open { alone });
         self.status = b'T';
         self.bare_sync = false;
         self.opens = None;
@@ -241,7 +246,7 @@ impl Tracker {
     /// Whether the next reply belongs to a deferred BEGIN.
     #[inline]
     pub fn is_opening(&self) -> bool {
-        matches!(self.waits.next(), Some(Wait::Open { .. }))
+        matches!(self.waits.next(), Some(PendingReply::Open { .. }))
     }
 
     /// Whether a deferred BEGIN is among the unanswered requests.
@@ -252,7 +257,7 @@ impl Tracker {
     /// Whether the next reply belongs to a BEGIN sent alone. Client messages must wait for it.
     #[inline]
     pub fn is_opening_alone(&self) -> bool {
-        matches!(self.waits.next(), Some(Wait::Open { alone: true }))
+        matches!(self.waits.next(), Some(PendingReply::Open { alone: true }))
     }
 
     pub fn requests(&self) -> u64 {
@@ -287,8 +292,8 @@ impl Tracker {
     }
 
     /// Starts a state query.
-    pub fn ask_for_state(&mut self) -> &Asks {
-        self.state.ask()
+    pub fn ask_for_state(&mut self) -> &StateRequest {
+        self.state.start_query()
     }
 
     /// Names the first state that cannot be restored.
@@ -313,7 +318,7 @@ impl Tracker {
     /// `ReadyForQuery`.
     #[inline]
     pub fn ready(&mut self, status: u8) {
-        if let Some(Wait::Sync(parses)) = self.waits.answered() {
+        if let Some(PendingReply::Sync(parses)) = self.waits.answered() {
             self.prepared.synced(parses);
             while self.ours.front().is_some_and(|number| (parses.wrapping_sub(*number) as i32) > 0) {
                 self.ours.pop_front();
@@ -386,7 +391,7 @@ impl Tracker {
     #[inline]
     pub fn complete(&mut self, body: &[u8]) {
         let command = body.strip_suffix(b"\0").unwrap_or(body);
-        self.outcome.tell();
+        self.outcome.count_forwarded();
         self.since_ready.completed = true;
         self.opens = None;
         self.since_ready.ended_block |= matches!(command, b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION");
@@ -405,7 +410,7 @@ impl Tracker {
 
     /// False in a failed block, unless a request in flight may end it.
     #[inline]
-    pub fn carries_out(&self) -> bool {
+    pub fn executes_statements(&self) -> bool {
         self.status != b'E' || self.in_flight.ends
     }
 
@@ -423,7 +428,7 @@ impl Tracker {
         if is_ours {
             self.ours.pop_front();
         } else {
-            self.outcome.tell();
+            self.outcome.count_forwarded();
         }
         self.prepared.parse_complete();
         !is_ours
@@ -435,7 +440,7 @@ impl Tracker {
 
     /// Applies a state query's result. For a pooled session, returns the server's statement names if they
     /// were queried.
-    pub fn learn(&mut self, answer: Option<Answer>) -> Option<BTreeSet<Box<[u8]>>> {
+    pub fn learn(&mut self, answer: Option<BackendState>) -> Option<BTreeSet<Box<[u8]>>> {
         let parsed = self.state.learn(answer, self.prepared.style())?;
         if self.prepared.are_renamed() {
             return Some(parsed);
@@ -451,7 +456,7 @@ impl Tracker {
 
     /// Whether the answer that comes next is that of a Query.
     pub fn answers_simple(&self) -> bool {
-        self.waits.front() == Some(Wait::Simple)
+        self.waits.front() == Some(PendingReply::Simple)
     }
 
     /// Forgets all requests in flight, which were undelivered or reported as lost.
@@ -460,7 +465,7 @@ impl Tracker {
         state.forget_fresh();
         let mut prepared = std::mem::take(&mut self.prepared);
         prepared.forget_pending();
-        *self = Tracker {
+        *self = RequestTracker {
             state,
             prepared,
             requests: self.requests,
@@ -468,7 +473,7 @@ impl Tracker {
             // These statements are prepared again on the next backend.
             unnamed: self.unnamed,
             named: self.named,
-            ..Tracker::default()
+            ..RequestTracker::default()
         };
     }
 }

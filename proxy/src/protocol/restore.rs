@@ -1,8 +1,8 @@
 //! Builds the messages that restore a session's state on another backend.
 
-use super::prepared::{Prepared, Statements};
+use super::prepared::{Prepared, StatementTexts};
 use super::session_state::SessionState;
-use super::settings::{Missing, ReadingStyle, Settings};
+use super::settings::{ReadingStyle, SessionSettings, SettingsDiff};
 use super::state_query::{literal, put_statement};
 use super::statement_cache::PrepareSerial;
 use crate::codec::reply::{message, put_c_string};
@@ -14,7 +14,7 @@ const PRELUDE: &[u8] = b"\x01quorate_prelude";
 /// One request to the new backend, answered by one ReadyForQuery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreStep {
-    pub what: String,
+    pub description: String,
     /// Set for a client's prepared statement. If preparing fails, the client finds out at its next use.
     pub statement: Option<Box<[u8]>>,
     /// The step is meant to fail.
@@ -23,18 +23,18 @@ pub struct RestoreStep {
 }
 
 impl RestoreStep {
-    fn query(what: String, sql: &[u8]) -> RestoreStep {
+    fn query(description: String, sql: &[u8]) -> RestoreStep {
         let mut bytes = Vec::with_capacity(sql.len() + 6);
         message(&mut bytes, b'Q', |body| put_c_string(body, sql));
-        RestoreStep { what, statement: None, fails: false, bytes }
+        RestoreStep { description, statement: None, fails: false, bytes }
     }
 }
 
 /// All steps in order. `style`: how literals are read once the settings are restored.
-pub fn steps(state: &SessionState, statements: &Statements, style: &ReadingStyle) -> Vec<RestoreStep> {
+pub fn steps(state: &SessionState, statements: &StatementTexts, style: &ReadingStyle) -> Vec<RestoreStep> {
     let mut all = Vec::new();
     let held = state.known();
-    let missing = held.settings.missing_at(&Settings::default()).unwrap_or_default();
+    let missing = held.settings.missing_at(&SessionSettings::default()).unwrap_or_default();
     settings(&missing, &mut all);
     held_by_name(state, style, &mut all);
     for (name, statement) in statements {
@@ -53,16 +53,16 @@ pub fn held_by_name(state: &SessionState, style: &ReadingStyle, all: &mut Vec<Re
         all.push(RestoreStep::query(format!("LISTEN \"{}\"", String::from_utf8_lossy(channel)), &sql));
     }
     for (name, text) in &held.prepares {
-        let what = format!("the statement \"{}\" of PREPARE", String::from_utf8_lossy(name));
+        let description = format!("the statement \"{}\" of PREPARE", String::from_utf8_lossy(name));
         // PostgreSQL stores the whole query string, whose other statements must not run again. A session
         // whose PREPARE cannot be extracted is not moved.
-        let Some(own) = sql::preparing(text, name) else { continue };
-        in_style(own, state.style_of(name), style, all, RestoreStep::query(what, own));
+        let Some(own) = sql::find_prepare(text, name) else { continue };
+        in_style(own, state.style_of(name), style, all, RestoreStep::query(description, own));
     }
 }
 
 /// Appends the steps that apply `missing`.
-pub fn settings(missing: &Missing, all: &mut Vec<RestoreStep>) {
+pub fn settings(missing: &SettingsDiff, all: &mut Vec<RestoreStep>) {
     if missing.resets {
         all.push(RestoreStep::query(
             "a reset of its settings".to_owned(),
@@ -113,8 +113,8 @@ fn prepare(name: &[u8], statement: &Prepared, style: &ReadingStyle, all: &mut Ve
     let mut bytes = Vec::with_capacity(statement.body.len() + 16);
     message(&mut bytes, b'P', |out| out.extend_from_slice(&statement.body));
     message(&mut bytes, b'S', |_| {});
-    let what = format!("the prepared statement \"{}\"", String::from_utf8_lossy(name));
-    let step = RestoreStep { what, statement: Some(name.into()), fails: false, bytes };
+    let description = format!("the prepared statement \"{}\"", String::from_utf8_lossy(name));
+    let step = RestoreStep { description, statement: Some(name.into()), fails: false, bytes };
     in_style(statement.text(), &statement.style, style, all, step);
 }
 
@@ -141,7 +141,7 @@ pub fn read_as(style: &ReadingStyle, now: &ReadingStyle) -> RestoreStep {
 
 /// Like [`read_as`] inside the client's transaction. [`roll_back_savepoint`] undoes settings and errors, but
 /// keeps prepared statements.
-pub fn begin_aside(style: &ReadingStyle, now: &ReadingStyle) -> Vec<u8> {
+pub fn begin_savepoint(style: &ReadingStyle, now: &ReadingStyle) -> Vec<u8> {
     let settings: Vec<_> =
         style.iter().zip(now.iter()).filter(|(one, other)| one != other).map(|(one, _)| one).collect();
     let mut sql = b"SAVEPOINT quorate_aside".to_vec();
@@ -153,7 +153,7 @@ pub fn begin_aside(style: &ReadingStyle, now: &ReadingStyle) -> Vec<u8> {
 }
 
 /// See [`begin_savepoint`].
-pub fn end_aside() -> Vec<u8> {
+pub fn roll_back_savepoint() -> Vec<u8> {
     let sql = b"ROLLBACK TO SAVEPOINT quorate_aside; RELEASE SAVEPOINT quorate_aside";
     RestoreStep::query(String::new(), sql).bytes
 }
@@ -207,14 +207,19 @@ pub fn closing(statements: &[PrepareSerial]) -> Option<RestoreStep> {
         });
     }
     message(&mut bytes, b'S', |_| {});
-    Some(RestoreStep { what: "the end of statements".to_owned(), statement: None, fails: false, bytes })
+    Some(RestoreStep {
+        description: "the end of statements".to_owned(),
+        statement: None,
+        fails: false,
+        bytes,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::protocol::params::Params;
-    use crate::protocol::state_query::Answer;
+    use crate::protocol::state_query::BackendState;
 
     fn texts(all: &[RestoreStep]) -> Vec<String> {
         all.iter().map(|step| String::from_utf8_lossy(&step.bytes[5..]).into_owned()).collect()
@@ -232,7 +237,7 @@ mod tests {
 
     #[test]
     fn backend_state_becomes_restore_steps() {
-        let mut held = Answer::default();
+        let mut held = BackendState::default();
         for (name, value) in
             [("role", "reader"), ("app.user", "O'Hara \\ son"), ("client_encoding", "LATIN1")]
         {
@@ -240,7 +245,7 @@ mod tests {
         }
         held.channels.insert(b"a\"b"[..].into());
         held.prepares.insert(b"p1"[..].into(), b"PREPARE p1 AS SELECT 1"[..].into());
-        let statements = Statements::from([(b"s1"[..].into(), statement("SELECT 2", b"ISO, MDY"))]);
+        let statements = StatementTexts::from([(b"s1"[..].into(), statement("SELECT 2", b"ISO, MDY"))]);
         assert_eq!(
             texts(&steps(
                 &SessionState::holding(held, &style(b"ISO, MDY")),
@@ -256,13 +261,13 @@ mod tests {
                 "s1\0SELECT 2\0\0\0S\0\0\0\u{4}",
             ]
         );
-        assert!(steps(&SessionState::default(), &Statements::new(), &style(b"")).is_empty());
+        assert!(steps(&SessionState::default(), &StatementTexts::new(), &style(b"")).is_empty());
     }
 
     #[test]
     fn a_date_is_read_as_when_it_was_prepared() {
         let all = |text| {
-            let statements = Statements::from([(b"s1"[..].into(), statement(text, b"ISO, DMY"))]);
+            let statements = StatementTexts::from([(b"s1"[..].into(), statement(text, b"ISO, DMY"))]);
             texts(&steps(&SessionState::default(), &statements, &style(b"ISO, MDY")))
         };
         assert_eq!(all("SELECT 2").len(), 1, "there is no literal");

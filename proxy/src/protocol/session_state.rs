@@ -7,19 +7,19 @@
 //!
 //! A lost transaction rolls back its changes, except the non-transactional ones.
 
-use super::settings::{ReadingStyle, Settings, is_own};
-use super::state_query::{ASKABLE, Answer, Asks};
-use crate::sql::{self, Effects, Reading};
+use super::settings::{ReadingStyle, SessionSettings, is_custom};
+use super::state_query::{BackendState, QUERYABLE, StateRequest};
+use crate::sql::{self, Effects, TextAnalysis};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Beyond this many changed settings, their names count as unknown.
 const MAX_NAMES: usize = 256;
 
 /// After this many failures the query waits for the next change.
-const MAX_QUESTIONS: u8 = 3;
+const MAX_QUERY_ATTEMPTS: u8 = 3;
 
 /// PostgreSQL has no view of these; it does not list custom variables.
-const UNTOLD: Effects = Effects::LIBRARY.with(Effects::RANDOM).with(Effects::ANY_SETTING);
+const UNQUERYABLE: Effects = Effects::LIBRARY.with(Effects::RANDOM).with(Effects::ANY_SETTING);
 /// Effects that survive a rollback.
 const LASTING: Effects =
     Effects::PREPARED.with(Effects::LOCK).with(Effects::LIBRARY).with(Effects::RANDOM).with(Effects::ENDS);
@@ -66,7 +66,7 @@ pub struct SessionState {
     /// RESET ALL may have run.
     resets_all: bool,
     /// State that may exist and cannot be queried.
-    untold: Effects,
+    unqueryable: Effects,
     /// Failed state queries.
     unanswered: u8,
     /// A statement ran on this backend while the catalog was unknown.
@@ -74,14 +74,14 @@ pub struct SessionState {
     /// No query has followed that statement yet. Losing the backend meanwhile does not end the session.
     suspected: bool,
     /// The query in progress.
-    asks: Asks,
-    known: Answer,
+    asks: StateRequest,
+    known: BackendState,
     /// Startup settings that were applied to a pooled backend by SET. RESET must return to them.
-    start: Settings,
+    start: SessionSettings,
     /// Custom startup settings reset since the last query. PostgreSQL does not show their source.
     reset: BTreeSet<Box<[u8]>>,
     /// The backend's settings, if they differ from what the client should have.
-    on_server: Option<Settings>,
+    on_server: Option<SessionSettings>,
     /// How the literals of the statements of PREPARE were read.
     styles: BTreeMap<Box<[u8]>, ReadingStyle>,
     pub sequences: Sequences,
@@ -89,13 +89,13 @@ pub struct SessionState {
 
 impl SessionState {
     /// Records the effects of a statement that is sent.
-    pub fn executed(&mut self, reading: &Reading) {
+    pub fn executed(&mut self, reading: &TextAnalysis) {
         let mut effects = reading.effects;
         if effects == Effects::UNKNOWN {
             // Dynamic SQL is assumed not to use LOAD or setseed, nor to read earlier sequence values.
             effects = effects.without(Effects::LIBRARY.with(Effects::RANDOM).with(Effects::LAST_VALUE));
         }
-        if effects.has(ASKABLE) {
+        if effects.has(QUERYABLE) {
             self.unanswered = 0;
         }
         self.sequences.moved |= effects.has(Effects::SEQUENCE);
@@ -108,8 +108,8 @@ impl SessionState {
             }
         }
         for name in &reading.settings {
-            if effects.has(Effects::ENDS) && is_own(name) | (**name == *b"*") {
-                let all = self.start.iter().map(|(name, _)| name).filter(|one| is_own(one));
+            if effects.has(Effects::ENDS) && is_custom(name) | (**name == *b"*") {
+                let all = self.start.iter().map(|(name, _)| name).filter(|one| is_custom(one));
                 self.reset.extend(all.filter(|one| **name == *b"*" || *one == &**name).map(Box::from));
             }
             if **name == *b"*" {
@@ -123,7 +123,7 @@ impl SessionState {
     }
 
     /// Like `executed` while the catalog is unknown. `certain`: the effects that the text alone shows.
-    pub fn executed_unread(&mut self, certain: &Reading) {
+    pub fn executed_unread(&mut self, certain: &TextAnalysis) {
         self.executed(certain);
         self.sequences.moved = true;
         (self.unread, self.suspected) = (true, true);
@@ -156,15 +156,15 @@ impl SessionState {
 
     /// The last request rolled the transaction back.
     pub fn rolled_back(&mut self) {
-        self.fresh = self.taken_back(self.fresh);
+        self.fresh = self.surviving_rollback(self.fresh);
     }
 
     /// The last request has failed before it had completed anything.
     pub fn done_nothing(&mut self) {
-        self.sent = self.taken_back(self.sent);
+        self.sent = self.surviving_rollback(self.sent);
     }
 
-    fn taken_back(&mut self, effects: Effects) -> Effects {
+    fn surviving_rollback(&mut self, effects: Effects) -> Effects {
         let mut lasting = Effects::from_bits(effects.bits() & LASTING.with(Effects::SETTINGS).bits());
         if effects.has(Effects::ANY_SETTING) {
             // A created variable remains with an empty value, which other clients must not see.
@@ -206,7 +206,7 @@ impl SessionState {
 
     /// Kinds of state that are known to be there.
     fn held(&self) -> Effects {
-        let Answer { channels, prepares, temporary, lock, cursor, .. } = &self.known;
+        let BackendState { channels, prepares, temporary, lock, cursor, .. } = &self.known;
         let kinds = [
             (!channels.is_empty(), Effects::LISTEN),
             (!prepares.is_empty(), Effects::PREPARED),
@@ -220,7 +220,8 @@ impl SessionState {
     /// Whether a state query is due.
     #[inline]
     pub fn is_stale(&self) -> bool {
-        self.unanswered < MAX_QUESTIONS && (self.suspected || self.stale.has(ASKABLE.with(Effects::ENDS)))
+        self.unanswered < MAX_QUERY_ATTEMPTS
+            && (self.suspected || self.stale.has(QUERYABLE.with(Effects::ENDS)))
     }
 
     /// If so, the query is not delayed, because commits need evidence until it is answered.
@@ -231,17 +232,17 @@ impl SessionState {
 
     /// Only settings with known names may have changed.
     #[inline]
-    pub fn is_told_quickly(&self) -> bool {
+    pub fn is_cheap_to_query(&self) -> bool {
         self.stale.without(Effects::ENDS) == Effects::SETTINGS && !self.resets_all && self.held().is_none()
     }
 
-    pub fn ask(&mut self) -> &Asks {
+    pub fn start_query(&mut self) -> &StateRequest {
         let mut kinds = self.stale;
         if kinds.has(Effects::ENDS) {
             kinds = kinds.with(self.held());
         }
         if self.suspected {
-            kinds = kinds.with(ASKABLE);
+            kinds = kinds.with(QUERYABLE);
         }
         let role = kinds.has(Effects::ANY_SETTING) || self.names.contains(&b"role"[..]);
         let all = self.resets_all || kinds.has(Effects::ANY_SETTING);
@@ -252,25 +253,31 @@ impl SessionState {
         }
         let mut names = std::mem::take(&mut self.names);
         if all {
-            names.retain(|name| is_own(name));
-            names.extend(self.known.settings.iter().filter(|(name, _)| is_own(name)).map(|(n, _)| n.into()));
+            names.retain(|name| is_custom(name));
+            names.extend(
+                self.known.settings.iter().filter(|(name, _)| is_custom(name)).map(|(n, _)| n.into()),
+            );
         }
-        names.retain(|name| Asks::may_name(name));
+        names.retain(|name| StateRequest::may_name(name));
         // Where all are asked for, they are missing in the answer.
-        let resets = self.start.iter().map(|(name, _)| name).filter(|name| !all && !is_own(name));
+        let resets = self.start.iter().map(|(name, _)| name).filter(|name| !all && !is_custom(name));
         let resets = resets.filter(|name| names.contains(*name)).map(Box::from).collect();
-        self.asks = Asks { kinds, names: names.into_iter().collect(), role, resets };
+        self.asks = StateRequest { kinds, names: names.into_iter().collect(), role, resets };
         &self.asks
     }
 
     /// The query in progress.
-    pub fn asks(&self) -> &Asks {
+    pub fn asks(&self) -> &StateRequest {
         &self.asks
     }
 
     /// Applies a query's result (None: it failed). `style` was in force during the query. Returns the names
     /// of protocol-level statements, if requested.
-    pub fn learn(&mut self, answer: Option<Answer>, style: &ReadingStyle) -> Option<BTreeSet<Box<[u8]>>> {
+    pub fn learn(
+        &mut self,
+        answer: Option<BackendState>,
+        style: &ReadingStyle,
+    ) -> Option<BTreeSet<Box<[u8]>>> {
         let asks = std::mem::take(&mut self.asks);
         let Some(answer) = answer else {
             self.unanswered = self.unanswered.saturating_add(1);
@@ -303,12 +310,12 @@ impl SessionState {
                 self.styles.entry(name.clone()).or_insert_with(|| style.clone());
             }
         }
-        self.untold = self.untold.with(Effects::from_bits(self.stale.bits() & UNTOLD.bits()));
+        self.unqueryable = self.unqueryable.with(Effects::from_bits(self.stale.bits() & UNQUERYABLE.bits()));
         (self.stale, self.resets_all, self.unanswered, self.suspected) = (Effects::NONE, false, 0, false);
         asked(Effects::PREPARED).then_some(answer.parsed)
     }
 
-    fn learn_settings(&mut self, asks: &Asks, answer: &Answer) {
+    fn learn_settings(&mut self, asks: &StateRequest, answer: &BackendState) {
         let (known, mut told) = (&mut self.known.settings, answer.settings.clone());
         // Most sessions start with role `none`, which need not be restored.
         let named = asks.role || known.get(b"role").is_some();
@@ -325,7 +332,7 @@ impl SessionState {
         let own = std::mem::take(&mut self.reset);
         let mut settings = on_server.clone();
         for (name, value) in self.start.iter() {
-            let is_reset = if is_own(name) {
+            let is_reset = if is_custom(name) {
                 own.contains(name) && on_server.get(name).unwrap_or_default().is_empty()
             } else if asks.kinds.has(Effects::ANY_SETTING) {
                 on_server.get(name).is_none()
@@ -353,21 +360,21 @@ impl SessionState {
         self.on_server.is_some()
     }
 
-    pub fn is_as_known(&mut self) {
+    pub fn mark_settings_restored(&mut self) {
         self.on_server = None;
     }
 
     /// DISCARD ALL completed. Effects of later requests remain to be queried.
     pub fn discarded_all(&mut self) {
         let mut settings = std::mem::take(&mut self.known.settings);
-        settings.retain(|name, _| is_own(name));
+        settings.retain(|name, _| is_custom(name));
         let own: Vec<Box<[u8]>> = settings.iter().map(|(name, _)| name.into()).collect();
         own.iter().for_each(|name| settings.set(name, b""));
         *self = SessionState {
-            sent: self.fresh.with(self.sent).without(UNTOLD),
+            sent: self.fresh.with(self.sent).without(UNQUERYABLE),
             names: std::mem::take(&mut self.names),
             resets_all: self.resets_all,
-            known: Answer { settings, ..Answer::default() },
+            known: BackendState { settings, ..BackendState::default() },
             start: std::mem::take(&mut self.start),
             ..SessionState::default()
         };
@@ -384,26 +391,26 @@ impl SessionState {
     }
 
     /// The state to restore on another backend.
-    pub fn known(&self) -> &Answer {
+    pub fn known(&self) -> &BackendState {
         &self.known
     }
 
     /// The client's settings.
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &SessionSettings {
         &self.known.settings
     }
 
-    pub fn settings_on_server(&self) -> &Settings {
+    pub fn settings_on_server(&self) -> &SessionSettings {
         self.on_server.as_ref().unwrap_or(&self.known.settings)
     }
 
     /// The startup settings of a pooled client.
-    pub fn start(&self) -> &Settings {
+    pub fn start(&self) -> &SessionSettings {
         &self.start
     }
 
     /// Records startup settings that were applied by SET.
-    pub fn start_with(&mut self, settings: Settings) {
+    pub fn start_with(&mut self, settings: SessionSettings) {
         self.known.settings = settings.clone();
         self.start = settings;
     }
@@ -412,7 +419,7 @@ impl SessionState {
     /// elsewhere.
     #[inline]
     pub fn holds(&self) -> bool {
-        !self.stale.with(self.fresh).with(self.sent).with(self.untold).is_none()
+        !self.stale.with(self.fresh).with(self.sent).with(self.unqueryable).is_none()
             || self.unanswered > 0
             || self.suspected
             || self.sequences.asked && self.sequences.moved
@@ -441,7 +448,7 @@ impl SessionState {
 
     fn describe_kinds(&self, kinds: Effects) -> Option<String> {
         let word = |kinds: Effects| WORDS.iter().find(|(kind, _)| kinds.has(*kind)).map(|(_, word)| *word);
-        if let Some(word) = word(self.untold) {
+        if let Some(word) = word(self.unqueryable) {
             return Some(word.to_owned());
         }
         // The server was not asked yet.
@@ -451,13 +458,13 @@ impl SessionState {
         if self.unanswered > 0 {
             return Some("what its server did not tell when it was asked".to_owned());
         }
-        let Answer { settings, prepares, temporary, lock, cursor, .. } = &self.known;
+        let BackendState { settings, prepares, temporary, lock, cursor, .. } = &self.known;
         let held = [("the temporary object", temporary), ("the advisory lock", lock), ("the cursor", cursor)];
         let name = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
         let held =
             held.iter().find_map(|(what, held)| Some(format!("{what} \"{}\"", name(held.as_deref()?))));
         let held = held.or_else(|| {
-            let (lost, _) = prepares.iter().find(|(name, text)| sql::preparing(text, name).is_none())?;
+            let (lost, _) = prepares.iter().find(|(name, text)| sql::find_prepare(text, name).is_none())?;
             Some(format!("the statement \"{}\" of PREPARE, made within another text", name(lost)))
         });
         held.or_else(|| {
@@ -474,7 +481,7 @@ impl SessionState {
     }
 
     #[cfg(test)]
-    pub fn holding(known: Answer, style: &ReadingStyle) -> SessionState {
+    pub fn holding(known: BackendState, style: &ReadingStyle) -> SessionState {
         let styles = known.prepares.keys().map(|name| (name.clone(), style.clone())).collect();
         SessionState { known, styles, ..SessionState::default() }
     }

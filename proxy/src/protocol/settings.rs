@@ -13,10 +13,10 @@ pub type Text = Box<[u8]>;
 /// stays here with an empty value.
 #[derive(Clone, Debug, Default, Eq, Hash)]
 #[allow(clippy::derived_hash_with_manual_eq)] // equal values have equal hashes: comparing pointers is only a shortcut
-pub struct Settings(Option<Arc<BTreeMap<Text, Text>>>);
+pub struct SessionSettings(Option<Arc<BTreeMap<Text, Text>>>);
 
-impl PartialEq for Settings {
-    fn eq(&self, other: &Settings) -> bool {
+impl PartialEq for SessionSettings {
+    fn eq(&self, other: &SessionSettings) -> bool {
         match (&self.0, &other.0) {
             (None, None) => true,
             (Some(one), Some(other)) => Arc::ptr_eq(one, other) || one == other,
@@ -28,11 +28,11 @@ impl PartialEq for Settings {
 const NAME: &[u8] = b"application_name";
 
 /// Whether this is a custom variable, which `pg_settings` does not list.
-pub fn is_own(name: &[u8]) -> bool {
+pub fn is_custom(name: &[u8]) -> bool {
     name.contains(&b'.')
 }
 
-impl Settings {
+impl SessionSettings {
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -75,27 +75,27 @@ impl Settings {
     }
 
     /// The settings without `application_name`.
-    pub fn nameless(&self) -> Settings {
+    pub fn nameless(&self) -> SessionSettings {
         let mut others = self.clone();
         others.remove(NAME);
         others
     }
 
     /// Custom variables that `there` has and `self` lacks.
-    pub fn foreign_to<'a>(&self, there: &'a Settings) -> impl Iterator<Item = &'a [u8]> {
-        there.iter().map(|(name, _)| name).filter(|name| is_own(name) && self.get(name).is_none())
+    pub fn foreign_to<'a>(&self, there: &'a SessionSettings) -> impl Iterator<Item = &'a [u8]> {
+        there.iter().map(|(name, _)| name).filter(|name| is_custom(name) && self.get(name).is_none())
     }
 
     /// Whether only `application_name` differs, which does not affect statements.
-    pub fn differ_in_name_only(&self, there: &Settings) -> bool {
-        let others = |all: &Settings| all.iter().filter(|(name, _)| *name != NAME).count();
+    pub fn differ_in_name_only(&self, there: &SessionSettings) -> bool {
+        let others = |all: &SessionSettings| all.iter().filter(|(name, _)| *name != NAME).count();
         others(self) == others(there)
             && self.iter().all(|(name, value)| name == NAME || there.get(name) == Some(value))
     }
 
     /// The changes that turn `there` into `self`. None: `there` has an extra custom variable, which cannot be
     /// removed.
-    pub fn missing_at(&self, there: &Settings) -> Option<Missing> {
+    pub fn missing_at(&self, there: &SessionSettings) -> Option<SettingsDiff> {
         if self.foreign_to(there).next().is_some() {
             return None;
         }
@@ -106,12 +106,12 @@ impl Settings {
             .filter(|(name, value)| resets || there.get(name) != Some(value))
             .map(|(name, value)| (name.into(), value.into()))
             .collect();
-        Some(Missing { resets, set })
+        Some(SettingsDiff { resets, set })
     }
 }
 
 /// Parameters of a startup packet that a running server cannot be given, or that act when it starts.
-const OF_THE_START: [&str; 11] = [
+const STARTUP_ONLY: [&str; 11] = [
     "replication",
     // RESET ROLE returns to the startup role and SET ROLE NONE does not. A pooled backend cannot distinguish
     // them.
@@ -128,8 +128,8 @@ const OF_THE_START: [&str; 11] = [
 ];
 
 /// Splits startup parameters into those a backend needs at its start and those that can be set later.
-pub fn of_startup(parameters: &[(String, String)]) -> (Vec<(String, String)>, Settings) {
-    let (mut fixed, mut settings) = (Vec::new(), Settings::default());
+pub fn of_startup(parameters: &[(String, String)]) -> (Vec<(String, String)>, SessionSettings) {
+    let (mut fixed, mut settings) = (Vec::new(), SessionSettings::default());
     for (name, value) in parameters {
         let options = name.eq_ignore_ascii_case("options").then(|| options(value));
         match options {
@@ -144,7 +144,7 @@ pub fn of_startup(parameters: &[(String, String)]) -> (Vec<(String, String)>, Se
 }
 
 fn is_settable(name: &str) -> bool {
-    !OF_THE_START.iter().any(|fixed| name.eq_ignore_ascii_case(fixed))
+    !STARTUP_ONLY.iter().any(|fixed| name.eq_ignore_ascii_case(fixed))
 }
 
 /// Settings within `options`: `-c name=value`, `-cname=value` and `--name=value`. None: there is something else in it.
@@ -175,13 +175,13 @@ fn options(text: &str) -> Option<Vec<(String, String)>> {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Missing {
+pub struct SettingsDiff {
     /// Reset all settings first.
     pub resets: bool,
     pub set: Vec<(Text, Text)>,
 }
 
-impl Missing {
+impl SettingsDiff {
     pub fn is_nothing(&self) -> bool {
         !self.resets && self.set.is_empty()
     }
@@ -231,8 +231,8 @@ impl ReadingStyle {
 mod tests {
     use super::*;
 
-    fn settings(all: &[(&str, &str)]) -> Settings {
-        let mut made = Settings::default();
+    fn settings(all: &[(&str, &str)]) -> SessionSettings {
+        let mut made = SessionSettings::default();
         all.iter().for_each(|(name, value)| made.set(name.as_bytes(), value.as_bytes()));
         made
     }
@@ -244,7 +244,7 @@ mod tests {
         one.remove(b"b");
         assert_eq!(one, settings(&[("A", "1")]));
         one.remove(b"a");
-        assert!(one.is_empty() && one == Settings::default());
+        assert!(one.is_empty() && one == SessionSettings::default());
     }
 
     #[test]
@@ -285,15 +285,15 @@ mod tests {
     fn a_server_gets_what_it_lacks() {
         let wanted = settings(&[("timezone", "UTC"), ("app.tenant", "7")]);
         let missing = |there: &[(&str, &str)]| wanted.missing_at(&settings(there));
-        assert_eq!(missing(&[("timezone", "UTC"), ("app.tenant", "7")]), Some(Missing::default()));
+        assert_eq!(missing(&[("timezone", "UTC"), ("app.tenant", "7")]), Some(SettingsDiff::default()));
         let set = |all: &[(&str, &str)]| {
             all.iter().map(|(n, v)| (n.as_bytes().into(), v.as_bytes().into())).collect::<Vec<_>>()
         };
         let some = missing(&[("timezone", "UTC"), ("app.tenant", "8")]);
-        assert_eq!(some, Some(Missing { resets: false, set: set(&[("app.tenant", "7")]) }));
+        assert_eq!(some, Some(SettingsDiff { resets: false, set: set(&[("app.tenant", "7")]) }));
         let other = missing(&[("datestyle", "SQL")]);
         let all = set(&[("app.tenant", "7"), ("timezone", "UTC")]);
-        assert_eq!(other, Some(Missing { resets: true, set: all }));
+        assert_eq!(other, Some(SettingsDiff { resets: true, set: all }));
         assert_eq!(missing(&[("app.other", "")]), None, "it would be seen there");
     }
 }

@@ -3,7 +3,7 @@
 //! A pooled backend receives them by SET, so RESET yields its own defaults. The proxy sets them again after
 //! any request that may reset. It cannot do so between the statements of one query string.
 
-use super::settings::{Settings, is_own};
+use super::settings::{SessionSettings, is_custom};
 use super::state_query::{literal, put_statement};
 use crate::codec::header::c_string;
 use crate::codec::reply::message;
@@ -55,7 +55,7 @@ fn may_reset(text: &[u8]) -> bool {
 }
 
 /// Sets those of `start` that no SET of the session has given another value.
-pub fn restoring(start: &Settings) -> Vec<u8> {
+pub fn restoring(start: &SessionSettings) -> Vec<u8> {
     let mut out = Vec::new();
     for (own, is_reset) in [
         (
@@ -66,7 +66,7 @@ pub fn restoring(start: &Settings) -> Vec<u8> {
     ] {
         let mut sql = b"SELECT pg_catalog.set_config(v.name, v.value, false) FROM (VALUES ".to_vec();
         let mut is_first = true;
-        for (name, value) in start.iter().filter(|(name, _)| is_own(name) == own) {
+        for (name, value) in start.iter().filter(|(name, _)| is_custom(name) == own) {
             sql.extend_from_slice(if std::mem::take(&mut is_first) { b"(" } else { b", (" });
             literal(&mut sql, name);
             sql.extend_from_slice(b", ");

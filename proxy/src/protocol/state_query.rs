@@ -3,7 +3,7 @@
 //! The query covers only what may have changed and scans no catalog: named settings take 0.1 ms, all settings
 //! 1 ms. It is a named statement, to preserve the client's unnamed one.
 
-use super::settings::{Settings, is_own};
+use super::settings::{SessionSettings, is_custom};
 use crate::codec::header::{HEADER_BYTES, peek};
 use crate::codec::reply::{is_fatal, message, put_c_string};
 use crate::sql::Effects;
@@ -15,7 +15,7 @@ pub const NAME: &[u8] = b"\x01quorate";
 /// A session with a larger reply is not moved.
 const MAX_ANSWER_BYTES: usize = 256 * 1024;
 
-pub const ASKABLE: Effects = Effects::SETTINGS
+pub const QUERYABLE: Effects = Effects::SETTINGS
     .with(Effects::ANY_SETTING)
     .with(Effects::LISTEN)
     .with(Effects::PREPARED)
@@ -25,7 +25,7 @@ pub const ASKABLE: Effects = Effects::SETTINGS
 
 /// What a state query covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Asks {
+pub struct StateRequest {
     /// A subset of [`QUERYABLE`].
     pub kinds: Effects,
     /// With `SETTINGS` only these are read; with `ANY_SETTING` also those in `pg_settings`.
@@ -38,8 +38,8 @@ pub struct Asks {
 
 /// The result of a state query, in the client's encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
-    pub settings: Settings,
+pub struct BackendState {
+    pub settings: SessionSettings,
     /// Those of [`StateRequest::resets`] that have their default.
     pub reset: BTreeSet<Box<[u8]>>,
     /// Whether commits may skip the quorum wait or hide its warning. Present if settings were queried.
@@ -58,7 +58,7 @@ pub struct Answer {
 /// Reads the reply to a state query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StateQuery {
-    answer: Answer,
+    answer: BackendState,
     bytes: usize,
     failed: bool,
     /// The raw rows, if the entry node needs them.
@@ -76,24 +76,24 @@ pub enum ReplyOwner {
     Others,
 }
 
-impl Asks {
+impl StateRequest {
     /// Whether a setting is queried by name. The exceptions are read separately or never restored.
     pub fn may_name(name: &[u8]) -> bool {
         !matches!(name, b"*" | b"role" | b"synchronous_commit" | b"session_authorization")
     }
 
     /// Whether this request includes all of `others`.
-    pub fn cover(&self, others: &Asks) -> bool {
-        let kinds = |asks: &Asks| match asks.kinds.has(Effects::ANY_SETTING) {
-            true => asks.kinds.with(Effects::SETTINGS).bits() & ASKABLE.bits(),
-            false => asks.kinds.bits() & ASKABLE.bits(),
+    pub fn cover(&self, others: &StateRequest) -> bool {
+        let kinds = |asks: &StateRequest| match asks.kinds.has(Effects::ANY_SETTING) {
+            true => asks.kinds.with(Effects::SETTINGS).bits() & QUERYABLE.bits(),
+            false => asks.kinds.bits() & QUERYABLE.bits(),
         };
         let all = self.kinds.has(Effects::ANY_SETTING);
         kinds(others) & !kinds(self) == 0
-            && others.names.iter().all(|name| all && !is_own(name) || self.names.contains(name))
+            && others.names.iter().all(|name| all && !is_custom(name) || self.names.contains(name))
     }
 
-    pub fn question(&self) -> Vec<u8> {
+    pub fn query_messages(&self) -> Vec<u8> {
         let sql = self.sql();
         let mut out = Vec::with_capacity(sql.len() + 128);
         put_statement(&mut out, NAME, &sql);
@@ -183,18 +183,18 @@ impl StateQuery {
     }
 
     /// Parses rows forwarded by a gate.
-    pub fn read(mut messages: &[u8]) -> Option<Answer> {
+    pub fn read(mut messages: &[u8]) -> Option<BackendState> {
         let mut query = StateQuery::default();
         while let Ok(Some(header)) = peek(messages) {
             let (message, rest) = messages.split_at_checked(header.total)?;
-            query.hear(header.tag, &message[HEADER_BYTES..], true);
+            query.on_server_message(header.tag, &message[HEADER_BYTES..], true);
             messages = rest;
         }
         query.conclude()
     }
 
     /// `whole` is false if `body` is only the start of the message.
-    pub fn hear(&mut self, tag: u8, body: &[u8], whole: bool) -> ReplyOwner {
+    pub fn on_server_message(&mut self, tag: u8, body: &[u8], whole: bool) -> ReplyOwner {
         if tag == b'D'
             && let Some(messages) = self.messages.as_mut().filter(|_| !self.failed && whole)
         {
@@ -216,7 +216,7 @@ impl StateQuery {
     }
 
     /// None if the query failed.
-    pub fn conclude(self) -> Option<Answer> {
+    pub fn conclude(self) -> Option<BackendState> {
         (!self.failed).then_some(self.answer)
     }
 
@@ -308,13 +308,17 @@ mod tests {
         body
     }
 
-    fn answered(rows: &[[&str; 3]]) -> Answer {
+    fn answered(rows: &[[&str; 3]]) -> BackendState {
         let mut query = StateQuery::default();
         for fields in rows {
-            assert_eq!(query.hear(b'D', &row(*fields), true), ReplyOwner::Ours);
+            assert_eq!(query.on_server_message(b'D', &row(*fields), true), ReplyOwner::Ours);
         }
-        assert_eq!(query.hear(b'A', b"", true), ReplyOwner::Others, "a notification is the client's");
-        assert_eq!(query.hear(b'Z', b"I", true), ReplyOwner::End);
+        assert_eq!(
+            query.on_server_message(b'A', b"", true),
+            ReplyOwner::Others,
+            "a notification is the client's"
+        );
+        assert_eq!(query.on_server_message(b'Z', b"I", true), ReplyOwner::End);
         query.conclude().unwrap()
     }
 
@@ -322,7 +326,7 @@ mod tests {
     fn only_what_may_have_changed_is_asked_for() {
         let sql = |kinds, names: &[&str]| {
             let names = names.iter().map(|n| n.as_bytes().into()).collect();
-            String::from_utf8(Asks { kinds, names, ..Asks::default() }.sql()).unwrap()
+            String::from_utf8(StateRequest { kinds, names, ..StateRequest::default() }.sql()).unwrap()
         };
         let one = sql(Effects::SETTINGS, &["app.tenant"]);
         assert!(one.contains("ARRAY[E'app.tenant']") && !one.contains("pg_settings"), "{one}");
@@ -361,12 +365,12 @@ mod tests {
     fn a_reply_can_be_forwarded_to_the_entry_node() {
         let mut query = StateQuery::for_another();
         for (tag, body) in [(b'1', vec![]), (b'D', row(["s", "a", "1"])), (b'D', row(["l", "jobs", ""]))] {
-            assert_eq!(query.hear(tag, &body, true), ReplyOwner::Ours);
+            assert_eq!(query.on_server_message(tag, &body, true), ReplyOwner::Ours);
         }
         let told = StateQuery::read(&query.messages().unwrap());
         assert!(told == query.conclude() && told.is_some_and(|told| told.settings.get(b"a") == Some(b"1")));
         let mut failed = StateQuery::for_another();
-        failed.hear(b'E', b"SERROR\0VERROR\0C57014\0\0", true);
+        failed.on_server_message(b'E', b"SERROR\0VERROR\0C57014\0\0", true);
         assert_eq!(failed.messages(), None);
     }
 
@@ -374,7 +378,7 @@ mod tests {
     fn an_error_or_too_much_is_no_answer() {
         let error = |body: &[u8]| {
             let mut query = StateQuery::default();
-            (query.hear(b'E', body, true), query.conclude())
+            (query.on_server_message(b'E', body, true), query.conclude())
         };
         assert_eq!(error(b"SERROR\0VERROR\0C57014\0\0"), (ReplyOwner::Ours, None));
         assert_eq!(error(b"SFATAL\0VFATAL\0C57P01\0\0").0, ReplyOwner::Others);
@@ -382,7 +386,7 @@ mod tests {
             [(row(["s", "a", "b"]), false), (row(["?", "a", "b"]), true), (vec![0, 3, 0], true)]
         {
             let mut query = StateQuery::default();
-            assert_eq!(query.hear(b'D', &body, whole), ReplyOwner::Ours);
+            assert_eq!(query.on_server_message(b'D', &body, whole), ReplyOwner::Ours);
             assert_eq!(query.conclude(), None);
         }
     }

@@ -4,7 +4,7 @@
 //! so no Close has to precede a Parse. A server's copy that is older than the client's last Parse is prepared
 //! again, because a table's columns may have changed in between.
 
-use super::settings::{ReadingStyle, Settings};
+use super::settings::{ReadingStyle, SessionSettings};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ const MAX_BYTES_ON_SERVER: usize = 4 * 1024 * 1024;
 /// Statements are closed in batches of this size.
 const CLOSE_AT_ONCE: usize = 64;
 
-const FORGET_WORLDS: usize = 64;
+const PRUNE_PLAN_SETTINGS_AT: usize = 64;
 
 /// A Parse body without the name: text and parameter types.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl PrepareSerial {
     /// The statement's name on a server, which no driver uses.
     pub fn name(self) -> [u8; NAME_BYTES] {
         let mut name = [0; NAME_BYTES];
-        name[..2].copy_from_slice(NOBODYS_NAME);
+        name[..2].copy_from_slice(UNUSED_NAME);
         for (at, digit) in name[2..].iter_mut().enumerate() {
             let nibble = self.0 >> (60 - 4 * at) & 0xf;
             *digit = b"0123456789abcdef"[nibble as usize];
@@ -66,21 +66,21 @@ impl PrepareSerial {
 pub const NAME_BYTES: usize = 18;
 
 /// The prefix of generated names. No statement has exactly this name.
-pub const NOBODYS_NAME: &[u8] = b"\x01q";
+pub const UNUSED_NAME: &[u8] = b"\x01q";
 
 /// Whether a server's message contains a generated name.
 pub fn names_a_statement(text: &[u8]) -> bool {
-    let at = text.windows(NOBODYS_NAME.len()).position(|part| part == NOBODYS_NAME);
-    at.and_then(|at| text.get(at + NOBODYS_NAME.len()..))
+    let at = text.windows(UNUSED_NAME.len()).position(|part| part == UNUSED_NAME);
+    at.and_then(|at| text.get(at + UNUSED_NAME.len()..))
         .and_then(|rest| rest.first())
         .is_some_and(u8::is_ascii_hexdigit)
 }
 
 /// The settings under which a statement was prepared. Its plan may depend on them.
 #[derive(Debug)]
-pub struct World {
+pub struct PlanSettings {
     number: u64,
-    pub settings: Settings,
+    pub settings: SessionSettings,
     pub style: ReadingStyle,
 }
 
@@ -92,7 +92,7 @@ fn bears_on_plans(name: &[u8]) -> bool {
 /// All statements of a node.
 #[derive(Debug, Default)]
 pub struct StatementCache {
-    worlds: Mutex<HashMap<(Settings, ReadingStyle), Weak<World>>>,
+    worlds: Mutex<HashMap<(SessionSettings, ReadingStyle), Weak<PlanSettings>>>,
     texts: Mutex<HashMap<Arc<[u8]>, Weak<CachedStatement>>>,
     ids: AtomicU64,
     serials: AtomicU64,
@@ -112,7 +112,11 @@ impl StatementCache {
     }
 
     /// Interns the settings that affect plans.
-    pub fn world(self: &Arc<Self>, settings: &Settings, style: &ReadingStyle) -> Arc<World> {
+    pub fn plan_settings(
+        self: &Arc<Self>,
+        settings: &SessionSettings,
+        style: &ReadingStyle,
+    ) -> Arc<PlanSettings> {
         let mut settings = settings.clone();
         settings.retain(|name, _| bears_on_plans(name));
         let mut worlds = self.worlds.lock();
@@ -120,11 +124,11 @@ impl StatementCache {
         if let Some(known) = worlds.get(&key).and_then(Weak::upgrade) {
             return known;
         }
-        if worlds.len() >= FORGET_WORLDS && worlds.len().is_power_of_two() {
+        if worlds.len() >= PRUNE_PLAN_SETTINGS_AT && worlds.len().is_power_of_two() {
             worlds.retain(|_, world| world.strong_count() > 0);
         }
         let number = self.ids.fetch_add(1, Ordering::Relaxed);
-        let world = Arc::new(World { number, settings: key.0.clone(), style: key.1.clone() });
+        let world = Arc::new(PlanSettings { number, settings: key.0.clone(), style: key.1.clone() });
         worlds.insert(key, Arc::downgrade(&world));
         world
     }
@@ -146,7 +150,7 @@ struct Prepared {
     used: u64,
     /// Keeps both interned, so that their ids stay valid while a server has the statement.
     statement: Arc<CachedStatement>,
-    _world: Arc<World>,
+    _world: Arc<PlanSettings>,
 }
 
 /// The statements prepared on one server.
@@ -166,7 +170,7 @@ impl ServerStatements {
     pub fn find(
         &mut self,
         statement: &CachedStatement,
-        world: &World,
+        world: &PlanSettings,
         since: PrepareSerial,
     ) -> Option<PrepareSerial> {
         self.uses += 1;
@@ -176,7 +180,7 @@ impl ServerStatements {
     }
 
     /// The server has prepared it.
-    pub fn add(&mut self, statement: Arc<CachedStatement>, world: &Arc<World>, serial: PrepareSerial) {
+    pub fn add(&mut self, statement: Arc<CachedStatement>, world: &Arc<PlanSettings>, serial: PrepareSerial) {
         self.uses += 1;
         let id = (statement.id, world.number);
         self.leave(id);
@@ -197,7 +201,7 @@ impl ServerStatements {
     }
 
     /// For a statement that may not exist on the server. Closing a missing one is no error.
-    pub fn leave_to_close(&mut self, statement: &CachedStatement, world: &World) {
+    pub fn leave_to_close(&mut self, statement: &CachedStatement, world: &PlanSettings) {
         self.leave((statement.id, world.number));
     }
 
@@ -245,7 +249,7 @@ pub struct NamedStatement {
 }
 
 /// Statements of one client, by its names for them.
-pub type Named = BTreeMap<Box<[u8]>, NamedStatement>;
+pub type ClientStatements = BTreeMap<Box<[u8]>, NamedStatement>;
 
 #[cfg(test)]
 mod tests {
@@ -267,7 +271,7 @@ mod tests {
         let all = Arc::new(StatementCache::default());
         let statement = all.statement(b"select 1\0\0\0");
         let mut server = ServerStatements::default();
-        let world = all.world(&Settings::default(), &ReadingStyle::default());
+        let world = all.plan_settings(&SessionSettings::default(), &ReadingStyle::default());
         let [first, second] = [all.serial(), all.serial()];
         assert_eq!(server.find(&statement, &world, first), None);
         server.add(Arc::clone(&statement), &world, first);
@@ -287,7 +291,7 @@ mod tests {
     fn the_least_recently_used_statement_is_evicted() {
         let all = Arc::new(StatementCache::default());
         let mut server = ServerStatements::default();
-        let world = all.world(&Settings::default(), &ReadingStyle::default());
+        let world = all.plan_settings(&SessionSettings::default(), &ReadingStyle::default());
         let kept: Vec<_> = (0..=MAX_ON_SERVER + CLOSE_AT_ONCE)
             .map(|n| {
                 let statement = all.statement(format!("select {n}\0\0\0").as_bytes());
@@ -312,16 +316,16 @@ mod tests {
         let all = Arc::new(StatementCache::default());
         let statement = all.statement(b"select current_setting('app.tenant')\0\0\0");
         let world = |name: &[u8], value: &[u8]| {
-            let mut settings = Settings::default();
+            let mut settings = SessionSettings::default();
             settings.set(name, value);
-            all.world(&settings, &ReadingStyle::default())
+            all.plan_settings(&settings, &ReadingStyle::default())
         };
         let (one, other) = (world(b"app.tenant", b"1"), world(b"app.tenant", b"2"));
         let mut server = ServerStatements::default();
         server.add(Arc::clone(&statement), &one, all.serial());
         assert!(server.find(&statement, &world(b"app.tenant", b"1"), PrepareSerial(0)).is_some());
         assert!(server.find(&statement, &other, PrepareSerial(0)).is_none());
-        let plain = all.world(&Settings::default(), &ReadingStyle::default());
+        let plain = all.plan_settings(&SessionSettings::default(), &ReadingStyle::default());
         assert!(Arc::ptr_eq(&plain, &world(b"application_name", b"x")), "a name is in no plan");
         server.learn(&BTreeSet::new());
         assert!(server.find(&statement, &one, PrepareSerial(0)).is_none() && server.bytes == 0);

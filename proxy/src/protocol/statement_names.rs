@@ -9,11 +9,11 @@
 mod sql_texts;
 
 use super::prepared::PreparedStatements;
-use super::restore::{begin_aside, end_aside, read_as};
-use super::settings::{ReadingStyle, Settings};
+use super::restore::{begin_savepoint, read_as, roll_back_savepoint};
+use super::settings::{ReadingStyle, SessionSettings};
 use super::statement_cache::{
-    CachedStatement, NAME_BYTES, NOBODYS_NAME, Named, NamedStatement, PrepareSerial, ServerStatements,
-    StatementCache, World,
+    CachedStatement, ClientStatements, NAME_BYTES, NamedStatement, PlanSettings, PrepareSerial,
+    ServerStatements, StatementCache, UNUSED_NAME,
 };
 use crate::codec::header::{HEADER_BYTES, c_string};
 use crate::codec::reply::{begin, end, message as put_message, put_c_string};
@@ -33,7 +33,7 @@ const MAX_NAMED: usize = 16 * 1024;
 #[derive(Debug)]
 struct Sent {
     number: u32,
-    what: Parse,
+    parse: Parse,
 }
 
 #[derive(Debug)]
@@ -50,7 +50,7 @@ enum Parse {
 type Deallocated = Option<(Box<[u8]>, PrepareSerial)>;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Message<'a> {
+pub struct MessageToRewrite<'a> {
     /// The buffered part of the message.
     pub seen: &'a [u8],
     /// The message is complete and, if a named Parse, remembered. Otherwise the session stays on this server.
@@ -78,12 +78,12 @@ pub struct Rewritten {
 
 /// Where the rewritten beginning of a message is put.
 #[derive(Debug, Default)]
-pub struct Output {
+pub struct RewriteBuffer {
     pub exchanges: Vec<u8>,
     pub head: Vec<u8>,
 }
 
-impl Output {
+impl RewriteBuffer {
     pub fn clear(&mut self) {
         self.exchanges.clear();
         self.head.clear();
@@ -93,21 +93,21 @@ impl Output {
 #[derive(Debug)]
 pub struct StatementNames {
     all: Arc<StatementCache>,
-    named: Named,
+    named: ClientStatements,
     /// The unnamed statement's text and parameter types.
     unnamed: Option<Vec<u8>>,
     /// The current server has the unnamed statement.
     unnamed_here: bool,
-    world: Arc<World>,
-    settings: Settings,
+    plan_settings: Arc<PlanSettings>,
+    settings: SessionSettings,
     server: ServerStatements,
     sent: VecDeque<Sent>,
     /// The client has statements that were prepared under another style.
     has_others: bool,
     /// Prepared by inserted requests before the request in flight.
-    exchanged: Vec<(Arc<CachedStatement>, Arc<World>)>,
+    exchanged: Vec<(Arc<CachedStatement>, Arc<PlanSettings>)>,
     /// Prepared since the last ReadyForQuery, so a reported style change may affect them.
-    added: Vec<(Arc<CachedStatement>, Arc<World>)>,
+    added: Vec<(Arc<CachedStatement>, Arc<PlanSettings>)>,
     /// The DEALLOCATEs in flight, by the number of Parse messages before each.
     deallocated: VecDeque<(u32, Deallocated)>,
     /// Client names of statements whose Parse may still fail, for translating errors.
@@ -116,15 +116,15 @@ pub struct StatementNames {
 
 impl StatementNames {
     pub fn new(all: Arc<StatementCache>) -> StatementNames {
-        let (named, server, sent) = (Named::new(), ServerStatements::default(), VecDeque::new());
-        let world = all.world(&Settings::default(), &ReadingStyle::default());
-        let settings = Settings::default();
+        let (named, server, sent) = (ClientStatements::new(), ServerStatements::default(), VecDeque::new());
+        let plan_settings = all.plan_settings(&SessionSettings::default(), &ReadingStyle::default());
+        let settings = SessionSettings::default();
         StatementNames {
             all,
             named,
             unnamed: None,
             unnamed_here: false,
-            world,
+            plan_settings,
             settings,
             server,
             sent,
@@ -137,28 +137,30 @@ impl StatementNames {
     }
 
     #[inline]
-    pub fn set_world(&mut self, settings: &Settings, style: &ReadingStyle) {
-        if self.settings != *settings || self.world.style != *style {
+    pub fn set_plan_settings(&mut self, settings: &SessionSettings, style: &ReadingStyle) {
+        if self.settings != *settings || self.plan_settings.style != *style {
             self.settings = settings.clone();
-            self.world = self.all.world(settings, style);
-            self.has_others =
-                self.named.values().any(|named| !Arc::ptr_eq(&self.world_of(named), &self.world));
+            self.plan_settings = self.all.plan_settings(settings, style);
+            self.has_others = self
+                .named
+                .values()
+                .any(|named| !Arc::ptr_eq(&self.plan_settings_of(named), &self.plan_settings));
         }
     }
 
     /// A request changed the style. The server's copies that it prepared have an uncertain style and are
     /// closed; `prepared` knows the style of the client's statements.
     #[cold]
-    pub fn restyled(&mut self, settings: &Settings, prepared: &PreparedStatements) {
-        for (statement, world) in std::mem::take(&mut self.added) {
-            self.server.leave_to_close(&statement, &world);
+    pub fn restyled(&mut self, settings: &SessionSettings, prepared: &PreparedStatements) {
+        for (statement, plan_settings) in std::mem::take(&mut self.added) {
+            self.server.leave_to_close(&statement, &plan_settings);
         }
         for (name, known) in prepared.statements() {
             if let Some(named) = self.named.get_mut(name) {
                 named.style = known.style.clone();
             }
         }
-        self.set_world(settings, prepared.style());
+        self.set_plan_settings(settings, prepared.style());
     }
 
     /// Takes over the statements of a new server.
@@ -182,7 +184,7 @@ impl StatementNames {
     }
 
     /// Rewrites the beginning of a message into `out`, which is empty. None: it is sent as it is.
-    pub fn rewrite(&mut self, message: Message<'_>, out: &mut Output) -> Option<Rewritten> {
+    pub fn rewrite(&mut self, message: MessageToRewrite<'_>, out: &mut RewriteBuffer) -> Option<Rewritten> {
         if message.begins {
             self.exchanged.clear();
             self.awaited.clear();
@@ -202,17 +204,23 @@ impl StatementNames {
     /// Prepares all statements of another style. That is possible only before a request, and any of its
     /// messages may use them.
     #[cold]
-    fn prepare_others(&mut self, in_block: bool, out: &mut Output) {
+    fn prepare_others(&mut self, in_block: bool, out: &mut RewriteBuffer) {
         let others: Vec<_> = self.named.values().cloned().collect();
         for named in others {
-            let world = self.world_of(&named);
-            if !Arc::ptr_eq(&world, &self.world) && self.at_hand(&named, &world).is_none() {
-                self.prepare_first(&named, &world, in_block, out);
+            let plan_settings = self.plan_settings_of(&named);
+            if !Arc::ptr_eq(&plan_settings, &self.plan_settings)
+                && self.serial_on_server(&named, &plan_settings).is_none()
+            {
+                self.prepare_first(&named, &plan_settings, in_block, out);
             }
         }
     }
 
-    fn rewrite_itself(&mut self, message: Message<'_>, out: &mut Output) -> Option<Rewritten> {
+    fn rewrite_itself(
+        &mut self,
+        message: MessageToRewrite<'_>,
+        out: &mut RewriteBuffer,
+    ) -> Option<Rewritten> {
         let (header, body) = message.seen.split_first_chunk::<HEADER_BYTES>()?;
         match header[0] {
             b'Q' => {
@@ -236,8 +244,8 @@ impl StatementNames {
             }
             b'C' => {
                 let (name, _) = c_string(body.strip_prefix(b"S")?)?;
-                if name.starts_with(NOBODYS_NAME) {
-                    return Some(Reference { header, before: b"S", name }.to(NOBODYS_NAME, &mut out.head));
+                if name.starts_with(UNUSED_NAME) {
+                    return Some(Reference { header, before: b"S", name }.to(UNUSED_NAME, &mut out.head));
                 }
                 if name.is_empty() {
                     self.unnamed = None;
@@ -246,7 +254,7 @@ impl StatementNames {
                 // An unknown name may come from SQL PREPARE and passes unchanged.
                 self.named.remove(name)?;
                 // Other clients may use the server's copy. Closing a missing statement is no error.
-                Some(Reference { header, before: b"S", name }.to(NOBODYS_NAME, &mut out.head))
+                Some(Reference { header, before: b"S", name }.to(UNUSED_NAME, &mut out.head))
             }
             _ => None,
         }
@@ -254,17 +262,23 @@ impl StatementNames {
 
     /// Applies a Close or Query that the proxy answers itself.
     pub fn forget(&mut self, message: &[u8]) {
-        let of =
-            Message { seen: message, whole: true, parses: 0, begins: false, failed: false, in_block: false };
-        self.rewrite(of, &mut Output::default());
+        let of = MessageToRewrite {
+            seen: message,
+            whole: true,
+            parses: 0,
+            begins: false,
+            failed: false,
+            in_block: false,
+        };
+        self.rewrite(of, &mut RewriteBuffer::default());
     }
 
     fn parse(
         &mut self,
         header: &[u8; HEADER_BYTES],
         body: &[u8],
-        message: Message<'_>,
-        out: &mut Output,
+        message: MessageToRewrite<'_>,
+        out: &mut RewriteBuffer,
     ) -> Option<Rewritten> {
         let (name, rest) = c_string(body)?;
         if name.is_empty() {
@@ -277,7 +291,7 @@ impl StatementNames {
             // `rename_in` may have inserted a Parse.
             let parses = !out.head.is_empty();
             let number = message.parses.wrapping_add(u32::from(parses));
-            self.sent.push_back(Sent { number, what: Parse::Unnamed });
+            self.sent.push_back(Sent { number, parse: Parse::Unnamed });
             if let Some((text, behind)) = renamed {
                 // Not kept, because the rewritten name is valid only on this server.
                 self.unnamed = None;
@@ -300,7 +314,7 @@ impl StatementNames {
         // An incomplete statement works only on this server and pins the session.
         let statement = if message.whole { self.all.statement(rest) } else { self.all.partial() };
         self.sent
-            .push_back(Sent { number: message.parses, what: Parse::Named(name.into(), statement, serial) });
+            .push_back(Sent { number: message.parses, parse: Parse::Named(name.into(), statement, serial) });
         Some(Reference { header, before: b"", name }.to(&serial.name(), &mut out.head))
     }
 
@@ -310,13 +324,13 @@ impl StatementNames {
         &mut self,
         header: &[u8; HEADER_BYTES],
         name: &[u8],
-        message: Message<'_>,
-        out: &mut Output,
+        message: MessageToRewrite<'_>,
+        out: &mut RewriteBuffer,
     ) -> Option<Rewritten> {
         let rewritten = self.refer(Reference { header, before: b"", name }, message, out);
         let named = self.named.get(name).cloned()?;
-        let world = self.world_of(&named);
-        if let Some(serial) = self.at_hand(&named, &world) {
+        let plan_settings = self.plan_settings_of(&named);
+        if let Some(serial) = self.serial_on_server(&named, &plan_settings) {
             self.await_by_name(serial, name);
         }
         rewritten
@@ -333,8 +347,8 @@ impl StatementNames {
     fn refer(
         &mut self,
         reference: Reference<'_>,
-        message: Message<'_>,
-        out: &mut Output,
+        message: MessageToRewrite<'_>,
+        out: &mut RewriteBuffer,
     ) -> Option<Rewritten> {
         let parses = message.parses;
         if reference.name.is_empty() {
@@ -343,108 +357,120 @@ impl StatementNames {
             }
             let Some(unnamed) = &self.unnamed else {
                 // The client must not reach another client's unnamed statement.
-                return Some(reference.to(NOBODYS_NAME, &mut out.head));
+                return Some(reference.to(UNUSED_NAME, &mut out.head));
             };
             put_parse(&mut out.head, b"", unnamed);
             self.unnamed_here = true;
-            self.sent.push_back(Sent { number: parses, what: Parse::Ours(None) });
+            self.sent.push_back(Sent { number: parses, parse: Parse::Ours(None) });
             return Some(Rewritten { parses: true, ..reference.to(b"", &mut out.head) });
         }
-        if reference.name.starts_with(NOBODYS_NAME) {
+        if reference.name.starts_with(UNUSED_NAME) {
             // Generated names are visible on the server, but may belong to other clients.
-            return Some(reference.to(NOBODYS_NAME, &mut out.head));
+            return Some(reference.to(UNUSED_NAME, &mut out.head));
         }
-        if let Some(serial) = self.on_its_way(reference.name) {
+        if let Some(serial) = self.serial_in_flight(reference.name) {
             self.await_by_name(serial, reference.name);
             return Some(reference.to(&serial.name(), &mut out.head));
         }
         // An unknown name comes from SQL PREPARE, which pins the session, or the server reports it as
         // missing.
         let named = self.named.get(reference.name).cloned()?;
-        let world = self.world_of(&named);
-        if let Some(serial) = self.at_hand(&named, &world) {
+        let plan_settings = self.plan_settings_of(&named);
+        if let Some(serial) = self.serial_on_server(&named, &plan_settings) {
             return Some(reference.to(&serial.name(), &mut out.head));
         }
         // In a failed transaction the Parse fails with the error that the client's message would get.
-        if Arc::ptr_eq(&world, &self.world) || message.failed {
+        if Arc::ptr_eq(&plan_settings, &self.plan_settings) || message.failed {
             let serial = self.prepare_behind(&named, parses, out);
             return Some(Rewritten { parses: true, ..reference.to(&serial.name(), &mut out.head) });
         }
         if !message.begins {
             // Preparing it now would change the meaning of its literals.
-            return Some(reference.to(NOBODYS_NAME, &mut out.head));
+            return Some(reference.to(UNUSED_NAME, &mut out.head));
         }
-        let serial = self.prepare_first(&named, &world, message.in_block, out);
+        let serial = self.prepare_first(&named, &plan_settings, message.in_block, out);
         Some(reference.to(&serial.name(), &mut out.head))
     }
 
     /// A statement whose Parse is in flight counts as present: if the Parse fails, later messages fail too.
-    fn on_its_way(&self, name: &[u8]) -> Option<PrepareSerial> {
-        self.sent.iter().rev().find_map(|sent| match &sent.what {
+    fn serial_in_flight(&self, name: &[u8]) -> Option<PrepareSerial> {
+        self.sent.iter().rev().find_map(|sent| match &sent.parse {
             Parse::Named(sent, _, serial) if **sent == *name => Some(*serial),
             _ => None,
         })
     }
 
     /// Inserts a Parse into the current batch, after `parses` others.
-    fn prepare_behind(&mut self, named: &NamedStatement, parses: u32, out: &mut Output) -> PrepareSerial {
+    fn prepare_behind(
+        &mut self,
+        named: &NamedStatement,
+        parses: u32,
+        out: &mut RewriteBuffer,
+    ) -> PrepareSerial {
         let serial = self.all.serial();
         put_parse(&mut out.head, &serial.name(), named.statement.body());
         let what = Parse::Ours(Some((Arc::clone(&named.statement), serial)));
-        self.sent.push_back(Sent { number: parses, what });
+        self.sent.push_back(Sent { number: parses, parse: what });
         serial
     }
 
     /// The settings under which the statement means what the client prepared.
-    fn world_of(&self, named: &NamedStatement) -> Arc<World> {
-        if named.style == self.world.style || ReadingStyle::is_without_effect_on(named.statement.body()) {
-            return Arc::clone(&self.world);
+    fn plan_settings_of(&self, named: &NamedStatement) -> Arc<PlanSettings> {
+        if named.style == self.plan_settings.style
+            || ReadingStyle::is_without_effect_on(named.statement.body())
+        {
+            return Arc::clone(&self.plan_settings);
         }
-        self.all.world(&self.settings, &named.style)
+        self.all.plan_settings(&self.settings, &named.style)
     }
 
     /// Includes statements whose inserted Parse is in flight.
-    fn at_hand(&mut self, named: &NamedStatement, world: &World) -> Option<PrepareSerial> {
-        let ours = self.sent.iter().rev().find_map(|sent| match &sent.what {
+    fn serial_on_server(
+        &mut self,
+        named: &NamedStatement,
+        plan_settings: &PlanSettings,
+    ) -> Option<PrepareSerial> {
+        let ours = self.sent.iter().rev().find_map(|sent| match &sent.parse {
             Parse::Ours(Some((sent, serial))) if Arc::ptr_eq(sent, &named.statement) => Some(*serial),
             _ => None,
         });
-        let ours = ours.filter(|serial| *serial >= named.since && std::ptr::eq(world, &*self.world));
-        ours.or_else(|| self.server.find(&named.statement, world, named.since))
+        let ours =
+            ours.filter(|serial| *serial >= named.since && std::ptr::eq(plan_settings, &*self.plan_settings));
+        ours.or_else(|| self.server.find(&named.statement, plan_settings, named.since))
     }
 
     /// Prepares a statement in separate requests before the client's message.
     fn prepare_first(
         &mut self,
         named: &NamedStatement,
-        world: &Arc<World>,
+        plan_settings: &Arc<PlanSettings>,
         in_block: bool,
-        out: &mut Output,
+        out: &mut RewriteBuffer,
     ) -> PrepareSerial {
         let serial = self.all.serial();
-        let other = world.style != self.world.style;
+        let other = plan_settings.style != self.plan_settings.style;
         if in_block {
-            out.exchanges.extend(begin_aside(&world.style, &self.world.style));
+            out.exchanges.extend(begin_savepoint(&plan_settings.style, &self.plan_settings.style));
         } else if other {
-            out.exchanges.extend(read_as(&world.style, &self.world.style).bytes);
+            out.exchanges.extend(read_as(&plan_settings.style, &self.plan_settings.style).bytes);
         }
         put_parse(&mut out.exchanges, &serial.name(), named.statement.body());
         put_message(&mut out.exchanges, b'S', |_| {});
         if in_block {
-            out.exchanges.extend(end_aside());
+            out.exchanges.extend(roll_back_savepoint());
         } else if other {
-            out.exchanges.extend(read_as(&self.world.style, &world.style).bytes);
+            out.exchanges.extend(read_as(&self.plan_settings.style, &plan_settings.style).bytes);
         }
-        self.server.add(Arc::clone(&named.statement), world, serial);
-        self.exchanged.push((Arc::clone(&named.statement), Arc::clone(world)));
+        self.server.add(Arc::clone(&named.statement), plan_settings, serial);
+        self.exchanged.push((Arc::clone(&named.statement), Arc::clone(plan_settings)));
         serial
     }
 
     /// An inserted request failed, so the statements prepared that way may be missing.
     #[cold]
     pub fn exchange_failed(&mut self) {
-        for (statement, world) in std::mem::take(&mut self.exchanged) {
-            self.server.leave_to_close(&statement, &world);
+        for (statement, plan_settings) in std::mem::take(&mut self.exchanged) {
+            self.server.leave_to_close(&statement, &plan_settings);
         }
     }
 
@@ -453,18 +479,18 @@ impl StatementNames {
         if self.sent.front().is_none_or(|first| first.number != number) {
             return true;
         }
-        match self.sent.pop_front().map(|sent| sent.what) {
+        match self.sent.pop_front().map(|sent| sent.parse) {
             Some(Parse::Named(name, statement, since)) => {
-                self.server.add(Arc::clone(&statement), &self.world, since);
-                self.added.push((Arc::clone(&statement), Arc::clone(&self.world)));
-                let style = self.world.style.clone();
+                self.server.add(Arc::clone(&statement), &self.plan_settings, since);
+                self.added.push((Arc::clone(&statement), Arc::clone(&self.plan_settings)));
+                let style = self.plan_settings.style.clone();
                 self.named.insert(name, NamedStatement { statement, since, style });
                 true
             }
             Some(Parse::Ours(ours)) => {
                 if let Some((statement, serial)) = ours {
-                    self.added.push((Arc::clone(&statement), Arc::clone(&self.world)));
-                    self.server.add(statement, &self.world, serial);
+                    self.added.push((Arc::clone(&statement), Arc::clone(&self.plan_settings)));
+                    self.server.add(statement, &self.plan_settings, serial);
                 }
                 false
             }
@@ -511,7 +537,7 @@ impl StatementNames {
 
     /// Replaces a generated name in a server's message by the client's. None if there is none.
     pub fn in_names_of_client(&self, text: &[u8]) -> Option<Vec<u8>> {
-        let at = text.windows(NOBODYS_NAME.len()).position(|w| w == NOBODYS_NAME)?;
+        let at = text.windows(UNUSED_NAME.len()).position(|w| w == UNUSED_NAME)?;
         let named = text.get(at..at + NAME_BYTES);
         let (_, name) = self.awaited.iter().find(|(serial, _)| named == Some(&serial.name()[..]))?;
         Some([&text[..at], name, &text[at + NAME_BYTES..]].concat())

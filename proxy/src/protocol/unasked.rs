@@ -1,9 +1,9 @@
 //! Tracks at a remote gate what may have changed since the entry node's last state query. The gate queries it
 //! before it drains the session.
 
-use super::settings::is_own;
-use super::state_query::{ASKABLE, Asks};
-use crate::sql::{Effects, Reading};
+use super::settings::is_custom;
+use super::state_query::{QUERYABLE, StateRequest};
+use crate::sql::{Effects, TextAnalysis};
 use std::collections::BTreeSet;
 
 /// With more changed settings the gate skips the query, and the session ends with its backend.
@@ -17,7 +17,7 @@ const KINDS: Effects = Effects::LISTEN
     .with(Effects::CURSOR);
 
 #[derive(Debug, Default)]
-pub struct Unasked {
+pub struct UnqueriedChanges {
     kinds: Effects,
     names: BTreeSet<Box<[u8]>>,
     resets_all: bool,
@@ -26,16 +26,16 @@ pub struct Unasked {
     too_many: bool,
 }
 
-impl Unasked {
+impl UnqueriedChanges {
     /// Records a statement's effects. `unread`: the catalog was unknown.
-    pub fn executed(&mut self, reading: &Reading, unread: bool) {
+    pub fn executed(&mut self, reading: &TextAnalysis, unread: bool) {
         self.kinds = self.kinds.with(reading.effects);
         if unread {
-            self.kinds = self.kinds.with(ASKABLE);
+            self.kinds = self.kinds.with(QUERYABLE);
         }
         for name in reading.settings.iter().chain(&reading.placeholders) {
             self.resets_all |= **name == *b"*";
-            if is_own(name) && !self.own.contains(name) {
+            if is_custom(name) && !self.own.contains(name) {
                 self.own.insert(name.clone());
             }
             if !self.names.contains(name) {
@@ -51,24 +51,24 @@ impl Unasked {
     /// Whether a query is needed before the session leaves.
     #[inline]
     pub fn is_stale(&self) -> bool {
-        !self.too_many && (self.kinds.has(ASKABLE.with(Effects::ENDS)) || !self.names.is_empty())
+        !self.too_many && (self.kinds.has(QUERYABLE.with(Effects::ENDS)) || !self.names.is_empty())
     }
 
     /// A superset of what the entry node would request.
-    pub fn ask(&self) -> Asks {
+    pub fn ask(&self) -> StateRequest {
         let all = self.resets_all || self.kinds.has(Effects::ANY_SETTING);
-        let mut kinds = Effects::from_bits(self.kinds.bits() & ASKABLE.bits());
+        let mut kinds = Effects::from_bits(self.kinds.bits() & QUERYABLE.bits());
         if self.kinds.has(Effects::ENDS) {
             kinds = kinds.with(KINDS);
         }
         kinds = kinds.with(if all { Effects::ANY_SETTING } else { Effects::SETTINGS });
         let names: Vec<_> = if all { &self.own } else { &self.names }
             .iter()
-            .filter(|name| Asks::may_name(name))
+            .filter(|name| StateRequest::may_name(name))
             .cloned()
             .collect();
-        let resets = if all { Vec::new() } else { names.iter().filter(|n| !is_own(n)).cloned().collect() };
-        Asks { kinds, names, role: true, resets }
+        let resets = if all { Vec::new() } else { names.iter().filter(|n| !is_custom(n)).cloned().collect() };
+        StateRequest { kinds, names, role: true, resets }
     }
 
     /// The gate or the entry node has run the query.
@@ -83,14 +83,14 @@ impl Unasked {
 mod tests {
     use super::*;
 
-    fn sets(names: &[&str], effects: Effects) -> Reading {
+    fn sets(names: &[&str], effects: Effects) -> TextAnalysis {
         let settings = names.iter().map(|name| name.as_bytes().into()).collect();
-        Reading { effects, settings, ..Reading::default() }
+        TextAnalysis { effects, settings, ..TextAnalysis::default() }
     }
 
     #[test]
     fn a_gate_asks_for_what_the_other_node_has_not_asked() {
-        let mut unasked = Unasked::default();
+        let mut unasked = UnqueriedChanges::default();
         unasked.executed(&sets(&[], Effects::NONE), false);
         assert!(!unasked.is_stale());
         unasked.executed(&sets(&["app.tenant", "work_mem", "role"], Effects::SETTINGS), false);

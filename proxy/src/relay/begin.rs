@@ -11,32 +11,32 @@
 //!
 //! A session can still move while its BEGIN is deferred, or was not delivered by a remote gate.
 
-use super::{Relay, Role};
+use super::{Relay, RelaySide};
 use crate::codec::header::{HEADER_BYTES, Header};
 use crate::codec::reply::{command_complete, ready_for_query};
-use crate::protocol::begin::{AHEAD, ALONE, opens_plainly};
-use crate::protocol::commit_outcome::opened;
+use crate::protocol::begin::{AHEAD, ALONE, is_plain_begin};
+use crate::protocol::commit_outcome::begin_tag;
 use crate::scheduling::delayed_wake;
 use tokio::time::Instant;
 
 impl Relay {
     /// Returns true if the only buffered message was a plain BEGIN, which is now answered.
-    pub(super) fn opens_block_here(&mut self, header: Header) -> bool {
-        let message = self.up.unjudged();
+    pub(super) fn answer_begin_locally(&mut self, header: Header) -> bool {
+        let message = self.up.unprocessed();
         if header.tag != b'Q'
             || message.len() != header.total
             || self.begin.pending
-            || self.role != Role::Entry
+            || self.role != RelaySide::Entry
             || !self.tracker.is_idle()
-            || !opens_plainly(&message[HEADER_BYTES..])
+            || !is_plain_begin(&message[HEADER_BYTES..])
             || self.state_query.running.is_some()
             || self.failed_block.pending.is_some()
             || !self.down.at_boundary()
-            || self.down.has_unjudged()
+            || self.down.has_unprocessed()
         {
             return false;
         }
-        let tag = opened(&message[HEADER_BYTES..]);
+        let tag = begin_tag(&message[HEADER_BYTES..]);
         if let Some(naming) = &mut self.pooling.names {
             // A Query ends the unnamed statement.
             naming.forget(message);
@@ -72,7 +72,7 @@ impl Relay {
 
     /// Sends a deferred BEGIN alone after the delay, and returns whether it did.
     pub(super) fn poll_open_block(&mut self) -> bool {
-        if !self.begin.pending || self.server.is_none() || self.up.has_unjudged() || !self.may_judge_up() {
+        if !self.begin.pending || self.server.is_none() || self.up.has_unprocessed() || !self.may_forward() {
             return false;
         }
         if self.is_being_cancelled() {
@@ -80,7 +80,7 @@ impl Relay {
         }
         match self.begin.open_at {
             None => {
-                self.begin.open_at = self.begin.opens_alone.then(|| delayed_wake::wake_soon(&self.slot));
+                self.begin.open_at = self.begin.opens_alone.then(|| delayed_wake::wake_soon(&self.handle));
                 false
             }
             Some(at) if Instant::now() < at => false,
@@ -93,7 +93,7 @@ impl Relay {
 
     pub(super) fn forget_open_block(&mut self) {
         if self.begin.open_at.take().is_some() {
-            self.slot.end_moment();
+            self.handle.cancel_delayed_wake();
         }
     }
 }

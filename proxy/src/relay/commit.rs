@@ -1,78 +1,81 @@
 //! The steps of a commit in the relay: the xid query before it, and the checks before its reply leaves.
 
-use super::down::Judged;
-use super::{Event, Relay};
-use crate::backend::Server;
+use super::down::MessageAction;
+use super::{Relay, RelayEvent};
+use crate::backend::BackendConnection;
 use crate::codec::header::{HEADER_BYTES, Header};
 use crate::config::BARRIER_DEADLINE;
 use crate::gate::Commits;
 use crate::protocol::cancelled_commit::COPY_FAIL;
 use crate::protocol::commit_outcome;
-use crate::protocol::requests::Question;
+use crate::protocol::requests::XidQuery;
 
 impl Relay {
     /// Inserts the transaction id query if this message commits, and returns whether it did.
     #[inline]
-    pub(super) fn asks_for_outcome(&mut self, header: Header) -> bool {
-        let body = &self.up.unjudged()[HEADER_BYTES..header.total];
-        let Some(question) = self.tracker.asks_before(header.tag, body) else { return false };
+    pub(super) fn send_xid_query(&mut self, header: Header) -> bool {
+        let body = &self.up.unprocessed()[HEADER_BYTES..header.total];
+        let Some(question) = self.tracker.xid_query_before(header.tag, body) else { return false };
         if self.keeps_replay() {
             self.begin_replay(self.tracker.is_quiet());
         }
         let sent = match question {
-            Question::Call => {
+            XidQuery::Call => {
                 let call = commit_outcome::call();
                 self.up.insert(&call);
                 call.len()
             }
-            Question::Statement => {
+            XidQuery::Statement => {
                 self.up.insert(&commit_outcome::STATEMENT);
                 commit_outcome::STATEMENT.len()
             }
         };
         self.sent_up += sent as u64;
-        self.tracker.ask(question);
+        self.tracker.on_xid_query_sent(question);
         true
     }
 
     /// Whether the next message may report a commit that is not known to be on a quorum. A change wakes the
     /// session.
     pub(super) fn waits_for_evidence(&mut self, header: Header) -> bool {
-        let Some(Server { pass: Some(pass), egress, .. }) = &mut self.server else { return false };
+        let Some(BackendConnection { permit: Some(pass), cancelled_commit: egress, .. }) = &mut self.server
+        else {
+            return false;
+        };
         let asks = self.evidence.is_required() || pass.gate().commits() == Commits::Strict;
         // Dropped messages acknowledge nothing.
         if !asks || egress.is_dropping() {
             return false;
         }
-        let body = &self.down.unjudged()[HEADER_BYTES..header.total];
+        let body = &self.down.unprocessed()[HEADER_BYTES..header.total];
         if !self.tracker.may_tell_of_commit(header.tag, body) {
             return false;
         }
-        let position = self.down.judged() + header.total as u64;
+        let position = self.down.processed() + header.total as u64;
         !pass.is_on_quorum(position, self.down.received())
     }
 
     /// Whether the rest of a reply is being dropped after a cancelled quorum wait.
     #[inline]
     pub fn is_dropping(&self) -> bool {
-        self.server.as_ref().is_some_and(|s| s.egress.is_dropping())
+        self.server.as_ref().is_some_and(|s| s.cancelled_commit.is_dropping())
     }
 
     /// Fails a COPY for which no data will come, because the client already received an error.
-    pub(super) fn fail_copy(&mut self) -> Judged {
+    pub(super) fn fail_copy(&mut self) -> MessageAction {
         if !self.up.at_boundary() || !self.tracker.answers_simple() {
-            return Judged::Stop(Event::ServerLost(
+            return MessageAction::Stop(RelayEvent::ServerLost(
                 "a COPY followed a commit whose wait was cancelled".to_owned(),
             ));
         }
         // Not counted in `sent_up`, because it did not come from the client.
         self.up.insert(&COPY_FAIL);
-        Judged::Drop
+        MessageAction::Drop
     }
 
     /// Waits until everything the session wrote is on a quorum.
     pub async fn barrier(&self) -> bool {
-        match self.server.as_ref().and_then(|s| Some((s.pass.as_ref()?, &s.socket))) {
+        match self.server.as_ref().and_then(|s| Some((s.permit.as_ref()?, &s.socket))) {
             Some((pass, socket)) => pass.barrier(BARRIER_DEADLINE, socket).await,
             None => false,
         }
@@ -80,7 +83,7 @@ impl Relay {
 
     pub fn barrier_passed(&mut self) {
         if let Some(server) = &mut self.server {
-            server.egress.barrier_passed();
+            server.cancelled_commit.barrier_passed();
         }
     }
 }

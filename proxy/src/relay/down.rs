@@ -1,29 +1,29 @@
 //! From the server to the client.
 
 use super::sockets::poll_fill;
-use super::{Event, Relay, Role, Step};
-use crate::codec::gate_message::{CONTROL, Control};
+use super::{Relay, RelayEvent, RelaySide, Step};
+use crate::codec::gate_message::{GATE_MESSAGE_TAG, GateMessage};
 use crate::codec::header::{HEADER_BYTES, Header, c_string};
 use crate::codec::reply::{amended, field, is_fatal};
 use crate::pipe::buffer::NextMessage;
 use crate::protocol::backend_exit::{ends_backend, ends_only_backend};
-use crate::protocol::cancelled_commit::Verdict;
+use crate::protocol::cancelled_commit::FilterAction;
 use crate::protocol::guard::refusal;
-use crate::protocol::state_query::Asks;
+use crate::protocol::state_query::StateRequest;
 use crate::protocol::statement_cache::names_a_statement;
 use crate::sql::Effects;
 use std::task::{Context, Poll};
 
 /// Messages whose content matters are buffered whole if possible.
 fn is_read_whole(tag: u8) -> bool {
-    matches!(tag, b'Z' | b'C' | b'S' | b'E' | b'N' | b'K' | CONTROL)
+    matches!(tag, b'Z' | b'C' | b'S' | b'E' | b'N' | b'K' | GATE_MESSAGE_TAG)
 }
 
-pub(super) enum Judged {
+pub(super) enum MessageAction {
     Pass,
     Drop,
     Replace(Vec<u8>),
-    Stop(Event),
+    Stop(RelayEvent),
 }
 
 impl Relay {
@@ -33,17 +33,17 @@ impl Relay {
             let sending = self.down.has_unsent();
             match self.poll_flush_client(cx) {
                 Poll::Ready(true) => {}
-                Poll::Ready(false) => return Step::Event(Event::ClientClosed),
+                Poll::Ready(false) => return Step::Event(RelayEvent::ClientClosed),
                 Poll::Pending => return step,
             }
             if sending {
                 step = Step::Moved;
             }
-            if self.parking && self.may_leave() && self.from_server.stop.is_none() {
-                return Step::Event(Event::Parked);
+            if self.draining && self.may_leave() && self.from_server.stop.is_none() {
+                return Step::Event(RelayEvent::Drained);
             }
             if self.from_server.stop.is_none() && self.may_release() {
-                return Step::Event(Event::Idle);
+                return Step::Event(RelayEvent::Idle);
             }
             if let Some(event) = self.from_server.stop.take() {
                 return Step::Event(event);
@@ -51,14 +51,14 @@ impl Relay {
             let Some(server) = &mut self.server else { return step };
             // Lease or confirmation, and the postmaster, are checked after the bytes arrived and before any
             // leave.
-            if self.down.has_unjudged() {
-                let until = server.leaves_until(self.down.received());
+            if self.down.has_unprocessed() {
+                let until = server.releasable_until(self.down.received());
                 self.down.show_until(until);
-                if until > self.down.judged() {
-                    self.judge_down();
+                if until > self.down.processed() {
+                    self.process_server_messages();
                 }
                 // If the proxy consumed everything, the session may now be able to release its backend.
-                if self.down.has_unsent() || self.from_server.stop.is_some() || !self.down.has_unjudged() {
+                if self.down.has_unsent() || self.from_server.stop.is_some() || !self.down.has_unprocessed() {
                     continue;
                 }
             }
@@ -72,21 +72,21 @@ impl Relay {
                     // Withheld results are delivered before EOF is reported. If the postmaster died they can
                     // never leave, and the session needs them to resolve its commit.
                     let received = self.down.received();
-                    if self.down.has_unjudged()
-                        && server.postmaster.as_ref().is_none_or(|postmaster| postmaster.lives())
+                    if self.down.has_unprocessed()
+                        && server.postmaster.as_ref().is_none_or(|postmaster| postmaster.is_alive())
                         && (self.evidence.holds_reply
-                            || server.pass.as_ref().is_some_and(|p| p.holds_back(received)))
+                            || server.permit.as_ref().is_some_and(|p| p.holds_back(received)))
                     {
                         return step;
                     }
                     let why = "the server closed the connection".to_owned();
                     return Step::Event(if self.client_state.ended {
-                        Event::ClientClosed
-                    } else if server.pass.is_some() {
-                        Event::ServerEnded(why)
+                        RelayEvent::ClientClosed
+                    } else if server.permit.is_some() {
+                        RelayEvent::ServerEnded(why)
                     } else {
                         // A live gate would have sent a reason.
-                        Event::ServerLost(why)
+                        RelayEvent::ServerLost(why)
                     });
                 }
                 Poll::Pending => return step,
@@ -94,13 +94,13 @@ impl Relay {
         }
     }
 
-    fn judge_down(&mut self) {
+    fn process_server_messages(&mut self) {
         loop {
             let front = match self.down.front(is_read_whole) {
                 Ok(front) => front,
                 Err(_) => {
                     self.from_server.stop =
-                        Some(Event::ServerLost("the server sent a malformed message".to_owned()));
+                        Some(RelayEvent::ServerLost("the server sent a malformed message".to_owned()));
                     return;
                 }
             };
@@ -111,16 +111,18 @@ impl Relay {
                     self.from_server.dropping &= !self.down.at_boundary();
                 }
                 NextMessage::Part(bytes) => self.down.pass(bytes),
-                NextMessage::Whole(header) if self.is_for_us(header, header.total) => {
+                NextMessage::Whole(header) if self.consume_own_reply(header, header.total) => {
                     self.down.remove(header.total)
                 }
-                NextMessage::Large(header) if self.is_for_us(header, self.down.unjudged().len()) => {
+                NextMessage::Large(header)
+                    if self.consume_own_reply(header, self.down.unprocessed().len()) =>
+                {
                     self.from_server.dropping = true;
                     self.down.begin_large(header);
                 }
                 NextMessage::Whole(header) if self.entry_reports.observed_query.is_some() => {
-                    self.overhear(header);
-                    if !self.settle_down(header) {
+                    self.observe_state_reply(header);
+                    if !self.release_server_message(header) {
                         return;
                     }
                 }
@@ -137,21 +139,21 @@ impl Relay {
                         self.down.pass(header.total);
                     }
                     _ => {
-                        if !self.settle_down(header) {
+                        if !self.release_server_message(header) {
                             return;
                         }
                     }
                 },
                 NextMessage::Large(header) => {
-                    let judged = self.judge_message_down(header, self.down.unjudged().len());
+                    let judged = self.process_server_message(header, self.down.unprocessed().len());
                     match judged {
-                        Judged::Pass => {}
-                        Judged::Drop => self.from_server.dropping = true,
-                        Judged::Replace(other) => {
+                        MessageAction::Pass => {}
+                        MessageAction::Drop => self.from_server.dropping = true,
+                        MessageAction::Replace(other) => {
                             self.down.insert(&other);
                             self.from_server.dropping = true;
                         }
-                        Judged::Stop(event) => {
+                        MessageAction::Stop(event) => {
                             self.from_server.stop = Some(event);
                             return;
                         }
@@ -172,16 +174,16 @@ impl Relay {
     }
 
     /// Processes a whole message unless it waits for evidence. Returns false to stop processing.
-    fn settle_down(&mut self, header: Header) -> bool {
+    fn release_server_message(&mut self, header: Header) -> bool {
         self.evidence.holds_reply = matches!(header.tag, b'C' | b'Z') && self.waits_for_evidence(header);
         if self.evidence.holds_reply {
             return false;
         }
-        match self.judge_message_down(header, header.total) {
-            Judged::Pass => self.down.pass(header.total),
-            Judged::Drop => self.down.remove(header.total),
-            Judged::Replace(other) => self.down.replace(header.total, &other),
-            Judged::Stop(event) => {
+        match self.process_server_message(header, header.total) {
+            MessageAction::Pass => self.down.pass(header.total),
+            MessageAction::Drop => self.down.remove(header.total),
+            MessageAction::Replace(other) => self.down.replace(header.total, &other),
+            MessageAction::Stop(event) => {
                 self.from_server.stop = Some(event);
                 return false;
             }
@@ -190,23 +192,23 @@ impl Relay {
     }
 
     /// `seen` bytes of the message are buffered.
-    fn judge_message_down(&mut self, header: Header, seen: usize) -> Judged {
-        let body = &self.down.unjudged()[HEADER_BYTES..seen];
-        let mut judged = Judged::Pass;
+    fn process_server_message(&mut self, header: Header, seen: usize) -> MessageAction {
+        let body = &self.down.unprocessed()[HEADER_BYTES..seen];
+        let mut judged = MessageAction::Pass;
         if let Some(server) = &mut self.server
-            && server.pass.is_some()
-            && (header.tag == b'N' || server.egress.is_dropping())
+            && server.permit.is_some()
+            && (header.tag == b'N' || server.cancelled_commit.is_dropping())
         {
-            match server.egress.judge(header.tag, body) {
-                Verdict::Pass => {}
-                Verdict::Drop => judged = Judged::Drop,
-                Verdict::Replace(error) => {
+            match server.cancelled_commit.on_server_message(header.tag, body) {
+                FilterAction::Pass => {}
+                FilterAction::Drop => judged = MessageAction::Drop,
+                FilterAction::Replace(error) => {
                     tracing::warn!("a commit's wait for its quorum was cancelled; the client received 40003");
                     self.tracker.request_failed();
-                    return Judged::Replace(error);
+                    return MessageAction::Replace(error);
                 }
-                Verdict::Barrier => return Judged::Stop(Event::Barrier),
-                Verdict::FailCopy => return self.fail_copy(),
+                FilterAction::Barrier => return MessageAction::Stop(RelayEvent::Barrier),
+                FilterAction::FailCopy => return self.fail_copy(),
             }
         }
         if header.tag == b'E' {
@@ -215,9 +217,9 @@ impl Relay {
         match header.tag {
             b'Z' if self.entry_reports.is_due() => {
                 // Insert the report, then process ReadyForQuery again.
-                let report = Control::Executed(std::mem::take(&mut self.entry_reports.pending)).bytes();
+                let report = GateMessage::Executed(std::mem::take(&mut self.entry_reports.pending)).bytes();
                 self.down.insert(&report);
-                return self.judge_message_down(header, seen);
+                return self.process_server_message(header, seen);
             }
             b'Z' => {
                 let status = body.first().copied().unwrap_or(b'I');
@@ -246,24 +248,24 @@ impl Relay {
             }
             b'G' => self.tracker.copy_in_response(),
             b'K' if let Some((pid, secret)) = backend_key(body) => self.note_backend(pid, secret),
-            b'S' if self.role != Role::Entry => {
+            b'S' if self.role != RelaySide::Entry => {
                 if let Some((b"standard_conforming_strings", rest)) = c_string(body) {
                     self.executed.has_standard_strings(!rest.starts_with(b"off"));
                 }
             }
-            _ if self.role != Role::Entry => {}
+            _ if self.role != RelaySide::Entry => {}
             b'S' => {
                 let body = body.to_vec();
                 self.note_parameter(&body);
             }
-            b'E' => return self.judge_error(header, seen, judged),
-            b'N' if header.total == seen && matches!(judged, Judged::Pass) && ends_backend(body) => {
-                self.backend_exit.withheld = self.down.unjudged()[..seen].to_vec();
-                return Judged::Drop;
+            b'E' => return self.process_error(header, seen, judged),
+            b'N' if header.total == seen && matches!(judged, MessageAction::Pass) && ends_backend(body) => {
+                self.backend_exit.withheld = self.down.unprocessed()[..seen].to_vec();
+                return MessageAction::Drop;
             }
-            CONTROL => {
-                return match Control::parse(body) {
-                    Some(Control::Executed(report)) => {
+            GATE_MESSAGE_TAG => {
+                return match GateMessage::parse(body) {
+                    Some(GateMessage::Executed(report)) => {
                         let unread = report.unread;
                         let (reading, state) = (report.reading(), self.tracker.state_mut());
                         if unread {
@@ -271,17 +273,23 @@ impl Relay {
                         } else {
                             state.executed(&reading)
                         }
-                        Judged::Drop
+                        MessageAction::Drop
                     }
-                    Some(Control::Holds { kinds, names, messages }) => {
-                        let asks = Asks { kinds: Effects::from_bits(kinds), names, ..Asks::default() };
-                        self.is_told_state(&asks, &messages);
-                        Judged::Drop
+                    Some(GateMessage::Holds { kinds, names, messages }) => {
+                        let asks = StateRequest {
+                            kinds: Effects::from_bits(kinds),
+                            names,
+                            ..StateRequest::default()
+                        };
+                        self.on_state_report(&asks, &messages);
+                        MessageAction::Drop
                     }
-                    Some(control) if self.server.as_ref().is_some_and(|s| s.pass.is_none()) => {
-                        Judged::Stop(Event::Control(control))
+                    Some(control) if self.server.as_ref().is_some_and(|s| s.permit.is_none()) => {
+                        MessageAction::Stop(RelayEvent::Control(control))
                     }
-                    _ => Judged::Stop(Event::ServerLost("the server sent a malformed message".to_owned())),
+                    _ => MessageAction::Stop(RelayEvent::ServerLost(
+                        "the server sent a malformed message".to_owned(),
+                    )),
                 };
             }
             _ => {}
@@ -289,42 +297,44 @@ impl Relay {
         judged
     }
 
-    fn judge_error(&mut self, header: Header, seen: usize, judged: Judged) -> Judged {
-        let body = &self.down.unjudged()[HEADER_BYTES..seen];
+    fn process_error(&mut self, header: Header, seen: usize, judged: MessageAction) -> MessageAction {
+        let body = &self.down.unprocessed()[HEADER_BYTES..seen];
         if is_fatal(body) {
             if ends_only_backend(body) {
-                if header.total == seen && matches!(judged, Judged::Pass) {
-                    self.backend_exit.withheld = self.down.unjudged()[..seen].to_vec();
+                if header.total == seen && matches!(judged, MessageAction::Pass) {
+                    self.backend_exit.withheld = self.down.unprocessed()[..seen].to_vec();
                 }
                 let why = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
-                return Judged::Stop(Event::ServerEnded(why));
+                return MessageAction::Stop(RelayEvent::ServerEnded(why));
             }
             self.backend_exit.fatal_sent = true;
         } else if self.tracker.is_opening() {
             // Nothing sent after the deferred BEGIN was executed.
             let why = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
-            return Judged::Stop(Event::ServerLost(format!("the transaction could not be opened: {why}")));
+            return MessageAction::Stop(RelayEvent::ServerLost(format!(
+                "the transaction could not be opened: {why}"
+            )));
         }
         if header.total == seen
             && let Some(naming) = &self.pooling.names
             && let Some(message) = naming.in_names_of_client(field(body, b'M').unwrap_or_default())
         {
-            return Judged::Replace(amended(body, &[(b'M', &message)]));
+            return MessageAction::Replace(amended(body, &[(b'M', &message)]));
         }
         if header.total == seen && self.tracker.status() == b'E' && is_of_ours(body) {
             // Preparing failed because the transaction is aborted. Report what a dedicated backend would.
             let why = &b"current transaction is aborted, commands ignored until end of transaction block"[..];
-            return Judged::Replace(amended(body, &[(b'C', b"25P02"), (b'M', why)]));
+            return MessageAction::Replace(amended(body, &[(b'C', b"25P02"), (b'M', why)]));
         }
         if header.total == seen && self.failed_block.restored && field(body, b'C') == Some(b"3B001") {
             let why = &b"The transaction was lost with its server. Nothing of it has been committed."[..];
-            return Judged::Replace(amended(
+            return MessageAction::Replace(amended(
                 body,
                 &[(b'D', why), (b'H', b"End it, and retry the transaction.")],
             ));
         }
         if header.total == seen && self.guard.is_of_refused(field(body, b'M')) {
-            return Judged::Replace(refusal("ERROR").bytes());
+            return MessageAction::Replace(refusal("ERROR").bytes());
         }
         judged
     }

@@ -1,10 +1,10 @@
 //! Answers the client while the session has no backend. [`crate::protocol::failed_block`] decides how.
 
-use super::{Event, Relay};
+use super::{Relay, RelayEvent};
 use crate::codec::header::{HEADER_BYTES, Header, c_string};
 use crate::codec::reply::ready_for_query;
 use crate::pipe::buffer::NextMessage;
-use crate::protocol::failed_block::{Abort, LocalReply};
+use crate::protocol::failed_block::{LocalReply, PendingError};
 use crate::sql::guard;
 
 const CLOSE_COMPLETE: [u8; 5] = [b'3', 0, 0, 0, 4];
@@ -18,7 +18,7 @@ impl Relay {
     /// The transaction is gone: answers what is in flight with `error`, or keeps it for the next request.
     pub fn abort_with(&mut self, error: Vec<u8>) {
         if let Some(before) = self.params.before_transaction.take() {
-            self.tell_parameters(before);
+            self.send_parameter_changes(before);
         }
         let (answers, batch) = self.tracker.outstanding();
         let told = std::mem::take(&mut self.begin.pending);
@@ -29,15 +29,15 @@ impl Relay {
         }
         self.failed_block.pending = if batch {
             self.down.insert(&error);
-            Some(Abort::SkipToSync { in_block })
+            Some(PendingError::SkipToSync { in_block })
         } else {
-            (answers == 0).then_some(Abort::Next { error, in_block })
+            (answers == 0).then_some(PendingError::Next { error, in_block })
         };
         self.tracker.reset();
         // The next backend reads literals with the rolled-back parameters.
         self.note_style();
         if self.failed_block.pending.is_none() {
-            self.tracker.is_told(status(in_block));
+            self.tracker.set_status(status(in_block));
         }
     }
 
@@ -47,11 +47,11 @@ impl Relay {
         self.tracker.reset();
     }
 
-    pub(super) fn judge_without_server(&mut self) -> Option<Event> {
+    pub(super) fn process_without_server(&mut self) -> Option<RelayEvent> {
         loop {
             let front = match self.up.front(|tag| matches!(tag, b'Q' | b'P' | b'B')) {
                 Ok(front) => front,
-                Err(_) => return Some(Event::ClientMalformed("invalid message length")),
+                Err(_) => return Some(RelayEvent::ClientMalformed("invalid message length")),
             };
             let (header, whole) = match front {
                 NextMessage::Nothing => return None,
@@ -64,7 +64,7 @@ impl Relay {
                 NextMessage::Whole(header) => (header, true),
                 NextMessage::Large(header) => (header, false),
             };
-            if whole && self.opens_block_here(header) {
+            if whole && self.answer_begin_locally(header) {
                 return None;
             }
             let ends = self.failed_block.pending.is_some() && self.leaves_block(header, whole);
@@ -72,21 +72,23 @@ impl Relay {
                 LocalReply::Drop => {}
                 LocalReply::Whole { error, in_block } => {
                     self.down.insert(&error);
-                    self.tell_ready(in_block);
+                    self.send_ready(in_block);
                 }
                 LocalReply::Begin { error, in_block } => {
                     self.down.insert(&error);
-                    self.failed_block.pending = Some(Abort::SkipToSync { in_block });
+                    self.failed_block.pending = Some(PendingError::SkipToSync { in_block });
                 }
-                LocalReply::Ready { in_block } => self.tell_ready(in_block),
+                LocalReply::Ready { in_block } => self.send_ready(in_block),
                 LocalReply::Closed => {
                     self.forget_closed(header);
                     self.down.insert(&CLOSE_COMPLETE);
                 }
                 LocalReply::Synced => self.down.insert(&ready_for_query(b'T')),
-                LocalReply::NeedsBackend => return Some(Event::Request),
-                LocalReply::Terminate => return Some(Event::ClientClosed),
-                LocalReply::Invalid => return Some(Event::ClientMalformed("invalid frontend message type")),
+                LocalReply::NeedsBackend => return Some(RelayEvent::Request),
+                LocalReply::Terminate => return Some(RelayEvent::ClientClosed),
+                LocalReply::Invalid => {
+                    return Some(RelayEvent::ClientMalformed("invalid frontend message type"));
+                }
             }
             if whole {
                 self.up.remove(header.total);
@@ -97,15 +99,15 @@ impl Relay {
         }
     }
 
-    fn tell_ready(&mut self, in_block: bool) {
+    fn send_ready(&mut self, in_block: bool) {
         self.down.insert(&ready_for_query(status(in_block)));
-        self.tracker.is_told(status(in_block));
+        self.tracker.set_status(status(in_block));
         self.failed_block.pending = None;
     }
 
     /// Applies a Close that the proxy answers itself.
     fn forget_closed(&mut self, header: Header) {
-        let message = &self.up.unjudged()[..header.total];
+        let message = &self.up.unprocessed()[..header.total];
         if let Some(naming) = &mut self.pooling.names {
             naming.forget(message);
         }
@@ -116,7 +118,7 @@ impl Relay {
 
     /// Whether a client message is meant to end the block. False for an incomplete one.
     fn leaves_block(&self, header: Header, whole: bool) -> bool {
-        let body = self.up.unjudged().get(HEADER_BYTES..header.total).filter(|_| whole);
+        let body = self.up.unprocessed().get(HEADER_BYTES..header.total).filter(|_| whole);
         let Some(body) = body else { return false };
         let leaves = |text: &[u8]| guard::read(text).leaves_block();
         match header.tag {

@@ -24,8 +24,8 @@ mod sockets;
 mod up;
 mod vanished;
 
-use crate::backend::Server;
-use crate::codec::gate_message::Control;
+use crate::backend::BackendConnection;
+use crate::codec::gate_message::GateMessage;
 use crate::config::MAX_REST_BYTES;
 use crate::pipe::buffer::MessageBuffer;
 use crate::pipe::stream::Stream;
@@ -33,14 +33,14 @@ use crate::protocol::backend_exit::BackendExit;
 use crate::protocol::begin::DeferredBegin;
 use crate::protocol::entry_reports::EntryReports;
 use crate::protocol::evidence::CommitEvidence;
-use crate::protocol::executed::Executed;
+use crate::protocol::executed::EffectsTracker;
 use crate::protocol::failed_block::FailedBlock;
 use crate::protocol::guard::Guard;
 use crate::protocol::params::ClientParams;
 use crate::protocol::replay::Replay;
-use crate::protocol::requests::Tracker;
-use crate::scheduling::busy_poll::{self, BusyPoll, Look};
-use crate::session_handle::{Activity, Backend, Slot};
+use crate::protocol::requests::RequestTracker;
+use crate::scheduling::busy_poll::{self, BusyPoll, PollResult};
+use crate::session_handle::{Activity, BackendId, SessionHandle};
 use effects::LargeTextReaders;
 use pooling::PoolingState;
 use quorate_model::{DatabaseId, NodeId};
@@ -52,7 +52,7 @@ use std::task::{Context, Poll};
 
 /// A condition that the relay's owner must handle.
 #[derive(Debug)]
-pub enum Event {
+pub enum RelayEvent {
     /// The gate or the route changed.
     Signal,
     /// The client disconnected or sent Terminate.
@@ -64,11 +64,11 @@ pub enum Event {
     /// The server closed the stream, and all its output was received.
     ServerEnded(String),
     /// A message from the remote gate.
-    Control(Control),
+    Control(GateMessage),
     /// An answer waits for a barrier.
     Barrier,
     /// The gate is draining and the session is between transactions.
-    Parked,
+    Drained,
     /// A pooled session no longer needs its backend.
     Idle,
     /// There is no server and the client has a request.
@@ -77,7 +77,7 @@ pub enum Event {
 
 /// Which end of the path this is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum RelaySide {
     /// Next to the client.
     Entry,
     /// At the gate of a session that entered elsewhere.
@@ -86,9 +86,9 @@ pub enum Role {
 
 #[derive(Debug)]
 pub struct Relay {
-    role: Role,
+    role: RelaySide,
     pub client: Stream,
-    pub server: Option<Server>,
+    pub server: Option<BackendConnection>,
     client_state: ClientSocketState,
     from_client: ReadSide,
     from_server: ReadSide,
@@ -96,9 +96,9 @@ pub struct Relay {
     pub up: MessageBuffer,
     /// To the client.
     pub down: MessageBuffer,
-    pub tracker: Tracker,
-    pub slot: Arc<Slot>,
-    pub parking: bool,
+    pub tracker: RequestTracker,
+    pub handle: Arc<SessionHandle>,
+    pub draining: bool,
     /// The map has no primary, so new requests wait for the next one.
     pub paused: bool,
     /// Query the transaction id before each commit. Entry node only.
@@ -111,7 +111,7 @@ pub struct Relay {
     busy_poll: BusyPoll,
 
     // One field per feature.
-    executed: Executed,
+    executed: EffectsTracker,
     replay: Replay,
     guard: Guard,
     large_text: LargeTextReaders,
@@ -128,26 +128,30 @@ pub struct Relay {
 enum Step {
     Moved,
     Stuck,
-    Event(Event),
+    Event(RelayEvent),
 }
 
 impl Relay {
-    pub fn new(role: Role, client: Stream, slot: Arc<Slot>) -> Self {
+    pub fn new(role: RelaySide, client: Stream, handle: Arc<SessionHandle>) -> Self {
         Relay {
             role,
             client,
             server: None,
-            from_client: ReadSide::new(&slot),
-            from_server: ReadSide::new(&slot),
+            from_client: ReadSide::new(&handle),
+            from_server: ReadSide::new(&handle),
             up: MessageBuffer::default(),
             down: MessageBuffer::default(),
-            tracker: if role == Role::Entry { Tracker::remembering() } else { Tracker::at_gate() },
-            seen_signals: slot.signals(),
-            slot,
-            parking: false,
+            tracker: if role == RelaySide::Entry {
+                RequestTracker::at_entry()
+            } else {
+                RequestTracker::at_gate()
+            },
+            seen_signals: handle.signals(),
+            handle,
+            draining: false,
             paused: false,
             outcomes: false,
-            executed: Executed::default(),
+            executed: EffectsTracker::default(),
             seen_activity: Activity::new(0, false),
             sent_up: 0,
             replay: Replay::default(),
@@ -166,11 +170,11 @@ impl Relay {
         }
     }
 
-    pub fn attach(&mut self, server: Server) {
+    pub fn attach(&mut self, server: BackendConnection) {
         self.sent_up = server.stream.written();
         self.server = Some(server);
         self.down.show_until(u64::MAX);
-        self.parking = false;
+        self.draining = false;
         self.paused = false;
         self.backend_exit.withheld = Vec::new();
         self.failed_block.restored = self.tracker.status() == b'E';
@@ -178,28 +182,28 @@ impl Relay {
         self.replay = Replay::default();
         self.tracker.state_mut().moved();
         for (name, text) in &self.tracker.state().known().prepares {
-            self.executed.has(name, text);
+            self.executed.remember_prepare(name, text);
         }
         self.note_style();
     }
 
     /// Removes the backend and discards unsent input and unprocessed output.
-    pub fn detach(&mut self) -> Option<Server> {
-        self.down.discard_unjudged();
+    pub fn detach(&mut self) -> Option<BackendConnection> {
+        self.down.discard_unprocessed();
         self.up.discard_unsent();
         self.guard.on_quiet();
         self.state_query = StateQuerySchedule::default();
         self.forget_open_block();
-        self.parking = false;
+        self.draining = false;
         self.from_server.dropping = false;
         self.evidence.holds_reply = false;
         self.from_server.stop = None;
-        self.slot.set_backend(None);
+        self.handle.set_backend(None);
         if let Some(naming) = &mut self.pooling.names {
             naming.detach();
         }
         if std::mem::take(&mut self.pooling.pinned) {
-            self.slot.set_pinned(None);
+            self.handle.set_pinned(None);
         }
         self.pooling.startup_settings.are_restored();
         self.replay.on_detach();
@@ -213,21 +217,21 @@ impl Relay {
 
     /// The backend's unprocessed output. None if it is too long or starts inside a message.
     pub fn rest(&self) -> Option<Vec<u8>> {
-        let rest = self.down.unjudged();
+        let rest = self.down.unprocessed();
         (self.down.at_boundary() && rest.len() <= MAX_REST_BYTES).then(|| rest.to_vec())
     }
 
     /// Relays until the next event.
-    pub async fn event(&mut self) -> Event {
+    pub async fn event(&mut self) -> RelayEvent {
         poll_fn(|cx| self.poll_event(cx)).await
     }
 
-    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        self.slot.register(cx.waker());
-        let signals = self.slot.signals();
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<RelayEvent> {
+        self.handle.register(cx.waker());
+        let signals = self.handle.signals();
         if signals != self.seen_signals {
             self.seen_signals = signals;
-            return Poll::Ready(Event::Signal);
+            return Poll::Ready(RelayEvent::Signal);
         }
         let mut moved = false;
         loop {
@@ -242,16 +246,16 @@ impl Relay {
                     moved = true;
                     self.note_activity();
                 }
-                Step::Stuck if self.poll_inquire(cx) || self.poll_open_block() => {}
+                Step::Stuck if self.poll_state_query(cx) || self.poll_open_block() => {}
                 Step::Stuck => {
                     self.note_activity();
-                    match if moved { self.look() } else { Look::Nothing } {
-                        Look::Read => {}
-                        Look::Nothing if self.is_left_by_client(cx) => {
-                            return Poll::Ready(Event::ClientClosed);
+                    match if moved { self.busy_poll_sockets() } else { PollResult::Nothing } {
+                        PollResult::Read => {}
+                        PollResult::Nothing if self.is_left_by_client(cx) => {
+                            return Poll::Ready(RelayEvent::ClientClosed);
                         }
-                        Look::Nothing => return Poll::Pending,
-                        Look::Come => {
+                        PollResult::Nothing => return Poll::Pending,
+                        PollResult::Ready => {
                             // Yield, so that the runtime polls all sockets of this thread.
                             let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
                             return Poll::Pending;
@@ -264,7 +268,7 @@ impl Relay {
 
     /// Unique among live sessions.
     fn number(&self) -> usize {
-        Arc::as_ptr(&self.slot).addr()
+        Arc::as_ptr(&self.handle).addr()
     }
 
     /// Lets cancel requests know whether there is something to cancel.
@@ -273,7 +277,7 @@ impl Relay {
         let activity = Activity::new(self.tracker.requests(), !self.tracker.is_quiet());
         if activity != self.seen_activity {
             self.seen_activity = activity;
-            self.slot.set_activity(activity);
+            self.handle.set_activity(activity);
             if activity.is_busy() {
                 busy_poll::begins_request(self.number());
             }
@@ -281,8 +285,8 @@ impl Relay {
     }
 
     fn note_backend(&self, pid: i32, secret: u32) {
-        if let Role::Gate { node, database } = self.role {
-            self.slot.set_backend(Some(Backend { node, database, pid, secret }));
+        if let RelaySide::Gate { node, database } = self.role {
+            self.handle.set_backend(Some(BackendId { node, database, pid, secret }));
         }
     }
 }

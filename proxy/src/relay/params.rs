@@ -1,13 +1,13 @@
 //! Keeps the client's ParameterStatus values in step with its backend.
 
-use super::{Relay, Role};
+use super::{Relay, RelaySide};
 use crate::codec::header::c_string;
 use crate::protocol::params::Params;
 use crate::protocol::settings::ReadingStyle;
 
 impl Relay {
     /// Sends the client those of `params` that differ from what it knows.
-    pub fn tell_parameters(&mut self, params: Params) {
+    pub fn send_parameter_changes(&mut self, params: Params) {
         if let Some(changes) = self.params.replace(params) {
             self.down.insert(&changes);
         }
@@ -27,7 +27,7 @@ impl Relay {
 
     /// Remembers how PostgreSQL reads literals, if that may have changed.
     pub(super) fn note_style(&mut self) {
-        if self.role == Role::Entry && !self.params.styled.is(&self.params.current) {
+        if self.role == RelaySide::Entry && !self.params.styled.is(&self.params.current) {
             self.params.styled = self.params.current.clone();
             let style = ReadingStyle::of(&self.params.current);
             if style != *self.tracker.prepared().style() {

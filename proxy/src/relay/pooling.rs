@@ -4,14 +4,14 @@ use super::Relay;
 use crate::codec::header::{HEADER_BYTES, Header, c_string, peek};
 use crate::protocol::restore::prelude_with;
 use crate::protocol::startup_settings::{StartupSettings, restoring};
-use crate::protocol::statement_names::{Message, Output, StatementNames};
+use crate::protocol::statement_names::{MessageToRewrite, RewriteBuffer, StatementNames};
 use crate::sql::{self, Catalog};
 use std::cell::RefCell;
 use std::sync::LazyLock;
 
 thread_local! {
     /// The beginning of a message that is renamed.
-    static RENAMED: RefCell<Output> = RefCell::default();
+    static RENAMED: RefCell<RewriteBuffer> = RefCell::default();
 }
 
 /// State of a session that shares its backends.
@@ -37,7 +37,7 @@ impl Relay {
         }
         if self.tracker.state().misses_settings() && self.tracker.is_idle() {
             let prelude = prelude_with(self.tracker.state().missing_on_server());
-            self.tracker.state_mut().is_as_known();
+            self.tracker.state_mut().mark_settings_restored();
             self.restore_first(&prelude);
         }
     }
@@ -91,18 +91,18 @@ impl Relay {
         }
         let prepared = self.tracker.prepared();
         let whole = seen >= header.total;
-        let is_named = self.up.unjudged().get(HEADER_BYTES).is_some_and(|first| *first != 0);
+        let is_named = self.up.unprocessed().get(HEADER_BYTES).is_some_and(|first| *first != 0);
         let known = whole && !(is_parse && is_named && !prepared.remembers_last());
         // The tracker has counted this one already.
         let parses = prepared.parses_sent().wrapping_sub(u32::from(is_parse));
         if begins {
-            naming.set_world(self.tracker.state().settings(), prepared.style());
+            naming.set_plan_settings(self.tracker.state().settings(), prepared.style());
         }
         RENAMED.with_borrow_mut(|out| {
             out.clear();
-            let seen = &self.up.unjudged()[..seen.min(header.total)];
+            let seen = &self.up.unprocessed()[..seen.min(header.total)];
             let (failed, in_block) = (self.tracker.status() == b'E', self.tracker.status() != b'I');
-            let message = Message { seen, whole: known, parses, begins, failed, in_block };
+            let message = MessageToRewrite { seen, whole: known, parses, begins, failed, in_block };
             let Some(rewritten) = naming.rewrite(message, out) else { return false };
             if !whole {
                 self.up.begin_large(header);
@@ -135,10 +135,10 @@ impl Relay {
             || self.server.is_none()
             || !self.tracker.is_idle()
             || self.up.has_unsent()
-            || self.down.has_unjudged()
+            || self.down.has_unprocessed()
             || self.state_query.running.is_some()
             // The request that the backend was attached for has not been sent yet.
-            || self.tracker.requests() == self.pooling.requests_before && self.up.has_unjudged()
+            || self.tracker.requests() == self.pooling.requests_before && self.up.has_unprocessed()
         {
             return false;
         }
@@ -154,22 +154,21 @@ impl Relay {
             && !self.client_state.ended
             && self.up.at_boundary()
             && self.down.at_boundary()
-            && self
-                .server
-                .as_ref()
-                .is_some_and(|s| !s.deaf && !s.dirty && !s.told_end && !s.egress.is_dropping())
-            && !self.slot.is_cancelling()
+            && self.server.as_ref().is_some_and(|s| {
+                !s.write_failed && !s.unflushed && !s.write_closed && !s.cancelled_commit.is_dropping()
+            })
+            && !self.handle.is_cancelling()
     }
 
     /// Publishes why the session is pinned, once that is known.
     #[cold]
     fn note_pinned(&mut self) {
-        if self.pooling.pinned || self.may_inquire() {
+        if self.pooling.pinned || self.may_query_state() {
             return;
         }
         self.pooling.pinned = true;
         let why = self.tracker.describe_hold();
-        self.slot.set_pinned(Some(why.unwrap_or_else(|| "a setting that could not be judged".to_owned())));
+        self.handle.set_pinned(Some(why.unwrap_or_else(|| "a setting that could not be judged".to_owned())));
     }
 
     /// Custom variables that the buffered requests set before anything could read them. A read of an unset
@@ -177,7 +176,7 @@ impl Relay {
     pub fn makes_variables(&self) -> Vec<Box<[u8]>> {
         static NOTHING_DEFINED: LazyLock<Catalog> = LazyLock::new(Catalog::default);
         let mut names = Vec::new();
-        let mut rest = self.up.unjudged();
+        let mut rest = self.up.unprocessed();
         while let Ok(Some(header)) = peek(rest)
             && let Some((message, behind)) = rest.split_at_checked(header.total)
         {
@@ -189,7 +188,7 @@ impl Relay {
                 _ => None,
             };
             if let Some((text, _)) = text {
-                let made = sql::read(text, Some(&NOTHING_DEFINED)).placeholders;
+                let made = sql::analyse(text, Some(&NOTHING_DEFINED)).placeholders;
                 if made.is_empty() || reads_variables(text) {
                     break;
                 }

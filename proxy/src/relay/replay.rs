@@ -1,11 +1,11 @@
 //! Keeps a copy of the request in flight to a remote gate, and requeues it if it was not delivered.
 
-use super::{Relay, Role};
+use super::{Relay, RelaySide};
 
 impl Relay {
     #[inline]
     pub(super) fn keeps_replay(&self) -> bool {
-        self.role == Role::Entry && self.server.as_ref().is_some_and(|s| s.pass.is_none())
+        self.role == RelaySide::Entry && self.server.as_ref().is_some_and(|s| s.permit.is_none())
     }
 
     /// Starts a new copy if no request is in flight. A deferred BEGIN belongs to the request that follows.
@@ -32,7 +32,7 @@ impl Relay {
     ///
     /// Requests inside an open transaction are never requeued: a new backend would report success for their
     /// COMMIT. A request that starts a transaction is.
-    pub fn take_back(&mut self, delivered: u64, released: bool) -> bool {
+    pub fn requeue_undelivered(&mut self, delivered: u64, released: bool) -> bool {
         if self.tracker.is_idle() || !self.up.at_boundary() {
             return false;
         }
@@ -54,7 +54,7 @@ impl Relay {
     }
 
     /// Whether a request is in flight to a remote gate, which alone knows if it was delivered.
-    pub fn awaits_last_word(&self) -> bool {
-        !self.tracker.is_quiet() && self.server.as_ref().is_some_and(|s| s.pass.is_none())
+    pub fn awaits_final_report(&self) -> bool {
+        !self.tracker.is_quiet() && self.server.as_ref().is_some_and(|s| s.permit.is_none())
     }
 }

@@ -1,11 +1,11 @@
 //! Reads from and writes to the two sockets of a relay.
 
-use super::{Event, Relay, vanished};
+use super::{Relay, RelayEvent, vanished};
 use crate::pipe::buffer::MessageBuffer;
 use crate::pipe::stream::{ReadNow, Stream};
 use crate::pipe::waker::SocketWaker;
-use crate::scheduling::busy_poll::{For, Look};
-use crate::session_handle::Slot;
+use crate::scheduling::busy_poll::{AwaitedSide, PollResult};
+use crate::session_handle::SessionHandle;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ pub(super) struct ClientSocketState {
     /// The client sent Terminate. Earlier requests run even if it no longer reads.
     pub(super) terminated: bool,
     /// When to check whether an ended client still reads.
-    pub(super) next_probe: Option<vanished::Look>,
+    pub(super) next_probe: Option<vanished::ProbeTimer>,
 }
 
 /// State of reading from one socket.
@@ -32,12 +32,12 @@ pub(super) struct ReadSide {
     /// The rest of a large message is dropped.
     pub(super) dropping: bool,
     /// Returned once the messages before it are written.
-    pub(super) stop: Option<Event>,
+    pub(super) stop: Option<RelayEvent>,
 }
 
 impl ReadSide {
-    pub(super) fn new(slot: &Arc<Slot>) -> ReadSide {
-        ReadSide { waker: SocketWaker::new(slot), dropping: false, stop: None }
+    pub(super) fn new(handle: &Arc<SessionHandle>) -> ReadSide {
+        ReadSide { waker: SocketWaker::new(handle), dropping: false, stop: None }
     }
 }
 
@@ -49,30 +49,30 @@ impl Relay {
                 self.up.discard_unsent();
                 break;
             };
-            if server.deaf {
+            if server.write_failed {
                 self.up.discard_unsent();
                 break;
             }
-            if server.pass.as_ref().is_some_and(|p| !p.may_enter()) {
+            if server.permit.as_ref().is_some_and(|p| !p.may_enter()) {
                 // The gate wakes the session when it reopens.
                 return Poll::Pending;
             }
             match Pin::new(&mut server.stream).poll_write(cx, self.up.unsent()) {
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.up.advance(n);
-                    server.dirty = server.stream.buffers();
+                    server.unflushed = server.stream.buffers();
                 }
                 // The backend's remaining output must still be read.
-                Poll::Ready(_) => server.deaf = true,
+                Poll::Ready(_) => server.write_failed = true,
                 Poll::Pending => return Poll::Pending,
             }
         }
         if let Some(server) = &mut self.server
-            && server.dirty
+            && server.unflushed
         {
             match Pin::new(&mut server.stream).poll_flush(cx) {
-                Poll::Ready(Ok(())) => server.dirty = false,
-                Poll::Ready(Err(_)) => (server.dirty, server.deaf) = (false, true),
+                Poll::Ready(Ok(())) => server.unflushed = false,
+                Poll::Ready(Err(_)) => (server.unflushed, server.write_failed) = (false, true),
                 Poll::Pending => return Poll::Pending,
             }
         }
@@ -80,12 +80,12 @@ impl Relay {
     }
 
     /// Half-closes the backend's stream; its output is still read. Returns false without a backend.
-    pub(super) fn is_told_end(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(super) fn close_server_write(&mut self, cx: &mut Context<'_>) -> bool {
         let Some(server) = &mut self.server else { return false };
-        if !server.told_end && !server.deaf {
+        if !server.write_closed && !server.write_failed {
             match Pin::new(&mut server.stream).poll_shutdown(cx) {
-                Poll::Ready(Ok(())) => server.told_end = true,
-                Poll::Ready(Err(_)) => server.deaf = true,
+                Poll::Ready(Ok(())) => server.write_closed = true,
+                Poll::Ready(Err(_)) => server.write_failed = true,
                 Poll::Pending => {}
             }
         }
@@ -135,7 +135,7 @@ impl Relay {
     }
 
     pub fn poll_client_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.slot.register(cx.waker());
+        self.handle.register(cx.waker());
         while !self.client_state.ended {
             if !self.up.has_space() {
                 return Poll::Pending;
@@ -147,42 +147,46 @@ impl Relay {
                 Poll::Pending => return Poll::Pending,
             }
         }
-        let waits = self.up.has_unjudged() || !self.tracker.is_quiet();
+        let waits = self.up.has_unprocessed() || !self.tracker.is_quiet();
         if waits && !self.poll_vanished(cx) { Poll::Pending } else { Poll::Ready(()) }
     }
 
     #[inline]
-    pub(super) fn look(&mut self) -> Look {
+    pub(super) fn busy_poll_sockets(&mut self) -> PollResult {
         let (session, signals) = (self.number(), self.seen_signals);
-        let Relay { client, server, tracker, up, down, slot, busy_poll, .. } = self;
-        let Some(server) = server else { return Look::Nothing };
+        let Relay { client, server, tracker, up, down, handle, busy_poll, .. } = self;
+        let Some(server) = server else { return PollResult::Nothing };
         let (waits_for, stream, other, buffer) = match tracker.is_quiet() {
-            true => (For::Client, &*client, &server.stream, up),
-            false => (For::Server, &server.stream, &*client, down),
+            true => (AwaitedSide::Client, &*client, &server.stream, up),
+            false => (AwaitedSide::Server, &server.stream, &*client, down),
         };
         // Commits take long, and the processes that perform them need the CPUs.
         if !buffer.has_space() || tracker.awaits_end() {
-            return Look::Nothing;
+            return PollResult::Nothing;
         }
-        let interrupted = || slot.signals() != signals || !other.is_silent();
-        let seen = busy_poll.sees(session, waits_for, || look_once(stream, buffer, interrupted));
+        let interrupted = || handle.signals() != signals || !other.is_silent();
+        let seen = busy_poll.spin(session, waits_for, || try_read(stream, buffer, interrupted));
         buffer.release_if_empty();
         seen
     }
 }
 
 /// Reads available bytes into the buffer unless `interrupted`.
-pub(super) fn look_once(stream: &Stream, buffer: &mut MessageBuffer, interrupted: impl Fn() -> bool) -> Look {
+pub(super) fn try_read(
+    stream: &Stream,
+    buffer: &mut MessageBuffer,
+    interrupted: impl Fn() -> bool,
+) -> PollResult {
     // Checked before reading, so that bytes read are always reported.
     if interrupted() {
-        return Look::Come;
+        return PollResult::Ready;
     }
     match stream.read_now(buffer.space()) {
-        ReadNow::Nothing => Look::Nothing,
-        ReadNow::Something => Look::Come,
+        ReadNow::Nothing => PollResult::Nothing,
+        ReadNow::Something => PollResult::Ready,
         ReadNow::Read(bytes) => {
             buffer.fill(bytes);
-            Look::Read
+            PollResult::Read
         }
     }
 }
@@ -198,7 +202,7 @@ pub(super) fn poll_fill(
         return Poll::Pending;
     }
     let mut space = ReadBuf::new(buffer.space());
-    let polled = stream.hear(waker, &mut space);
+    let polled = stream.poll_read_with(waker, &mut space);
     let read = space.filled().len();
     if read > 0 {
         buffer.fill(read);

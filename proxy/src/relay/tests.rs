@@ -1,11 +1,11 @@
 #![allow(clippy::unwrap_used)]
 
-use super::sockets::look_once;
+use super::sockets::try_read;
 use super::*;
-use crate::codec::gate_message::{Control, End};
+use crate::codec::gate_message::{GateMessage, StreamEnd};
 use crate::codec::reply::ErrorReply;
 use crate::protocol::begin;
-use crate::protocol::requests::Loss;
+use crate::protocol::requests::LossEffect;
 use crate::protocol::restore::prelude;
 use quorate_transport::LocalStream;
 use std::time::Duration;
@@ -19,8 +19,8 @@ async fn relay() -> (Relay, TcpStream, UnixStream) {
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (inner, _) = listener.accept().await.unwrap();
     let (near, server) = UnixStream::pair().unwrap();
-    let mut relay = Relay::new(Role::Entry, inner.into(), Arc::default());
-    relay.attach(Server::remote(LocalStream::try_from(near).unwrap().into()));
+    let mut relay = Relay::new(RelaySide::Entry, inner.into(), Arc::default());
+    relay.attach(BackendConnection::remote(LocalStream::try_from(near).unwrap().into()));
     (relay, client, server)
 }
 
@@ -29,7 +29,7 @@ const QUERY: &[u8] = b"Q\0\0\0\x0dselect 1\0";
 #[tokio::test]
 async fn nothing_begins_while_a_cancel_is_on_its_way() {
     let (mut relay, mut client, mut server) = relay().await;
-    let slot = Arc::clone(&relay.slot);
+    let slot = Arc::clone(&relay.handle);
     let running = tokio::spawn(async move { relay.event().await });
     let mut got = [0; QUERY.len()];
     client.write_all(QUERY).await.unwrap();
@@ -55,12 +55,12 @@ async fn an_interrupted_busy_poll_loses_no_input() {
     while relay.client.is_silent() {
         tokio::task::yield_now().await;
     }
-    assert_eq!(look_once(&relay.client, &mut relay.up, || true), Look::Come);
-    assert!(!relay.up.has_unjudged());
-    assert_eq!(look_once(&relay.client, &mut relay.up, || false), Look::Read);
-    assert_eq!(relay.up.unjudged(), QUERY);
-    assert_eq!(look_once(&relay.client, &mut relay.up, || false), Look::Nothing);
-    assert_eq!(relay.up.unjudged(), QUERY);
+    assert_eq!(try_read(&relay.client, &mut relay.up, || true), PollResult::Ready);
+    assert!(!relay.up.has_unprocessed());
+    assert_eq!(try_read(&relay.client, &mut relay.up, || false), PollResult::Read);
+    assert_eq!(relay.up.unprocessed(), QUERY);
+    assert_eq!(try_read(&relay.client, &mut relay.up, || false), PollResult::Nothing);
+    assert_eq!(relay.up.unprocessed(), QUERY);
 }
 
 const BEGIN: &[u8] = b"Q\0\0\0\x0abegin\0";
@@ -145,8 +145,8 @@ async fn a_block_that_its_server_refuses_is_lost_with_what_followed() {
         let why = ErrorReply::error("57014", "canceling statement due to user request").bytes();
         server.write_all(&why).await.unwrap();
         let (mut relay, event) = timeout(Duration::from_secs(10), running).await.unwrap().unwrap();
-        assert!(matches!(&event, Event::ServerLost(why) if why.contains("user request")), "{event:?}");
-        assert_eq!(relay.tracker.loss(&[], false), Loss::Aborted);
+        assert!(matches!(&event, RelayEvent::ServerLost(why) if why.contains("user request")), "{event:?}");
+        assert_eq!(relay.tracker.loss(&[], false), LossEffect::Aborted);
         relay.detach();
         relay.abort_with(b"lost".to_vec());
         let failed = [&b"lost"[..], b"Z\0\0\0\x05E"].concat();
@@ -168,7 +168,7 @@ async fn a_block_that_no_server_knows_of_fails_with_what_could_not_be_sent() {
     gets(&mut client, OPENED).await;
     client.write_all(QUERY).await.unwrap();
     let (mut relay, event) = running.await.unwrap();
-    assert!(matches!(event, Event::Request), "{event:?}");
+    assert!(matches!(event, RelayEvent::Request), "{event:?}");
     relay.abort_with(b"none".to_vec());
     let running = tokio::spawn(async move { relay.event().await });
     gets(&mut client, b"noneZ\0\0\0\x05E").await;
@@ -178,7 +178,7 @@ async fn a_block_that_no_server_knows_of_fails_with_what_could_not_be_sent() {
 /// The last message of a gate that drains a session.
 fn let_go(delivered: usize) -> Vec<u8> {
     let (why, delivered) = ("the primary is being moved".to_owned(), delivered as u64);
-    Control::Ended { why, end: End::Released, delivered, rest: Vec::new() }.bytes()
+    GateMessage::Ended { why, end: StreamEnd::Released, delivered, rest: Vec::new() }.bytes()
 }
 
 #[tokio::test]
@@ -220,17 +220,23 @@ async fn a_block_whose_opening_its_gate_never_took_is_opened_at_the_next_one() {
             }
             server.write_all(&let_go(before.len() + taken)).await.unwrap();
             let (mut relay, event) = timeout(Duration::from_secs(10), running).await.unwrap().unwrap();
-            let Event::Control(Control::Ended { delivered, .. }) = event else { panic!("{event:?}") };
+            let RelayEvent::Control(GateMessage::Ended { delivered, .. }) = event else {
+                panic!("{event:?}")
+            };
             // After a partial delivery the block may or may not have opened, and is lost.
-            assert_eq!(relay.take_back(delivered, false), taken == 0, "{waits}, {has_prelude}, {taken}");
+            assert_eq!(
+                relay.requeue_undelivered(delivered, false),
+                taken == 0,
+                "{waits}, {has_prelude}, {taken}"
+            );
             if taken > 0 {
-                assert_eq!(relay.tracker.loss(&[], false), Loss::Aborted);
+                assert_eq!(relay.tracker.loss(&[], false), LossEffect::Aborted);
                 continue;
             }
-            assert_eq!(relay.tracker.loss(&[], false), Loss::Keep);
+            assert_eq!(relay.tracker.loss(&[], false), LossEffect::Keep);
             relay.detach();
             let (near, mut next) = UnixStream::pair().unwrap();
-            relay.attach(Server::remote(LocalStream::try_from(near).unwrap().into()));
+            relay.attach(BackendConnection::remote(LocalStream::try_from(near).unwrap().into()));
             let running = tokio::spawn(async move { relay.event().await });
             gets(&mut next, &[opening, statement].concat()).await;
             if waits {
@@ -271,11 +277,11 @@ async fn a_statement_in_a_block_that_is_open_is_never_taken_back() {
     gets(&mut server, QUERY).await;
     server.write_all(&let_go(opening.len())).await.unwrap();
     let (mut relay, event) = timeout(Duration::from_secs(10), running).await.unwrap().unwrap();
-    let Event::Control(Control::Ended { delivered, .. }) = event else { panic!("{event:?}") };
-    assert!(!relay.take_back(delivered, false));
+    let RelayEvent::Control(GateMessage::Ended { delivered, .. }) = event else { panic!("{event:?}") };
+    assert!(!relay.requeue_undelivered(delivered, false));
     // Not even if the gate reports that it delivered nothing.
-    assert!(!relay.take_back(0, false));
-    assert_eq!(relay.tracker.loss(&[], false), Loss::Aborted);
+    assert!(!relay.requeue_undelivered(0, false));
+    assert_eq!(relay.tracker.loss(&[], false), LossEffect::Aborted);
 }
 
 /// A draining gate answered part of a pipeline. The rest goes to the next backend.
@@ -294,12 +300,12 @@ async fn of_several_requests_those_are_taken_back_that_the_gate_never_took() {
         server.write_all(&[&answers[..], &let_go(2 * QUERY.len())].concat()).await.unwrap();
         gets(&mut client, &answers).await;
         let (mut relay, event) = timeout(Duration::from_secs(10), running).await.unwrap().unwrap();
-        let Event::Control(Control::Ended { delivered, .. }) = event else { panic!("{event:?}") };
-        let taken_back = relay.take_back(delivered, released);
+        let RelayEvent::Control(GateMessage::Ended { delivered, .. }) = event else { panic!("{event:?}") };
+        let taken_back = relay.requeue_undelivered(delivered, released);
         assert_eq!(taken_back, released && first_ends == b'I');
         if taken_back {
             relay.detach();
-            assert_eq!(relay.up.unjudged(), last);
+            assert_eq!(relay.up.unprocessed(), last);
         }
     }
 }

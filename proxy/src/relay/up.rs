@@ -1,12 +1,12 @@
 //! From the client to the server.
 
 use super::sockets::poll_fill;
-use super::{Event, Relay, Role, Step};
+use super::{Relay, RelayEvent, RelaySide, Step};
 use crate::codec::header::{HEADER_BYTES, Header, c_string};
 use crate::pipe::buffer::NextMessage;
 use crate::protocol::executed::LargeText;
 use crate::protocol::guard::refused_message;
-use crate::sql::guard::{self, Marks, StreamedText};
+use crate::sql::guard::{self, StreamedText, TextFlags};
 use std::task::{Context, Poll};
 
 /// Prefix of statement names that are reserved for the proxy.
@@ -28,16 +28,16 @@ impl Relay {
             if let Some(event) = self.from_client.stop.take() {
                 return Step::Event(event);
             }
-            if self.up.has_unjudged() {
+            if self.up.has_unprocessed() {
                 if self.server.is_none() {
-                    if let Some(event) = self.judge_without_server() {
+                    if let Some(event) = self.process_without_server() {
                         return Step::Event(event);
                     }
                     if self.down.has_unsent() {
                         return Step::Moved;
                     }
-                } else if self.may_judge_up() {
-                    self.judge_up();
+                } else if self.may_forward() {
+                    self.process_client_messages();
                     if self.up.has_unsent() || self.from_client.stop.is_some() {
                         self.note_activity();
                         step = Step::Moved;
@@ -47,13 +47,17 @@ impl Relay {
                         return Step::Moved;
                     }
                 }
-            } else if self.listens_nowhere() {
-                return Step::Event(Event::Request);
+            } else if self.listens_without_server() {
+                return Step::Event(RelayEvent::Request);
             }
             if self.client_state.ended {
-                let waits = self.up.has_unjudged()
+                let waits = self.up.has_unprocessed()
                     && !matches!(self.up.front(is_read_whole), Ok(NextMessage::Nothing));
-                return if waits || self.is_told_end(cx) { step } else { Step::Event(Event::ClientClosed) };
+                return if waits || self.close_server_write(cx) {
+                    step
+                } else {
+                    Step::Event(RelayEvent::ClientClosed)
+                };
             }
             if !self.up.has_space() || self.tracker.is_overfull() {
                 return step;
@@ -62,7 +66,7 @@ impl Relay {
                 Poll::Ready(Ok(n)) if n > 0 => step = Step::Moved,
                 // Like PostgreSQL, still answer the requests before EOF.
                 Poll::Ready(Ok(_)) => self.client_state.ended = true,
-                Poll::Ready(Err(_)) => return Step::Event(Event::ClientClosed),
+                Poll::Ready(Err(_)) => return Step::Event(RelayEvent::ClientClosed),
                 Poll::Pending => return step,
             }
         }
@@ -70,23 +74,23 @@ impl Relay {
 
     /// A client that only waits for notifications needs a backend, but sends no request to trigger one.
     #[inline]
-    fn listens_nowhere(&self) -> bool {
+    fn listens_without_server(&self) -> bool {
         self.server.is_none()
             && self.failed_block.pending.is_none()
             && !self.client_state.ended
-            && self.asks_nothing()
+            && self.has_no_request()
             && !self.tracker.state().known().channels.is_empty()
     }
 
     /// No request or deferred BEGIN is pending.
-    pub fn asks_nothing(&self) -> bool {
-        self.tracker.is_idle() && !self.up.has_unjudged() && !self.begin.pending
+    pub fn has_no_request(&self) -> bool {
+        self.tracker.is_idle() && !self.up.has_unprocessed() && !self.begin.pending
     }
 
     /// Whether new transactions are held back.
     #[inline]
     pub(super) fn begins_nothing(&self) -> bool {
-        (self.parking || self.paused) && self.tracker.is_idle()
+        (self.draining || self.paused) && self.tracker.is_idle()
     }
 
     /// Whether a new request must wait for a cancel in flight. Its delivery wakes the session.
@@ -97,24 +101,24 @@ impl Relay {
         }
         // Publish first: a cancel that is not seen below then finds the session idle.
         self.note_activity();
-        self.slot.is_cancelling()
+        self.handle.is_cancelling()
     }
 
     /// Whether client messages may go to the backend. A new transaction also waits until results could leave,
     /// because it can still go to another primary. Safety rests on the check in `poll_down`.
     #[inline]
-    pub(super) fn may_judge_up(&mut self) -> bool {
+    pub(super) fn may_forward(&mut self) -> bool {
         // Wait during a state query and for the reply to a BEGIN sent alone.
         if self.begins_nothing() || self.state_query.running.is_some() || self.tracker.is_opening_alone() {
             return false;
         }
         let idle = self.tracker.is_idle();
         let Some(server) = &mut self.server else { return false };
-        server.pass.as_mut().is_none_or(|p| if idle { p.may_begin() } else { p.may_enter() })
+        server.permit.as_mut().is_none_or(|p| if idle { p.may_begin() } else { p.may_enter() })
     }
 
     /// Processes as many messages as may be forwarded now.
-    fn judge_up(&mut self) {
+    fn process_client_messages(&mut self) {
         loop {
             let front = match self.up.front(is_read_whole) {
                 Ok(front) => front,
@@ -127,7 +131,7 @@ impl Relay {
                     self.from_client.dropping &= !self.up.at_boundary();
                 }
                 NextMessage::Part(bytes) => {
-                    if self.large_text.flags.is_some() && !self.judge_streamed(bytes) {
+                    if self.large_text.flags.is_some() && !self.read_large_text(bytes) {
                         return;
                     }
                     self.pass_up(bytes);
@@ -152,12 +156,12 @@ impl Relay {
                     if self.pooling.startup_settings.may_be_reset() && !self.restores_start(header.tag) {
                         return;
                     }
-                    if self.opens_block_here(header) {
+                    if self.answer_begin_locally(header) {
                         return;
                     }
                     self.send_prelude();
                     self.open_block_for(header.tag);
-                    if !self.judge_message_up(header) {
+                    if !self.process_client_message(header) {
                         return;
                     }
                 }
@@ -167,48 +171,48 @@ impl Relay {
 
     /// Returns false to stop processing.
     #[inline]
-    fn judge_message_up(&mut self, header: Header) -> bool {
-        if self.role == Role::Entry
+    fn process_client_message(&mut self, header: Header) -> bool {
+        if self.role == RelaySide::Entry
             && header.tag == b'P'
-            && self.up.unjudged()[HEADER_BYTES..].starts_with(RESERVED_NAMES)
+            && self.up.unprocessed()[HEADER_BYTES..].starts_with(RESERVED_NAMES)
         {
             self.malformed("the statement's name is reserved");
             return false;
         }
-        let asked = self.outcomes && self.asks_for_outcome(header);
-        let body = &self.up.unjudged()[HEADER_BYTES..header.total];
+        let asked = self.outcomes && self.send_xid_query(header);
+        let body = &self.up.unprocessed()[HEADER_BYTES..header.total];
         let marks = match header.tag {
             b'Q' => guard::read(body),
             b'P' => guard::read(c_string(body).map_or(body, |(_, text)| text)),
-            _ => Marks::default(),
+            _ => TextFlags::default(),
         };
         // A gate relies on the entry node's guard.
-        let refused =
-            self.role == Role::Entry && self.guard.refuses(header.tag, body, marks, self.tracker.prepared());
+        let refused = self.role == RelaySide::Entry
+            && self.guard.refuses(header.tag, body, marks, self.tracker.prepared());
         let quiet = !asked && self.tracker.is_quiet();
         if refused {
             let other = refused_message(header.tag, body);
             let tag = other[0];
             // The replacement has no effects, and so no flags.
-            self.tracker.front(tag, &other[HEADER_BYTES..], Marks::default());
+            self.tracker.on_client_message(tag, &other[HEADER_BYTES..], TextFlags::default());
             self.note_request(quiet, &other);
             self.up.replace(header.total, &other);
             self.sent_up += other.len() as u64;
             self.guard.replaced();
             return true;
         }
-        if !self.tracker.front(header.tag, body, marks) {
+        if !self.tracker.on_client_message(header.tag, body, marks) {
             self.malformed("invalid frontend message type");
             return false;
         }
         if self.pooling.names.is_some() && !self.tracker.state().start().is_empty() {
-            let body = &self.up.unjudged()[HEADER_BYTES..header.total];
+            let body = &self.up.unprocessed()[HEADER_BYTES..header.total];
             self.pooling.startup_settings.on_client_message(header.tag, body);
         }
         self.note_effects(header, header.total, marks.may_end_block());
         if self.keeps_replay() {
             self.begin_replay(quiet);
-            self.replay.add(&self.up.unjudged()[..header.total]);
+            self.replay.add(&self.up.unprocessed()[..header.total]);
         }
         if self.pooling.names.is_none() || !self.rename(header, header.total, quiet) {
             self.up.pass(header.total);
@@ -223,8 +227,8 @@ impl Relay {
 
     #[cold]
     fn begin_large_up(&mut self, header: Header) -> bool {
-        let body = &self.up.unjudged()[HEADER_BYTES..];
-        if !self.tracker.front_of_large(header.tag, body) {
+        let body = &self.up.unprocessed()[HEADER_BYTES..];
+        if !self.tracker.on_large_client_message(header.tag, body) {
             self.malformed("invalid frontend message type");
             return false;
         }
@@ -232,16 +236,16 @@ impl Relay {
         let has_text = matches!(header.tag, b'Q' | b'P');
         self.note_effects(
             header,
-            header.total.min(HEADER_BYTES + self.up.unjudged().len() - HEADER_BYTES),
+            header.total.min(HEADER_BYTES + self.up.unprocessed().len() - HEADER_BYTES),
             true,
         );
         self.large_text.flags = has_text.then(StreamedText::default);
         self.large_text.effects = has_text.then(|| {
-            let pass = self.server.as_ref().and_then(|server| server.pass.as_ref());
+            let pass = self.server.as_ref().and_then(|server| server.permit.as_ref());
             let catalog = pass.map(|pass| &pass.gate().catalog);
-            Box::new(LargeText::new(self.up.unjudged(), catalog))
+            Box::new(LargeText::new(self.up.unprocessed(), catalog))
         });
-        let seen = self.up.unjudged().len();
+        let seen = self.up.unprocessed().len();
         if self.pooling.names.is_none() || !self.rename(header, seen, false) {
             self.up.begin_large(header);
         }
@@ -260,6 +264,6 @@ impl Relay {
     }
 
     pub(super) fn malformed(&mut self, why: &'static str) {
-        self.from_client.stop = Some(Event::ClientMalformed(why));
+        self.from_client.stop = Some(RelayEvent::ClientMalformed(why));
     }
 }

@@ -4,8 +4,8 @@
 //! closed socket answers with a reset. A client that sent Terminate is not probed: its earlier requests run
 //! to the end.
 
-use super::{Relay, Role};
-use crate::backend::abandoned::Abandoned;
+use super::{Relay, RelaySide};
+use crate::backend::abandoned::AbandonedBackend;
 use crate::codec::reply::parameter_status;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,31 +18,31 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 const TERMINATE: [u8; 5] = [b'X', 0, 0, 0, 4];
 
 #[derive(Debug)]
-pub(super) struct Look {
+pub(super) struct ProbeTimer {
     at: Pin<Box<Sleep>>,
     pause: Duration,
 }
 
 impl Relay {
     /// Takes the server from a session that ends.
-    pub fn abandon(&mut self) -> Option<Box<Abandoned>> {
+    pub fn abandon(&mut self) -> Option<Box<AbandonedBackend>> {
         self.note_activity();
         let cancels = !self.tracker.is_quiet() && !self.client_state.terminated;
-        let backend = self.slot.backend();
+        let backend = self.handle.backend();
         let server = self.detach()?;
         // Cancel requests must still find the backend.
-        self.slot.set_backend(backend);
-        Some(Box::new(Abandoned::new(server, cancels)))
+        self.handle.set_backend(backend);
+        Some(Box::new(AbandonedBackend::new(server, cancels)))
     }
 
     /// Returns true if the client is gone. Polled while a request is pending after EOF.
     #[cold]
     pub(super) fn poll_vanished(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.client_state.terminated || self.up.unjudged().ends_with(&TERMINATE) {
+        if self.client_state.terminated || self.up.unprocessed().ends_with(&TERMINATE) {
             return false;
         }
         loop {
-            let new = || Look { at: Box::pin(sleep(FIRST_PAUSE)), pause: FIRST_PAUSE };
+            let new = || ProbeTimer { at: Box::pin(sleep(FIRST_PAUSE)), pause: FIRST_PAUSE };
             let look = self.client_state.next_probe.get_or_insert_with(new);
             if look.at.as_mut().poll(cx).is_pending() {
                 return false;
@@ -50,16 +50,16 @@ impl Relay {
             look.pause = LONGEST_PAUSE.min(2 * look.pause);
             let next = Instant::now() + look.pause;
             look.at.as_mut().reset(next);
-            if self.client.is_reset() || !self.says_nothing_new(cx) {
+            if self.client.is_reset() || !self.send_probe(cx) {
                 return true;
             }
         }
     }
 
     /// Returns false if the write failed.
-    fn says_nothing_new(&mut self, cx: &mut Context<'_>) -> bool {
+    fn send_probe(&mut self, cx: &mut Context<'_>) -> bool {
         // A gate stream reports a reset without a probe.
-        if self.role != Role::Entry || !self.down.at_boundary() || self.down.has_unsent() {
+        if self.role != RelaySide::Entry || !self.down.at_boundary() || self.down.has_unsent() {
             return true;
         }
         let mut known = Vec::new();

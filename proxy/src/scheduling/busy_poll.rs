@@ -49,12 +49,12 @@ struct Place(AtomicU64);
 
 thread_local! {
     /// None outside worker threads, where relays never poll.
-    static HERE: Cell<Option<Here>> = const { Cell::new(None) };
+    static HERE: Cell<Option<WorkerState>> = const { Cell::new(None) };
     static MACHINE: RefCell<Option<File>> = const { RefCell::new(None) };
 }
 
 #[derive(Clone, Copy)]
-struct Here {
+struct WorkerState {
     place: usize,
     limit: Micros,
     processors: u32,
@@ -74,7 +74,16 @@ pub fn begin_worker(number: usize, limit: Duration) {
     let file = if limit > 0 { File::open("/proc/loadavg").ok() } else { None };
     MACHINE.set(file);
     let place = number % PLACES;
-    HERE.set(Some(Here { place, limit, processors, last: 0, since: 0, own: 0, sampled: 0, crowded: true }));
+    HERE.set(Some(WorkerState {
+        place,
+        limit,
+        processors,
+        last: 0,
+        since: 0,
+        own: 0,
+        sampled: 0,
+        crowded: true,
+    }));
 }
 
 /// Records the start of a request. `session` is unique among live sessions.
@@ -111,7 +120,7 @@ fn limit(session: usize, now: Micros) -> Micros {
     if here.crowded { 0 } else { here.limit }
 }
 
-impl Here {
+impl WorkerState {
     /// `latest`: when a session of each place last began a request.
     fn is_alone(&self, session: usize, now: Micros, latest: impl Iterator<Item = Micros>) -> bool {
         let quiet = |since: Micros| now.saturating_sub(since) >= ALONE_FOR;
@@ -137,16 +146,16 @@ fn parse_runnable(text: &[u8]) -> Option<u32> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum For {
+pub enum AwaitedSide {
     Client,
     Server,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum PollResult {
     Nothing,
     /// There is work that needs the runtime.
-    Come,
+    Ready,
     /// Bytes were read.
     Read,
 }
@@ -189,39 +198,44 @@ impl Record {
 impl BusyPoll {
     /// Polls for more input for a limited time, if that is worthwhile.
     #[inline]
-    pub fn sees(&mut self, session: usize, waits_for: For, mut look: impl FnMut() -> Look) -> Look {
+    pub fn spin(
+        &mut self,
+        session: usize,
+        waits_for: AwaitedSide,
+        mut look: impl FnMut() -> PollResult,
+    ) -> PollResult {
         if !is_last(session) {
             priority::served(false);
-            return Look::Nothing;
+            return PollResult::Nothing;
         }
         let began = now();
         let limit = limit(session, began);
         let stays_awake = limit > 0 && self.record(waits_for).is_worth_it();
         priority::served(stays_awake);
         if !stays_awake {
-            return Look::Nothing;
+            return PollResult::Nothing;
         }
         let mut seen = look();
-        while seen == Look::Nothing && now() < began + limit {
+        while seen == PollResult::Nothing && now() < began + limit {
             std::thread::yield_now();
             seen = look();
         }
-        self.record(waits_for).note(seen != Look::Nothing);
-        if seen == Look::Read {
+        self.record(waits_for).note(seen != PollResult::Nothing);
+        if seen == PollResult::Read {
             self.in_a_row += 1;
             if self.in_a_row < IN_A_ROW {
-                return Look::Read;
+                return PollResult::Read;
             }
-            seen = Look::Come;
+            seen = PollResult::Ready;
         }
         self.in_a_row = 0;
         seen
     }
 
-    fn record(&mut self, of: For) -> &mut Record {
+    fn record(&mut self, of: AwaitedSide) -> &mut Record {
         match of {
-            For::Client => &mut self.client,
-            For::Server => &mut self.server,
+            AwaitedSide::Client => &mut self.client,
+            AwaitedSide::Server => &mut self.server,
         }
     }
 }
@@ -257,7 +271,7 @@ mod tests {
     fn polling_ends_at_the_limit() {
         std::thread::spawn(|| {
             begin_worker(9, Duration::from_micros(LIMIT));
-            let alone = HERE.get().map(|h| Here {
+            let alone = HERE.get().map(|h| WorkerState {
                 last: 1,
                 since: 0,
                 own: OWN_IN_A_ROW,
@@ -276,19 +290,19 @@ mod tests {
                 let looks = &looks;
                 move || {
                     looks.set(looks.get() + 1);
-                    if looks.get() == nth { Look::Come } else { Look::Nothing }
+                    if looks.get() == nth { PollResult::Ready } else { PollResult::Nothing }
                 }
             };
             // Other tests in this process may count as active sessions.
             let began = Instant::now();
-            assert_eq!(poll.sees(2, For::Client, came_at(1)), Look::Nothing);
+            assert_eq!(poll.spin(2, AwaitedSide::Client, came_at(1)), PollResult::Nothing);
             assert_eq!(looks.get(), 0, "another session was last");
-            let saw = poll.sees(1, For::Client, came_at(3));
-            assert_eq!(saw == Look::Come, looks.get() == 3);
-            assert_eq!(poll.sees(1, For::Server, came_at(0)), Look::Nothing);
+            let saw = poll.spin(1, AwaitedSide::Client, came_at(3));
+            assert_eq!(saw == PollResult::Ready, looks.get() == 3);
+            assert_eq!(poll.spin(1, AwaitedSide::Server, came_at(0)), PollResult::Nothing);
             assert!(looks.get() == 0 || began.elapsed() >= Duration::from_micros(LIMIT));
-            let read = |poll: &mut BusyPoll| poll.sees(1, For::Server, || Look::Read);
-            let turns = (0..3 * IN_A_ROW).filter(|_| read(&mut poll) == Look::Come).count();
+            let read = |poll: &mut BusyPoll| poll.spin(1, AwaitedSide::Server, || PollResult::Read);
+            let turns = (0..3 * IN_A_ROW).filter(|_| read(&mut poll) == PollResult::Ready).count();
             assert!(turns <= 3, "the others have their turn now and then: {turns}");
         })
         .join()
@@ -299,7 +313,7 @@ mod tests {
     fn a_session_is_alone_until_another_begins_a_request_wherever_that_is() {
         let now = 1_000_000;
         let before = now - ALONE_FOR;
-        let here = Here {
+        let here = WorkerState {
             place: 1,
             limit: LIMIT,
             processors: 2,
@@ -309,12 +323,15 @@ mod tests {
             sampled: now,
             crowded: false,
         };
-        let is_alone = |here: &Here, latest: [Micros; 3]| here.is_alone(7, now, latest.into_iter());
+        let is_alone = |here: &WorkerState, latest: [Micros; 3]| here.is_alone(7, now, latest.into_iter());
         assert!(is_alone(&here, [0, now, before]), "its own worker's requests are its own");
         assert!(!here.is_alone(8, now, [0, now, 0].into_iter()), "another was last");
-        assert!(!is_alone(&Here { since: before + 1, ..here }, [0, now, 0]), "another was, a moment ago");
+        assert!(
+            !is_alone(&WorkerState { since: before + 1, ..here }, [0, now, 0]),
+            "another was, a moment ago"
+        );
         assert!(!is_alone(&here, [0, now, before + 1]), "another worker has one");
-        let of_a_batch = Here { own: OWN_IN_A_ROW - 1, ..here };
+        let of_a_batch = WorkerState { own: OWN_IN_A_ROW - 1, ..here };
         assert!(!is_alone(&of_a_batch, [0, now, 0]), "it is the last of many that take turns");
     }
 

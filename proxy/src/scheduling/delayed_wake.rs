@@ -4,8 +4,8 @@
 //! thread. Instead each thread has a queue, sorted because all delays are equal, and one timer that fires at
 //! most once per [`GRAIN`].
 
-use crate::config::OPEN_AFTER;
-use crate::session_handle::Slot;
+use crate::config::BEGIN_DELAY;
+use crate::session_handle::SessionHandle;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ struct Line {
 
 struct Wait {
     until: Instant,
-    slot: Arc<Slot>,
+    slot: Arc<SessionHandle>,
     /// The wake-up is cancelled once the handle's value differs.
     moment: u32,
 }
@@ -34,8 +34,8 @@ thread_local! {
 }
 
 /// Wakes the session after [`BEGIN_DELAY`] unless it cancels first. Returns the deadline.
-pub fn wake_soon(slot: &Arc<Slot>) -> Instant {
-    let until = Instant::now() + OPEN_AFTER;
+pub fn wake_soon(slot: &Arc<SessionHandle>) -> Instant {
+    let until = Instant::now() + BEGIN_DELAY;
     HERE.with(|here| {
         let mut line = here.lock();
         line.waits.push_back(Wait { until, slot: Arc::clone(slot), moment: slot.moment() });

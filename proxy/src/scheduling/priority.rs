@@ -23,12 +23,12 @@ const COUNTED_AT_ONCE: u32 = 16;
 enum ThreadMode {
     Alone,
     Eager,
-    Polite,
+    Batch,
 }
 
 struct Worker {
     now: ThreadMode,
-    trial: ModeSelector,
+    selector: ModeSelector,
     began: Instant,
     /// The thread's initial nice value.
     usual: i32,
@@ -43,8 +43,8 @@ thread_local! {
 /// Sets up the calling worker thread.
 pub fn begin_worker() {
     let usual = rustix::process::getpriority_process(None).unwrap_or_default();
-    let trial = ModeSelector::new(MANY);
-    let worker = Worker { now: ThreadMode::Eager, trial, began: Instant::now(), usual, uncounted: 0 };
+    let selector = ModeSelector::new(MANY);
+    let worker = Worker { now: ThreadMode::Eager, selector, began: Instant::now(), usual, uncounted: 0 };
     worker.adopt(ThreadMode::Eager);
     HERE.set(Some(worker));
 }
@@ -71,8 +71,8 @@ impl Worker {
             ThreadMode::Alone => ThreadMode::Eager,
             _ => {
                 self.uncounted = 0;
-                let is_eager = self.trial.served(COUNTED_AT_ONCE, self.began.elapsed());
-                if is_eager { ThreadMode::Eager } else { ThreadMode::Polite }
+                let is_eager = self.selector.served(COUNTED_AT_ONCE, self.began.elapsed());
+                if is_eager { ThreadMode::Eager } else { ThreadMode::Batch }
             }
         };
         if mode != self.now {
@@ -88,7 +88,7 @@ impl Worker {
         if let Err(error) = rustix::process::setpriority_process(None, nice) {
             tracing::debug!(%error, "a worker of the proxy keeps its priority");
         }
-        let policy = if mode == ThreadMode::Polite { libc::SCHED_BATCH } else { libc::SCHED_OTHER };
+        let policy = if mode == ThreadMode::Batch { libc::SCHED_BATCH } else { libc::SCHED_OTHER };
         let parameter = libc::sched_param { sched_priority: 0 };
         // SAFETY: the kernel reads one `sched_param`, which outlives the call. A raw system call, because
         // musl's wrapper is not per thread.

@@ -1,17 +1,17 @@
 //! Getting a server for a session: on this node or at the gate of another one.
 
-use super::context::Shared;
-use super::primary_watcher::{Attempt, Denied, Follow};
-use crate::backend::{Server, connect};
-use crate::codec::gate_message::{CONTROL, Control, Hello, understands};
+use super::context::ProxyContext;
+use super::primary_watcher::{AttachError, ClientError, PrimaryWatcher};
+use crate::backend::{BackendConnection, connect};
+use crate::codec::gate_message::{GATE_MESSAGE_TAG, GateHandshake, GateMessage, understands};
 use crate::codec::header::{HEADER_BYTES, c_string};
 use crate::codec::reply::{ErrorReply, field};
-use crate::config::{ATTACH_DEADLINE, GATE_WAIT, MAX_ANSWER_BYTES};
-use crate::gate::Pass;
+use crate::config::{ATTACH_DEADLINE, GATE_WAIT, MAX_GREETING_BYTES};
+use crate::gate::SessionPermit;
 use crate::pipe::buffer::{MessageBuffer, NextMessage};
 use crate::pipe::stream::Stream;
 use crate::route::{Primary, Target};
-use crate::session_handle::{Backend, Slot};
+use crate::session_handle::{BackendId, SessionHandle};
 use quorate_model::Epoch;
 use quorate_transport::encode;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use tokio::time::{Instant, timeout};
 
 /// A server that is ready for queries.
 pub struct Attached {
-    pub server: Server,
+    pub server: BackendConnection,
     pub primary: Primary,
-    pub answer: Answer,
+    pub answer: ServerGreeting,
 }
 
 /// A backend's messages up to its first ReadyForQuery.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct ServerGreeting {
     pub params: Vec<(Vec<u8>, Vec<u8>)>,
     /// Notices, as they came.
     pub notices: Vec<u8>,
@@ -41,27 +41,27 @@ pub struct Answer {
     pub rest: Vec<u8>,
 }
 
-impl Shared {
+impl ProxyContext {
     /// Connects to the database's primary, retrying up to `until`.
     pub async fn attach(
         &self,
-        slot: &Arc<Slot>,
+        slot: &Arc<SessionHandle>,
         target: &Target,
         parameters: &[(String, String)],
         until: Instant,
-    ) -> Result<Attached, Denied> {
-        let mut follow = Follow::new(self, target, until);
+    ) -> Result<Attached, ClientError> {
+        let mut follow = PrimaryWatcher::new(self, target, until);
         loop {
             let primary = follow.primary().await?;
             let attempt = tokio::select! {
                 attempt = self.attach_at(primary, slot, target, parameters, until) => attempt,
-                () = follow.moved(primary) => Err(Attempt::Again("the primary moved".to_owned())),
-                () = tokio::time::sleep_until(until) => Err(Attempt::Again("the primary does not answer".to_owned())),
+                () = follow.moved(primary) => Err(AttachError::Again("the primary moved".to_owned())),
+                () = tokio::time::sleep_until(until) => Err(AttachError::Again("the primary does not answer".to_owned())),
             };
             match attempt {
                 Ok(attached) => return Ok(attached),
-                Err(Attempt::Refused(denied)) => return Err(denied),
-                Err(Attempt::Again(why)) => follow.again(why).await?,
+                Err(AttachError::Refused(denied)) => return Err(denied),
+                Err(AttachError::Again(why)) => follow.again(why).await?,
             }
         }
     }
@@ -69,54 +69,54 @@ impl Shared {
     async fn attach_at(
         &self,
         primary: Primary,
-        slot: &Arc<Slot>,
+        slot: &Arc<SessionHandle>,
         target: &Target,
         parameters: &[(String, String)],
         until: Instant,
-    ) -> Result<Attached, Attempt> {
+    ) -> Result<Attached, AttachError> {
         let mut server = if primary.node == self.config.node {
             self.local(primary, slot, target, parameters, until).await?
         } else {
             self.remote(primary, target, parameters).await?
         };
         let answer =
-            timeout(ATTACH_DEADLINE, read_answer(&mut server.stream)).await.unwrap_or_else(|_| {
+            timeout(ATTACH_DEADLINE, read_greeting(&mut server.stream)).await.unwrap_or_else(|_| {
                 self.peers.give_up_gates(primary.node);
-                Err(Attempt::Again("the server does not answer".to_owned()))
+                Err(AttachError::Again("the server does not answer".to_owned()))
             })?;
-        if let Some(pass) = &server.pass {
-            until_vouched(pass, until).await?;
+        if let Some(pass) = &server.permit {
+            wait_until_releasable(pass, until).await?;
         }
         self.note_backend(slot, target, primary, answer.pid, answer.secret);
         server.reports = answer.reports;
-        let entered = server.pass.as_ref().map(Pass::epoch).or(answer.entered);
+        let entered = server.permit.as_ref().map(SessionPermit::epoch).or(answer.entered);
         let primary = Primary { entered: entered.unwrap_or(primary.epoch), ..primary };
         Ok(Attached { server, primary, answer })
     }
 
     /// Publishes the backend for cancel requests.
-    pub fn note_backend(&self, slot: &Slot, target: &Target, at: Primary, pid: i32, secret: u32) {
-        slot.set_backend(Some(Backend { node: at.node, database: target.database, pid, secret }));
+    pub fn note_backend(&self, slot: &SessionHandle, target: &Target, at: Primary, pid: i32, secret: u32) {
+        slot.set_backend(Some(BackendId { node: at.node, database: target.database, pid, secret }));
     }
 
     async fn local(
         &self,
         primary: Primary,
-        slot: &Arc<Slot>,
+        slot: &Arc<SessionHandle>,
         target: &Target,
         parameters: &[(String, String)],
         until: Instant,
-    ) -> Result<Server, Attempt> {
+    ) -> Result<BackendConnection, AttachError> {
         let gate = self
             .gates
             .find(target.database)
-            .ok_or_else(|| Attempt::Again("the gate is closed".to_owned()))?;
+            .ok_or_else(|| AttachError::Again("the gate is closed".to_owned()))?;
         let wait = until.min(Instant::now() + GATE_WAIT);
         let (pass, socket) =
-            gate.enter(slot, primary.epoch, wait).await.map_err(|why| Attempt::Again(why.to_string()))?;
+            gate.enter(slot, primary.epoch, wait).await.map_err(|why| AttachError::Again(why.to_string()))?;
         connect(pass, socket, &target.user, &target.name, parameters).await.map_err(|error| {
             tracing::info!(database = %target.database, %error, "a backend could not be reached");
-            Attempt::Again("the server does not answer".to_owned())
+            AttachError::Again("the server does not answer".to_owned())
         })
     }
 
@@ -125,8 +125,8 @@ impl Shared {
         primary: Primary,
         target: &Target,
         parameters: &[(String, String)],
-    ) -> Result<Server, Attempt> {
-        let hello = Hello {
+    ) -> Result<BackendConnection, AttachError> {
+        let hello = GateHandshake {
             database: target.database,
             epoch: primary.epoch,
             user: target.user.clone(),
@@ -137,14 +137,14 @@ impl Shared {
         let opened = self.peers.open_gate(primary.node, encode(&hello), ATTACH_DEADLINE).await;
         let stream = opened.map_err(|error| {
             tracing::debug!(node = %primary.node, %error, "a gate could not be reached");
-            Attempt::Again("the primary's node cannot be reached".to_owned())
+            AttachError::Again("the primary's node cannot be reached".to_owned())
         })?;
-        Ok(Server::remote(stream))
+        Ok(BackendConnection::remote(stream))
     }
 }
 
-async fn until_vouched(pass: &Pass, until: Instant) -> Result<(), Attempt> {
-    if pass.is_vouched(until).await {
+async fn wait_until_releasable(pass: &SessionPermit, until: Instant) -> Result<(), AttachError> {
+    if pass.wait_until_releasable(until).await {
         return Ok(());
     }
     let why = if pass.may_enter() {
@@ -152,13 +152,13 @@ async fn until_vouched(pass: &Pass, until: Instant) -> Result<(), Attempt> {
     } else {
         "the gate was closed"
     };
-    Err(Attempt::Again(why.to_owned()))
+    Err(AttachError::Again(why.to_owned()))
 }
 
 /// Reads up to the first ReadyForQuery.
-async fn read_answer(stream: &mut Stream) -> Result<Answer, Attempt> {
+async fn read_greeting(stream: &mut Stream) -> Result<ServerGreeting, AttachError> {
     let mut buffer = MessageBuffer::default();
-    let mut answer = Answer::default();
+    let mut answer = ServerGreeting::default();
     let mut read = 0;
     loop {
         let front = buffer.front(|_| false).map_err(|_| malformed())?;
@@ -171,33 +171,33 @@ async fn read_answer(stream: &mut Stream) -> Result<Answer, Attempt> {
                 }
                 buffer.fill(n);
                 read += n;
-                if read > MAX_ANSWER_BYTES {
+                if read > MAX_GREETING_BYTES {
                     return Err(malformed());
                 }
                 continue;
             }
             _ => return Err(malformed()),
         };
-        let message = &buffer.unjudged()[..header.total];
+        let message = &buffer.unprocessed()[..header.total];
         if take(message, &mut answer)? {
             buffer.remove(header.total);
-            answer.rest = buffer.unjudged().to_vec();
+            answer.rest = buffer.unprocessed().to_vec();
             return Ok(answer);
         }
         buffer.remove(header.total);
     }
 }
 
-fn lost() -> Attempt {
-    Attempt::Again("the server closed the connection".to_owned())
+fn lost() -> AttachError {
+    AttachError::Again("the server closed the connection".to_owned())
 }
 
-fn malformed() -> Attempt {
-    Attempt::Again("the server sent a malformed message".to_owned())
+fn malformed() -> AttachError {
+    AttachError::Again("the server sent a malformed message".to_owned())
 }
 
 /// Takes one message of the answer. True: it was the last.
-fn take(message: &[u8], answer: &mut Answer) -> Result<bool, Attempt> {
+fn take(message: &[u8], answer: &mut ServerGreeting) -> Result<bool, AttachError> {
     let body = &message[HEADER_BYTES..];
     match message[0] {
         b'Z' => return Ok(true),
@@ -205,7 +205,7 @@ fn take(message: &[u8], answer: &mut Answer) -> Result<bool, Attempt> {
         b'R' => {
             let error = ErrorReply::fatal("28000", "the server asks the node for a password")
                 .hint("The instance's pg_hba.conf was changed; it must trust local connections.");
-            return Err(Attempt::Refused(error.into()));
+            return Err(AttachError::Refused(error.into()));
         }
         b'S' => {
             let (name, rest) = c_string(body).ok_or_else(malformed)?;
@@ -221,15 +221,17 @@ fn take(message: &[u8], answer: &mut Answer) -> Result<bool, Attempt> {
         b'E' => {
             // The server is starting or stopping, so a retry may succeed.
             if matches!(field(body, b'C'), Some(b"57P01" | b"57P02" | b"57P03")) {
-                return Err(Attempt::Again("the server is starting or stopping".to_owned()));
+                return Err(AttachError::Again("the server is starting or stopping".to_owned()));
             }
-            return Err(Attempt::Refused(Denied::Theirs(message.to_vec())));
+            return Err(AttachError::Refused(ClientError::Postgres(message.to_vec())));
         }
-        CONTROL => match Control::parse(body) {
-            Some(Control::Entered { epoch }) => answer.entered = Some(epoch),
-            Some(Control::Executed(_)) => answer.reports = true,
-            Some(Control::Holds { .. }) => {}
-            Some(Control::NotOpen { why } | Control::Ended { why, .. }) => return Err(Attempt::Again(why)),
+        GATE_MESSAGE_TAG => match GateMessage::parse(body) {
+            Some(GateMessage::Entered { epoch }) => answer.entered = Some(epoch),
+            Some(GateMessage::Executed(_)) => answer.reports = true,
+            Some(GateMessage::Holds { .. }) => {}
+            Some(GateMessage::NotOpen { why } | GateMessage::Ended { why, .. }) => {
+                return Err(AttachError::Again(why));
+            }
             None => return Err(malformed()),
         },
         _ => {}

@@ -1,60 +1,60 @@
 //! What the sessions of one node share.
 
-use super::registry::Routes;
-use crate::cancel::Cancels;
+use super::registry::SessionRegistry;
+use crate::cancel::CancelRegistry;
 use crate::config::{CALL_DEADLINE, HOLD_PARTS, ProxyConfig};
 use crate::gate::Gates;
-use crate::neighbours::Neighbours;
-use crate::pipe::buffer::LANE_BYTES;
+use crate::neighbours::ProxyPeers;
+use crate::pipe::buffer::BUFFER_BYTES;
 use crate::pool::Pools;
-use crate::route::{Place, Primary, place};
-use crate::rpc::{Question, Reply, answer};
+use crate::route::{Primary, PrimaryLocation, locate_primary};
+use crate::rpc::{ProxyRequest, ProxyResponse, answer};
 use parking_lot::Mutex;
-use quorate_model::{DatabaseId, NodeId, Outcomes, PartitionMap, ServerId};
-use quorate_throttle::{Admission, Logins};
+use quorate_model::{DatabaseId, NodeId, OutcomeTracking, PartitionMap, ServerId};
+use quorate_throttle::{LoginRateLimiter, SessionLimiter};
 use quorate_transport::{Service, encode};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub struct Shared {
+pub struct ProxyContext {
     pub config: ProxyConfig,
     pub map: watch::Receiver<Arc<PartitionMap>>,
-    pub peers: Arc<dyn Neighbours>,
+    pub peers: Arc<dyn ProxyPeers>,
     pub gates: Arc<Gates>,
-    pub admission: Arc<Admission>,
-    pub cancels: Arc<Cancels>,
-    pub routes: Arc<Routes>,
+    pub admission: Arc<SessionLimiter>,
+    pub cancels: Arc<CancelRegistry>,
+    pub sessions: Arc<SessionRegistry>,
     pub stop: CancellationToken,
-    pub logins: Logins,
+    pub logins: LoginRateLimiter,
     pub pools: Arc<Pools>,
-    holds: Mutex<Holds>,
+    holds: Mutex<WaitQueue>,
 }
 
 /// Clients that wait for their databases.
 #[derive(Debug, Default)]
-struct Holds {
+struct WaitQueue {
     all: usize,
     of_server: HashMap<ServerId, usize>,
 }
 
 /// Which limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Crowded {
+pub enum WaitQueueFull {
     Node,
     Server,
 }
 
-impl Holds {
+impl WaitQueue {
     /// Each tenant gets only a share of `limit`, so that its outage cannot lock out other tenants.
-    fn take(&mut self, server: ServerId, limit: usize) -> Result<(), Crowded> {
+    fn take(&mut self, server: ServerId, limit: usize) -> Result<(), WaitQueueFull> {
         let of_server = self.of_server.get(&server).copied().unwrap_or(0);
         if self.all >= limit {
-            return Err(Crowded::Node);
+            return Err(WaitQueueFull::Node);
         }
         if of_server >= (limit / HOLD_PARTS).max(1) {
-            return Err(Crowded::Server);
+            return Err(WaitQueueFull::Server);
         }
         self.all += 1;
         self.of_server.insert(server, of_server + 1);
@@ -73,42 +73,54 @@ impl Holds {
 }
 
 /// One client's place among those that wait.
-pub struct Held<'a> {
-    holds: &'a Mutex<Holds>,
+pub struct WaitPermit<'a> {
+    holds: &'a Mutex<WaitQueue>,
     server: ServerId,
 }
 
-impl Drop for Held<'_> {
+impl Drop for WaitPermit<'_> {
     fn drop(&mut self) {
         self.holds.lock().leave(self.server);
     }
 }
 
-impl Shared {
+impl ProxyContext {
     pub fn new(
         config: ProxyConfig,
         map: watch::Receiver<Arc<PartitionMap>>,
-        peers: Arc<dyn Neighbours>,
+        peers: Arc<dyn ProxyPeers>,
         gates: Arc<Gates>,
-        admission: Arc<Admission>,
-        cancels: Arc<Cancels>,
+        admission: Arc<SessionLimiter>,
+        cancels: Arc<CancelRegistry>,
         stop: CancellationToken,
-    ) -> Arc<Shared> {
-        let (routes, holds) = (Arc::default(), Mutex::default());
-        let logins = Logins::new(config.logins_per_second);
-        let max_waiting = config.max_held_bytes / LANE_BYTES / HOLD_PARTS;
+    ) -> Arc<ProxyContext> {
+        let (sessions, holds) = (Arc::default(), Mutex::default());
+        let logins = LoginRateLimiter::new(config.logins_per_second);
+        let max_waiting = config.max_held_bytes / BUFFER_BYTES / HOLD_PARTS;
         let pools = Pools::new(config.node, config.max_pooled, max_waiting, config.server_lifetime);
-        Arc::new(Shared { config, map, peers, gates, admission, cancels, routes, stop, logins, pools, holds })
+        Arc::new(ProxyContext {
+            config,
+            map,
+            peers,
+            gates,
+            admission,
+            cancels,
+            sessions,
+            stop,
+            logins,
+            pools,
+            holds,
+        })
     }
 
     /// Asks the gate of a primary, on this node or another one. The error says why there is no answer.
-    pub async fn ask(&self, node: NodeId, question: Question) -> Result<Reply, String> {
+    pub async fn ask(&self, node: NodeId, question: ProxyRequest) -> Result<ProxyResponse, String> {
         if node == self.config.node {
             return Ok(answer(&self.gates, question).await);
         }
         let answer = self.peers.call(node, Service::Proxy, encode(&question), CALL_DEADLINE).await;
         let answer = answer.map_err(|_| "the primary's node cannot be reached".to_owned())?;
-        Reply::parse(&answer).map_err(|fault| fault.to_string())
+        ProxyResponse::parse(&answer).map_err(|fault| fault.to_string())
     }
 
     /// Makes every node replace the database's server connections: idle ones now, others after their
@@ -117,9 +129,10 @@ impl Shared {
         self.reconnect_here(database);
         let others = self.peers.nodes().into_iter().filter(|node| *node != self.config.node);
         let asking = others.map(|node| async move {
-            let question = encode(&Question::Reconnect { database });
+            let question = encode(&ProxyRequest::Reconnect { database });
             let answer = self.peers.call(node, Service::Proxy, question, CALL_DEADLINE).await;
-            let done = answer.is_ok_and(|answer| matches!(Reply::parse(&answer), Ok(Reply::Done)));
+            let done =
+                answer.is_ok_and(|answer| matches!(ProxyResponse::parse(&answer), Ok(ProxyResponse::Done)));
             (!done).then_some(node)
         });
         futures::future::join_all(asking).await.into_iter().flatten().collect()
@@ -128,26 +141,30 @@ impl Shared {
     /// The same on this node.
     pub fn reconnect_here(&self, database: DatabaseId) {
         self.pools.replace_servers(database);
-        self.routes.signal(database);
+        self.sessions.signal(database);
     }
 
     /// Whether commits with a lost reply are resolved.
     pub fn tracks_outcomes(&self, database: DatabaseId) -> bool {
-        self.map.borrow().databases.get(&database).is_some_and(|d| d.options.outcomes == Outcomes::Tracked)
+        self.map
+            .borrow()
+            .databases
+            .get(&database)
+            .is_some_and(|d| d.options.outcomes == OutcomeTracking::Tracked)
     }
 
     /// The primary of a database, if there is one now.
     pub fn primary(&self, database: DatabaseId) -> Option<Primary> {
-        match place(&self.map.borrow(), database) {
-            Place::At { node, replica, epoch } => Some(Primary::new(node, replica, epoch)),
-            Place::Nowhere(_) | Place::Gone => None,
+        match locate_primary(&self.map.borrow(), database) {
+            PrimaryLocation::At { node, replica, epoch } => Some(Primary::new(node, replica, epoch)),
+            PrimaryLocation::Nowhere(_) | PrimaryLocation::Gone => None,
         }
     }
 
     /// Reserves memory for one more waiting client of this tenant.
-    pub fn hold(&self, server: ServerId) -> Result<Held<'_>, Crowded> {
-        self.holds.lock().take(server, self.config.max_held_bytes / LANE_BYTES)?;
-        Ok(Held { holds: &self.holds, server })
+    pub fn hold(&self, server: ServerId) -> Result<WaitPermit<'_>, WaitQueueFull> {
+        self.holds.lock().take(server, self.config.max_held_bytes / BUFFER_BYTES)?;
+        Ok(WaitPermit { holds: &self.holds, server })
     }
 }
 
@@ -157,11 +174,11 @@ mod tests {
 
     #[test]
     fn the_clients_of_one_tenant_leave_room_for_those_of_others() {
-        let mut holds = Holds::default();
+        let mut holds = WaitQueue::default();
         let (one, other) = (ServerId(1), ServerId(2));
         let limit = 2 * HOLD_PARTS;
         assert_eq!([holds.take(one, limit), holds.take(one, limit)], [Ok(()); 2]);
-        assert_eq!(holds.take(one, limit), Err(Crowded::Server));
+        assert_eq!(holds.take(one, limit), Err(WaitQueueFull::Server));
         assert_eq!(holds.take(other, limit), Ok(()));
         holds.leave(one);
         assert_eq!(holds.take(one, limit), Ok(()));
@@ -171,7 +188,7 @@ mod tests {
             }
             assert_eq!(holds.take(ServerId(server), limit), Ok(()));
         }
-        assert_eq!(holds.take(other, limit), Err(Crowded::Node));
+        assert_eq!(holds.take(other, limit), Err(WaitQueueFull::Node));
         for _ in 0..2 {
             holds.leave(one);
         }

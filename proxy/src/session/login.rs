@@ -1,11 +1,11 @@
 //! Login: routing, admission, authentication and the first backend.
 
-use super::Session;
+use super::ClientSession;
 use super::attach::Attached;
-use super::context::Shared;
-use super::pooling::Member;
-use super::primary_watcher::{Denied, Follow};
-use super::restore::{Failure, rebuild};
+use super::context::ProxyContext;
+use super::pooling::PoolMember;
+use super::primary_watcher::{ClientError, PrimaryWatcher};
+use super::restore::{RestoreError, restore};
 use super::startup::{self, Greeting, end, greet};
 use crate::certificate::needs_password;
 use crate::codec::header::{HEADER_BYTES, c_string};
@@ -17,16 +17,16 @@ use crate::codec::startup::{NEWEST_MINOR, Startup};
 use crate::config::{ATTACH_DEADLINE, LOGIN_DEADLINE, MAX_SASL_BYTES};
 use crate::gate::queries::RoleRecord;
 use crate::pipe::stream::Stream;
-use crate::pool::Line;
+use crate::pool::PoolReply;
 use crate::protocol::guard::refusal;
 use crate::protocol::restore::settings;
-use crate::protocol::settings::{Settings, of_startup};
+use crate::protocol::settings::{SessionSettings, of_startup};
 use crate::protocol::statement_names::StatementNames;
-use crate::relay::{Relay, Role};
-use crate::route::{Target, place, route, server_of_host};
-use crate::rpc::{Question, Reply};
-use crate::scram::{Channel, Exchange, MECHANISM, MECHANISM_PLUS, ScramError, Verifier};
-use crate::session_handle::Slot;
+use crate::relay::{Relay, RelaySide};
+use crate::route::{Target, locate_primary, route, server_of_host};
+use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::scram::{ChannelBindingMode, Exchange, MECHANISM, MECHANISM_PLUS, ScramError, ScramVerifier};
+use crate::session_handle::SessionHandle;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_clock::boot_now;
@@ -51,18 +51,18 @@ enum Refusal {
     /// The client left.
     Gone,
     /// The ErrorResponse to send.
-    Told(Vec<u8>),
+    Error(Vec<u8>),
 }
 
 impl From<ErrorReply> for Refusal {
     fn from(reply: ErrorReply) -> Self {
-        Refusal::Told(reply.bytes())
+        Refusal::Error(reply.bytes())
     }
 }
 
-impl From<Denied> for Refusal {
-    fn from(denied: Denied) -> Self {
-        Refusal::Told(denied.fatal())
+impl From<ClientError> for Refusal {
+    fn from(denied: ClientError) -> Self {
+        Refusal::Error(denied.fatal())
     }
 }
 
@@ -74,7 +74,7 @@ impl From<std::io::Error> for Refusal {
 
 /// Serves one connection. `login` limits concurrent logins.
 pub async fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<ProxyContext>,
     client: Stream,
     address: Option<IpAddr>,
     login: OwnedSemaphorePermit,
@@ -87,24 +87,24 @@ pub async fn serve(
 
 /// None: the login failed, and any error was sent.
 async fn begin(
-    shared: Arc<Shared>,
+    shared: Arc<ProxyContext>,
     client: Stream,
     address: Option<IpAddr>,
     login: OwnedSemaphorePermit,
-) -> Option<Box<Session>> {
+) -> Option<Box<ClientSession>> {
     let Greeting { stream, startup, channel } = greet(&shared, client).await?;
     // The relay reads ahead, so the client's stream is in it from here on.
-    let slot = Arc::new(Slot::default());
-    let mut relay = Relay::new(Role::Entry, stream, slot);
+    let slot = Arc::new(SessionHandle::default());
+    let mut relay = Relay::new(RelaySide::Entry, stream, slot);
     let outcome = tokio::select! {
         outcome = log_in(&shared, &mut relay, address, startup, &channel) => outcome,
         () = shared.stop.cancelled() => Err(super::stopping().into()),
     };
     drop((login, channel));
     match outcome {
-        Ok(made) => Some(Box::new(Session::new(shared, relay, made))),
+        Ok(made) => Some(Box::new(ClientSession::new(shared, relay, made))),
         Err(Refusal::Gone) => None,
-        Err(Refusal::Told(error)) => {
+        Err(Refusal::Error(error)) => {
             end(relay.client, &error).await;
             None
         }
@@ -112,12 +112,12 @@ async fn begin(
 }
 
 async fn log_in(
-    shared: &Arc<Shared>,
+    shared: &Arc<ProxyContext>,
     relay: &mut Relay,
     address: Option<IpAddr>,
     startup: Startup,
-    channel: &startup::Channel,
-) -> Result<super::Made, Refusal> {
+    channel: &startup::ClientChannel,
+) -> Result<super::LoginResult, Refusal> {
     if startup.needs_negotiation() {
         let mut out = Vec::new();
         negotiate_version(&mut out, startup.minor.min(NEWEST_MINOR), &startup.unknown_options);
@@ -135,7 +135,7 @@ async fn log_in(
             .detail(format!("The limit is {} sessions.", full.limit))
             .hint("Close idle connections or retry later.")
     })?;
-    let needs_password = shows_who_it_is(shared, &target, channel)?;
+    let needs_password = check_certificate(shared, &target, channel)?;
     let until = Instant::now() + shared.config.hold;
     let record = tokio::select! {
         record = role(shared, &target, until) => record?,
@@ -154,22 +154,26 @@ async fn log_in(
     }
 
     let until = Instant::now() + shared.config.hold;
-    let entry =
-        shared.routes.register(target.database, &relay.slot, place(&shared.map.borrow(), target.database));
-    let slot = Arc::clone(&relay.slot);
+    let entry = shared.sessions.register(
+        target.database,
+        &relay.handle,
+        locate_primary(&shared.map.borrow(), target.database),
+    );
+    let slot = Arc::clone(&relay.handle);
     // A pooled backend receives startup parameters as ordinary settings.
     let (parameters, start) = match shared.pools(&target) {
         true => of_startup(&startup.parameters),
-        false => (startup.parameters.clone(), Settings::default()),
+        false => (startup.parameters.clone(), SessionSettings::default()),
     };
-    let mut member =
-        shared.pools(&target).then(|| Member::new(shared.pools.key(&target, &parameters, &defaults), &slot));
+    let mut member = shared
+        .pools(&target)
+        .then(|| PoolMember::new(shared.pools.key(&target, &parameters, &defaults), &slot));
     let mut out = AUTHENTICATION_OK.to_vec();
     let welcome = member.as_ref().and_then(|member| member.key.welcome(&start));
     let (pid, primary, attached) = if let Some(params) = welcome {
         // The backend is attached on demand, so the process id is made up.
         relay.params.current = params;
-        let primary = Follow::new(shared, &target, until).primary().await?;
+        let primary = PrimaryWatcher::new(shared, &target, until).primary().await?;
         ((rand::random::<u32>() >> 1) as i32, primary, None)
     } else {
         let mut attached = {
@@ -212,17 +216,17 @@ async fn log_in(
     }
     relay.outcomes = shared.tracks_outcomes(target.database);
     relay.evidence.on_startup(crate::sql::guard::hides_warnings(&startup.parameters));
-    Ok(super::Made { target, parameters, primary, key, entry, permit, member })
+    Ok(super::LoginResult { target, parameters, primary, key, entry, permit, member })
 }
 
 /// Applies a pooled client's startup settings. A rejected value is the client's error.
-async fn start_with(attached: &mut Attached, start: &Settings) -> Result<(), ErrorReply> {
+async fn start_with(attached: &mut Attached, start: &SessionSettings) -> Result<(), ErrorReply> {
     let mut all = Vec::new();
-    settings(&start.missing_at(&Settings::default()).unwrap_or_default(), &mut all);
-    match rebuild(&mut attached.server.stream, &mut attached.answer, &all).await {
+    settings(&start.missing_at(&SessionSettings::default()).unwrap_or_default(), &mut all);
+    match restore(&mut attached.server.stream, &mut attached.answer, &all).await {
         Ok(_) => Ok(()),
-        Err(Failure::Refused { why, .. }) => Err(ErrorReply::fatal("22023", why)),
-        Err(Failure::Lost) => {
+        Err(RestoreError::Refused { why, .. }) => Err(ErrorReply::fatal("22023", why)),
+        Err(RestoreError::Lost) => {
             Err(ErrorReply::fatal("57P03", "the server was lost while the session began")
                 .hint("Connect again."))
         }
@@ -231,25 +235,25 @@ async fn start_with(attached: &mut Attached, start: &Settings) -> Result<(), Err
 
 /// Connects the first backend. A pooled session needs a permit for it.
 async fn first_server(
-    shared: &Shared,
-    member: Option<&mut Member>,
-    slot: &Arc<Slot>,
+    shared: &ProxyContext,
+    member: Option<&mut PoolMember>,
+    slot: &Arc<SessionHandle>,
     target: &Target,
     parameters: &[(String, String)],
     until: Instant,
-) -> Result<Attached, Denied> {
+) -> Result<Attached, ClientError> {
     let Some(member) = member else { return shared.attach(slot, target, parameters, until).await };
     let full = || {
         ErrorReply::fatal("53300", "the pool of this database on this node is in use")
             .hint("Retry later; see SHOW POOLS on the admin port of this node.")
     };
-    let mut place = match shared.ask_for_place(target, member) {
-        Line::Place(place) => place,
-        Line::Wait(mut waiting) => {
+    let mut place = match shared.request_permit(target, member) {
+        PoolReply::Place(place) => place,
+        PoolReply::Wait(mut waiting) => {
             let granted = timeout_at(until, waiting.granted()).await;
             granted.map_err(|_| full())?
         }
-        Line::Full => return Err(full().into()),
+        PoolReply::Full => return Err(full().into()),
     };
     // Only a new backend reports its startup parameters.
     drop(place.take_server());
@@ -273,10 +277,10 @@ fn refused_by_role(record: &RoleRecord, target: &Target) -> Option<ErrorReply> {
 
 /// The checks that need no database query.
 fn admissible(
-    shared: &Shared,
+    shared: &ProxyContext,
     address: Option<IpAddr>,
     startup: &Startup,
-    channel: &startup::Channel,
+    channel: &startup::ClientChannel,
 ) -> Result<Target, ErrorReply> {
     if startup.replication {
         return Err(ErrorReply::fatal("0A000", "replication connections are not available to clients")
@@ -299,7 +303,11 @@ fn admissible(
 }
 
 /// Returns whether a password is needed too.
-fn shows_who_it_is(shared: &Shared, target: &Target, channel: &startup::Channel) -> Result<bool, ErrorReply> {
+fn check_certificate(
+    shared: &ProxyContext,
+    target: &Target,
+    channel: &startup::ClientChannel,
+) -> Result<bool, ErrorReply> {
     let map = shared.map.borrow();
     let Some(server) = map.servers.get(&target.server) else { return Ok(true) };
     let (auth, ca) = (server.client_auth, &server.client_ca);
@@ -310,20 +318,24 @@ fn shows_who_it_is(shared: &Shared, target: &Target, channel: &startup::Channel)
 }
 
 /// Fetches the role from the primary.
-async fn role(shared: &Shared, target: &Target, until: Instant) -> Result<Option<RoleRecord>, Denied> {
-    let mut follow = Follow::new(shared, target, until);
+async fn role(
+    shared: &ProxyContext,
+    target: &Target,
+    until: Instant,
+) -> Result<Option<RoleRecord>, ClientError> {
+    let mut follow = PrimaryWatcher::new(shared, target, until);
     loop {
         let primary = follow.primary().await?;
         let (role, name) = (target.user.clone(), target.name.clone());
-        let question = Question::Role { database: target.database, role, name };
+        let question = ProxyRequest::Role { database: target.database, role, name };
         let reply = tokio::select! {
             reply = shared.ask(primary.node, question) => reply,
             () = follow.moved(primary) => Err("the primary moved".to_owned()),
         };
         match reply {
-            Ok(Reply::Role(record)) => return Ok(record),
-            Ok(Reply::NotOpen(why)) | Err(why) => follow.again(why).await?,
-            Ok(Reply::Done | Reply::Fate(_)) => {
+            Ok(ProxyResponse::Role(record)) => return Ok(record),
+            Ok(ProxyResponse::NotOpen(why)) | Err(why) => follow.again(why).await?,
+            Ok(ProxyResponse::Done | ProxyResponse::XactStatus(_)) => {
                 follow.again("the primary's node gave no answer".to_owned()).await?
             }
         }
@@ -338,8 +350,8 @@ async fn authenticate(
     record: Option<RoleRecord>,
     end_point: Option<&[u8]>,
 ) -> Result<(), Refusal> {
-    let usable = record.filter(|r| !r.expired).and_then(|r| Verifier::parse(r.password.as_deref()?));
-    let verifier = usable.unwrap_or_else(|| Verifier::mock(&target.mock_secret, &target.user));
+    let usable = record.filter(|r| !r.expired).and_then(|r| ScramVerifier::parse(r.password.as_deref()?));
+    let verifier = usable.unwrap_or_else(|| ScramVerifier::mock(&target.mock_secret, &target.user));
     let wrong = || {
         ErrorReply::fatal("28P01", format!("password authentication failed for user \"{}\"", target.user))
             .hint("Check the user name and the password; a role has its own password in each database.")
@@ -363,9 +375,9 @@ async fn authenticate(
     let malformed = || ErrorReply::fatal("08P01", "malformed SCRAM message");
     let (mechanism, rest) = c_string(&first).ok_or_else(malformed)?;
     let channel = match end_point {
-        None if mechanism == MECHANISM => Channel::Unbound,
-        Some(_) if mechanism == MECHANISM => Channel::Declined,
-        Some(end_point) if mechanism == MECHANISM_PLUS => Channel::Bound(end_point),
+        None if mechanism == MECHANISM => ChannelBindingMode::Unbound,
+        Some(_) if mechanism == MECHANISM => ChannelBindingMode::Declined,
+        Some(end_point) if mechanism == MECHANISM_PLUS => ChannelBindingMode::Bound(end_point),
         _ => {
             let error =
                 ErrorReply::fatal("08P01", "client selected an invalid SASL authentication mechanism");

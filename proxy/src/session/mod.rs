@@ -15,68 +15,68 @@ pub mod remote;
 mod restore;
 pub mod startup;
 
-use crate::backend::Server;
-use crate::backend::abandoned::Abandoned;
+use crate::backend::BackendConnection;
+use crate::backend::abandoned::AbandonedBackend;
 use crate::cancel::CancelKey;
-use crate::codec::gate_message::{Control, End};
+use crate::codec::gate_message::{GateMessage, StreamEnd};
 use crate::codec::header::HEADER_BYTES;
 use crate::codec::reply::{ErrorReply, amended, command_complete, field, ready_for_query};
-use crate::config::{FAREWELL_DEADLINE, LAST_WORD, LISTEN_PAUSE, RETRY_PAUSE};
-use crate::gate::Door;
-use crate::protocol::backend_exit::farewell;
+use crate::config::{FINAL_REPORT_WAIT, FINAL_WRITE_DEADLINE, LISTEN_PAUSE, RETRY_PAUSE};
+use crate::gate::GateView;
+use crate::protocol::backend_exit::find_exit_message;
 use crate::protocol::params::Params;
-use crate::protocol::requests::Loss;
+use crate::protocol::requests::LossEffect;
 use crate::protocol::restore::{failing, steps};
-use crate::relay::{Event, Relay};
-use crate::route::{Place, Primary, Target, place};
-use crate::session_handle::Slot;
+use crate::relay::{Relay, RelayEvent};
+use crate::route::{Primary, PrimaryLocation, Target, locate_primary};
+use crate::session_handle::SessionHandle;
 use attach::Attached;
-use context::Shared;
-use pooling::Member;
-use primary_watcher::Denied;
+use context::ProxyContext;
+use pooling::PoolMember;
+use primary_watcher::ClientError;
 use quorate_throttle::Permit;
-use registry::RouteEntry;
-use restore::{Failure, rebuild};
+use registry::Registration;
+use restore::{RestoreError, restore};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 use tokio::time::{Instant, timeout, timeout_at};
 
-pub struct Made {
+pub struct LoginResult {
     pub target: Target,
     pub parameters: Vec<(String, String)>,
     pub primary: Primary,
     pub key: CancelKey,
-    pub entry: RouteEntry,
+    pub entry: Registration,
     pub permit: Permit,
     /// Some if the session is pooled.
-    pub member: Option<Member>,
+    pub member: Option<PoolMember>,
 }
 
-pub struct Session {
-    shared: Arc<Shared>,
+pub struct ClientSession {
+    shared: Arc<ProxyContext>,
     relay: Relay,
     target: Target,
     parameters: Vec<(String, String)>,
     /// The location of the current or last backend.
     primary: Primary,
     /// Some if the session is pooled.
-    member: Option<Member>,
+    member: Option<PoolMember>,
     /// Until then a former primary's gate may report what it delivered.
-    last_word: Option<Instant>,
+    final_report_deadline: Option<Instant>,
     /// The backend that the session had when it sent a fatal error.
-    abandoned: Option<Box<Abandoned>>,
+    abandoned: Option<Box<AbandonedBackend>>,
     // Released when the session ends.
     _key: CancelKey,
-    _entry: RouteEntry,
+    _entry: Registration,
     _permit: Permit,
 }
 
 const MOVED: &str = "another replica has become the primary";
 
 /// Whether the session goes on.
-enum Next {
-    GoOn,
+enum Flow {
+    Continue,
     /// Any error was already sent.
     End,
 }
@@ -94,21 +94,21 @@ fn cancelled() -> ErrorReply {
 
 /// Returns when the client cancels its waiting request. Another future of the task must register the handle's
 /// waker.
-async fn wait_cancelled(slot: &Slot) {
+async fn wait_cancelled(slot: &SessionHandle) {
     poll_fn(|_| if slot.is_wait_cancelled() { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
-impl Session {
-    pub fn new(shared: Arc<Shared>, relay: Relay, made: Made) -> Self {
-        let Made { target, parameters, primary, key, entry, permit, member } = made;
-        Session {
+impl ClientSession {
+    pub fn new(shared: Arc<ProxyContext>, relay: Relay, made: LoginResult) -> Self {
+        let LoginResult { target, parameters, primary, key, entry, permit, member } = made;
+        ClientSession {
             shared,
             relay,
             target,
             parameters,
             primary,
             member,
-            last_word: None,
+            final_report_deadline: None,
             abandoned: None,
             _key: key,
             _entry: entry,
@@ -119,47 +119,51 @@ impl Session {
     /// Runs the session. Rare steps are boxed to keep an idle session small.
     pub async fn run(mut self: Box<Self>) {
         loop {
-            let event = match self.last_word {
+            let event = match self.final_report_deadline {
                 None => self.relay.event().await,
                 Some(until) => timeout_at(until, self.relay.event())
                     .await
-                    .unwrap_or_else(|_| Event::ServerLost(MOVED.to_owned())),
+                    .unwrap_or_else(|_| RelayEvent::ServerLost(MOVED.to_owned())),
             };
             let next = match event {
-                Event::Signal => Box::pin(self.look()).await,
-                Event::Request if self.member.is_some() => match self.take_shared() {
+                RelayEvent::Signal => Box::pin(self.on_signal()).await,
+                RelayEvent::Request if self.member.is_some() => match self.take_shared() {
                     Some(line) => Box::pin(self.attach_shared(line)).await,
-                    None => Next::GoOn,
+                    None => Flow::Continue,
                 },
-                Event::Request => Box::pin(self.attach()).await,
-                Event::Idle => self.release(),
-                Event::Barrier => Box::pin(self.barrier()).await,
-                Event::Parked if self.keeps_server() => {
-                    self.relay.parking = false;
-                    Next::GoOn
+                RelayEvent::Request => Box::pin(self.attach()).await,
+                RelayEvent::Idle => self.release(),
+                RelayEvent::Barrier => Box::pin(self.barrier()).await,
+                RelayEvent::Drained if self.keeps_server() => {
+                    self.relay.draining = false;
+                    Flow::Continue
                 }
-                Event::Parked => {
-                    Box::pin(self.lost_here(End::Released, "the primary is being moved to another node"))
-                        .await
+                RelayEvent::Drained => {
+                    Box::pin(
+                        self.lost_here(StreamEnd::Released, "the primary is being moved to another node"),
+                    )
+                    .await
                 }
-                Event::ServerLost(why) => Box::pin(self.lost_here(End::Lost, &why)).await,
-                Event::ServerEnded(why) => Box::pin(self.lost_here(End::Over, &why)).await,
-                Event::Control(Control::Ended { why, end, delivered, rest }) => {
+                RelayEvent::ServerLost(why) => Box::pin(self.lost_here(StreamEnd::Lost, &why)).await,
+                RelayEvent::ServerEnded(why) => Box::pin(self.lost_here(StreamEnd::Over, &why)).await,
+                RelayEvent::Control(GateMessage::Ended { why, end, delivered, rest }) => {
                     Box::pin(self.lost(end, &why, Some(delivered), Some(rest))).await
                 }
-                Event::Control(Control::NotOpen { why }) => Box::pin(self.lost_here(End::Lost, &why)).await,
-                // Handled during attach or by the relay.
-                Event::Control(Control::Entered { .. } | Control::Executed(_) | Control::Holds { .. }) => {
-                    Next::GoOn
+                RelayEvent::Control(GateMessage::NotOpen { why }) => {
+                    Box::pin(self.lost_here(StreamEnd::Lost, &why)).await
                 }
+                // Handled during attach or by the relay.
+                RelayEvent::Control(
+                    GateMessage::Entered { .. } | GateMessage::Executed(_) | GateMessage::Holds { .. },
+                ) => Flow::Continue,
                 // After a half-close the client still reads the remaining output.
-                Event::ClientClosed => Next::End,
-                Event::ClientMalformed(why) => {
+                RelayEvent::ClientClosed => Flow::End,
+                RelayEvent::ClientMalformed(why) => {
                     Box::pin(self.fatal(ErrorReply::fatal("08P01", why))).await;
-                    Next::End
+                    Flow::End
                 }
             };
-            if matches!(next, Next::End) {
+            if matches!(next, Flow::End) {
                 let abandoned = self.abandoned.take().or_else(|| self.relay.abandon());
                 return Box::pin(self.end(abandoned)).await;
             }
@@ -167,81 +171,87 @@ impl Session {
     }
 
     /// Reacts to a change of the gate or map, or to a shutdown.
-    async fn look(&mut self) -> Next {
+    async fn on_signal(&mut self) -> Flow {
         if self.shared.stop.is_cancelled() {
             self.fatal(stopping()).await;
-            return Next::End;
+            return Flow::End;
         }
-        let Some(server) = &self.relay.server else { return Next::GoOn };
-        match server.pass.as_ref().map(|p| p.door()) {
-            Some(Door::Ended { end, why }) => return self.lost_here(end, &why).await,
-            Some(door) => self.relay.parking = door == Door::Parking,
+        let Some(server) = &self.relay.server else { return Flow::Continue };
+        match server.permit.as_ref().map(|p| p.gate_view()) {
+            Some(GateView::Ended { end, why }) => return self.lost_here(end, &why).await,
+            Some(door) => self.relay.draining = door == GateView::Draining,
             None => {}
         }
         // A pooled backend is replaced when it is released.
-        self.relay.parking |=
+        self.relay.draining |=
             self.member.is_none() && self.shared.pools.is_replaced(self.target.database, server.since);
         self.relay.outcomes = self.shared.tracks_outcomes(self.target.database);
-        let now = place(&self.shared.map.borrow(), self.target.database);
-        self.relay.paused = matches!(now, Place::Nowhere(_));
+        let now = locate_primary(&self.shared.map.borrow(), self.target.database);
+        self.relay.paused = matches!(now, PrimaryLocation::Nowhere(_));
         match now {
-            Place::At { replica, epoch, .. }
+            PrimaryLocation::At { replica, epoch, .. }
                 if replica != self.primary.replica && epoch > self.primary.epoch =>
             {
-                if self.relay.awaits_last_word() {
-                    self.last_word.get_or_insert(Instant::now() + LAST_WORD);
-                    return Next::GoOn;
+                if self.relay.awaits_final_report() {
+                    self.final_report_deadline.get_or_insert(Instant::now() + FINAL_REPORT_WAIT);
+                    return Flow::Continue;
                 }
-                self.lost_here(End::Lost, MOVED).await
+                self.lost_here(StreamEnd::Lost, MOVED).await
             }
-            _ => Next::GoOn,
+            _ => Flow::Continue,
         }
     }
 
     /// A reconnect spares a backend whose state cannot be restored. A draining gate does not.
     fn keeps_server(&self) -> bool {
-        let pass = self.relay.server.as_ref().and_then(|server| server.pass.as_ref());
-        pass.is_none_or(|pass| pass.door() == Door::Open) && self.relay.tracker.describe().is_some()
+        let pass = self.relay.server.as_ref().and_then(|server| server.permit.as_ref());
+        pass.is_none_or(|pass| pass.gate_view() == GateView::Open) && self.relay.tracker.describe().is_some()
     }
 
-    async fn barrier(&mut self) -> Next {
+    async fn barrier(&mut self) -> Flow {
         if self.relay.barrier().await {
             self.relay.barrier_passed();
-            return Next::GoOn;
+            return Flow::Continue;
         }
-        self.lost_here(End::Lost, "a barrier after a cancelled commit did not pass").await
+        self.lost_here(StreamEnd::Lost, "a barrier after a cancelled commit did not pass").await
     }
 
-    async fn lost_here(&mut self, end: End, why: &str) -> Next {
+    async fn lost_here(&mut self, end: StreamEnd, why: &str) -> Flow {
         // A remote gate reports its backend's remaining output itself.
-        let is_local = self.relay.server.as_ref().is_some_and(|server| server.pass.is_some());
-        let rest = if is_local { self.relay.rest() } else { (end == End::Over).then(Vec::new) };
+        let is_local = self.relay.server.as_ref().is_some_and(|server| server.permit.is_some());
+        let rest = if is_local { self.relay.rest() } else { (end == StreamEnd::Over).then(Vec::new) };
         self.lost(end, why, None, rest).await
     }
 
     /// Handles the loss of the backend. `delivered`: bytes that a remote gate took. `rest`: output not sent
     /// to the client.
-    async fn lost(&mut self, end: End, why: &str, delivered: Option<u64>, rest: Option<Vec<u8>>) -> Next {
-        self.last_word = None;
+    async fn lost(
+        &mut self,
+        end: StreamEnd,
+        why: &str,
+        delivered: Option<u64>,
+        rest: Option<Vec<u8>>,
+    ) -> Flow {
+        self.final_report_deadline = None;
         let at_boundary = self.relay.down.at_boundary();
-        let released = end == End::Released;
+        let released = end == StreamEnd::Released;
         if let Some(delivered) = delivered {
-            self.relay.take_back(delivered, released);
+            self.relay.requeue_undelivered(delivered, released);
         }
         // After a cancelled quorum wait the exit message would suggest that the commit failed.
         if self.relay.backend_exit.withheld.is_empty()
             && !self.relay.is_dropping()
-            && let Some(said) = rest.as_deref().and_then(farewell)
+            && let Some(said) = rest.as_deref().and_then(find_exit_message)
         {
             self.relay.backend_exit.withheld = said.to_vec();
         }
-        let said_all = end == End::Over && rest.is_some();
+        let said_all = end == StreamEnd::Over && rest.is_some();
         let loss = match self.relay.tracker.loss(rest.as_deref().unwrap_or_default(), said_all) {
             // The gate answered all it took, so nothing in flight was executed.
-            Loss::Unknown(kept) if released => kept.map_or(Loss::Aborted, Loss::State),
+            LossEffect::Unknown(kept) if released => kept.map_or(LossEffect::Aborted, LossEffect::State),
             loss => loss,
         };
-        let pass = self.relay.detach().and_then(|server| server.pass);
+        let pass = self.relay.detach().and_then(|server| server.permit);
         if let Some(member) = &mut self.member {
             member.place = None;
         }
@@ -249,38 +259,38 @@ impl Session {
             pass.release();
         }
         if self.relay.backend_exit.fatal_sent || !at_boundary {
-            self.say_rest().await;
-            return Next::End;
+            self.flush_to_client().await;
+            return Flow::End;
         }
         tracing::debug!(database = %self.target.database, why, ?loss, "a session lost its server");
         match loss {
-            Loss::Keep => Next::GoOn,
-            Loss::Synced(answers) => {
+            LossEffect::Keep => Flow::Continue,
+            LossEffect::Synced(answers) => {
                 self.relay.answer_with(&ready_for_query(b'I').repeat(answers));
-                Next::GoOn
+                Flow::Continue
             }
-            Loss::Opened(tag) => {
+            LossEffect::Opened(tag) => {
                 // Drivers do not expect BEGIN to fail (it breaks asyncpg's session), so the next request gets
                 // the error.
                 self.relay.answer_with(&[command_complete(tag), ready_for_query(b'T').to_vec()].concat());
-                self.relay.tracker.is_told(b'T');
+                self.relay.tracker.set_status(b'T');
                 self.relay.abort_with(aborted(why).bytes());
-                Next::GoOn
+                Flow::Continue
             }
-            Loss::Aborted => {
+            LossEffect::Aborted => {
                 self.relay.abort_with(aborted(why).bytes());
-                Next::GoOn
+                Flow::Continue
             }
-            Loss::State(kept) => self.lost_state(why, &kept).await,
-            Loss::Committing(committing) => self.resolve(*committing, why).await,
-            Loss::Unknown(kept) => self.unknown(why, None, kept).await,
+            LossEffect::State(kept) => self.lost_state(why, &kept).await,
+            LossEffect::Committing(committing) => self.resolve(*committing, why).await,
+            LossEffect::Unknown(kept) => self.unknown(why, None, kept).await,
         }
     }
 
     /// Gets a server for the request that waits.
-    async fn attach(&mut self) -> Next {
+    async fn attach(&mut self) -> Flow {
         let until = Instant::now() + self.shared.config.hold;
-        let slot = Arc::clone(&self.relay.slot);
+        let slot = Arc::clone(&self.relay.handle);
         let _waits = slot.waiting();
         let prepared = self.relay.tracker.prepared();
         let mut all = steps(self.relay.tracker.state(), prepared.statements(), prepared.style());
@@ -288,24 +298,27 @@ impl Session {
         let attaching = async {
             loop {
                 let mut attached = self.shared.attach(&slot, &self.target, &self.parameters, until).await?;
-                match rebuild(&mut attached.server.stream, &mut attached.answer, &all).await {
+                match restore(&mut attached.server.stream, &mut attached.answer, &all).await {
                     Ok(failed) => return Ok((attached, failed)),
-                    Err(Failure::Refused { what, why }) => {
-                        return Err(Denied::Ours(not_rebuilt(&what, &why)));
+                    Err(RestoreError::Refused { what, why }) => {
+                        return Err(ClientError::Proxy(not_rebuilt(&what, &why)));
                     }
-                    Err(Failure::Lost) if Instant::now() >= until => {
-                        return Err(Denied::Ours(not_rebuilt("the session's state", "no reply in time")));
+                    Err(RestoreError::Lost) if Instant::now() >= until => {
+                        return Err(ClientError::Proxy(not_rebuilt(
+                            "the session's state",
+                            "no reply in time",
+                        )));
                     }
                     // The next attempt finds where the primary is now.
-                    Err(Failure::Lost) => tokio::time::sleep(RETRY_PAUSE).await,
+                    Err(RestoreError::Lost) => tokio::time::sleep(RETRY_PAUSE).await,
                 }
             }
         };
-        let attached: Result<(Attached, _), Denied> = tokio::select! {
+        let attached: Result<(Attached, _), ClientError> = tokio::select! {
             attached = attaching => attached,
-            () = self.relay.client_gone() => return Next::End,
-            () = wait_cancelled(&slot) => Err(Denied::Ours(cancelled())),
-            () = self.shared.stop.cancelled() => Err(Denied::Ours(stopping())),
+            () = self.relay.client_gone() => return Flow::End,
+            () = wait_cancelled(&slot) => Err(ClientError::Proxy(cancelled())),
+            () = self.shared.stop.cancelled() => Err(ClientError::Proxy(stopping())),
         };
         let attached = match attached {
             Ok((attached, failed)) => {
@@ -319,47 +332,47 @@ impl Session {
         for (name, value) in &answer.params {
             params.set(name, value);
         }
-        self.go_on_at(server, primary, params, &answer.rest);
+        self.resume_on(server, primary, params, &answer.rest);
         // The gate or map may have changed meanwhile.
-        self.look_again()
+        self.signal_self()
     }
 
     /// There is no server for the request that waits.
-    async fn denied(&mut self, denied: Denied) -> Next {
+    async fn denied(&mut self, denied: ClientError) -> Flow {
         match denied {
-            Denied::Ours(error) if error.severity == "ERROR" => self.refused(error).await,
+            ClientError::Proxy(error) if error.severity == "ERROR" => self.refused(error).await,
             denied => {
                 self.relay.down.insert(&denied.fatal());
-                self.say_rest().await;
-                Next::End
+                self.flush_to_client().await;
+                Flow::End
             }
         }
     }
 
     /// Fails the waiting request. A client that only listens has none, so the attach is retried.
-    async fn refused(&mut self, error: ErrorReply) -> Next {
-        if !self.relay.asks_nothing() {
+    async fn refused(&mut self, error: ErrorReply) -> Flow {
+        if !self.relay.has_no_request() {
             self.relay.abort_with(error.bytes());
-            return Next::GoOn;
+            return Flow::Continue;
         }
         tracing::debug!(database = %self.target.database, why = error.message, "a listening client has no backend yet");
         match timeout(LISTEN_PAUSE, self.relay.client_gone()).await {
-            Ok(()) => Next::End,
-            Err(_) => Next::GoOn,
+            Ok(()) => Flow::End,
+            Err(_) => Flow::Continue,
         }
     }
 
     /// Attaches a backend and sends the client changed parameters. `rest`: output already read from it.
-    fn go_on_at(&mut self, server: Server, primary: Primary, params: Params, rest: &[u8]) {
-        self.relay.tell_parameters(params);
+    fn resume_on(&mut self, server: BackendConnection, primary: Primary, params: Params, rest: &[u8]) {
+        self.relay.send_parameter_changes(params);
         self.relay.down.put_back(rest);
         self.primary = primary;
         self.relay.attach(server);
     }
 
-    fn look_again(&self) -> Next {
-        self.relay.slot.signal();
-        Next::GoOn
+    fn signal_self(&self) -> Flow {
+        self.relay.handle.signal();
+        Flow::Continue
     }
 
     /// Sends a fatal error if the stream allows it.
@@ -394,13 +407,13 @@ impl Session {
             self.abandoned = self.relay.abandon();
             self.relay.down.insert(last);
         }
-        self.say_rest().await;
+        self.flush_to_client().await;
     }
 
     /// Closes the client's connection. The permits are released once the backend has exited.
-    async fn end(self: Box<Self>, abandoned: Option<Box<Abandoned>>) {
-        let Session { shared, relay, member, _key, _entry, _permit, .. } = *self;
-        let (client, slot) = (relay.client, relay.slot);
+    async fn end(self: Box<Self>, abandoned: Option<Box<AbandonedBackend>>) {
+        let ClientSession { shared, relay, member, _key, _entry, _permit, .. } = *self;
+        let (client, slot) = (relay.client, relay.handle);
         let server = async move {
             if let Some(abandoned) = abandoned {
                 tokio::select! {
@@ -413,9 +426,9 @@ impl Session {
         tokio::join!(startup::end(client, &[]), server);
     }
 
-    async fn say_rest(&mut self) {
+    async fn flush_to_client(&mut self) {
         // The deadline covers a client that does not read.
-        let _ = timeout(FAREWELL_DEADLINE, self.relay.flush_client()).await;
+        let _ = timeout(FINAL_WRITE_DEADLINE, self.relay.flush_client()).await;
     }
 }
 

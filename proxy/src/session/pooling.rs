@@ -1,24 +1,24 @@
 //! Acquires and releases a pooled session's backend for each transaction.
 
-use super::attach::{Answer, Attached};
-use super::context::Shared;
-use super::primary_watcher::{Denied, Follow};
-use super::restore::{Failure, rebuild};
-use super::{Next, Session, cancelled, not_rebuilt, stopping, wait_cancelled};
-use crate::backend::Server;
+use super::attach::{Attached, ServerGreeting};
+use super::context::ProxyContext;
+use super::primary_watcher::{ClientError, PrimaryWatcher};
+use super::restore::{RestoreError, restore};
+use super::{ClientSession, Flow, cancelled, not_rebuilt, stopping, wait_cancelled};
+use crate::backend::BackendConnection;
 use crate::codec::reply::ErrorReply;
-use crate::config::{ATTACH_DEADLINE, RETRY_PAUSE, TELL_WAIT_AFTER};
-use crate::pool::idle_server::{Idle, State};
-use crate::pool::{Key, Line, Place, Turn, Waiting};
+use crate::config::{ATTACH_DEADLINE, RETRY_PAUSE, WAIT_NOTICE_DELAY};
+use crate::pool::idle_server::{IdleServer, IdleState};
+use crate::pool::{PoolKey, PoolReply, PoolTicket, PoolWaiter, ServerPermit};
 use crate::protocol::params::Params;
 use crate::protocol::restore::{
     RestoreStep, closing, failing, forgetting_sequences, held_by_name, prelude, settings,
 };
-use crate::protocol::settings::Settings;
+use crate::protocol::settings::SessionSettings;
 use crate::protocol::statement_cache::ServerStatements;
 use crate::route::{Primary, Target};
-use crate::session_handle::Slot;
-use crate::sql::Reading;
+use crate::session_handle::SessionHandle;
+use crate::sql::TextAnalysis;
 use quorate_model::PoolMode;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -27,33 +27,41 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-pub struct Member {
+pub struct PoolMember {
     /// Unique in the process.
     number: u64,
-    pub key: Arc<Key>,
-    pub turn: Arc<Turn>,
+    pub key: Arc<PoolKey>,
+    pub turn: Arc<PoolWaiter>,
     /// The permit for the current backend.
-    pub place: Option<Place>,
+    pub place: Option<ServerPermit>,
     pid: i32,
     secret: u32,
     /// Reused across waits and reset when it fires early, which is cheaper than setting it for each wait.
-    patience: Option<Pin<Box<Sleep>>>,
+    wait_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Member {
-    pub fn new(key: Arc<Key>, slot: &Arc<Slot>) -> Member {
+impl PoolMember {
+    pub fn new(key: Arc<PoolKey>, slot: &Arc<SessionHandle>) -> PoolMember {
         static MEMBERS: AtomicU64 = AtomicU64::new(0);
         let number = MEMBERS.fetch_add(1, Ordering::Relaxed);
-        Member { number, key, turn: Turn::new(slot), place: None, pid: 0, secret: 0, patience: None }
+        PoolMember {
+            number,
+            key,
+            turn: PoolWaiter::new(slot),
+            place: None,
+            pid: 0,
+            secret: 0,
+            wait_timer: None,
+        }
     }
 
     /// Records the current backend.
-    pub fn has(&mut self, place: Place, pid: i32, secret: u32) {
+    pub fn has(&mut self, place: ServerPermit, pid: i32, secret: u32) {
         (self.place, self.pid, self.secret) = (Some(place), pid, secret);
     }
 
-    fn poll_patience(&mut self, until: Instant, cx: &mut Context<'_>) -> Poll<()> {
-        let patience = self.patience.get_or_insert_with(|| Box::pin(sleep_until(until)));
+    fn poll_wait_timer(&mut self, until: Instant, cx: &mut Context<'_>) -> Poll<()> {
+        let patience = self.wait_timer.get_or_insert_with(|| Box::pin(sleep_until(until)));
         if patience.deadline() > until {
             patience.as_mut().reset(until);
         }
@@ -69,7 +77,7 @@ impl Member {
 
 /// The state that a session needs on its backend.
 struct Wanted {
-    settings: Settings,
+    settings: SessionSettings,
     /// The only client whose sequence values may remain.
     client: u64,
     /// LISTEN and SQL PREPARE from a lost backend.
@@ -78,8 +86,8 @@ struct Wanted {
     failed_block: bool,
 }
 
-enum InLine {
-    Place(Place),
+enum QueueResult {
+    Place(ServerPermit),
     /// The client disconnected.
     Gone,
     /// The node is stopping.
@@ -92,7 +100,7 @@ enum InLine {
 
 /// A server of the pool for a session.
 struct Taken {
-    server: Server,
+    server: BackendConnection,
     primary: Primary,
     pid: i32,
     secret: u32,
@@ -104,40 +112,40 @@ struct Taken {
     rest: Vec<u8>,
 }
 
-impl Shared {
+impl ProxyContext {
     /// Whether new sessions of the database are pooled.
     pub fn pools(&self, target: &Target) -> bool {
         let map = self.map.borrow();
         map.databases.get(&target.database).is_some_and(|d| d.options.pool_mode == PoolMode::Transaction)
     }
 
-    pub fn ask_for_place(&self, target: &Target, member: &Member) -> Line {
+    pub fn request_permit(&self, target: &Target, member: &PoolMember) -> PoolReply {
         let size = self.map.borrow().databases.get(&target.database).map_or(1, |d| d.options.pool_size);
-        self.pools.ask(target.database, target.server, size, &member.key, &member.turn)
+        self.pools.acquire(target.database, target.server, size, &member.key, &member.turn)
     }
 
     /// Reuses the permit's idle backend or connects a new one, and gives it exactly the `wanted` state.
     async fn server_for(
         &self,
-        place: &mut Place,
-        slot: &Arc<Slot>,
+        place: &mut ServerPermit,
+        slot: &Arc<SessionHandle>,
         target: &Target,
         parameters: &[(String, String)],
         wanted: &Wanted,
         until: Instant,
-    ) -> Result<Taken, Denied> {
+    ) -> Result<Taken, ClientError> {
         loop {
             let idle = place.take_server();
             let reused = match idle {
                 None => None,
                 Some((idle, is_ours)) => {
-                    let primary = Follow::new(self, target, until).primary().await?;
+                    let primary = PrimaryWatcher::new(self, target, until).primary().await?;
                     idle.take(slot, primary, is_ours)
                 }
             };
             let is_reused = reused.is_some();
             let (server, state, mut answer) = match reused {
-                Some((server, state)) => (server, state, Answer::default()),
+                Some((server, state)) => (server, state, ServerGreeting::default()),
                 None => {
                     let Attached { server, primary, answer } =
                         self.attach(slot, target, parameters, until).await?;
@@ -147,23 +155,25 @@ impl Shared {
             let Some(missing) = state.missing(&wanted.settings) else { continue };
             let forgets = state.has_sequences_of_others(wanted.client);
             let has_sequences = !forgets && state.sequences_of.is_some();
-            let State { primary, pid, secret, mut params, mut statements, .. } = state;
+            let IdleState { primary, pid, secret, mut params, mut statements, .. } = state;
             let mut all: Vec<RestoreStep> = closing(&statements.to_close()).into_iter().collect();
             settings(&missing, &mut all);
             all.extend(forgets.then(forgetting_sequences));
             all.extend(wanted.held.iter().cloned());
             all.extend(wanted.failed_block.then(failing));
             let mut server = server;
-            match rebuild(&mut server.stream, &mut answer, &all).await {
+            match restore(&mut server.stream, &mut answer, &all).await {
                 // The list of failed client statements is empty, because none are prepared here.
                 Ok(_) => {}
                 // A library loaded by another client may reject a value that a new backend accepts.
-                Err(Failure::Refused { .. }) if is_reused => continue,
-                Err(Failure::Refused { what, why }) => return Err(Denied::Ours(not_rebuilt(&what, &why))),
-                Err(Failure::Lost) if Instant::now() >= until => {
-                    return Err(Denied::Ours(not_rebuilt("the session's state", "no reply in time")));
+                Err(RestoreError::Refused { .. }) if is_reused => continue,
+                Err(RestoreError::Refused { what, why }) => {
+                    return Err(ClientError::Proxy(not_rebuilt(&what, &why)));
                 }
-                Err(Failure::Lost) => {
+                Err(RestoreError::Lost) if Instant::now() >= until => {
+                    return Err(ClientError::Proxy(not_rebuilt("the session's state", "no reply in time")));
+                }
+                Err(RestoreError::Lost) => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }
@@ -179,14 +189,14 @@ impl Shared {
 }
 
 /// The state of a new backend.
-fn fresh(primary: Primary, answer: &Answer) -> State {
+fn fresh(primary: Primary, answer: &ServerGreeting) -> IdleState {
     let (pid, secret) = (answer.pid, answer.secret);
-    State {
+    IdleState {
         primary,
         pid,
         secret,
         params: Params::default(),
-        settings: Settings::default(),
+        settings: SessionSettings::default(),
         is_unclean: false,
         reports: answer.reports,
         sequences_of: None,
@@ -194,35 +204,35 @@ fn fresh(primary: Primary, answer: &Answer) -> State {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// The fast path of every transaction: attaches a matching idle backend. Otherwise returns the input for
     /// [`ClientSession::attach_shared`].
-    pub(super) fn take_shared(&mut self) -> Option<Line> {
+    pub(super) fn take_shared(&mut self) -> Option<PoolReply> {
         let Some(member) = &self.member else { return None };
-        let line = self.shared.ask_for_place(&self.target, member);
-        let Line::Place(mut place) = line else { return Some(line) };
+        let line = self.shared.request_permit(&self.target, member);
+        let PoolReply::Place(mut place) = line else { return Some(line) };
         self.adopt_variables(&place);
-        let Some((server, state)) = self.take_idle(&mut place) else { return Some(Line::Place(place)) };
+        let Some((server, state)) = self.take_idle(&mut place) else { return Some(PoolReply::Place(place)) };
         let settings = self.relay.tracker.state().settings();
         let name = (state.settings != *settings).then(|| settings.name());
         let client = self.member.as_ref().map_or(0, |member| member.number);
         let forgets = state.has_sequences_of_others(client);
         let has_sequences = !forgets && state.sequences_of.is_some();
         let prelude = prelude(name, forgets);
-        let State { primary, pid, secret, mut params, statements, .. } = state;
+        let IdleState { primary, pid, secret, mut params, statements, .. } = state;
         if let Some(name) = name {
             params.set(b"application_name", name);
         }
-        self.shared.note_backend(&self.relay.slot, &self.target, primary, pid, secret);
+        self.shared.note_backend(&self.relay.handle, &self.target, primary, pid, secret);
         let rest = Vec::new();
         let taken = Taken { server, primary, pid, secret, params, statements, has_sequences, rest };
-        self.go_on_with(taken, place);
+        self.resume_with(taken, place);
         self.relay.pooling.prelude = prelude;
         None
     }
 
     /// A client that is about to set a custom variable can use a backend where it already exists.
-    fn adopt_variables(&mut self, place: &Place) {
+    fn adopt_variables(&mut self, place: &ServerPermit) {
         let Some(idle) = place.server() else { return };
         let foreign: Vec<_> =
             self.relay.tracker.state().settings().foreign_to(&idle.state.settings).collect();
@@ -231,14 +241,14 @@ impl Session {
         }
         let made = self.relay.makes_variables();
         let placeholders = made.into_iter().filter(|name| foreign.contains(&&**name)).collect();
-        self.relay.tracker.state_mut().executed(&Reading { placeholders, ..Reading::default() });
+        self.relay.tracker.state_mut().executed(&TextAnalysis { placeholders, ..TextAnalysis::default() });
     }
 
     /// The permit's idle backend, if it needs no restore steps.
-    fn take_idle(&mut self, place: &mut Place) -> Option<(Server, State)> {
+    fn take_idle(&mut self, place: &mut ServerPermit) -> Option<(BackendConnection, IdleState)> {
         let tracker = &self.relay.tracker;
         let settings = tracker.state().settings();
-        let suits = |idle: &Idle| {
+        let suits = |idle: &IdleServer| {
             let state = &idle.state;
             (state.settings == *settings || settings.differ_in_name_only(&state.settings))
                 && !state.is_unclean
@@ -253,12 +263,12 @@ impl Session {
         let (idle, is_ours) = place.take_server()?;
         // A later change of the option signals the session.
         self.relay.outcomes = self.shared.tracks_outcomes(self.target.database);
-        idle.take(&self.relay.slot, primary, is_ours)
+        idle.take(&self.relay.handle, primary, is_ours)
     }
 
-    fn go_on_with(&mut self, taken: Taken, place: Place) {
+    fn resume_with(&mut self, taken: Taken, place: ServerPermit) {
         let Taken { server, primary, pid, secret, params, statements, has_sequences, rest } = taken;
-        self.go_on_at(server, primary, params, &rest);
+        self.resume_on(server, primary, params, &rest);
         self.relay.tracker.state_mut().sequences.moved = has_sequences;
         if let Some(naming) = &mut self.relay.pooling.names {
             naming.attach(statements);
@@ -269,13 +279,13 @@ impl Session {
     }
 
     /// The slow path after [`ClientSession::take_shared`].
-    pub(super) async fn attach_shared(&mut self, line: Line) -> Next {
+    pub(super) async fn attach_shared(&mut self, line: PoolReply) -> Flow {
         let until = Instant::now() + self.shared.config.hold;
-        let slot = Arc::clone(&self.relay.slot);
+        let slot = Arc::clone(&self.relay.handle);
         let _waits = slot.waiting();
         let mut place = match line {
-            Line::Place(place) => place,
-            Line::Full => {
+            PoolReply::Place(place) => place,
+            PoolReply::Full => {
                 let error = ErrorReply::error(
                     "53300",
                     "too many clients of this logical server wait for a server connection",
@@ -286,7 +296,7 @@ impl Session {
                 );
                 return self.refused(error).await;
             }
-            Line::Wait(waiting) => match self.stand_in_line(waiting, until).await {
+            PoolReply::Wait(waiting) => match self.wait_for_permit(waiting, until).await {
                 Ok(place) => place,
                 Err(next) => return next,
             },
@@ -316,38 +326,42 @@ impl Session {
                 () = self.relay.client_gone() => {
                     // Keep the pool permit while the backend starts.
                     let _ = timeout(ATTACH_DEADLINE, attaching).await;
-                    return Next::End;
+                    return Flow::End;
                 }
                 // Cancellable only without a primary. Otherwise a backend is starting and needs the permit.
                 () = wait_cancelled(&slot), if self.shared.primary(self.target.database).is_none() => {
-                    Err(Denied::Ours(cancelled()))
+                    Err(ClientError::Proxy(cancelled()))
                 }
-                () = self.shared.stop.cancelled() => Err(Denied::Ours(stopping())),
+                () = self.shared.stop.cancelled() => Err(ClientError::Proxy(stopping())),
             }
         };
         let taken = match taken {
             Ok(taken) => taken,
             Err(denied) => return self.denied(denied).await,
         };
-        self.go_on_with(taken, place);
-        self.look_again()
+        self.resume_with(taken, place);
+        self.signal_self()
     }
 
     /// Sends the client a notice if the wait is long.
-    async fn stand_in_line(&mut self, mut waiting: Waiting, until: Instant) -> Result<Place, Next> {
+    async fn wait_for_permit(
+        &mut self,
+        mut waiting: PoolTicket,
+        until: Instant,
+    ) -> Result<ServerPermit, Flow> {
         let mut told = false;
         loop {
-            let patient_until = if told { until } else { until.min(Instant::now() + TELL_WAIT_AFTER) };
-            match poll_fn(|cx| self.poll_line(&mut waiting, patient_until, cx)).await {
-                InLine::Place(place) => return Ok(place),
-                InLine::Gone => return Err(Next::End),
-                InLine::Cancelled => return Err(self.refused(cancelled()).await),
-                InLine::Stopping => {
+            let patient_until = if told { until } else { until.min(Instant::now() + WAIT_NOTICE_DELAY) };
+            match poll_fn(|cx| self.poll_queue(&mut waiting, patient_until, cx)).await {
+                QueueResult::Place(place) => return Ok(place),
+                QueueResult::Gone => return Err(Flow::End),
+                QueueResult::Cancelled => return Err(self.refused(cancelled()).await),
+                QueueResult::Stopping => {
                     self.fatal(stopping()).await;
-                    return Err(Next::End);
+                    return Err(Flow::End);
                 }
-                InLine::Late if patient_until == until => return Err(self.not_served().await),
-                InLine::Late => {
+                QueueResult::Late if patient_until == until => return Err(self.not_served().await),
+                QueueResult::Late => {
                     told = true;
                     let notice = ErrorReply {
                         severity: "NOTICE",
@@ -356,38 +370,38 @@ impl Session {
                     .detail("All server connections of the pool of this database on this node are in use.")
                     .hint("Long transactions hold them; see SHOW POOLS on the admin port of this node.");
                     self.relay.down.insert(&notice.notice_bytes());
-                    self.say_rest().await;
+                    self.flush_to_client().await;
                 }
             }
         }
     }
 
-    fn poll_line(
+    fn poll_queue(
         &mut self,
-        waiting: &mut Waiting,
+        waiting: &mut PoolTicket,
         patient_until: Instant,
         cx: &mut Context<'_>,
-    ) -> Poll<InLine> {
+    ) -> Poll<QueueResult> {
         if let Poll::Ready(place) = waiting.poll_granted(cx) {
-            return Poll::Ready(InLine::Place(place));
+            return Poll::Ready(QueueResult::Place(place));
         }
         // Every session is woken when the node stops.
         if self.shared.stop.is_cancelled() {
-            return Poll::Ready(InLine::Stopping);
+            return Poll::Ready(QueueResult::Stopping);
         }
         if self.relay.poll_client_gone(cx).is_ready() {
-            return Poll::Ready(InLine::Gone);
+            return Poll::Ready(QueueResult::Gone);
         }
-        if self.relay.slot.is_wait_cancelled() {
-            return Poll::Ready(InLine::Cancelled);
+        if self.relay.handle.is_wait_cancelled() {
+            return Poll::Ready(QueueResult::Cancelled);
         }
         match &mut self.member {
-            Some(member) => member.poll_patience(patient_until, cx).map(|()| InLine::Late),
-            None => Poll::Ready(InLine::Gone),
+            Some(member) => member.poll_wait_timer(patient_until, cx).map(|()| QueueResult::Late),
+            None => Poll::Ready(QueueResult::Gone),
         }
     }
 
-    async fn not_served(&mut self) -> Next {
+    async fn not_served(&mut self) -> Flow {
         let error = ErrorReply::error("53300", "no server connection of the pool has become free in time")
             .detail(format!("The request waited for {} seconds.", self.shared.config.hold.as_secs()))
             .hint("Long transactions hold the pool; see SHOW POOLS on the admin port of this node, or let more share: ALTER DATABASE s.d SET pool_size = n.");
@@ -395,9 +409,9 @@ impl Session {
     }
 
     /// Returns the backend to the pool.
-    pub(super) fn release(&mut self) -> Next {
+    pub(super) fn release(&mut self) -> Flow {
         // The deadline applied to this backend.
-        self.last_word = None;
+        self.final_report_deadline = None;
         let statements = self.relay.pooling.names.as_mut().map(|naming| naming.detach()).unwrap_or_default();
         let (server, member) = (self.relay.detach(), self.member.as_mut());
         if let Some(server) = server
@@ -405,7 +419,7 @@ impl Session {
             && let Some(place) = member.place.take()
         {
             let kept = self.relay.tracker.state();
-            let state = State {
+            let state = IdleState {
                 primary: self.primary,
                 pid: member.pid,
                 secret: member.secret,
@@ -416,8 +430,8 @@ impl Session {
                 sequences_of: kept.sequences.moved.then_some(member.number),
                 statements,
             };
-            place.release(Idle::new(server, state));
+            place.release(IdleServer::new(server, state));
         }
-        Next::GoOn
+        Flow::Continue
     }
 }

@@ -1,77 +1,87 @@
 //! Waits for a database to have an open primary, and notices when it moves.
 
-use super::context::{Crowded, Held, Shared};
+use super::context::{ProxyContext, WaitPermit, WaitQueueFull};
 use crate::codec::reply::ErrorReply;
 use crate::config::RETRY_PAUSE;
-use crate::route::{Place, Primary, Target, phase_of, place};
+use crate::route::{Primary, PrimaryLocation, Target, locate_primary, phase_of};
 use quorate_model::{DatabaseId, PartitionMap, ServerId};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 #[derive(Clone, Debug)]
-pub enum Attempt {
+pub enum AttachError {
     /// A retry may succeed.
     Again(String),
     /// A permanent failure.
-    Refused(Denied),
+    Refused(ClientError),
 }
 
 /// The error for a client that gets no backend.
 #[derive(Clone, Debug)]
-pub enum Denied {
-    Ours(ErrorReply),
+pub enum ClientError {
+    Proxy(ErrorReply),
     /// A fatal ErrorResponse, unchanged.
-    Theirs(Vec<u8>),
+    Postgres(Vec<u8>),
 }
 
-impl Denied {
+impl ClientError {
     /// The message for a client whose session ends with it.
     pub fn fatal(self) -> Vec<u8> {
         match self {
-            Denied::Ours(reply) => ErrorReply { severity: "FATAL", ..reply }.bytes(),
-            Denied::Theirs(bytes) => bytes,
+            ClientError::Proxy(reply) => ErrorReply { severity: "FATAL", ..reply }.bytes(),
+            ClientError::Postgres(bytes) => bytes,
         }
     }
 }
 
-impl From<ErrorReply> for Denied {
+impl From<ErrorReply> for ClientError {
     fn from(reply: ErrorReply) -> Self {
-        Denied::Ours(reply)
+        ClientError::Proxy(reply)
     }
 }
 
-pub struct Follow<'a> {
-    shared: &'a Shared,
+pub struct PrimaryWatcher<'a> {
+    shared: &'a ProxyContext,
     map: watch::Receiver<Arc<PartitionMap>>,
     database: DatabaseId,
     server: ServerId,
     pub until: Instant,
-    held: Option<Held<'a>>,
+    held: Option<WaitPermit<'a>>,
     /// Why the last attempt failed.
     why: String,
 }
 
-impl<'a> Follow<'a> {
-    pub fn new(shared: &'a Shared, target: &Target, until: Instant) -> Self {
+impl<'a> PrimaryWatcher<'a> {
+    pub fn new(shared: &'a ProxyContext, target: &Target, until: Instant) -> Self {
         let (database, server) = (target.database, target.server);
-        Follow { shared, map: shared.map.clone(), database, server, until, held: None, why: String::new() }
+        PrimaryWatcher {
+            shared,
+            map: shared.map.clone(),
+            database,
+            server,
+            until,
+            held: None,
+            why: String::new(),
+        }
     }
 
-    fn look(&mut self) -> Place {
-        place(&self.map.borrow_and_update(), self.database)
+    fn locate(&mut self) -> PrimaryLocation {
+        locate_primary(&self.map.borrow_and_update(), self.database)
     }
 
     /// Waits until the map knows a primary.
     pub async fn primary(&mut self) -> Result<Primary, ErrorReply> {
         loop {
-            match self.look() {
-                Place::At { node, replica, epoch } => return Ok(Primary::new(node, replica, epoch)),
-                Place::Gone => {
+            match self.locate() {
+                PrimaryLocation::At { node, replica, epoch } => {
+                    return Ok(Primary::new(node, replica, epoch));
+                }
+                PrimaryLocation::Gone => {
                     return Err(ErrorReply::fatal("3D000", "the database was dropped")
                         .hint("Connect to another database."));
                 }
-                Place::Nowhere(_) => {}
+                PrimaryLocation::Nowhere(_) => {}
             }
             self.begin_hold()?;
             if !matches!(timeout_at(self.until, self.map.changed()).await, Ok(Ok(()))) {
@@ -84,9 +94,9 @@ impl<'a> Follow<'a> {
     pub async fn moved(&self, from: Primary) {
         let mut map = self.map.clone();
         loop {
-            let same = match place(&map.borrow_and_update(), self.database) {
-                Place::At { node, replica, epoch } => {
-                    node == from.node && replica == from.replica && epoch.same_reign(from.epoch)
+            let same = match locate_primary(&map.borrow_and_update(), self.database) {
+                PrimaryLocation::At { node, replica, epoch } => {
+                    node == from.node && replica == from.replica && epoch.same_term(from.epoch)
                 }
                 _ => false,
             };
@@ -113,8 +123,8 @@ impl<'a> Follow<'a> {
         if self.held.is_none() {
             let held = self.shared.hold(self.server).map_err(|crowded| {
                 let whose = match crowded {
-                    Crowded::Node => "too many clients wait for their databases on this node",
-                    Crowded::Server => {
+                    WaitQueueFull::Node => "too many clients wait for their databases on this node",
+                    WaitQueueFull::Server => {
                         "too many clients of this logical server wait for their databases on this node"
                     }
                 };

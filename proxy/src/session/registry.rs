@@ -1,9 +1,9 @@
 //! The sessions of this node by database, so that they can be woken when a primary moves.
 
-use crate::route::{Place, place};
-use crate::session_handle::Slot;
+use crate::route::{PrimaryLocation, locate_primary};
+use crate::session_handle::SessionHandle;
 use parking_lot::Mutex;
-use quorate_model::{DatabaseId, Outcomes, PartitionMap};
+use quorate_model::{DatabaseId, OutcomeTracking, PartitionMap};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -11,26 +11,31 @@ use tokio_util::sync::CancellationToken;
 
 /// The sessions of each database, to be woken when its primary moves.
 #[derive(Default)]
-pub struct Routes {
+pub struct SessionRegistry {
     databases: Mutex<HashMap<DatabaseId, Route>>,
 }
 
 struct Route {
-    place: Place,
-    outcomes: Option<Outcomes>,
+    place: PrimaryLocation,
+    outcomes: Option<OutcomeTracking>,
     next: u64,
-    sessions: HashMap<u64, Arc<Slot>>,
+    sessions: HashMap<u64, Arc<SessionHandle>>,
 }
 
 /// Unregisters the session on drop.
-pub struct RouteEntry {
-    routes: Arc<Routes>,
+pub struct Registration {
+    routes: Arc<SessionRegistry>,
     database: DatabaseId,
     number: u64,
 }
 
-impl Routes {
-    pub fn register(self: &Arc<Self>, database: DatabaseId, slot: &Arc<Slot>, now: Place) -> RouteEntry {
+impl SessionRegistry {
+    pub fn register(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        slot: &Arc<SessionHandle>,
+        now: PrimaryLocation,
+    ) -> Registration {
         let mut databases = self.databases.lock();
         let route = databases.entry(database).or_insert_with(|| Route {
             place: now,
@@ -42,13 +47,13 @@ impl Routes {
         route.next += 1;
         route.sessions.insert(number, Arc::clone(slot));
         drop(databases);
-        RouteEntry { routes: Arc::clone(self), database, number }
+        Registration { routes: Arc::clone(self), database, number }
     }
 
     /// Wakes the sessions of every database whose primary is elsewhere than before, or whose options have changed.
     fn follow(&self, map: &PartitionMap) {
         for (id, route) in self.databases.lock().iter_mut() {
-            let now = (place(map, *id), map.databases.get(id).map(|d| d.options.outcomes));
+            let now = (locate_primary(map, *id), map.databases.get(id).map(|d| d.options.outcomes));
             if now != (route.place, route.outcomes) {
                 (route.place, route.outcomes) = now;
                 route.sessions.values().for_each(|slot| slot.signal());
@@ -94,7 +99,7 @@ impl Routes {
     }
 }
 
-impl Drop for RouteEntry {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut databases = self.routes.databases.lock();
         if let Some(route) = databases.get_mut(&self.database) {

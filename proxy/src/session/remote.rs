@@ -4,12 +4,12 @@
 //! user.
 
 use crate::backend::connect;
-use crate::codec::gate_message::{Control, End, Hello, Report, understands};
-use crate::config::{FAREWELL_DEADLINE, GATE_WAIT};
-use crate::gate::{Door, Gate, Gates};
+use crate::codec::gate_message::{EffectsReport, GateHandshake, GateMessage, StreamEnd, understands};
+use crate::config::{FINAL_WRITE_DEADLINE, GATE_WAIT};
+use crate::gate::{Gate, GateView, Gates};
 use crate::pipe::stream::Stream;
-use crate::relay::{Event, Relay, Role};
-use crate::session_handle::Slot;
+use crate::relay::{Relay, RelayEvent, RelaySide};
+use crate::session_handle::SessionHandle;
 use crate::sql::guard::hides_warnings;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -35,7 +35,7 @@ impl StreamHandler for GateServer {
 impl GateServer {
     /// Serves a session of another node to its end.
     pub async fn serve(&self, from: NodeId, hello: Bytes, mut stream: Stream) {
-        let hello: Hello = match Hello::parse(&hello) {
+        let hello: GateHandshake = match GateHandshake::parse(&hello) {
             Ok(hello) => hello,
             Err(error) => return tracing::warn!(%from, %error, "a gate stream with a malformed hello"),
         };
@@ -53,9 +53,9 @@ impl GateServer {
 }
 
 async fn not_open(stream: &mut (impl AsyncWriteExt + Unpin), why: &str) {
-    let last = Control::NotOpen { why: why.to_owned() }.bytes();
+    let last = GateMessage::NotOpen { why: why.to_owned() }.bytes();
     // If the write fails, the entry node sees the end of the stream.
-    let _ = timeout(FAREWELL_DEADLINE, async {
+    let _ = timeout(FINAL_WRITE_DEADLINE, async {
         stream.write_all(&last).await?;
         stream.flush().await?;
         stream.shutdown().await
@@ -63,9 +63,9 @@ async fn not_open(stream: &mut (impl AsyncWriteExt + Unpin), why: &str) {
     .await;
 }
 
-async fn start(node: NodeId, gate: &Arc<Gate>, hello: Hello, stream: Stream) -> Option<Relay> {
-    let slot = Arc::new(Slot::default());
-    let role = Role::Gate { node, database: hello.database };
+async fn start(node: NodeId, gate: &Arc<Gate>, hello: GateHandshake, stream: Stream) -> Option<Relay> {
+    let slot = Arc::new(SessionHandle::default());
+    let role = RelaySide::Gate { node, database: hello.database };
     let mut relay = Relay::new(role, stream, Arc::clone(&slot));
     relay.evidence.require_if(hides_warnings(&hello.parameters));
     let entering = gate.enter(&slot, hello.epoch, Instant::now() + GATE_WAIT);
@@ -84,13 +84,13 @@ async fn start(node: NodeId, gate: &Arc<Gate>, hello: Hello, stream: Stream) -> 
     match connect(pass, socket, &hello.user, &hello.name, &hello.parameters).await {
         Ok(server) => {
             if hello.understands & understands::ENTERED != 0 {
-                relay.down.insert(&Control::Entered { epoch }.bytes());
+                relay.down.insert(&GateMessage::Entered { epoch }.bytes());
             }
             relay.entry_reports.enabled = hello.understands & understands::EXECUTED != 0;
             let tells_state = relay.entry_reports.enabled && hello.understands & understands::HOLDS != 0;
             relay.entry_reports.unasked = tells_state.then(Box::default);
             if relay.entry_reports.enabled {
-                relay.down.insert(&Control::Executed(Report::default()).bytes());
+                relay.down.insert(&GateMessage::Executed(EffectsReport::default()).bytes());
             }
             relay.attach(server);
         }
@@ -106,21 +106,25 @@ async fn start(node: NodeId, gate: &Arc<Gate>, hello: Hello, stream: Stream) -> 
 async fn run(mut relay: Relay) {
     let (end, why) = loop {
         match relay.event().await {
-            Event::Signal => match relay.server.as_ref().and_then(|s| s.pass.as_ref()).map(|p| p.door()) {
-                Some(Door::Parking) => relay.parking = true,
-                Some(Door::Ended { end, why }) => break (end, why),
-                Some(Door::Open | Door::Held) | None => relay.parking = false,
-            },
-            Event::Parked => break (End::Released, "the primary is being moved to another node".to_owned()),
-            Event::ServerLost(why) => break (End::Lost, why),
-            Event::ServerEnded(why) => break (End::Over, why),
-            Event::Barrier => {
+            RelayEvent::Signal => {
+                match relay.server.as_ref().and_then(|s| s.permit.as_ref()).map(|p| p.gate_view()) {
+                    Some(GateView::Draining) => relay.draining = true,
+                    Some(GateView::Ended { end, why }) => break (end, why),
+                    Some(GateView::Open | GateView::Held) | None => relay.draining = false,
+                }
+            }
+            RelayEvent::Drained => {
+                break (StreamEnd::Released, "the primary is being moved to another node".to_owned());
+            }
+            RelayEvent::ServerLost(why) => break (StreamEnd::Lost, why),
+            RelayEvent::ServerEnded(why) => break (StreamEnd::Over, why),
+            RelayEvent::Barrier => {
                 if !relay.barrier().await {
-                    break (End::Lost, "a barrier after a cancelled commit did not pass".to_owned());
+                    break (StreamEnd::Lost, "a barrier after a cancelled commit did not pass".to_owned());
                 }
                 relay.barrier_passed();
             }
-            Event::ClientClosed => return end_at_gate(relay).await,
+            RelayEvent::ClientClosed => return end_at_gate(relay).await,
             event => return tracing::warn!(?event, "a gate stream broke the protocol"),
         }
     };
@@ -128,36 +132,36 @@ async fn run(mut relay: Relay) {
 }
 
 /// Reports to the entry node why the stream ends, if the stream is at a message boundary.
-async fn finish(mut relay: Relay, end: End, why: String) {
+async fn finish(mut relay: Relay, end: StreamEnd, why: String) {
     let (end, rest) = match (end, relay.rest()) {
-        (End::Over, None) => (End::Lost, Vec::new()),
+        (StreamEnd::Over, None) => (StreamEnd::Lost, Vec::new()),
         (end, rest) => (end, rest.unwrap_or_default()),
     };
     let delivered = relay.taken();
     let at_boundary = relay.down.at_boundary();
     let server = relay.detach();
-    if end == End::Released
-        && let Some(pass) = server.and_then(|s| s.pass)
+    if end == StreamEnd::Released
+        && let Some(pass) = server.and_then(|s| s.permit)
     {
         pass.release();
     }
     if !at_boundary {
         return;
     }
-    relay.down.insert(&Control::Ended { why, end, delivered, rest }.bytes());
+    relay.down.insert(&GateMessage::Ended { why, end, delivered, rest }.bytes());
     let last = async {
         relay.flush_client().await?;
         relay.client.shutdown().await
     };
     // If the write fails, the entry node sees the end of the stream.
-    let _ = timeout(FAREWELL_DEADLINE, last).await;
+    let _ = timeout(FINAL_WRITE_DEADLINE, last).await;
 }
 
 /// Ends the backend of a remote session whose entry node closed the stream or is gone.
 async fn end_at_gate(mut relay: Relay) {
     let Some(abandoned) = relay.abandon() else { return };
-    let Some(gate) = abandoned.server.pass.as_ref().map(|pass| Arc::clone(pass.gate())) else { return };
-    let slot: Arc<Slot> = Arc::clone(&relay.slot);
+    let Some(gate) = abandoned.server.permit.as_ref().map(|pass| Arc::clone(pass.gate())) else { return };
+    let slot: Arc<SessionHandle> = Arc::clone(&relay.handle);
     drop(relay);
     abandoned
         .end(|| async {

@@ -1,10 +1,10 @@
 //! Handles the first packets of a connection: TLS negotiation, a cancel request or the startup message.
 
-use super::context::Shared;
+use super::context::ProxyContext;
 use crate::codec::reply::ErrorReply;
 use crate::codec::startup::{BadStartup, Packet, Startup, body_length, parse};
-use crate::config::{FAREWELL_DEADLINE, LINGER, LOGIN_DEADLINE, MAX_STARTUP_PACKETS};
-use crate::pipe::stream::{Socket, Stream};
+use crate::config::{FINAL_WRITE_DEADLINE, LINGER, LOGIN_DEADLINE, MAX_STARTUP_PACKETS};
+use crate::pipe::stream::{Stream, StreamSocket};
 use crate::tls::ALPN;
 use rustls::pki_types::CertificateDer;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub struct Greeting {
     pub stream: Stream,
     pub startup: Startup,
-    pub channel: Channel,
+    pub channel: ClientChannel,
 }
 
 /// TLS properties of a client connection.
 #[derive(Debug, Default)]
-pub struct Channel {
+pub struct ClientChannel {
     encrypted: bool,
     /// Channel binding data.
     pub end_point: Option<Vec<u8>>,
@@ -38,11 +38,11 @@ pub struct Channel {
 }
 
 /// Reads up to the startup message. None: the connection is finished.
-pub async fn greet(shared: &Shared, mut stream: Stream) -> Option<Greeting> {
-    let mut channel = Channel::default();
+pub async fn greet(shared: &ProxyContext, mut stream: Stream) -> Option<Greeting> {
+    let mut channel = ClientChannel::default();
     if begins_with_tls(&stream).await {
         stream = take_tls(shared, stream, &mut channel).await?;
-        let Socket::Tls(tls) = &stream.socket else { return None };
+        let StreamSocket::Tls(tls) = &stream.socket else { return None };
         // Requiring ALPN prevents cross-protocol attacks (ALPACA).
         if tls.get_ref().1.alpn_protocol() != Some(ALPN) {
             tracing::debug!("a client began with TLS and did not name the protocol");
@@ -104,13 +104,13 @@ async fn refuse(stream: &mut Stream) -> Option<()> {
 
 /// Whether a client begins with a TLS handshake, without asking first.
 async fn begins_with_tls(stream: &Stream) -> bool {
-    let Socket::Tcp(tcp) = &stream.socket else { return false };
+    let StreamSocket::Tcp(tcp) = &stream.socket else { return false };
     let mut first = [0];
     matches!(timeout(LOGIN_DEADLINE, tcp.peek(&mut first)).await, Ok(Ok(1)) if first[0] == TLS_HANDSHAKE)
 }
 
-async fn take_tls(shared: &Shared, stream: Stream, channel: &mut Channel) -> Option<Stream> {
-    let (Socket::Tcp(tcp), Some(tls)) = (stream.socket, &shared.config.tls) else { return None };
+async fn take_tls(shared: &ProxyContext, stream: Stream, channel: &mut ClientChannel) -> Option<Stream> {
+    let (StreamSocket::Tcp(tcp), Some(tls)) = (stream.socket, &shared.config.tls) else { return None };
     let served = tls.current();
     // Request a certificate only if needed, because some clients then prompt the user.
     let asks = shared.map.borrow().servers.values().any(|server| server.client_auth.takes_certificates());
@@ -118,7 +118,7 @@ async fn take_tls(shared: &Shared, stream: Stream, channel: &mut Channel) -> Opt
     let accepting = TlsAcceptor::from(Arc::clone(config)).accept(tcp);
     match timeout(LOGIN_DEADLINE, accepting).await {
         Ok(Ok(tls)) => {
-            *channel = Channel {
+            *channel = ClientChannel {
                 encrypted: true,
                 end_point: served.end_point.clone(),
                 host: tls.get_ref().1.server_name().map(str::to_owned),
@@ -141,7 +141,7 @@ pub async fn end(mut stream: Stream, last: &[u8]) {
         stream.flush().await?;
         stream.shutdown().await
     };
-    if !matches!(timeout(FAREWELL_DEADLINE, telling).await, Ok(Ok(()))) {
+    if !matches!(timeout(FINAL_WRITE_DEADLINE, telling).await, Ok(Ok(()))) {
         return;
     }
     // Closing with unread input would reset the connection and discard the output.

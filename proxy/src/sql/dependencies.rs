@@ -4,16 +4,16 @@
 //! objects by OID. Function bodies refer to them by name and are parsed like statements.
 
 use super::catalog::RELATIONS;
-use super::effects::{Effects, Reading, add};
-use super::statement::Manner;
-use super::text::read_as;
-use super::words::{self, Word};
-use super::{Catalog, Uses, harmless};
+use super::effects::{Effects, TextAnalysis, add};
+use super::statement::ParseMode;
+use super::text::analyse_as;
+use super::words::{self, WordClass};
+use super::{Catalog, NameEffects, harmless};
 use std::collections::HashMap;
 
 /// A node of the dependency graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Object {
+pub enum CatalogObject {
     Function(u32),
     Relation(u32),
     /// Objects that statements use without naming them: casts, operators, domains.
@@ -26,7 +26,7 @@ pub enum Object {
 
 /// The kind of statement for which a dependency applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum AccessKind {
     Any = 0,
     Inserts = 1,
     Updates = 2,
@@ -34,7 +34,7 @@ pub enum When {
 
 /// A function's language and body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source<'a> {
+pub enum FunctionSource<'a> {
     Sql(&'a str),
     PlPgSql(&'a str),
     /// Written in C, or built in. Only volatile functions can have effects.
@@ -49,69 +49,69 @@ pub enum Source<'a> {
 const FIRST_NORMAL: u32 = 16384;
 
 /// Index of a pair of object and [`AccessKind`].
-type Point = usize;
+type Vertex = usize;
 
 /// The dependency graph of a database, under construction.
 #[derive(Debug, Default)]
 pub struct Definitions {
-    objects: HashMap<Object, usize>,
+    objects: HashMap<CatalogObject, usize>,
     /// Objects by lowercase name.
     names: HashMap<Box<[u8]>, Vec<usize>>,
     /// Effects of each vertex, including those propagated so far.
-    deeds: Vec<Reading>,
+    analyses: Vec<TextAnalysis>,
     /// For each vertex, the vertices that depend on it.
-    from: Vec<Vec<Point>>,
+    dependents: Vec<Vec<Vertex>>,
     /// Function bodies, parsed once all names are known.
-    sources: Vec<(usize, Box<str>, Manner)>,
+    sources: Vec<(usize, Box<str>, ParseMode)>,
 }
 
 impl Definitions {
-    fn object(&mut self, object: Object) -> usize {
+    fn object(&mut self, object: CatalogObject) -> usize {
         let next = self.objects.len();
         let index = *self.objects.entry(object).or_insert(next);
         if index == next {
-            self.deeds.resize(3 * next + 3, Reading::default());
-            self.from.resize(3 * next + 3, Vec::new());
-            if let Object::Relation(_) = object {
-                let all = self.object(Object::Relations);
-                (0..3).for_each(|when| self.from[3 * next + when].push(3 * all + when));
+            self.analyses.resize(3 * next + 3, TextAnalysis::default());
+            self.dependents.resize(3 * next + 3, Vec::new());
+            if let CatalogObject::Relation(_) = object {
+                let all = self.object(CatalogObject::Relations);
+                (0..3).for_each(|when| self.dependents[3 * next + when].push(3 * all + when));
             }
         }
         index
     }
 
-    pub fn name(&mut self, object: Object, name: &str) {
+    pub fn name(&mut self, object: CatalogObject, name: &str) {
         let object = self.object(object);
         let name = name.to_ascii_lowercase().into_bytes().into_boxed_slice();
         add(self.names.entry(name).or_default(), object);
     }
 
     /// Records an object's direct effects.
-    pub fn does(&mut self, object: Object, when: When, effects: Effects) {
+    pub fn add_effects(&mut self, object: CatalogObject, when: AccessKind, effects: Effects) {
         let point = 3 * self.object(object) + when as usize;
-        self.deeds[point].effects = self.deeds[point].effects.with(effects);
+        self.analyses[point].effects = self.analyses[point].effects.with(effects);
     }
 
     /// Records that the access `from` implies the access `to`.
-    pub fn leads(&mut self, from: (Object, When), to: (Object, When)) {
+    pub fn add_dependency(&mut self, from: (CatalogObject, AccessKind), to: (CatalogObject, AccessKind)) {
         let from = 3 * self.object(from.0) + from.1 as usize;
         let to = 3 * self.object(to.0) + to.1 as usize;
-        self.from[to].push(from);
+        self.dependents[to].push(from);
     }
 
     /// Adds a function of the user or of an extension.
-    pub fn function(&mut self, oid: u32, name: &str, source: Source<'_>) {
-        let object = Object::Function(oid);
+    pub fn function(&mut self, oid: u32, name: &str, source: FunctionSource<'_>) {
+        let object = CatalogObject::Function(oid);
         self.name(object, name);
-        let manner = Manner { body: true, ..Manner::default() };
+        let manner = ParseMode { body: true, ..ParseMode::default() };
         let (source, manner) = match source {
-            Source::Sql(source) => (source, manner),
-            Source::PlPgSql(source) => (source, Manner { block: true, ..manner }),
-            Source::Compiled { volatile: true } => {
-                return self.does(object, When::Any, harmless::of_extension(name.as_bytes()));
+            FunctionSource::Sql(source) => (source, manner),
+            FunctionSource::PlPgSql(source) => (source, ParseMode { plpgsql: true, ..manner }),
+            FunctionSource::Compiled { volatile: true } => {
+                return self.add_effects(object, AccessKind::Any, harmless::of_extension(name.as_bytes()));
             }
-            Source::Compiled { volatile: false } => return,
-            Source::Other => return self.does(object, When::Any, Effects::UNKNOWN),
+            FunctionSource::Compiled { volatile: false } => return,
+            FunctionSource::Other => return self.add_effects(object, AccessKind::Any, Effects::UNKNOWN),
         };
         let index = self.object(object);
         self.sources.push((index, source.into(), manner));
@@ -123,36 +123,36 @@ impl Definitions {
         let effects = harmless::built_in(name.as_bytes());
         if !effects.is_none() {
             // The parser handles known words itself, and more precisely.
-            if words::find(name.as_bytes(), words::hash(name.as_bytes())) == Word::Other {
-                self.name(Object::Function(oid), name);
+            if words::find(name.as_bytes(), words::hash(name.as_bytes())) == WordClass::Other {
+                self.name(CatalogObject::Function(oid), name);
             }
-            self.does(Object::Function(oid), When::Any, effects);
+            self.add_effects(CatalogObject::Function(oid), AccessKind::Any, effects);
         }
         !effects.is_none()
     }
 
     /// Adds a stored expression or query, given as the text of PostgreSQL's node tree.
-    pub fn expression(&mut self, of: Object, when: When, tree: &str) {
+    pub fn expression(&mut self, of: CatalogObject, when: AccessKind, tree: &str) {
         // 1 is SELECT.
         let writes =
             tree.match_indices(":commandType ").any(|(at, kind)| !tree[at + kind.len()..].starts_with("1 "));
         self.references(tree, |all, used| {
-            all.leads((of, when), (used, When::Any));
-            if writes && matches!(used, Object::Relation(_)) {
-                all.leads((of, when), (used, When::Inserts));
-                all.leads((of, when), (used, When::Updates));
+            all.add_dependency((of, when), (used, AccessKind::Any));
+            if writes && matches!(used, CatalogObject::Relation(_)) {
+                all.add_dependency((of, when), (used, AccessKind::Inserts));
+                all.add_dependency((of, when), (used, AccessKind::Updates));
             }
         });
     }
 
     /// Adds a view's query. Writes to the view may reach its tables.
     pub fn view(&mut self, oid: u32, tree: &str) {
-        let view = Object::Relation(oid);
+        let view = CatalogObject::Relation(oid);
         self.references(tree, |all, used| {
-            all.leads((view, When::Any), (used, When::Any));
-            if matches!(used, Object::Relation(_)) {
-                all.leads((view, When::Inserts), (used, When::Inserts));
-                all.leads((view, When::Updates), (used, When::Updates));
+            all.add_dependency((view, AccessKind::Any), (used, AccessKind::Any));
+            if matches!(used, CatalogObject::Relation(_)) {
+                all.add_dependency((view, AccessKind::Inserts), (used, AccessKind::Inserts));
+                all.add_dependency((view, AccessKind::Updates), (used, AccessKind::Updates));
             }
         });
     }
@@ -160,18 +160,18 @@ impl Definitions {
     /// Adds a column's default or generation expression. Only the latter runs on updates. It cannot advance a
     /// sequence, so a function that does belongs to a default.
     pub fn column(&mut self, relation: u32, tree: &str) {
-        let relation = Object::Relation(relation);
+        let relation = CatalogObject::Relation(relation);
         self.references(tree, |all, used| {
-            all.leads((relation, When::Inserts), (used, When::Any));
-            let does = all.objects.get(&used).map(|index| all.deeds[3 * index].effects);
+            all.add_dependency((relation, AccessKind::Inserts), (used, AccessKind::Any));
+            let does = all.objects.get(&used).map(|index| all.analyses[3 * index].effects);
             if does != Some(Effects::SEQUENCE) {
-                all.leads((relation, When::Updates), (used, When::Any));
+                all.add_dependency((relation, AccessKind::Updates), (used, AccessKind::Any));
             }
         });
     }
 
     /// Calls `found` for each object in a node tree that may have effects.
-    fn references(&mut self, tree: &str, mut found: impl FnMut(&mut Definitions, Object)) {
+    fn references(&mut self, tree: &str, mut found: impl FnMut(&mut Definitions, CatalogObject)) {
         // `:funcid 1`, `:opfuncid 1`, `:aggfnoid 1`, `:winfnoid 1`, `:relid 1`
         let tree = tree.as_bytes();
         for at in 2..tree.len() {
@@ -186,7 +186,8 @@ impl Definitions {
             }
             let digits = number.iter().take_while(|b| b.is_ascii_digit());
             let oid = digits.fold(0u32, |n, digit| n.wrapping_mul(10).wrapping_add(u32::from(digit - b'0')));
-            let object = if is_function { Object::Function(oid) } else { Object::Relation(oid) };
+            let object =
+                if is_function { CatalogObject::Function(oid) } else { CatalogObject::Relation(oid) };
             if oid >= FIRST_NORMAL || self.objects.contains_key(&object) {
                 found(self, object);
             }
@@ -195,8 +196,8 @@ impl Definitions {
 
     /// The relations in the graph, whose names the caller must supply.
     pub fn relations(&self) -> Vec<u32> {
-        let relation = |object: &Object| match object {
-            Object::Relation(oid) => Some(*oid),
+        let relation = |object: &CatalogObject| match object {
+            CatalogObject::Relation(oid) => Some(*oid),
             _ => None,
         };
         self.objects.keys().filter_map(relation).collect()
@@ -205,20 +206,20 @@ impl Definitions {
     /// Propagates all effects and builds the catalog.
     pub fn catalog(mut self) -> Catalog {
         self.read_sources();
-        self.close();
-        let analysis = |object, when: When| -> Reading {
+        self.propagate();
+        let analysis = |object, when: AccessKind| -> TextAnalysis {
             let index: Option<&usize> = self.objects.get(&object);
-            index.map(|index| self.deeds[3 * index + when as usize].clone()).unwrap_or_default()
+            index.map(|index| self.analyses[3 * index + when as usize].clone()).unwrap_or_default()
         };
-        let always = analysis(Object::Implicit, When::Any).effects;
-        let defining = analysis(Object::Definition, When::Any).effects;
-        let mut names: HashMap<Box<[u8]>, Uses> = HashMap::with_capacity(self.names.len() + 1);
-        let all = self.objects.get(&Object::Relations).copied();
+        let always = analysis(CatalogObject::Implicit, AccessKind::Any).effects;
+        let defining = analysis(CatalogObject::Definition, AccessKind::Any).effects;
+        let mut names: HashMap<Box<[u8]>, NameEffects> = HashMap::with_capacity(self.names.len() + 1);
+        let all = self.objects.get(&CatalogObject::Relations).copied();
         let all = all.map(|index| (RELATIONS.into(), vec![index]));
         for (name, objects) in self.names.into_iter().chain(all) {
-            let mut uses = Uses::default();
+            let mut uses = NameEffects::default();
             for object in objects {
-                let by_access = &self.deeds[3 * object..3 * object + 3];
+                let by_access = &self.analyses[3 * object..3 * object + 3];
                 uses.any = uses.any.with(by_access[0].effects);
                 uses.insert = uses.insert.with(by_access[1].effects);
                 uses.update = uses.update.with(by_access[2].effects);
@@ -237,40 +238,40 @@ impl Definitions {
         if sources.is_empty() {
             return;
         }
-        let leads = || Uses { leads: true, ..Uses::default() };
+        let leads = || NameEffects { unresolved: true, ..NameEffects::default() };
         let known = self.names.keys().map(|name| (name.clone(), leads()));
         let known = Catalog::new(known.chain([(RELATIONS.into(), leads())]).collect());
         for (function, source, manner) in sources {
-            let read = read_as(source.as_bytes(), Some(&known), manner);
-            self.deeds[3 * function].join(read.reading);
+            let read = analyse_as(source.as_bytes(), Some(&known), manner);
+            self.analyses[3 * function].join(read.reading);
             for mention in read.mentions {
-                let relations = [self.object(Object::Relations)];
+                let relations = [self.object(CatalogObject::Relations)];
                 let objects = self.names.get(&mention.name).map_or(&relations[..], Vec::as_slice);
                 for object in objects {
                     let points = [true, mention.inserts, mention.updates];
                     let points = points.iter().enumerate().filter(|(_, used)| **used);
-                    points.for_each(|(when, _)| self.from[3 * object + when].push(3 * function));
+                    points.for_each(|(when, _)| self.dependents[3 * object + when].push(3 * function));
                 }
             }
         }
     }
 
     /// Propagates effects to dependent vertices until nothing changes.
-    fn close(&mut self) {
-        let mut open: Vec<Point> =
-            (0..self.deeds.len()).filter(|p| self.deeds[*p] != Reading::default()).collect();
+    fn propagate(&mut self) {
+        let mut open: Vec<Vertex> =
+            (0..self.analyses.len()).filter(|p| self.analyses[*p] != TextAnalysis::default()).collect();
         while let Some(point) = open.pop() {
-            for from in std::mem::take(&mut self.from[point]) {
+            for from in std::mem::take(&mut self.dependents[point]) {
                 if from == point {
                     continue;
                 }
-                let analysis = self.deeds[point].clone();
-                let before = self.deeds[from].clone();
-                self.deeds[from].join(analysis);
-                if self.deeds[from] != before {
+                let analysis = self.analyses[point].clone();
+                let before = self.analyses[from].clone();
+                self.analyses[from].join(analysis);
+                if self.analyses[from] != before {
                     open.push(from);
                 }
-                self.from[point].push(from);
+                self.dependents[point].push(from);
             }
         }
     }
@@ -279,20 +280,20 @@ impl Definitions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sql::read;
+    use crate::sql::analyse;
 
     fn effects(catalog: &Catalog, text: &str) -> Effects {
-        read(text.as_bytes(), Some(catalog)).effects
+        analyse(text.as_bytes(), Some(catalog)).effects
     }
 
     #[test]
     fn effects_propagate_along_dependencies() {
         let mut all = Definitions::default();
         let (t, v, w, child) = (
-            Object::Relation(20001),
-            Object::Relation(20002),
-            Object::Relation(20003),
-            Object::Relation(20004),
+            CatalogObject::Relation(20001),
+            CatalogObject::Relation(20002),
+            CatalogObject::Relation(20003),
+            CatalogObject::Relation(20004),
         );
         for (object, name) in [(t, "t"), (v, "V"), (w, "w"), (child, "child")] {
             all.name(object, name);
@@ -303,24 +304,32 @@ mod tests {
         all.function(
             20100,
             "Inner",
-            Source::Sql("select set_config('a.b', $1, false), set_config('c.d', '', true)"),
+            FunctionSource::Sql("select set_config('a.b', $1, false), set_config('c.d', '', true)"),
         );
-        all.function(20101, "outer", Source::PlPgSql("begin perform \"Inner\"('x'); return new; end"));
-        all.function(20102, "writes", Source::PlPgSql("begin insert into t values (1); end"));
-        all.function(20103, "looks", Source::PlPgSql("begin return (select a from t); end"));
-        all.function(20104, "any", Source::PlPgSql("begin execute 'update ' || x || ' set a = 1'; end"));
-        all.function(20105, "python", Source::Other);
-        all.function(20106, "compiled", Source::Compiled { volatile: false });
-        all.function(20107, "uuid_generate_v4", Source::Compiled { volatile: true });
-        all.function(20108, "made_in_c", Source::Compiled { volatile: true });
-        all.leads((t, When::Updates), (Object::Function(20101), When::Any));
+        all.function(
+            20101,
+            "outer",
+            FunctionSource::PlPgSql("begin perform \"Inner\"('x'); return new; end"),
+        );
+        all.function(20102, "writes", FunctionSource::PlPgSql("begin insert into t values (1); end"));
+        all.function(20103, "looks", FunctionSource::PlPgSql("begin return (select a from t); end"));
+        all.function(
+            20104,
+            "any",
+            FunctionSource::PlPgSql("begin execute 'update ' || x || ' set a = 1'; end"),
+        );
+        all.function(20105, "python", FunctionSource::Other);
+        all.function(20106, "compiled", FunctionSource::Compiled { volatile: false });
+        all.function(20107, "uuid_generate_v4", FunctionSource::Compiled { volatile: true });
+        all.function(20108, "made_in_c", FunctionSource::Compiled { volatile: true });
+        all.add_dependency((t, AccessKind::Updates), (CatalogObject::Function(20101), AccessKind::Any));
         all.column(20001, "{FUNCEXPR :funcid 1574 :args <>}");
         all.view(
             20002,
             "({QUERY :commandType 1 :rtable ({:relid 20002 :relkind v} {:relid 20001 :relkind r}))",
         );
         all.view(20003, "({QUERY :commandType 1 :rtable ({:relid 20002} {X :opfuncid 20100 }))");
-        all.leads((t, When::Updates), (child, When::Updates));
+        all.add_dependency((t, AccessKind::Updates), (child, AccessKind::Updates));
         let catalog = all.catalog();
 
         let settings = Effects::SETTINGS;
@@ -347,7 +356,7 @@ mod tests {
         ] {
             assert_eq!(effects(&catalog, text), expected, "{text}");
         }
-        let reading = read(b"update v set a = 1", Some(&catalog));
+        let reading = analyse(b"update v set a = 1", Some(&catalog));
         assert_eq!(reading.settings, [Box::from(&b"a.b"[..])]);
         assert_eq!(reading.placeholders, [Box::from(&b"a.b"[..]), Box::from(&b"c.d"[..])]);
     }

@@ -64,7 +64,7 @@ impl Effects {
 
 /// The result of analysing a text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reading {
+pub struct TextAnalysis {
     pub effects: Effects,
     /// Lowercase names of the settings that may have changed for the session.
     pub settings: Vec<Box<[u8]>>,
@@ -77,9 +77,9 @@ pub struct Reading {
     pub mentions: Vec<Box<[u8]>>,
 }
 
-impl Reading {
+impl TextAnalysis {
     /// Adds the settings and placeholders of `other`.
-    pub fn add_names(&mut self, other: &Reading) {
+    pub fn add_names(&mut self, other: &TextAnalysis) {
         for (all, more) in
             [(&mut self.settings, &other.settings), (&mut self.placeholders, &other.placeholders)]
         {
@@ -93,7 +93,7 @@ impl Reading {
     }
 
     /// Adds all effects and names of `other`.
-    pub(super) fn join(&mut self, other: Reading) {
+    pub(super) fn join(&mut self, other: TextAnalysis) {
         self.effects = self.effects.with(other.effects);
         self.add_names(&other);
         other.named_by.into_iter().for_each(|number| add(&mut self.named_by, number));

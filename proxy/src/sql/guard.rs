@@ -7,7 +7,7 @@
 mod prefilter;
 mod quorum;
 mod tokens;
-pub(crate) use tokens::{Token, Tokens, may_begin_statement};
+pub(crate) use tokens::{GuardToken, GuardTokens, may_begin_statement};
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use std::sync::LazyLock;
@@ -31,63 +31,63 @@ static SCANNER: LazyLock<Option<AhoCorasick>> = LazyLock::new(|| {
 });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Marks(u32);
+pub struct TextFlags(u32);
 
-impl Marks {
-    pub const SYNCHRONOUS_COMMIT: Marks = Marks(1);
-    const COMMIT: Marks = Marks(1 << 1);
-    const ROLLBACK: Marks = Marks(1 << 2);
-    const ABORT: Marks = Marks(1 << 3);
-    const PREPARE: Marks = Marks(1 << 4);
-    const END: Marks = Marks(1 << 5);
-    pub const SET_CONFIG: Marks = Marks(1 << 6);
+impl TextFlags {
+    pub const SYNCHRONOUS_COMMIT: TextFlags = TextFlags(1);
+    const COMMIT: TextFlags = TextFlags(1 << 1);
+    const ROLLBACK: TextFlags = TextFlags(1 << 2);
+    const ABORT: TextFlags = TextFlags(1 << 3);
+    const PREPARE: TextFlags = TextFlags(1 << 4);
+    const END: TextFlags = TextFlags(1 << 5);
+    pub const SET_CONFIG: TextFlags = TextFlags(1 << 6);
     /// Derived: the text may commit a transaction.
-    pub const MAY_COMMIT: Marks = Marks(1 << 8);
+    pub const MAY_COMMIT: TextFlags = TextFlags(1 << 8);
     /// Derived: text follows a semicolon. Harmless by itself.
-    pub const SEVERAL: Marks = Marks(1 << 7);
+    pub const SEVERAL: TextFlags = TextFlags(1 << 7);
     /// Derived: see [`TextFlags::leaves_block`].
-    const LEAVES_BLOCK: Marks = Marks(1 << 9);
+    const LEAVES_BLOCK: TextFlags = TextFlags(1 << 9);
 
-    pub fn has(self, mark: Marks) -> bool {
+    pub fn has(self, mark: TextFlags) -> bool {
         self.0 & mark.0 != 0
     }
 
     /// Whether the text needs a closer look.
     pub fn any(self) -> bool {
-        self.0 & !Marks::SEVERAL.0 != 0
+        self.0 & !TextFlags::SEVERAL.0 != 0
     }
 
     /// The text may end a transaction block, one way or the other.
     pub fn may_end_block(self) -> bool {
-        [Marks::MAY_COMMIT, Marks::ROLLBACK, Marks::ABORT].iter().any(|mark| self.has(*mark))
+        [TextFlags::MAY_COMMIT, TextFlags::ROLLBACK, TextFlags::ABORT].iter().any(|mark| self.has(*mark))
     }
 
     /// The text is certainly meant to end the block. Unlike [`TextFlags::may_end_block`] this errs towards
     /// false: a client that wrongly believes its block ended would autocommit the remaining statements.
     pub fn leaves_block(self) -> bool {
-        self.has(Marks::LEAVES_BLOCK)
+        self.has(TextFlags::LEAVES_BLOCK)
     }
 
-    fn add(&mut self, mark: Marks) {
+    fn add(&mut self, mark: TextFlags) {
         self.0 |= mark.0;
     }
 }
 
 /// The pattern flags and `SEVERAL`.
 #[inline]
-fn mentions(text: &[u8]) -> Marks {
-    let left = prefilter::sift(text);
-    let mut marks = if left.patterns { scan(text) } else { Marks::default() };
+fn mentions(text: &[u8]) -> TextFlags {
+    let left = prefilter::prefilter(text);
+    let mut marks = if left.patterns { scan(text) } else { TextFlags::default() };
     if left.several {
-        marks.add(Marks::SEVERAL);
+        marks.add(TextFlags::SEVERAL);
     }
     marks
 }
 
 #[cold]
-fn scan(text: &[u8]) -> Marks {
-    let Some(scanner) = SCANNER.as_ref() else { return Marks(u32::MAX) };
-    let mut marks = Marks::default();
+fn scan(text: &[u8]) -> TextFlags {
+    let Some(scanner) = SCANNER.as_ref() else { return TextFlags(u32::MAX) };
+    let mut marks = TextFlags::default();
     for found in scanner.find_iter(text) {
         marks.0 |= 1 << found.pattern().as_u32();
     }
@@ -96,7 +96,7 @@ fn scan(text: &[u8]) -> Marks {
 
 /// Reads the text of a Query or Parse message.
 #[inline]
-pub fn read(text: &[u8]) -> Marks {
+pub fn read(text: &[u8]) -> TextFlags {
     let mut marks = mentions(text);
     if marks.any() {
         conclude(text, &mut marks);
@@ -105,21 +105,22 @@ pub fn read(text: &[u8]) -> Marks {
 }
 
 #[cold]
-fn conclude(text: &[u8], marks: &mut Marks) {
+fn conclude(text: &[u8], marks: &mut TextFlags) {
     if may_commit(text, *marks) {
-        marks.add(Marks::MAY_COMMIT);
+        marks.add(TextFlags::MAY_COMMIT);
     }
     if marks.may_end_block() && text.len() <= MAX_EXAMINED_BYTES && tokens::leaves_block(text) {
-        marks.add(Marks::LEAVES_BLOCK);
+        marks.add(TextFlags::LEAVES_BLOCK);
     }
 }
 
 /// Whether the text, sent inside a transaction block, may commit it, or end it and commit something after it.
-fn may_commit(text: &[u8], marks: Marks) -> bool {
-    marks.has(Marks::COMMIT)
-        || (marks.has(Marks::ROLLBACK) || marks.has(Marks::ABORT)) && tokens::has_several_statements(text)
-        || marks.has(Marks::PREPARE) && tokens::mentions_word(text, b"transaction")
-        || marks.has(Marks::END)
+fn may_commit(text: &[u8], marks: TextFlags) -> bool {
+    marks.has(TextFlags::COMMIT)
+        || (marks.has(TextFlags::ROLLBACK) || marks.has(TextFlags::ABORT))
+            && tokens::has_several_statements(text)
+        || marks.has(TextFlags::PREPARE) && tokens::mentions_word(text, b"transaction")
+        || marks.has(TextFlags::END)
             && (text.len() > MAX_EXAMINED_BYTES || tokens::may_begin_statement(text, b"end"))
 }
 
@@ -129,8 +130,8 @@ pub fn refuses(text: &[u8]) -> bool {
 }
 
 /// As [`refuses`], for a text already read.
-pub fn refuses_marked(text: &[u8], marks: Marks) -> bool {
-    marks.has(Marks::SYNCHRONOUS_COMMIT) && quorum::turns_off(text)
+pub fn refuses_marked(text: &[u8], marks: TextFlags) -> bool {
+    marks.has(TextFlags::SYNCHRONOUS_COMMIT) && quorum::turns_off(text)
 }
 
 /// Whether a Bind weakens `synchronous_commit`. `names`: values used as setting names; `others`: the
@@ -172,7 +173,7 @@ pub struct StreamedText {
 }
 
 impl StreamedText {
-    pub fn read(&mut self, part: &[u8]) -> Marks {
+    pub fn read(&mut self, part: &[u8]) -> TextFlags {
         let mut marks = mentions(part);
         self.tail.extend_from_slice(&part[..part.len().min(OVERLAP_BYTES)]);
         marks.add(mentions(&self.tail));
@@ -184,13 +185,13 @@ impl StreamedText {
             self.tail.drain(..excess);
         }
         // Without the whole text, assume the worst.
-        if marks.has(Marks::COMMIT)
-            || marks.has(Marks::END)
-            || marks.has(Marks::ROLLBACK)
-            || marks.has(Marks::ABORT)
-            || marks.has(Marks::PREPARE)
+        if marks.has(TextFlags::COMMIT)
+            || marks.has(TextFlags::END)
+            || marks.has(TextFlags::ROLLBACK)
+            || marks.has(TextFlags::ABORT)
+            || marks.has(TextFlags::PREPARE)
         {
-            marks.add(Marks::MAY_COMMIT);
+            marks.add(TextFlags::MAY_COMMIT);
         }
         marks
     }
@@ -254,7 +255,7 @@ mod tests {
             "prepare  transaction 'x'",
             "commit and chain",
         ] {
-            assert!(read(text.as_bytes()).has(Marks::MAY_COMMIT), "{text}");
+            assert!(read(text.as_bytes()).has(TextFlags::MAY_COMMIT), "{text}");
         }
         for text in [
             "select 1",
@@ -266,7 +267,7 @@ mod tests {
             "select case when a then b end",
             "prepare p as select 1",
         ] {
-            assert!(!read(text.as_bytes()).has(Marks::MAY_COMMIT), "{text}");
+            assert!(!read(text.as_bytes()).has(TextFlags::MAY_COMMIT), "{text}");
         }
     }
 
@@ -287,11 +288,14 @@ mod tests {
             let mut streamed = StreamedText::default();
             let first = streamed.read(&text[..cut]);
             let second = streamed.read(&text[cut..]);
-            assert!(first.has(Marks::SYNCHRONOUS_COMMIT) || second.has(Marks::SYNCHRONOUS_COMMIT), "{cut}");
+            assert!(
+                first.has(TextFlags::SYNCHRONOUS_COMMIT) || second.has(TextFlags::SYNCHRONOUS_COMMIT),
+                "{cut}"
+            );
         }
         // A text of which only the parts are seen may be a PREPARE TRANSACTION.
-        assert!(StreamedText::default().read(b"prepare\ntransaction 'x'").has(Marks::MAY_COMMIT));
+        assert!(StreamedText::default().read(b"prepare\ntransaction 'x'").has(TextFlags::MAY_COMMIT));
         let mut streamed = StreamedText::default();
-        assert!(text.iter().any(|b| streamed.read(&[*b]).has(Marks::SYNCHRONOUS_COMMIT)));
+        assert!(text.iter().any(|b| streamed.read(&[*b]).has(TextFlags::SYNCHRONOUS_COMMIT)));
     }
 }

@@ -1,7 +1,7 @@
 //! Volatile functions that do not change session state.
 
 use super::Effects;
-use super::words::{self, Word};
+use super::words::{self, WordClass};
 
 /// All volatile built-ins of PostgreSQL 15 except those in [`words`], plus commonly used ones of later
 /// versions. `tests/postgres/effects.rs` compares the list with a real catalog.
@@ -60,15 +60,15 @@ fn is_among(name: &[u8], list: &str) -> bool {
 /// The effects of a volatile built-in function.
 pub(super) fn built_in(name: &[u8]) -> Effects {
     match words::find(name, words::hash(name)) {
-        Word::Function(effects) => effects,
-        Word::SetConfig => Effects::ANY_SETTING,
+        WordClass::Function(effects) => effects,
+        WordClass::SetConfig => Effects::ANY_SETTING,
         _ if is_among(name, BUILT_IN) => Effects::NONE,
         _ => Effects::UNKNOWN,
     }
 }
 
 /// Whether a built-in function that is volatile or listed in `words` has effects on the session.
-pub fn does_something(name: &str) -> bool {
+pub fn has_session_effects(name: &str) -> bool {
     !built_in(name.as_bytes()).is_none()
 }
 

@@ -13,25 +13,25 @@ const MAX_NAME: usize = 63;
 const JOINED: usize = 256;
 
 /// Receives the tokens.
-pub(super) trait Tokens {
+pub(super) trait TokenSink {
     fn word(&mut self, word: &[u8]);
     /// An identifier in quotes.
     fn quoted(&mut self, name: &[u8]);
     /// One character of an operator or of punctuation.
-    fn mark(&mut self, byte: u8);
+    fn punctuation(&mut self, byte: u8);
     /// `$1`; `None` if the number is invalid.
     fn parameter(&mut self, number: Option<u16>);
     fn number(&mut self);
     /// A literal begins, or continues after a line break. Returns whether to deliver its content, in which
     /// backslash escapes are not decoded.
-    fn opens(&mut self, escapes: bool) -> bool;
+    fn begin_literal(&mut self, escapes: bool) -> bool;
     fn content(&mut self, part: &[u8]);
     /// The text cannot be tokenised with certainty.
     fn unclear(&mut self);
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Place {
+enum LexerState {
     #[default]
     Ground,
     /// Skipping the rest of a token that was already reported.
@@ -46,7 +46,7 @@ enum Place {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lexer {
-    place: Place,
+    place: LexerState,
     /// Backslashes escape in plain literals (`standard_conforming_strings = off`).
     escapes: bool,
     /// A plain literal has a backslash before a quote, so the tokens depend on `standard_conforming_strings`.
@@ -143,7 +143,7 @@ impl Lexer {
         Lexer { escapes, ..Lexer::default() }
     }
 
-    pub fn feed(&mut self, mut piece: &[u8], to: &mut impl Tokens) {
+    pub fn feed(&mut self, mut piece: &[u8], to: &mut impl TokenSink) {
         while !self.cut.is_empty() && !piece.is_empty() {
             let mut joined = std::mem::take(&mut self.cut);
             let before = joined.len();
@@ -165,7 +165,7 @@ impl Lexer {
     }
 
     /// Feeds the last piece.
-    pub fn finish(&mut self, piece: &[u8], to: &mut impl Tokens) {
+    pub fn finish(&mut self, piece: &[u8], to: &mut impl TokenSink) {
         let mut rest = piece;
         if !self.cut.is_empty() {
             self.feed(piece, to);
@@ -176,22 +176,22 @@ impl Lexer {
     }
 
     /// Consumes all that does not depend on the next piece, and returns its length.
-    fn read(&mut self, text: &[u8], last: bool, to: &mut impl Tokens) -> usize {
+    fn read(&mut self, text: &[u8], last: bool, to: &mut impl TokenSink) -> usize {
         let mut at = 0;
         loop {
             let before = (at, self.place);
             at = match self.place {
-                Place::Ground => self.ground(text, at, last, to),
-                Place::RestOfWord => self.skip(text, at, continues_word),
-                Place::RestOfNumber => self.skip(text, at, continues_number),
-                Place::RestOfQuoted => self.rest_of_quoted(text, at, last),
-                Place::Literal(quoting) => self.literal(quoting, text, at, last, to),
-                Place::Dollar => self.dollar(text, at, last, to),
-                Place::Line => match find(text, at, |b| b == b'\n' || b == b'\r') {
+                LexerState::Ground => self.ground(text, at, last, to),
+                LexerState::RestOfWord => self.skip(text, at, continues_word),
+                LexerState::RestOfNumber => self.skip(text, at, continues_number),
+                LexerState::RestOfQuoted => self.rest_of_quoted(text, at, last),
+                LexerState::Literal(quoting) => self.literal(quoting, text, at, last, to),
+                LexerState::Dollar => self.dollar(text, at, last, to),
+                LexerState::Line => match find(text, at, |b| b == b'\n' || b == b'\r') {
                     Some(end) => self.back(end),
                     None => text.len(),
                 },
-                Place::Block => self.block(text, at, last),
+                LexerState::Block => self.block(text, at, last),
             };
             if at == text.len() || (at, self.place) == before {
                 return at;
@@ -201,7 +201,7 @@ impl Lexer {
 
     /// Returns to the state between tokens.
     fn back(&mut self, at: usize) -> usize {
-        self.place = Place::Ground;
+        self.place = LexerState::Ground;
         at
     }
 
@@ -210,7 +210,7 @@ impl Lexer {
         if end < text.len() { self.back(end) } else { end }
     }
 
-    fn ground(&mut self, text: &[u8], mut at: usize, last: bool, to: &mut impl Tokens) -> usize {
+    fn ground(&mut self, text: &[u8], mut at: usize, last: bool, to: &mut impl TokenSink) -> usize {
         while let Some(&byte) = text.get(at) {
             let next = text.get(at + 1).copied();
             if next.is_none() && !last {
@@ -223,11 +223,11 @@ impl Lexer {
                     continue;
                 }
                 Class::Dash if next == Some(b'-') => {
-                    self.place = Place::Line;
+                    self.place = LexerState::Line;
                     return at + 2;
                 }
                 Class::Slash if next == Some(b'*') => {
-                    (self.place, self.depth) = (Place::Block, 1);
+                    (self.place, self.depth) = (LexerState::Block, 1);
                     return at + 2;
                 }
                 Class::Quote => {
@@ -251,17 +251,17 @@ impl Lexer {
                             (b'u', Some(b'&'), Some(b'\'')) => return self.open(Quoting::Raw, end + 2, to),
                             (b'u', Some(b'&'), Some(b'"')) => {
                                 to.unclear();
-                                self.place = Place::RestOfQuoted;
+                                self.place = LexerState::RestOfQuoted;
                                 return end + 2;
                             }
                             _ => {}
                         }
                     }
-                    let word = known(&text[at..end], to);
+                    let word = truncate_name(&text[at..end], to);
                     to.word(word);
                     at = end;
                     if end == text.len() && !last {
-                        self.place = Place::RestOfWord;
+                        self.place = LexerState::RestOfWord;
                         return end;
                     }
                 }
@@ -269,7 +269,7 @@ impl Lexer {
                     at = end_of(text, at, continues_number);
                     to.number();
                     if at == text.len() && !last {
-                        self.place = Place::RestOfNumber;
+                        self.place = LexerState::RestOfNumber;
                         return at;
                     }
                 }
@@ -284,7 +284,7 @@ impl Lexer {
                                 // All names that contain a quote share one catalog entry.
                                 Some(b'"') => {
                                     to.quoted(b"\"");
-                                    self.place = Place::RestOfQuoted;
+                                    self.place = LexerState::RestOfQuoted;
                                     return end - 1;
                                 }
                                 _ => to.quoted(&seen[..length]),
@@ -293,20 +293,20 @@ impl Lexer {
                         }
                         None if seen.len() <= MAX_NAME && !last => return at,
                         None => {
-                            let name = known(seen, to);
+                            let name = truncate_name(seen, to);
                             to.quoted(name);
-                            self.place = Place::RestOfQuoted;
+                            self.place = LexerState::RestOfQuoted;
                             return start + seen.len();
                         }
                     }
                 }
                 Class::Dollar => match self.at_dollar(text, at, last, to) {
-                    Some(next) if self.place == Place::Ground => at = next,
+                    Some(next) if self.place == LexerState::Ground => at = next,
                     Some(next) => return next,
                     None => return at,
                 },
                 _ => {
-                    to.mark(byte);
+                    to.punctuation(byte);
                     at += 1;
                 }
             }
@@ -317,7 +317,7 @@ impl Lexer {
 
 /// Truncates a name. PostgreSQL truncates at a character boundary, so the result is uncertain near non-ASCII
 /// bytes.
-fn known<'a>(name: &'a [u8], to: &mut impl Tokens) -> &'a [u8] {
+fn truncate_name<'a>(name: &'a [u8], to: &mut impl TokenSink) -> &'a [u8] {
     if name.len() <= MAX_NAME {
         return name;
     }

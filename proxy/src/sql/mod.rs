@@ -19,12 +19,12 @@ mod text;
 mod variables;
 mod words;
 
-pub use catalog::{Catalog, Uses};
-pub use dependencies::{Definitions, Object, Source, When};
-pub use effects::{Effects, Reading, add_name};
-pub use harmless::does_something;
-pub use named::preparing;
-pub use text::{TextReader, read, read_standard};
+pub use catalog::{Catalog, NameEffects};
+pub use dependencies::{AccessKind, CatalogObject, Definitions, FunctionSource};
+pub use effects::{Effects, TextAnalysis, add_name};
+pub use harmless::has_session_effects;
+pub use named::find_prepare;
+pub use text::{StreamingAnalyser, analyse, analyse_standard};
 pub use variables::{ANY_VARIABLE, mentioned, uses_any_variable};
 
 #[cfg(test)]

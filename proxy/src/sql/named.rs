@@ -1,6 +1,6 @@
 //! Finds the names of prepared statements in PREPARE, EXECUTE and DEALLOCATE.
 
-use super::guard::{Token, Tokens};
+use super::guard::{GuardToken, GuardTokens};
 use std::ops::Range;
 
 /// Keywords that are names only when quoted (categories `R` and `T` of `pg_get_keywords()`).
@@ -27,7 +27,7 @@ pub enum Verb {
 
 /// A reference to a prepared statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Named {
+pub struct PreparedReference {
     pub verb: Verb,
     /// Unquoted, or folded to lowercase.
     pub name: Box<[u8]>,
@@ -37,9 +37,9 @@ pub struct Named {
 
 /// One statement of a text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Statement {
+pub struct StatementSpan {
     pub range: Range<usize>,
-    pub named: Option<Named>,
+    pub named: Option<PreparedReference>,
     /// The text after `PREPARE … AS`.
     pub body: Option<Range<usize>>,
 }
@@ -66,19 +66,19 @@ pub fn may_name(text: &[u8], several: bool) -> bool {
 }
 
 /// Splits a text into statements.
-pub fn statements(text: &[u8]) -> Vec<Statement> {
+pub fn statements(text: &[u8]) -> Vec<StatementSpan> {
     let mut all = Vec::new();
-    let mut tokens = Tokens::of(text);
-    let mut reader = Reader::default();
+    let mut tokens = GuardTokens::of(text);
+    let mut reader = NameScanner::default();
     let mut start = 0;
     loop {
         tokens.skip_space();
         let at = text.len() - tokens.left();
         let Some(token) = tokens.next() else { break };
         let end = text.len() - tokens.left();
-        if token == Token::Semicolon {
+        if token == GuardToken::Semicolon {
             all.extend(reader.end(start..at));
-            reader = Reader::default();
+            reader = NameScanner::default();
             start = end;
         } else {
             reader.token(&token, text, at..end);
@@ -90,15 +90,15 @@ pub fn statements(text: &[u8]) -> Vec<Statement> {
 
 /// Reads the tokens of one statement.
 #[derive(Default)]
-struct Reader {
+struct NameScanner {
     tokens: usize,
-    place: Place,
-    named: Option<Named>,
+    place: ScanState,
+    named: Option<PreparedReference>,
     body: Option<usize>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Place {
+enum ScanState {
     /// Before the verb; EXPLAIN and CREATE TABLE AS may precede EXECUTE.
     #[default]
     Before,
@@ -109,15 +109,15 @@ enum Place {
     After,
 }
 
-impl Reader {
-    fn token(&mut self, token: &Token<'_>, text: &[u8], at: Range<usize>) {
+impl NameScanner {
+    fn token(&mut self, token: &GuardToken<'_>, text: &[u8], at: Range<usize>) {
         let first = self.tokens == 0;
         self.tokens += 1;
         let is_quoted = text[at.start] == b'"';
         let word = match token {
-            Token::Word(word) => *word,
-            Token::Other(byte) => {
-                if let Place::Types(depth) = &mut self.place {
+            GuardToken::Word(word) => *word,
+            GuardToken::Other(byte) => {
+                if let ScanState::Types(depth) = &mut self.place {
                     match byte {
                         b'(' => *depth += 1,
                         b')' => *depth = depth.saturating_sub(1),
@@ -130,36 +130,36 @@ impl Reader {
         };
         let is = |wanted: &[u8]| !is_quoted && word.eq_ignore_ascii_case(wanted);
         match self.place {
-            Place::Before if is(b"execute") => self.place = Place::Name(Verb::Execute),
-            Place::Before if first && is(b"deallocate") => self.place = Place::Name(Verb::Deallocate),
-            Place::Before if first && is(b"prepare") => self.place = Place::Name(Verb::Prepare),
-            Place::Before if first && !is(b"explain") && !is(b"create") => self.place = Place::After,
-            Place::Name(Verb::Deallocate) if is(b"prepare") => {}
-            Place::Name(Verb::Deallocate) if is(b"all") => self.place = Place::After,
-            Place::Name(Verb::Prepare) if is(b"transaction") => self.place = Place::After,
-            Place::Name(verb) => {
+            ScanState::Before if is(b"execute") => self.place = ScanState::Name(Verb::Execute),
+            ScanState::Before if first && is(b"deallocate") => self.place = ScanState::Name(Verb::Deallocate),
+            ScanState::Before if first && is(b"prepare") => self.place = ScanState::Name(Verb::Prepare),
+            ScanState::Before if first && !is(b"explain") && !is(b"create") => self.place = ScanState::After,
+            ScanState::Name(Verb::Deallocate) if is(b"prepare") => {}
+            ScanState::Name(Verb::Deallocate) if is(b"all") => self.place = ScanState::After,
+            ScanState::Name(Verb::Prepare) if is(b"transaction") => self.place = ScanState::After,
+            ScanState::Name(verb) => {
                 let name = if is_quoted { unquoted(word) } else { word.to_ascii_lowercase() };
                 if !is_quoted && RESERVED.binary_search_by(|reserved| reserved.as_bytes().cmp(&name)).is_ok()
                 {
                     // A syntax error, which PostgreSQL reports.
-                    self.place = Place::After;
+                    self.place = ScanState::After;
                     return;
                 }
-                self.named = Some(Named { verb, name: name.into(), at });
-                self.place = if verb == Verb::Prepare { Place::Types(0) } else { Place::After };
+                self.named = Some(PreparedReference { verb, name: name.into(), at });
+                self.place = if verb == Verb::Prepare { ScanState::Types(0) } else { ScanState::After };
             }
-            Place::Types(0) if is(b"as") => {
+            ScanState::Types(0) if is(b"as") => {
                 self.body = Some(at.end);
-                self.place = Place::After;
+                self.place = ScanState::After;
             }
-            Place::Before | Place::Types(_) | Place::After => {}
+            ScanState::Before | ScanState::Types(_) | ScanState::After => {}
         }
     }
 
     /// Returns `None` for an empty statement.
-    fn end(self, range: Range<usize>) -> Option<Statement> {
+    fn end(self, range: Range<usize>) -> Option<StatementSpan> {
         let body = self.body.map(|start| start..range.end);
-        (self.tokens > 0).then_some(Statement { range, named: self.named, body })
+        (self.tokens > 0).then_some(StatementSpan { range, named: self.named, body })
     }
 }
 
@@ -176,8 +176,8 @@ fn unquoted(word: &[u8]) -> Vec<u8> {
 }
 
 /// Extracts the PREPARE of `name`, so that it can be repeated without the text's other statements.
-pub fn preparing<'a>(text: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
-    let makes = |statement: &&Statement| {
+pub fn find_prepare<'a>(text: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
+    let makes = |statement: &&StatementSpan| {
         statement.named.as_ref().is_some_and(|named| named.verb == Verb::Prepare && *named.name == *name)
     };
     let all = statements(text);
@@ -220,10 +220,10 @@ mod tests {
     #[test]
     fn a_prepared_statement_is_found_in_its_text() {
         let text = b"PREPARE pay AS UPDATE t SET a = 1; EXECUTE pay; prepare \"Two\" as select ';'";
-        assert_eq!(preparing(text, b"pay"), Some(&b"PREPARE pay AS UPDATE t SET a = 1"[..]));
-        assert_eq!(preparing(text, b"Two"), Some(&b"prepare \"Two\" as select ';'"[..]));
-        assert_eq!(preparing(text, b"two"), None);
-        assert_eq!(preparing(b"select make()", b"pay"), None, "a function made it");
+        assert_eq!(find_prepare(text, b"pay"), Some(&b"PREPARE pay AS UPDATE t SET a = 1"[..]));
+        assert_eq!(find_prepare(text, b"Two"), Some(&b"prepare \"Two\" as select ';'"[..]));
+        assert_eq!(find_prepare(text, b"two"), None);
+        assert_eq!(find_prepare(b"select make()", b"pay"), None, "a function made it");
         let body = statements(text)[0].body.clone().map(|body| &text[body]);
         assert_eq!(body, Some(&b" UPDATE t SET a = 1"[..]));
     }

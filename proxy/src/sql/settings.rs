@@ -8,7 +8,7 @@ pub(super) const SEED: &[u8] = b"seed";
 
 /// The settings that a command changes.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Named<'a> {
+pub(super) enum SetTarget<'a> {
     /// Known settings, for the session.
     Known(&'a [&'a str]),
     /// A setting given by name, for the session.
@@ -31,7 +31,7 @@ pub(super) fn is_name(name: &[u8]) -> bool {
 }
 
 /// Resolves special syntax such as `TIME ZONE` to setting names.
-fn spelled(head: &str) -> Option<&'static [&'static str]> {
+fn special_syntax(head: &str) -> Option<&'static [&'static str]> {
     let begins = |words: &str| head.strip_prefix(words).is_some_and(|r| r.is_empty() || r.starts_with(' '));
     const ALL: [(&str, &[&str]); 8] = [
         ("time zone", &["timezone"]),
@@ -48,34 +48,34 @@ fn spelled(head: &str) -> Option<&'static [&'static str]> {
 }
 
 /// `head` holds the lowercase words after SET, such as `local a.b` or `session characteristics as …`.
-pub(super) fn set(head: &str) -> Named<'_> {
+pub(super) fn set(head: &str) -> SetTarget<'_> {
     let (head, local) = match head.strip_prefix("local ") {
         Some(rest) => (rest, true),
         None => (head, false),
     };
     if head.starts_with("session characteristics") {
-        return Named::Known(CHARACTERISTICS);
+        return SetTarget::Known(CHARACTERISTICS);
     }
     let is_user = head.starts_with("session authorization");
     let head = if is_user { head } else { head.strip_prefix("session ").unwrap_or(head) };
     if head == "transaction" || head.starts_with("transaction ") || head.starts_with("constraints ") {
-        return Named::Nothing;
+        return SetTarget::Nothing;
     }
-    match spelled(head) {
-        Some(_) if local => Named::Nothing,
-        Some(names) => Named::Known(names),
-        None if !is_name(head.as_bytes()) => Named::Unknown,
-        None if local => Named::Local(head),
-        None => Named::Session(head),
+    match special_syntax(head) {
+        Some(_) if local => SetTarget::Nothing,
+        Some(names) => SetTarget::Known(names),
+        None if !is_name(head.as_bytes()) => SetTarget::Unknown,
+        None if local => SetTarget::Local(head),
+        None => SetTarget::Session(head),
     }
 }
 
 /// `head` holds the lowercase words after RESET.
-pub(super) fn reset(head: &str) -> Named<'_> {
-    match spelled(head) {
-        _ if head == "all" => Named::All,
-        Some(names) => Named::Known(names),
-        None if is_name(head.as_bytes()) => Named::Session(head),
-        None => Named::Unknown,
+pub(super) fn reset(head: &str) -> SetTarget<'_> {
+    match special_syntax(head) {
+        _ if head == "all" => SetTarget::All,
+        Some(names) => SetTarget::Known(names),
+        None if is_name(head.as_bytes()) => SetTarget::Session(head),
+        None => SetTarget::Unknown,
     }
 }

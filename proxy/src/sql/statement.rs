@@ -1,11 +1,11 @@
 //! The parser's state within one statement, and its modes.
 
 use super::Effects;
-use super::words::Word;
+use super::words::WordClass;
 
 /// The part of a statement being parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum At {
+pub(super) enum StatementPart {
     /// The first word.
     Start,
     /// EXPLAIN and its options.
@@ -31,11 +31,11 @@ pub(super) enum At {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Statement {
-    pub at: At,
-    pub command: Word,
+pub(super) struct StatementState {
+    pub at: StatementPart,
+    pub command: WordClass,
     /// The previous token, if it was a word.
-    pub before: Word,
+    pub before: WordClass,
     /// Words since the first.
     pub words: u32,
     /// Open parentheses.
@@ -53,19 +53,19 @@ pub(super) struct Statement {
     /// The new object inherits the effects of the tables that it names.
     pub derived: bool,
     /// WITH HOLD.
-    pub holds: bool,
+    pub with_hold: bool,
     /// A literal followed the command's target.
     pub literal: bool,
     /// What kind of object is created or dropped, where that matters.
-    pub kind: Word,
+    pub kind: WordClass,
 }
 
-impl Default for Statement {
+impl Default for StatementState {
     fn default() -> Self {
-        Statement {
-            at: At::Start,
-            command: Word::Other,
-            before: Word::Other,
+        StatementState {
+            at: StatementPart::Start,
+            command: WordClass::Other,
+            before: WordClass::Other,
             words: 0,
             depth: 0,
             blocks: 0,
@@ -76,9 +76,9 @@ impl Default for Statement {
             updates: false,
             temporary: false,
             derived: false,
-            holds: false,
+            with_hold: false,
             literal: false,
-            kind: Word::Other,
+            kind: WordClass::Other,
         }
     }
 }
@@ -92,13 +92,13 @@ pub(super) struct Mention {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Manner {
+pub(super) struct ParseMode {
     /// Backslashes escape in plain literals (`standard_conforming_strings = off`).
     pub escapes: bool,
     /// The body of a function in PL/pgSQL.
-    pub block: bool,
+    pub plpgsql: bool,
     /// Dynamic SQL, which may contain placeholders.
-    pub composed: bool,
+    pub dynamic: bool,
     /// The body of a stored function, whose parameters are not the client's.
     pub body: bool,
     /// Nesting level of the text.
@@ -108,9 +108,9 @@ pub(super) struct Manner {
 /// Texts nested deeper are not parsed and count as having any effect.
 const MAX_DEPTH: u8 = 8;
 
-impl Manner {
+impl ParseMode {
     /// The mode of a nested text, or `None` at the nesting limit.
-    pub fn within(self) -> Option<Manner> {
-        (self.depth < MAX_DEPTH).then_some(Manner { depth: self.depth + 1, ..self })
+    pub fn nested(self) -> Option<ParseMode> {
+        (self.depth < MAX_DEPTH).then_some(ParseMode { depth: self.depth + 1, ..self })
     }
 }

@@ -1,7 +1,7 @@
 use super::*;
 
 fn effects(text: &str) -> Effects {
-    read(text.as_bytes(), Some(&Catalog::default())).effects
+    analyse(text.as_bytes(), Some(&Catalog::default())).effects
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn statements_with_effects() {
 #[test]
 fn settings_are_named() {
     let of = |text: &str| {
-        let reading = read(text.as_bytes(), Some(&Catalog::default()));
+        let reading = analyse(text.as_bytes(), Some(&Catalog::default()));
         let names = |all: Vec<Box<[u8]>>| {
             all.iter().map(|n| String::from_utf8_lossy(n).into_owned()).collect::<Vec<_>>().join(" ")
         };
@@ -208,21 +208,21 @@ fn plpgsql_bodies() {
 
 #[test]
 fn non_ascii_names() {
-    let uses = Uses::always(Effects::LISTEN);
+    let uses = NameEffects::always(Effects::LISTEN);
     let catalog = Catalog::new([("größe".as_bytes().into(), uses)].into());
     let latin = b"select gr\xf6\xdfe()";
-    assert_eq!(read(latin, Some(&catalog)).effects, Effects::LISTEN);
-    assert_eq!(read(b"select size()", Some(&catalog)).effects, Effects::NONE);
-    assert_eq!(read(latin, Some(&Catalog::default())).effects, Effects::NONE);
+    assert_eq!(analyse(latin, Some(&catalog)).effects, Effects::LISTEN);
+    assert_eq!(analyse(b"select size()", Some(&catalog)).effects, Effects::NONE);
+    assert_eq!(analyse(latin, Some(&Catalog::default())).effects, Effects::NONE);
 }
 
 #[test]
 fn without_a_catalog() {
     for text in ["select 1", "select 'x' as null", "commit", "show x", "set local x = 1"] {
-        assert_eq!(read(text.as_bytes(), None).effects, Effects::NONE, "{text}");
+        assert_eq!(analyse(text.as_bytes(), None).effects, Effects::NONE, "{text}");
     }
     for text in ["select f()", "select a from t", "select 1 @ 2", "call p()", "insert into t values (1)"] {
-        assert_eq!(read(text.as_bytes(), None).effects, Effects::UNKNOWN, "{text}");
+        assert_eq!(analyse(text.as_bytes(), None).effects, Effects::UNKNOWN, "{text}");
     }
 }
 
@@ -290,7 +290,7 @@ proptest::proptest! {
     ) {
         let text = pieces.concat();
         let catalog = std::sync::Arc::new(Catalog::default());
-        let mut reader = TextReader::new(Some(std::sync::Arc::clone(&catalog)));
+        let mut reader = StreamingAnalyser::new(Some(std::sync::Arc::clone(&catalog)));
         let mut rest = text.as_bytes();
         for cut in cuts {
             let (piece, more) = rest.split_at(cut.min(rest.len()));
@@ -298,7 +298,7 @@ proptest::proptest! {
             rest = more;
         }
         reader.feed(rest);
-        proptest::prop_assert_eq!(reader.finish(), read(text.as_bytes(), Some(&catalog)), "{}", text);
+        proptest::prop_assert_eq!(reader.finish(), analyse(text.as_bytes(), Some(&catalog)), "{}", text);
     }
 }
 
@@ -311,7 +311,7 @@ fn nesting_and_names_are_bounded() {
         (0..10_000).map(|level| format!("execute $a{level}$ do $b{level}$ begin ")).collect();
     assert_eq!(effects(&format!("do $$ begin {nested}")), Effects::UNKNOWN);
     let text: String = (0..30_000).map(|name| format!("set a.b{name} = 1;")).collect();
-    let reading = read(text.as_bytes(), Some(&Catalog::default()));
+    let reading = analyse(text.as_bytes(), Some(&Catalog::default()));
     assert!(reading.effects.has(Effects::ANY_SETTING) && reading.settings.len() < 1000);
     assert!(reading.placeholders.len() < 1000 && mentioned(text.as_bytes()).len() < 1000);
     assert_eq!(effects("select isn_weak(true)"), Effects::UNKNOWN);

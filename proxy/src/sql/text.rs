@@ -1,35 +1,35 @@
 //! Entry points that analyse a complete or a streamed text.
 
 use super::lexer::Lexer;
-use super::parser::{Inner, Reader, Statements};
-use super::statement::Manner;
-use super::{Catalog, Reading};
+use super::parser::{EffectParser, IncrementalText, TextState};
+use super::statement::ParseMode;
+use super::{Catalog, TextAnalysis};
 use std::sync::Arc;
 
 /// Analyses one or more statements. Without a catalog, any name or operator may have any effect.
-pub fn read(text: &[u8], catalog: Option<&Catalog>) -> Reading {
-    read_as(text, catalog, Manner::default()).reading
+pub fn analyse(text: &[u8], catalog: Option<&Catalog>) -> TextAnalysis {
+    analyse_as(text, catalog, ParseMode::default()).reading
 }
 
 /// Like [`analyse`], when `standard_conforming_strings` is known to be on.
-pub fn read_standard(text: &[u8], catalog: Option<&Catalog>) -> Reading {
-    parse(text, catalog, Manner::default()).reading
+pub fn analyse_standard(text: &[u8], catalog: Option<&Catalog>) -> TextAnalysis {
+    parse(text, catalog, ParseMode::default()).reading
 }
 
 /// Parses with `standard_conforming_strings` on, and again with it off if that makes a difference.
 #[inline]
-pub(super) fn read_as(text: &[u8], catalog: Option<&Catalog>, mode: Manner) -> Statements {
-    let mut state = parse(text, catalog, Manner { escapes: false, ..mode });
+pub(super) fn analyse_as(text: &[u8], catalog: Option<&Catalog>, mode: ParseMode) -> TextState {
+    let mut state = parse(text, catalog, ParseMode { escapes: false, ..mode });
     if state.ambiguous {
-        state.take(parse(text, catalog, Manner { escapes: true, ..mode }));
+        state.merge(parse(text, catalog, ParseMode { escapes: true, ..mode }));
     }
     state
 }
 
 #[inline]
-fn parse(text: &[u8], catalog: Option<&Catalog>, mode: Manner) -> Statements {
-    let (mut lexer, mut state) = (Lexer::new(mode.escapes), Statements::new(mode));
-    let mut parser = Reader::new(&mut state, catalog);
+fn parse(text: &[u8], catalog: Option<&Catalog>, mode: ParseMode) -> TextState {
+    let (mut lexer, mut state) = (Lexer::new(mode.escapes), TextState::new(mode));
+    let mut parser = EffectParser::new(&mut state, catalog);
     lexer.finish(text, &mut parser);
     parser.end_statement();
     state.ambiguous |= lexer.ambiguous;
@@ -38,27 +38,27 @@ fn parse(text: &[u8], catalog: Option<&Catalog>, mode: Manner) -> Statements {
 
 /// Like [`analyse`] for a text that arrives in pieces, without buffering it.
 #[derive(Debug)]
-pub struct TextReader {
+pub struct StreamingAnalyser {
     catalog: Option<Arc<Catalog>>,
     /// One parse with `standard_conforming_strings` on and one with it off, since the text cannot be read
     /// twice.
-    ways: [Inner; 2],
+    parses: [IncrementalText; 2],
 }
 
-impl TextReader {
-    pub fn new(catalog: Option<Arc<Catalog>>) -> TextReader {
-        let way = |escapes| Inner::new(Manner { escapes, ..Manner::default() });
-        TextReader { catalog, ways: [way(false), way(true)] }
+impl StreamingAnalyser {
+    pub fn new(catalog: Option<Arc<Catalog>>) -> StreamingAnalyser {
+        let way = |escapes| IncrementalText::new(ParseMode { escapes, ..ParseMode::default() });
+        StreamingAnalyser { catalog, parses: [way(false), way(true)] }
     }
 
     pub fn feed(&mut self, piece: &[u8]) {
-        self.ways.iter_mut().for_each(|way| way.feed(piece, self.catalog.as_deref()));
+        self.parses.iter_mut().for_each(|way| way.feed(piece, self.catalog.as_deref()));
     }
 
-    pub fn finish(self) -> Reading {
-        let [mut usual, other] = self.ways.map(|way| way.finish(self.catalog.as_deref()));
+    pub fn finish(self) -> TextAnalysis {
+        let [mut usual, other] = self.parses.map(|way| way.finish(self.catalog.as_deref()));
         if usual.ambiguous {
-            usual.take(other);
+            usual.merge(other);
         }
         usual.reading
     }

@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_definition_may_lead_to_any_variable_by_another() {
-        let any = super::super::catalog::Uses::always(Effects::ANY_SETTING);
+        let any = super::super::catalog::NameEffects::always(Effects::ANY_SETTING);
         let catalog = Catalog::new([(b"tune"[..].into(), any)].into());
         assert!(uses_any_variable(b"create function f() ... $$ select public.Tune('a.b') $$", &catalog));
         assert!(!uses_any_variable(b"create function f() ... $$ select tuned('a.b') $$", &catalog));

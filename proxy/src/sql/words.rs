@@ -4,7 +4,7 @@ use super::Effects;
 
 /// The class of a word. A keyword can also be an object's name, so it is looked up in the catalog too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum WordClass {
     Other,
     /// SELECT, VALUES, WITH, CALL: only the names in them have effects.
     Query,
@@ -78,12 +78,12 @@ pub(super) enum Word {
     Plain,
 }
 
-use Word::*;
+use WordClass::*;
 
 /// Functions that execute SQL text, or leave session state that cannot be queried.
-const ANYTHING: Word = Function(Effects::UNKNOWN);
+const ANYTHING: WordClass = Function(Effects::UNKNOWN);
 
-const WORDS: &[(&str, Word)] = &[
+const WORDS: &[(&str, WordClass)] = &[
     ("select", Query),
     ("values", Query),
     ("with", Query),
@@ -285,10 +285,10 @@ const fn mix(hash: u64, part: u64) -> u64 {
 }
 
 /// Classifies a word, given its [`hash`].
-pub(super) fn find(word: &[u8], hash: u32) -> Word {
+pub(super) fn find(word: &[u8], hash: u32) -> WordClass {
     let mut slot = hash as usize % SLOTS;
     loop {
-        let Some(n) = usize::from(TABLE[slot]).checked_sub(1) else { return Word::Other };
+        let Some(n) = usize::from(TABLE[slot]).checked_sub(1) else { return WordClass::Other };
         let (known, what) = WORDS[n];
         if known.as_bytes().eq_ignore_ascii_case(word) {
             return what;

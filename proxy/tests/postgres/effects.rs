@@ -2,7 +2,7 @@
 
 use crate::common::{Cluster, Postgres, SECOND};
 use quorate_proxy::read_catalog;
-use quorate_proxy::sql::{Catalog, Effects, does_something, read};
+use quorate_proxy::sql::{Catalog, Effects, analyse, has_session_effects};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio_postgres::{Client, SimpleQueryMessage};
@@ -115,7 +115,7 @@ async fn held(client: &Client) -> Held {
 
 /// Executes a statement, ignoring errors, and returns the changes that were not predicted.
 async fn unpredicted(client: &Client, catalog: &Catalog, text: &str) -> Vec<String> {
-    let reading = read(text.as_bytes(), Some(catalog));
+    let reading = analyse(text.as_bytes(), Some(catalog));
     // Loading the language defines settings.
     client.batch_execute("load 'plpgsql'").await.unwrap();
     let before = held(client).await;
@@ -242,7 +242,7 @@ async fn every_change_is_predicted() {
     for text in CHANGE {
         let client = postgres.admin().await;
         found.extend(unpredicted(&client, &catalog, text).await);
-        if read(text.as_bytes(), Some(&catalog)).effects.is_none() {
+        if analyse(text.as_bytes(), Some(&catalog)).effects.is_none() {
             quiet.push(text);
         }
     }
@@ -311,9 +311,9 @@ async fn ordinary_statements_are_harmless() {
         "insert into referencing values (1)",
         "select * from stored",
     ] {
-        assert_eq!(read(text.as_bytes(), Some(&catalog)).effects, Effects::NONE, "{text}");
+        assert_eq!(analyse(text.as_bytes(), Some(&catalog)).effects, Effects::NONE, "{text}");
     }
-    let reading = read(b"select names_one(), names_one_locally()", Some(&catalog));
+    let reading = analyse(b"select names_one(), names_one_locally()", Some(&catalog));
     assert_eq!(reading.effects, Effects::SETTINGS);
     assert_eq!(reading.settings, [Box::from(&b"app.tenant"[..])]);
 }
@@ -337,7 +337,7 @@ async fn volatile_functions_are_classified() {
     let sql = "select distinct proname::text from pg_proc where oid < 16384 and provolatile = 'v' \
         and proname !~ '^binary_upgrade_' order by 1";
     let names: Vec<String> = admin.query(sql, &[]).await.unwrap().iter().map(|row| row.get(0)).collect();
-    let left: Vec<&str> = names.iter().map(String::as_str).filter(|name| does_something(name)).collect();
+    let left: Vec<&str> = names.iter().map(String::as_str).filter(|name| has_session_effects(name)).collect();
     if version.starts_with("15") {
         assert_eq!(left, LEFT.split_ascii_whitespace().collect::<Vec<_>>());
     }
@@ -357,7 +357,7 @@ async fn a_gate_knows_its_catalog() {
         loop {
             let (number, catalog) = gate.catalog.current();
             match catalog {
-                Some(catalog) if number != before => return (number, read(text, Some(&catalog)).effects),
+                Some(catalog) if number != before => return (number, analyse(text, Some(&catalog)).effects),
                 _ => assert!(Instant::now() < until, "the catalog is read"),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -16,7 +16,7 @@ async fn maintenance(postgres: &Postgres) -> tokio_postgres::Client {
 }
 
 /// Writes the rows that primaries record for their terms.
-async fn reigns(postgres: &Postgres, rows: &[(i64, i64, Option<i64>)]) {
+async fn terms(postgres: &Postgres, rows: &[(i64, i64, Option<i64>)]) {
     let client = maintenance(postgres).await;
     client
         .batch_execute(
@@ -193,7 +193,7 @@ async fn a_commit_that_the_next_primary_has_is_answered_as_it_would_have_been() 
         for entry in [1, 2] {
             let reply = lose(&way, entry, async |second, id| {
                 consume_xids(second, id, true).await;
-                reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + 1))]).await;
+                terms(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + 1))]).await;
             })
             .await;
             assert_eq!(tags(&reply), way.answer, "{}", way.name);
@@ -211,13 +211,13 @@ async fn a_transaction_id_is_learnt_from_withheld_replies() {
         for entry in [1, 2] {
             let reply = lose_when(Circumstance::Lapsed, way, entry, async |second, id| {
                 consume_xids(second, id, true).await;
-                reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + 1))]).await;
+                terms(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + 1))]).await;
             })
             .await;
             assert_eq!(tags(&reply), way.answer, "{} by {entry}", way.name);
             let reply = lose_when(Circumstance::Lapsed, way, entry, async |second, id| {
                 consume_xids(second, id, true).await;
-                reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id))]).await;
+                terms(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id))]).await;
             })
             .await;
             assert_eq!(code_of(&reply).as_deref(), Some("40001"), "{} by {entry}", way.name);
@@ -227,12 +227,12 @@ async fn a_transaction_id_is_learnt_from_withheld_replies() {
 
 /// An id assigned in a term lies beyond the horizon at which that term began, which does not make it lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_id_is_of_the_reign_in_which_the_gate_was_open() {
+async fn an_id_is_of_the_term_in_which_the_gate_was_open() {
     let ways = ways();
     for entry in [1, 2] {
         let reply = lose_when(Circumstance::MapBehind, &ways[0], entry, async |second, id| {
             consume_xids(second, id, true).await;
-            reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id - 1)), (0, 3, Some(id + 1))]).await;
+            terms(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id - 1)), (0, 3, Some(id + 1))]).await;
         })
         .await;
         assert_eq!(tags(&reply), ways[0].answer, "by {entry}: {:?}", code_of(&reply));
@@ -246,7 +246,7 @@ async fn a_commit_that_the_next_primary_lacks_is_retryable() {
         for (commits, beyond) in [(false, 1), (true, 0)] {
             let reply = lose(&way, 2, async |second, id| {
                 consume_xids(second, id, commits).await;
-                reigns(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + beyond))]).await;
+                terms(second, &[(FIRST.0, FIRST.1, None), (0, 2, Some(id + beyond))]).await;
             })
             .await;
             assert_eq!(code_of(&reply).as_deref(), Some("40001"), "{}", way.name);
@@ -263,7 +263,7 @@ async fn a_session_survives_an_unknown_outcome() {
         let reply = lose(way, 1, async |second, id| {
             consume_xids(second, id, true).await;
             if let Some(rows) = &rows {
-                reigns(second, rows).await;
+                terms(second, rows).await;
             }
         })
         .await;
@@ -277,7 +277,7 @@ async fn an_id_that_was_lost_two_promotions_ago_stays_lost() {
     let ways = ways();
     let reply = lose(&ways[0], 1, async |second, id| {
         consume_xids(second, id, true).await;
-        reigns(second, &[(0, 1, None), (0, 2, Some(id)), (0, 3, None), (0, 4, Some(id + 9))]).await;
+        terms(second, &[(0, 1, None), (0, 2, Some(id)), (0, 3, None), (0, 4, Some(id + 9))]).await;
     })
     .await;
     assert_eq!(code_of(&reply).as_deref(), Some("40001"));
@@ -319,7 +319,7 @@ async fn a_transaction_that_has_written_nothing_is_retried() {
 async fn a_terminated_commit_is_answered_after_a_barrier() {
     let postgres = Postgres::start().await;
     postgres.admin().await.batch_execute("create table t (a int); grant all on t to demo").await.unwrap();
-    reigns(&postgres, &[(FIRST.0, FIRST.1, None)]).await;
+    terms(&postgres, &[(FIRST.0, FIRST.1, None)]).await;
     for entry in [1, 2] {
         let cluster = Cluster::start().await;
         cluster.open(1, &postgres);

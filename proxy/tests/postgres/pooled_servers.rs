@@ -48,7 +48,7 @@ async fn a_gate_parks_without_waiting_for_idle_servers() {
     for client in &clients {
         soon(client.batch_execute("insert into t values (1, 'x')")).await.unwrap();
     }
-    assert_eq!(soon(cluster.gate(1).park(600 * SECOND)).await.cut, 0);
+    assert_eq!(soon(cluster.gate(1).drain(600 * SECOND)).await.cut, 0);
     cluster.open(1, &postgres);
     for client in &clients {
         soon(client.batch_execute("insert into t values (2, 'x')")).await.unwrap();

@@ -181,7 +181,7 @@ async fn a_busy_session_takes_along_what_it_has_just_set() {
                 }
             };
             soon(went_on).await;
-            let parked = cluster.gate(3 - to).park(20 * SECOND).await;
+            let parked = cluster.gate(3 - to).drain(20 * SECOND).await;
             assert_eq!(parked.cut, 0);
             fail_over(&cluster, to, if to == 1 { &first } else { &second }, true).await;
         }

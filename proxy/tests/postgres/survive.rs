@@ -412,7 +412,7 @@ async fn parking_moves_idle_sessions_and_waits_for_transactions() {
     }
     let gate = cluster.gate(1);
     // The deadline takes effect only when the future is polled again, after the short transactions have ended.
-    let mut parking = std::pin::pin!(gate.park(Duration::from_millis(500)));
+    let mut parking = std::pin::pin!(gate.drain(Duration::from_millis(500)));
     assert!(futures::poll!(&mut parking).is_pending());
     until("idle sessions leave", async || gate.sessions() == 4).await;
     let mut waiting = Vec::new();

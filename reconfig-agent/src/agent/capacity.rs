@@ -1,10 +1,10 @@
 //! A node's part in changing the cluster's settings. [`crate::decide::rollout`] decides the order.
 
 use super::Agent;
-use super::host::Failed;
-use super::replica::Replica;
+use super::host::HostError;
+use super::replica::LocalReplica;
 use crate::decide::rollout::CapacityReport;
-use crate::instance::{Instance, InstanceError, Process, StopMode};
+use crate::instance::{Instance, InstanceError, PostmasterState, StopMode};
 use crate::protocol::{CapacityAction, CapacityOrder};
 use quorate_model::{Capacity, CapacityGoal, ClusterSetting, Database};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ impl Agent {
     }
 
     /// A new database begins with the cluster's values.
-    pub(super) fn request_cluster_capacity(&self, replica: &Replica) {
+    pub(super) fn request_cluster_capacity(&self, replica: &LocalReplica) {
         if let (Some(instance), Some(goal)) = (replica.instance.real(), self.map().capacity_goal()) {
             instance.request_capacity(goal.values);
         }
@@ -38,7 +38,7 @@ impl Agent {
         applied.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())
     }
 
-    async fn carry_out(self, order: CapacityOrder) -> Result<(), Failed> {
+    async fn carry_out(self, order: CapacityOrder) -> Result<(), HostError> {
         let replica = self.replica(order.replica).ok_or("the replica is not on this node")?;
         let instance = replica.instance.real().ok_or("the replica has no settings")?;
         let mut watch = self.0.watch.clone();
@@ -50,7 +50,7 @@ impl Agent {
         let database = &map.databases[&replica.database];
         match order.action {
             CapacityAction::Check => {
-                note(&replica, order.goal, self.check_capacity(instance, order.values).await)
+                record_attempt(&replica, order.goal, self.check_capacity(instance, order.values).await)
             }
             CapacityAction::Restart => self.restart_with(&replica, instance, database, order).await?,
             CapacityAction::ExpectSwitchover if database.current.primary == replica.id => {
@@ -75,11 +75,11 @@ impl Agent {
 
     async fn restart_with(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         instance: &Instance,
         database: &Database,
         order: CapacityOrder,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), HostError> {
         if instance.capacity() == order.values {
             return Ok(());
         }
@@ -92,10 +92,11 @@ impl Agent {
         instance.request_capacity(order.values);
         drop(stopped);
         let mut process = instance.process();
-        let started = process.wait_for(|state| !matches!(state, Process::Down | Process::Starting { .. }));
+        let started = process
+            .wait_for(|state| !matches!(state, PostmasterState::Down | PostmasterState::Starting { .. }));
         let state = tokio::time::timeout(START_WAIT, started).await??.clone();
-        if let Process::Exited { reason, .. } = state {
-            note(replica, order.goal, Err(reason));
+        if let PostmasterState::Exited { reason, .. } = state {
+            record_attempt(replica, order.goal, Err(reason));
         }
         Ok(())
     }
@@ -104,7 +105,7 @@ impl Agent {
     /// holds `changing` and has admitted no session or standby yet.
     pub(super) async fn lower_capacity(
         &self,
-        replica: &Replica,
+        replica: &LocalReplica,
         was_primary: bool,
     ) -> Result<(), InstanceError> {
         let goal = replica.state().capacity.take_goal(was_primary);
@@ -115,12 +116,12 @@ impl Agent {
         }
         let Err(error) = instance.restart_primary(goal.values).await else { return Ok(()) };
         // For instance, more transactions are prepared than the new value allows.
-        note(replica, goal, Err(error.to_string()));
+        record_attempt(replica, goal, Err(error.to_string()));
         instance.restart_primary(before).await
     }
 }
 
-fn note(replica: &Replica, goal: CapacityGoal, outcome: Result<(), String>) {
+fn record_attempt(replica: &LocalReplica, goal: CapacityGoal, outcome: Result<(), String>) {
     if let Err(error) = &outcome {
         tracing::error!(
             database = %replica.database, replica = %replica.id, values = %goal.values, error,

@@ -1,11 +1,11 @@
 //! Monitors this node's disks: their free space, and whether they accept writes.
 
 use super::Agent;
-use super::replica::Replica;
-use crate::instance::Room;
+use super::replica::LocalReplica;
+use crate::instance::DiskSpace;
 use parking_lot::Mutex;
-use quorate_model::disk::of_copies;
-use quorate_model::{DiskReport, DiskState, Kept};
+use quorate_model::disk::replica_disk;
+use quorate_model::{DiskContent, DiskReport, DiskState};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use std::io;
@@ -14,17 +14,17 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-const LOOK: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive bad samples before a disk counts as full. A query that fills it with temporary files frees
 /// them when it fails.
-const LOOKS: u32 = 3;
+const CONFIRMING_SAMPLES: u32 = 3;
 /// A node whose copy of the map has failed for this long misses membership changes, so its replicas count as
 /// impaired.
-const LASTING: Duration = Duration::from_secs(5);
+const MAP_FAULT_GRACE: Duration = Duration::from_secs(5);
 /// A disk that has not responded for this many intervals is hung.
-const SILENT_LOOKS: u32 = 10;
+const HUNG_AFTER_SAMPLES: u32 = 10;
 /// `statvfs` is answered from memory, so only a write probe detects a hung disk.
-const LOOKS_PER_PROBE: u32 = 3;
+const SAMPLES_PER_PROBE: u32 = 3;
 const PROBE_FILE: &str = ".write-probe";
 
 /// Overwrites one byte in place and flushes it.
@@ -44,59 +44,60 @@ fn probe(directory: &Path) -> io::Result<()> {
 
 /// A directory that stands for its whole disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct MonitoredDirectory {
     pub directory: PathBuf,
-    pub keeps: Vec<Kept>,
+    pub keeps: Vec<DiskContent>,
 }
 
 /// How and how often disks are sampled; tests replace it.
 #[derive(Clone, Copy)]
-struct Way {
-    ask: fn(&Path) -> io::Result<Room>,
+struct DiskSampler {
+    ask: fn(&Path) -> io::Result<DiskSpace>,
     every: Duration,
 }
 
-struct Watched {
-    place: Place,
-    way: Way,
+struct MonitoredDisk {
+    place: MonitoredDirectory,
+    way: DiskSampler,
     /// Consecutive samples that found the disk full.
     full: u32,
-    looks: u32,
+    samples: u32,
     /// Probes in a row that failed.
     failed_probes: u32,
     total_bytes: u64,
 }
 
-impl Watched {
-    fn new(place: Place, way: Way) -> Watched {
-        Watched { place, way, full: 0, looks: 0, failed_probes: 0, total_bytes: 0 }
+impl MonitoredDisk {
+    fn new(place: MonitoredDirectory, way: DiskSampler) -> MonitoredDisk {
+        MonitoredDisk { place, way, full: 0, samples: 0, failed_probes: 0, total_bytes: 0 }
     }
 
     /// Fails after several consecutive failed probes. The first sample, which startup waits for, writes
     /// nothing.
     fn check_writes(&mut self) -> io::Result<()> {
-        self.looks = self.looks.wrapping_add(1);
-        let holds_data = self.place.keeps.iter().any(|kept| matches!(kept, Kept::Copies | Kept::Map));
-        if !holds_data || (self.failed_probes == 0 && !self.looks.is_multiple_of(LOOKS_PER_PROBE)) {
+        self.samples = self.samples.wrapping_add(1);
+        let holds_data =
+            self.place.keeps.iter().any(|kept| matches!(kept, DiskContent::Copies | DiskContent::Map));
+        if !holds_data || (self.failed_probes == 0 && !self.samples.is_multiple_of(SAMPLES_PER_PROBE)) {
             return Ok(());
         }
         let written = probe(&self.place.directory);
         self.failed_probes = if written.is_ok() { 0 } else { self.failed_probes.saturating_add(1) };
-        if self.failed_probes >= LOOKS { written } else { Ok(()) }
+        if self.failed_probes >= CONFIRMING_SAMPLES { written } else { Ok(()) }
     }
 
-    fn look(&mut self) -> DiskReport {
+    fn sample(&mut self) -> DiskReport {
         let found = (self.way.ask)(&self.place.directory).and_then(|room| self.check_writes().map(|()| room));
-        let is_full = found.as_ref().is_ok_and(|room| room.is_full(self.full >= LOOKS));
+        let is_full = found.as_ref().is_ok_and(|room| room.is_full(self.full >= CONFIRMING_SAMPLES));
         self.full = if is_full { self.full.saturating_add(1) } else { 0 };
         let (free_bytes, state) = match found {
             Err(error) => (0, DiskState::Failing(error.to_string())),
             Ok(room) => {
                 self.total_bytes = room.total_bytes;
                 let state = match room {
-                    _ if self.full >= LOOKS => DiskState::Full,
+                    _ if self.full >= CONFIRMING_SAMPLES => DiskState::Full,
                     room if room.is_scarce() => DiskState::NearlyFull,
-                    _ => DiskState::Well,
+                    _ => DiskState::Healthy,
                 };
                 (room.free_bytes, state)
             }
@@ -112,36 +113,37 @@ impl Watched {
 }
 
 /// Samples disks until it is dropped.
-pub struct Disks {
+pub struct DiskMonitor {
     seen: Mutex<Vec<DiskReport>>,
     map_fault: OnceLock<watch::Receiver<Option<String>>>,
     /// When a caller first saw the current fault.
     map_fault_since: Mutex<Option<Instant>>,
 }
 
-impl Disks {
+impl DiskMonitor {
     /// Takes the first sample before it returns. Needs a Tokio runtime.
-    pub fn watch(places: Vec<Place>) -> Arc<Disks> {
-        Disks::watch_by(places, Way { ask: Room::of, every: LOOK })
+    pub fn watch(places: Vec<MonitoredDirectory>) -> Arc<DiskMonitor> {
+        DiskMonitor::watch_by(places, DiskSampler { ask: DiskSpace::of, every: SAMPLE_INTERVAL })
     }
 
-    fn watch_by(places: Vec<Place>, way: Way) -> Arc<Disks> {
-        let mut watched: Vec<Watched> = places.into_iter().map(|place| Watched::new(place, way)).collect();
-        let seen: Vec<DiskReport> = watched.iter_mut().map(Watched::look).collect();
-        seen.iter().filter(|disk| disk.state != DiskState::Well).for_each(tell);
-        let disks = Arc::new(Disks {
+    fn watch_by(places: Vec<MonitoredDirectory>, way: DiskSampler) -> Arc<DiskMonitor> {
+        let mut watched: Vec<MonitoredDisk> =
+            places.into_iter().map(|place| MonitoredDisk::new(place, way)).collect();
+        let seen: Vec<DiskReport> = watched.iter_mut().map(MonitoredDisk::sample).collect();
+        seen.iter().filter(|disk| disk.state != DiskState::Healthy).for_each(log_state);
+        let disks = Arc::new(DiskMonitor {
             seen: Mutex::new(seen),
             map_fault: OnceLock::new(),
             map_fault_since: Mutex::default(),
         });
         for (at, watched) in watched.into_iter().enumerate() {
-            tokio::spawn(follow(Arc::downgrade(&disks), at, watched));
+            tokio::spawn(monitor(Arc::downgrade(&disks), at, watched));
         }
         disks
     }
 
     /// Subscribes to write failures of this node's copy of the map.
-    pub fn hear_of_map(&self, fault: watch::Receiver<Option<String>>) {
+    pub fn watch_map_fault(&self, fault: watch::Receiver<Option<String>>) {
         // A node has only one map.
         let _ = self.map_fault.set(fault);
     }
@@ -155,46 +157,46 @@ impl Disks {
         let fault = self.map_fault();
         let mut since = self.map_fault_since.lock();
         *since = fault.as_ref().map(|_| since.unwrap_or_else(Instant::now));
-        fault.filter(|_| since.is_some_and(|since| since.elapsed() >= LASTING))
+        fault.filter(|_| since.is_some_and(|since| since.elapsed() >= MAP_FAULT_GRACE))
     }
 
     pub fn reports(&self) -> Vec<DiskReport> {
         self.seen.lock().clone()
     }
 
-    fn see(&self, at: usize, now: DiskReport) {
+    fn update(&self, at: usize, now: DiskReport) {
         let mut seen = self.seen.lock();
         let Some(known) = seen.get_mut(at) else { return };
         let former = std::mem::replace(known, now.clone());
         // The log may be on the disk that hangs.
         drop(seen);
         if former.state != now.state {
-            tell(&now);
+            log_state(&now);
         }
     }
 
-    fn miss(&self, at: usize) {
+    fn mark_unresponsive(&self, at: usize) {
         if let Some(silent) = self.reports().into_iter().nth(at) {
             let state = DiskState::Failing("it does not answer".to_owned());
-            self.see(at, DiskReport { state, free_bytes: 0, ..silent });
+            self.update(at, DiskReport { state, free_bytes: 0, ..silent });
         }
     }
 }
 
-fn tell(disk: &DiskReport) {
+fn log_state(disk: &DiskReport) {
     match disk.state {
-        DiskState::Well => tracing::info!(%disk, "a disk has recovered"),
+        DiskState::Healthy => tracing::info!(%disk, "a disk has recovered"),
         _ => tracing::warn!(%disk, "a disk is unhealthy"),
     }
 }
 
 /// Samples one disk. A hung disk blocks one thread and delays no other disk.
-async fn follow(disks: Weak<Disks>, at: usize, mut watched: Watched) {
+async fn monitor(disks: Weak<DiskMonitor>, at: usize, mut watched: MonitoredDisk) {
     let every = watched.way.every;
     loop {
         tokio::time::sleep(every).await;
         let mut looking = tokio::task::spawn_blocking(move || {
-            let now = watched.look();
+            let now = watched.sample();
             (watched, now)
         });
         // Counts intervals rather than time, so that a suspended daemon does not blame the disk.
@@ -205,13 +207,13 @@ async fn follow(disks: Weak<Disks>, at: usize, mut watched: Watched) {
                 Err(_) => silent += 1,
             }
             let Some(disks) = disks.upgrade() else { return };
-            if silent == SILENT_LOOKS {
-                disks.miss(at);
+            if silent == HUNG_AFTER_SAMPLES {
+                disks.mark_unresponsive(at);
             }
         };
         let (Ok((again, now)), Some(disks)) = (looked, disks.upgrade()) else { return };
         watched = again;
-        disks.see(at, now);
+        disks.update(at, now);
     }
 }
 
@@ -221,7 +223,8 @@ impl Agent {
     pub fn disks(&self) -> Vec<DiskReport> {
         let mut disks = self.0.host.disks();
         let fault = self.0.host.map_fault();
-        let of_map = disks.iter_mut().find(|disk| disk.keeps(Kept::Map) && !disk.state.takes_nothing());
+        let of_map =
+            disks.iter_mut().find(|disk| disk.keeps(DiskContent::Map) && !disk.state.is_unwritable());
         if let (Some(disk), Some(fault)) = (of_map, fault) {
             disk.state = DiskState::Failing(format!("the partition map cannot be written: {fault}"));
         }
@@ -229,12 +232,12 @@ impl Agent {
     }
 
     /// Why a responsive replica is unreliable.
-    pub(super) fn trouble(&self, replica: &Replica) -> Option<String> {
+    pub(super) fn impairment(&self, replica: &LocalReplica) -> Option<String> {
         let leads = replica.state().leading.is_some();
-        of_copies(&self.0.host.disks())
-            .filter(|disk| disk.state.takes_nothing())
+        replica_disk(&self.0.host.disks())
+            .filter(|disk| disk.state.is_unwritable())
             .map(DiskReport::to_string)
-            .or_else(|| replica.instance.trouble(leads))
+            .or_else(|| replica.instance.impairment(leads))
             .or_else(|| {
                 let fault = self.0.host.lasting_map_fault()?;
                 Some(format!("this node's copy of the partition map does not work: {fault}"))
@@ -249,14 +252,14 @@ mod tests {
 
     const FAST: Duration = Duration::from_millis(10);
 
-    fn place(directory: &Path) -> Place {
-        Place { directory: directory.to_owned(), keeps: vec![Kept::Sockets] }
+    fn place(directory: &Path) -> MonitoredDirectory {
+        MonitoredDirectory { directory: directory.to_owned(), keeps: vec![DiskContent::Sockets] }
     }
 
     /// Waits until a disk refuses writes, or accepts them again.
-    async fn until(disks: &Disks, at: usize, takes_nothing: bool) {
+    async fn until(disks: &DiskMonitor, at: usize, takes_nothing: bool) {
         let seen = async {
-            while disks.reports()[at].state.takes_nothing() != takes_nothing {
+            while disks.reports()[at].state.is_unwritable() != takes_nothing {
                 tokio::time::sleep(FAST).await;
             }
         };
@@ -269,7 +272,10 @@ mod tests {
         let (there, gone) = (directory.path().join("a"), directory.path().join("b"));
         std::fs::create_dir(&there).unwrap();
         std::fs::create_dir(&gone).unwrap();
-        let disks = Disks::watch_by(vec![place(&there), place(&gone)], Way { ask: Room::of, every: FAST });
+        let disks = DiskMonitor::watch_by(
+            vec![place(&there), place(&gone)],
+            DiskSampler { ask: DiskSpace::of, every: FAST },
+        );
         assert!(disks.reports().iter().all(|disk| disk.total_bytes > 0));
         std::fs::remove_dir(&gone).unwrap();
         until(&disks, 1, true).await;
@@ -288,10 +294,12 @@ mod tests {
                 std::thread::sleep(FAST);
             }
             let free_bytes = if IS_FULL.load(Ordering::SeqCst) { 0 } else { 1 << 30 };
-            Ok(Room { total_bytes: 1 << 30, free_bytes })
+            Ok(DiskSpace { total_bytes: 1 << 30, free_bytes })
         };
-        let disks =
-            Disks::watch_by(vec![place(Path::new("/a")), place(Path::new("/b"))], Way { ask, every: FAST });
+        let disks = DiskMonitor::watch_by(
+            vec![place(Path::new("/a")), place(Path::new("/b"))],
+            DiskSampler { ask, every: FAST },
+        );
         HANGS.store(true, Ordering::SeqCst);
         until(&disks, 0, true).await;
         until(&disks, 1, false).await;
@@ -303,8 +311,8 @@ mod tests {
         until(&disks, 1, false).await;
     }
 
-    fn data_place(directory: &Path) -> Place {
-        Place { keeps: vec![Kept::Copies], ..place(directory) }
+    fn data_place(directory: &Path) -> MonitoredDirectory {
+        MonitoredDirectory { keeps: vec![DiskContent::Copies], ..place(directory) }
     }
 
     /// Opening a FIFO blocks until it has a reader, while `statvfs` answers: the same as on a frozen file system.
@@ -313,7 +321,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let fifo = directory.path().join(PROBE_FILE);
         rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, Mode::RUSR | Mode::WUSR).unwrap();
-        let disks = Disks::watch_by(vec![data_place(directory.path())], Way { ask: Room::of, every: FAST });
+        let disks = DiskMonitor::watch_by(
+            vec![data_place(directory.path())],
+            DiskSampler { ask: DiskSpace::of, every: FAST },
+        );
         until(&disks, 0, true).await;
         let _reader = rustix::fs::open(&fifo, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).unwrap();
         std::fs::remove_file(&fifo).unwrap();
@@ -325,8 +336,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let obstacle = directory.path().join(PROBE_FILE);
         std::fs::create_dir(&obstacle).unwrap();
-        let mut watched = Watched::new(data_place(directory.path()), Way { ask: Room::of, every: FAST });
-        let mut fails = || matches!(watched.look().state, DiskState::Failing(_));
+        let mut watched =
+            MonitoredDisk::new(data_place(directory.path()), DiskSampler { ask: DiskSpace::of, every: FAST });
+        let mut fails = || matches!(watched.sample().state, DiskState::Failing(_));
         assert_eq!([(); 6].map(|()| fails()), [false, false, false, false, true, true]);
         std::fs::remove_dir(&obstacle).unwrap();
         assert!(!fails());

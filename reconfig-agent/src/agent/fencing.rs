@@ -3,10 +3,10 @@
 //! Orders, reconcilers, the simulator and the model checker all use [`FencingState`]. The agent calls it
 //! under the replica's state lock and performs the I/O.
 //!
-//! A promise never decreases (I5). A replica leads only in the term that it last promised. It grants no lease
-//! to an older term, and none while it leads.
+//! A promise never decreases (safety:one-primary). A replica leads only in the term that it last promised. It
+//! grants no lease to an older term, and none while it leads.
 
-use crate::decide::Failure;
+use crate::decide::OrderError;
 use crate::tunnel::Route;
 use quorate_clock::BootTime;
 use quorate_model::{Database, Epoch, InstanceRole, Phase, ReplicaId, ReplicaState, RunState};
@@ -14,12 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a former primary stays down while it is not known to be needed.
-const SHORT_REST: Duration = Duration::from_millis(200);
+const SHORT_RESTART_DELAY: Duration = Duration::from_millis(200);
 /// The delay while its successor's quorum does not include it.
-const LONG_REST: Duration = Duration::from_secs(2);
+const LONG_RESTART_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Standing {
+pub struct FencingState {
     /// Takes effect before it is on disk: see [`FencingState::begin_promise`].
     promise: Epoch,
     /// The promise on disk. Only this may be acknowledged.
@@ -42,7 +42,7 @@ pub struct Standing {
     pub retired: bool,
     /// The newest record from which this primary took its standbys and voters. It detects stale orders and
     /// maps within a term, which the promise cannot.
-    arranged: Epoch,
+    membership_epoch: Epoch,
 }
 
 /// What the agent must do for a fence after the promise.
@@ -60,7 +60,7 @@ pub struct FenceEffect {
 
 /// What a running instance must do to match the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Duty {
+pub enum ReplicaTask {
     Nothing,
     /// A primary: these may replicate from it.
     Admit(BTreeSet<ReplicaId>),
@@ -72,10 +72,10 @@ pub enum Duty {
     Rewind(Route),
 }
 
-impl Standing {
+impl FencingState {
     /// `granted_until` must cover leases granted before the daemon restarted, which are not stored.
-    pub fn new(promise: Epoch, granted_until: BootTime) -> Standing {
-        Standing {
+    pub fn new(promise: Epoch, granted_until: BootTime) -> FencingState {
+        FencingState {
             promise,
             durable: promise,
             role: InstanceRole::Unknown,
@@ -87,7 +87,7 @@ impl Standing {
             grants: BTreeMap::new(),
             run: RunState::Absent,
             retired: false,
-            arranged: Epoch::default(),
+            membership_epoch: Epoch::default(),
         }
     }
 
@@ -101,46 +101,46 @@ impl Standing {
     /// Older epochs are refused from now on. If the write fails, the promise is not acknowledged but binds
     /// until the daemon restarts.
     pub fn begin_promise(&mut self, epoch: Epoch) -> Result<Option<Epoch>, Epoch> {
-        let reign = epoch.reign();
-        if reign < self.promise {
+        let term = epoch.term();
+        if term < self.promise {
             return Err(self.promise);
         }
-        self.promise = reign;
-        Ok((reign > self.durable).then_some(reign))
+        self.promise = term;
+        Ok((term > self.durable).then_some(term))
     }
 
     /// Records that the promise is on disk. Fails if a newer one was begun meanwhile.
-    pub fn promised(&mut self, reign: Epoch) -> Result<(), Epoch> {
-        self.durable = self.durable.max(reign);
-        if self.promise > reign { Err(self.promise) } else { Ok(()) }
+    pub fn promise_persisted(&mut self, term: Epoch) -> Result<(), Epoch> {
+        self.durable = self.durable.max(term);
+        if self.promise > term { Err(self.promise) } else { Ok(()) }
     }
 
     /// Fails if a newer term is promised.
-    pub fn obeys(&self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
-        if self.promise > epoch.reign() {
-            return Err(Failure::Promised { replica, promise: self.promise });
+    pub fn check_epoch(&self, replica: ReplicaId, epoch: Epoch) -> Result<(), OrderError> {
+        if self.promise > epoch.term() {
+            return Err(OrderError::Promised { replica, promise: self.promise });
         }
         Ok(())
     }
 
     /// Accepts the membership of `epoch` unless a newer one was accepted. A delayed order must not make
-    /// removed voters count again (R1, R2).
-    pub fn arranges(&mut self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
-        self.obeys(replica, epoch)?;
-        if epoch < self.arranged {
-            return Err(Failure::Overtaken { replica, by: self.arranged });
+    /// removed voters count again (safety:record-before-count, safety:cut-before-uncount).
+    pub fn accept_membership(&mut self, replica: ReplicaId, epoch: Epoch) -> Result<(), OrderError> {
+        self.check_epoch(replica, epoch)?;
+        if epoch < self.membership_epoch {
+            return Err(OrderError::Overtaken { replica, by: self.membership_epoch });
         }
-        self.arranged = epoch;
+        self.membership_epoch = epoch;
         Ok(())
     }
 
     /// Stops following or leading any term older than `epoch`, which is already promised.
     pub fn fence(&mut self, epoch: Epoch, now: BootTime) -> FenceEffect {
-        let cut = self.validated < Some(epoch.reign());
+        let cut = self.validated < Some(epoch.term());
         if cut {
             self.validated = None;
         }
-        let hold_gate = self.leading.is_some_and(|led| led < epoch.reign());
+        let hold_gate = self.leading.is_some_and(|led| led < epoch.term());
         if hold_gate {
             self.leading = None;
             self.grants.clear();
@@ -150,8 +150,8 @@ impl Standing {
 
     /// The instance is about to be promoted. That changes a standby's WAL, so no check of the WAL holds from now until
     /// the instance is restarted.
-    pub fn begin_promotion(&mut self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
-        self.obeys(replica, epoch)?;
+    pub fn begin_promotion(&mut self, replica: ReplicaId, epoch: Epoch) -> Result<(), OrderError> {
+        self.check_epoch(replica, epoch)?;
         if self.role != InstanceRole::Primary {
             self.promoting = true;
             self.validated = None;
@@ -172,7 +172,7 @@ impl Standing {
     /// Records a promotion, even one that was overtaken: such an instance must be demoted.
     pub fn became_primary(&mut self, epoch: Epoch, was_primary: bool) {
         if !was_primary {
-            self.promoted_in = Some(epoch.reign());
+            self.promoted_in = Some(epoch.term());
         }
         self.set_role(InstanceRole::Primary);
         if self.run == RunState::Divergent {
@@ -182,41 +182,41 @@ impl Standing {
     }
 
     /// The instance is primary now, in the term of `epoch`. Returns the term in which it was promoted.
-    pub fn lead(&mut self, replica: ReplicaId, epoch: Epoch, was_primary: bool) -> Result<Epoch, Failure> {
-        let reign = epoch.reign();
+    pub fn lead(&mut self, replica: ReplicaId, epoch: Epoch, was_primary: bool) -> Result<Epoch, OrderError> {
+        let term = epoch.term();
         self.became_primary(epoch, was_primary);
-        if self.promise != reign {
-            return Err(Failure::Promised { replica, promise: self.promise });
+        if self.promise != term {
+            return Err(OrderError::Promised { replica, promise: self.promise });
         }
-        if self.leading.replace(reign) != Some(reign) {
+        if self.leading.replace(term) != Some(term) {
             self.grants.clear();
         }
-        self.validated = Some(reign);
+        self.validated = Some(term);
         self.retired = false;
-        Ok(self.promoted_in.unwrap_or(reign))
+        Ok(self.promoted_in.unwrap_or(term))
     }
 
     /// Whether the record's voters may be counted; an older record may list one that was cut off since. An
     /// election changes the voters without changing the epoch, so a primary also rejects records from its own
     /// election.
-    pub fn is_settled_by(&self, record: &Database) -> bool {
+    pub fn is_current_record(&self, record: &Database) -> bool {
         let searching = matches!(record.phase, Phase::Electing { .. } | Phase::QuorumLost { .. });
-        let is_before = searching && self.leading == Some(record.epoch.reign());
-        record.epoch >= self.arranged && !is_before
+        let is_before = searching && self.leading == Some(record.epoch.term());
+        record.epoch >= self.membership_epoch && !is_before
     }
 
     /// Fails unless this replica is the primary of that epoch's term.
-    pub fn leads(&self, replica: ReplicaId, epoch: Epoch) -> Result<(), Failure> {
-        self.obeys(replica, epoch)?;
-        if self.leading != Some(epoch.reign()) {
-            return Err(Failure::Instance(format!("{replica} is not the primary of epoch {epoch}")));
+    pub fn check_leading(&self, replica: ReplicaId, epoch: Epoch) -> Result<(), OrderError> {
+        self.check_epoch(replica, epoch)?;
+        if self.leading != Some(epoch.term()) {
+            return Err(OrderError::Instance(format!("{replica} is not the primary of epoch {epoch}")));
         }
         Ok(())
     }
 
     /// Whether the WAL must be compared with the history before the replica follows in that term.
-    pub fn needs_check(&self, reign: Epoch) -> bool {
-        self.validated != Some(reign)
+    pub fn needs_check(&self, term: Epoch) -> bool {
+        self.validated != Some(term)
     }
 
     /// Whether the reconciler is using the tunnel for a base backup or rewind. An attach order must not touch
@@ -226,17 +226,17 @@ impl Standing {
     }
 
     /// Records that the WAL is a prefix of that term's history. True the first time.
-    pub fn follow(&mut self, replica: ReplicaId, reign: Epoch) -> Result<bool, Failure> {
-        self.obeys(replica, reign)?;
+    pub fn follow(&mut self, replica: ReplicaId, term: Epoch) -> Result<bool, OrderError> {
+        self.check_epoch(replica, term)?;
         if self.run == RunState::Divergent {
             self.run = RunState::Running;
         }
-        Ok(self.validated.replace(reign) != Some(reign))
+        Ok(self.validated.replace(term) != Some(term))
     }
 
     /// Whether the replica's earlier promises are known. One that lost its data lost them too, and must
     /// neither grant leases nor confirm terms.
-    pub fn remembers(&self) -> bool {
+    pub fn has_promise_history(&self) -> bool {
         !self.is_failed() && !matches!(self.run, RunState::Absent | RunState::Building)
     }
 
@@ -256,7 +256,7 @@ impl Standing {
     }
 
     /// Records a voter's grant and returns the resulting [`FencingState::lease`].
-    pub fn granted(
+    pub fn record_grant(
         &mut self,
         me: ReplicaId,
         record: &Database,
@@ -275,7 +275,7 @@ impl Standing {
     /// The end of the lease that holds in every configuration in force; `None` if too few voters have granted
     /// one.
     pub fn lease(&self, me: ReplicaId, record: &Database) -> Option<BootTime> {
-        if self.leading.is_none() || !self.is_settled_by(record) {
+        if self.leading.is_none() || !self.is_current_record(record) {
             return None;
         }
         record
@@ -306,7 +306,7 @@ impl Standing {
         led
     }
 
-    /// Records a start, which is always as a standby (R7).
+    /// Records a start, which is always as a standby (safety:closed-after-start).
     pub fn started(&mut self) {
         self.set_role(InstanceRole::Standby);
         self.run = RunState::Running;
@@ -321,18 +321,18 @@ impl Standing {
     }
 
     /// Records that the instance was created as its database's first primary.
-    pub fn founded(&mut self, reign: Epoch) {
+    pub fn bootstrapped(&mut self, term: Epoch) {
         self.set_role(InstanceRole::Primary);
         self.run = RunState::Running;
-        self.leading = Some(reign);
-        self.promoted_in = Some(reign);
-        self.validated = Some(reign);
+        self.leading = Some(term);
+        self.promoted_in = Some(term);
+        self.validated = Some(term);
     }
 
     /// Records that another replica leads that term. True if this instance may be a primary and must be
     /// stopped. Call it with `changing` held: the replica may be elected in a newer term until then.
-    pub fn demote(&mut self, replica: ReplicaId, reign: Epoch) -> Result<bool, Failure> {
-        self.obeys(replica, reign)?;
+    pub fn demote(&mut self, replica: ReplicaId, term: Epoch) -> Result<bool, OrderError> {
+        self.check_epoch(replica, term)?;
         let is_primary = self.may_be_primary();
         if is_primary {
             self.leading = None;
@@ -358,15 +358,15 @@ impl Standing {
 
     /// Whether a former primary may stay down, so that its recovery does not compete with the promotion for
     /// disk and CPU. False when its position or acknowledgement may be needed.
-    pub fn may_rest(&self, me: ReplicaId, record: &Database, down_for: Duration) -> bool {
+    pub fn may_delay_restart(&self, me: ReplicaId, record: &Database, down_for: Duration) -> bool {
         match record.phase {
             Phase::Switching { .. } => self.retired,
             // The election is about to be recorded, or the other replicas are about to complete the fence.
             Phase::Stable | Phase::Joint => {
-                !self.retired && record.current.primary == me && down_for < SHORT_REST
+                !self.retired && record.current.primary == me && down_for < SHORT_RESTART_DELAY
             }
-            Phase::Electing { .. } => down_for < SHORT_REST,
-            Phase::Promoting { .. } => !record.current.contains(me) && down_for < LONG_REST,
+            Phase::Electing { .. } => down_for < SHORT_RESTART_DELAY,
+            Phase::Promoting { .. } => !record.current.contains(me) && down_for < LONG_RESTART_DELAY,
             Phase::Creating | Phase::QuorumLost { .. } | Phase::Dropping => false,
         }
     }
@@ -387,49 +387,51 @@ impl Standing {
 
     /// What the map requires of a running instance, limited by its promise so that a stale map cannot undo a
     /// fence.
-    pub fn duty(&self, me: ReplicaId, record: &Database) -> Duty {
-        let reign = record.epoch.reign();
+    pub fn next_task(&self, me: ReplicaId, record: &Database) -> ReplicaTask {
+        let term = record.epoch.term();
         let settled = matches!(record.phase, Phase::Stable | Phase::Joint | Phase::Creating);
         if self.run == RunState::Divergent && settled && rewinders(record).contains(&me) {
             return match route(record) {
-                Some(route) if route.primary != me && self.promise <= route.epoch => Duty::Rewind(route),
-                _ => Duty::Nothing,
+                Some(route) if route.primary != me && self.promise <= route.epoch => {
+                    ReplicaTask::Rewind(route)
+                }
+                _ => ReplicaTask::Nothing,
             };
         }
         if self.is_failed() {
-            return Duty::Nothing;
+            return ReplicaTask::Nothing;
         }
         let role = if self.may_be_primary() { InstanceRole::Primary } else { self.role };
         match role {
             InstanceRole::Primary if record.current.primary == me => {
-                let is_newest = record.epoch >= self.arranged;
-                if settled && is_newest && self.promise <= reign && self.leading == Some(reign) {
-                    return Duty::Admit(admissible(record, me));
+                let is_newest = record.epoch >= self.membership_epoch;
+                if settled && is_newest && self.promise <= term && self.leading == Some(term) {
+                    return ReplicaTask::Admit(admissible(record, me));
                 }
-                Duty::Nothing
+                ReplicaTask::Nothing
             }
             InstanceRole::Primary => {
                 let replaced = settled || matches!(record.phase, Phase::Promoting { .. });
-                if replaced && reign >= self.promise { Duty::Demote } else { Duty::Nothing }
+                if replaced && term >= self.promise { ReplicaTask::Demote } else { ReplicaTask::Nothing }
             }
             InstanceRole::Standby => {
                 // While a primary is being promoted, only a copy made in its term follows without an order: the
                 // history that others must be checked against is not recorded yet.
-                let known = settled || self.validated == Some(reign);
+                let known = settled || self.validated == Some(term);
                 match route(record) {
                     Some(route) if known && route.primary != me && self.promise <= route.epoch => {
-                        Duty::Follow(route)
+                        ReplicaTask::Follow(route)
                     }
-                    _ => Duty::Nothing,
+                    _ => ReplicaTask::Nothing,
                 }
             }
-            InstanceRole::Unknown => Duty::Nothing,
+            InstanceRole::Unknown => ReplicaTask::Nothing,
         }
     }
 }
 
 /// The replicas, including learners, that may stream from the primary `me`. Voters being removed are cut off
-/// by the barrier order and stay out (R2).
+/// by the barrier order and stay out (safety:cut-before-uncount).
 fn admissible(record: &Database, me: ReplicaId) -> BTreeSet<ReplicaId> {
     let mut allowed: BTreeSet<ReplicaId> = record.copies().filter(|r| *r != me).collect();
     if record.phase == Phase::Joint {
@@ -452,7 +454,7 @@ pub fn route(record: &Database) -> Option<Route> {
         Phase::Creating => record.current.primary,
         _ => record.primary()?,
     };
-    Some(Route { node: record.node_of(primary)?, primary, epoch: record.epoch.reign() })
+    Some(Route { node: record.node_of(primary)?, primary, epoch: record.epoch.term() })
 }
 
 #[cfg(test)]

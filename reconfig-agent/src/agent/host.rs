@@ -3,7 +3,9 @@
 //! [`super::PostgresHost`] is the real implementation; the simulator runs the same agent on its own. These
 //! traits only control the tunnels and are not on the data path.
 
-use crate::instance::{Bootstrap, Instance, InstanceError, Process, Progress, Promoted, StopMode};
+use crate::instance::{
+    Bootstrap, Instance, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode,
+};
 use crate::tunnel::{DownstreamStatus, Route};
 use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, Lsn, Position, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,18 +15,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-pub type Failed = Box<dyn std::error::Error + Send + Sync>;
+pub type HostError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Creates and finds a node's replicas.
-pub trait Host: Send + Sync + 'static {
+pub trait ReplicaHost: Send + Sync + 'static {
     /// Opens or creates a replica's parts, without starting the instance or attaching the tunnel.
-    fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<Parts, Failed>;
+    fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<ReplicaParts, HostError>;
     /// Whether the replicas on this node's disk belong to this cluster.
-    fn claim(&self, _cluster: Option<ClusterId>) -> Result<bool, Failed> {
+    fn claim(&self, _cluster: Option<ClusterId>) -> Result<bool, HostError> {
         Ok(true)
     }
     /// Includes partly created and partly deleted replicas.
-    fn found(&self) -> Vec<ReplicaId>;
+    fn replicas_on_disk(&self) -> Vec<ReplicaId>;
     /// The primaries' ends of all tunnels here.
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels>;
     /// The latest sample of each disk.
@@ -41,7 +43,7 @@ pub trait Host: Send + Sync + 'static {
     }
 }
 
-pub struct Parts {
+pub struct ReplicaParts {
     pub instance: Arc<dyn ReplicaInstance>,
     pub downstream: Arc<dyn StandbyTunnel>,
     pub promise: Box<dyn PromiseStore>,
@@ -59,7 +61,7 @@ pub trait PromiseStore: Send + Sync + 'static {
 /// One instance, with the guarantees of [`crate::instance`].
 #[async_trait::async_trait]
 pub trait ReplicaInstance: Send + Sync + 'static {
-    fn process(&self) -> watch::Receiver<Process>;
+    fn process(&self) -> watch::Receiver<PostmasterState>;
     /// Whether its bootstrap or base backup has finished.
     fn is_complete(&self) -> bool;
     fn data_directory(&self) -> PathBuf;
@@ -72,8 +74,8 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError>;
     async fn destroy(&self) -> Result<(), InstanceError>;
     async fn position(&self) -> Result<Position, InstanceError>;
-    async fn progress(&self) -> Result<Progress, InstanceError>;
-    async fn promote(&self) -> Result<Promoted, InstanceError>;
+    async fn progress(&self) -> Result<InstanceProgress, InstanceError>;
+    async fn promote(&self) -> Result<Promotion, InstanceError>;
     async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError>;
     /// False if the slots do not match yet; the caller retries.
     async fn ensure_slots(&self, names: &BTreeSet<String>) -> Result<bool, InstanceError>;
@@ -94,7 +96,7 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     // The defaults below describe a host that cannot rewind; its divergent replicas are rebuilt.
 
     /// See [`Instance::unusable_reason`].
-    fn distrust(&self) -> Option<String> {
+    fn unusable_reason(&self) -> Option<String> {
         None
     }
     fn was_rewound(&self) -> bool {
@@ -125,14 +127,14 @@ pub trait ReplicaInstance: Send + Sync + 'static {
         None
     }
     /// See [`Instance::impairment`].
-    fn trouble(&self, _leads: bool) -> Option<String> {
+    fn impairment(&self, _leads: bool) -> Option<String> {
         None
     }
     /// See [`Instance::is_torn`].
     async fn is_torn(&self, _end: Lsn) -> Result<bool, InstanceError> {
         Ok(false)
     }
-    async fn take_torn_off(&self, _end: Lsn) -> Result<(), InstanceError> {
+    async fn remove_torn_record(&self, _end: Lsn) -> Result<(), InstanceError> {
         Ok(())
     }
 }
@@ -164,7 +166,7 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
     /// Sets which admitted replicas may run pg_rewind.
     fn admit_rewinds(&self, _database: DatabaseId, _epoch: Epoch, _rewinders: BTreeSet<ReplicaId>) {}
     /// A commit waits for `k` of `voters`. `settled` is false during a membership change.
-    fn count(&self, _database: DatabaseId, _voters: &BTreeSet<ReplicaId>, _k: usize, _settled: bool) {}
+    fn set_voters(&self, _database: DatabaseId, _voters: &BTreeSet<ReplicaId>, _k: usize, _settled: bool) {}
     async fn cut_all(&self, database: DatabaseId);
     /// How far each replica has acknowledged the WAL to the primary here, in the current term.
     fn flushes(&self, _database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {

@@ -2,7 +2,7 @@
 //! datagrams.
 
 use super::Agent;
-use super::replica::Replica;
+use super::replica::LocalReplica;
 use quorate_clock::{BootTime, boot_now, nanos};
 use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Release, ReplicaId};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ pub(super) fn voters(map: &PartitionMap, database: DatabaseId) -> BTreeMap<Repli
 
 impl Agent {
     /// The voters of every primary on this node.
-    pub fn lease_wants(&self) -> Vec<LeaseTargets> {
+    pub fn lease_targets(&self) -> Vec<LeaseTargets> {
         let map = self.map();
         self.replicas()
             .iter()
@@ -48,10 +48,10 @@ impl Agent {
         let Some(replica) = self.replica_of(database) else { return };
         let holds = {
             let mut state = replica.state();
-            if state.leads(replica.id, epoch).is_err() {
+            if state.check_leading(replica.id, epoch).is_err() {
                 return;
             }
-            let until = state.granted(replica.id, record, epoch, by, until);
+            let until = state.record_grant(replica.id, record, epoch, by, until);
             // Set under the lock: a fence drops the lease under the same lock after its promise.
             if let Some(until) = until {
                 self.gates().set_lease(database, until);
@@ -67,7 +67,7 @@ impl Agent {
     ///
     /// A lone primary needs no grants: no successor can be elected until it answers a fence, which drops its
     /// lease.
-    pub(super) fn count_lease(&self, replica: &Replica) {
+    pub(super) fn recompute_lease(&self, replica: &LocalReplica) {
         let map = self.map();
         let Some(record) = map.databases.get(&replica.database) else { return };
         let state = replica.state();
@@ -76,8 +76,8 @@ impl Agent {
         }
         let until = if record.is_read_only() {
             let is_alone = record.current.primary == replica.id
-                && state.is_settled_by(record)
-                && state.leads(replica.id, record.epoch).is_ok();
+                && state.is_current_record(record)
+                && state.check_leading(replica.id, record.epoch).is_ok();
             is_alone.then(|| boot_now() + nanos(LONE_LEASE))
         } else {
             state.lease(replica.id, record)
@@ -102,7 +102,7 @@ impl Agent {
         let newest = self.replica_of(database);
         newest.filter(|replica| asked.is_none_or(|asked| asked == replica.id)).is_some_and(|replica| {
             let mut state = replica.state();
-            state.remembers() && state.grant(epoch, until)
+            state.has_promise_history() && state.grant(epoch, until)
         })
     }
 

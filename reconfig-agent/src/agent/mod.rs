@@ -5,7 +5,7 @@
 //! replica's promise under its state lock, so a reconciler with a stale map cannot undo a fence.
 //!
 //! After a start, no reconciler runs and no order is executed until one linearizable read of the map, so
-//! gates and tunnels stay closed (R7).
+//! gates and tunnels stay closed (safety:closed-after-start).
 
 mod capacity;
 mod disk;
@@ -27,21 +27,21 @@ mod rewind;
 #[cfg(test)]
 mod tests;
 
-pub use disk::{Disks, Place};
+pub use disk::{DiskMonitor, MonitoredDirectory};
 pub use gate::GateControl;
-pub use host::Host;
+pub use host::ReplicaHost;
 pub use lease::MAX_LEASE;
 pub use postgres_host::{HostConfig, PostgresHost};
 pub use quorate_clock::BootTime;
 
 use crate::coordinator::Coordinator;
-use crate::map::{Leader, Map};
-use crate::protocol::{Request, Response};
+use crate::map::{Leader, MapAccess};
+use crate::protocol::{AgentRequest, AgentResponse};
 use host::PrimaryTunnels;
 use parking_lot::RwLock;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
-use quorate_transport::{Fault, Handler, PeerNetwork, Service, decode, encode};
-use replica::Replica;
+use quorate_transport::{Handler, PeerNetwork, RpcError, Service, decode, encode};
+use replica::LocalReplica;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, watch};
@@ -53,26 +53,27 @@ pub struct Agent(Arc<Inner>);
 
 struct Inner {
     node: NodeId,
-    host: Arc<dyn Host>,
+    host: Arc<dyn ReplicaHost>,
     watch: watch::Receiver<Arc<PartitionMap>>,
     peers: Arc<dyn PeerNetwork>,
     gates: Arc<dyn GateControl>,
     upstreams: Arc<dyn PrimaryTunnels>,
-    replicas: RwLock<BTreeMap<ReplicaId, Arc<Replica>>>,
+    replicas: RwLock<BTreeMap<ReplicaId, Arc<LocalReplica>>>,
     /// Triggers a report to the coordinator.
     changed: Notify,
     coordinator: OnceLock<Coordinator>,
     leader: watch::Receiver<Leader>,
     stop: CancellationToken,
-    keepers: tokio_util::task::TaskTracker,
+    reconcilers: tokio_util::task::TaskTracker,
 }
 
 impl Agent {
-    /// Starts managing replicas. The caller has made a linearizable read of the map (R7).
+    /// Starts managing replicas. The caller has made a linearizable read of the map
+    /// (safety:closed-after-start).
     pub fn start(
         node: NodeId,
-        host: Arc<dyn Host>,
-        map: Arc<dyn Map>,
+        host: Arc<dyn ReplicaHost>,
+        map: Arc<dyn MapAccess>,
         leader: watch::Receiver<Leader>,
         peers: Arc<dyn PeerNetwork>,
         gates: Arc<dyn GateControl>,
@@ -91,9 +92,9 @@ impl Agent {
             coordinator: OnceLock::new(),
             leader,
             stop,
-            keepers: tokio_util::task::TaskTracker::new(),
+            reconcilers: tokio_util::task::TaskTracker::new(),
         }));
-        tokio::spawn(agent.clone().keep());
+        tokio::spawn(agent.clone().supervise_replicas());
         tokio::spawn(agent.clone().sample());
         tokio::spawn(agent.clone().push());
         tokio::spawn(agent.clone().watch_slots());
@@ -109,8 +110,8 @@ impl Agent {
 
     /// Returns when every reconciler has stopped its instance, after the agent's token was cancelled.
     pub async fn stopped(&self) {
-        self.0.keepers.close();
-        self.0.keepers.wait().await;
+        self.0.reconcilers.close();
+        self.0.reconcilers.wait().await;
     }
 
     fn map(&self) -> Arc<PartitionMap> {
@@ -121,16 +122,16 @@ impl Agent {
         self.0.gates.as_ref()
     }
 
-    fn replicas(&self) -> Vec<Arc<Replica>> {
+    fn replicas(&self) -> Vec<Arc<LocalReplica>> {
         self.0.replicas.read().values().cloned().collect()
     }
 
-    fn replica(&self, id: ReplicaId) -> Option<Arc<Replica>> {
+    fn replica(&self, id: ReplicaId) -> Option<Arc<LocalReplica>> {
         self.0.replicas.read().get(&id).cloned()
     }
 
     /// The newest replica of a database on this node; older ones are being removed.
-    fn replica_of(&self, database: DatabaseId) -> Option<Arc<Replica>> {
+    fn replica_of(&self, database: DatabaseId) -> Option<Arc<LocalReplica>> {
         let replicas = self.0.replicas.read();
         replicas.values().rfind(|r| r.database == database).cloned()
     }
@@ -138,26 +139,28 @@ impl Agent {
 
 #[async_trait::async_trait]
 impl Handler for Agent {
-    async fn call(&self, from: NodeId, body: bytes::Bytes) -> Result<bytes::Bytes, Fault> {
-        let response = match decode::<Request>(&body)? {
-            Request::Ping => Response::Done,
-            Request::Reports => Response::Reports(self.for_node(from, self.answer_reports().await)),
-            Request::Disks => Response::Disks(self.disks()),
-            Request::Capacities => Response::Capacities(self.capacities()),
-            Request::ApplyCapacity(order) => Response::CapacityApplied(self.apply_capacity(order).await),
-            Request::Confirm { voter, epoch } => Response::Confirmed(self.confirms(voter, epoch)),
-            Request::Order(order) => Response::Obeyed(self.obey(order).await),
-            Request::Push(reports) => {
-                if let Some(coordinator) = self.0.coordinator.get() {
-                    coordinator.hear(from, reports);
-                }
-                Response::Done
+    async fn call(&self, from: NodeId, body: bytes::Bytes) -> Result<bytes::Bytes, RpcError> {
+        let response = match decode::<AgentRequest>(&body)? {
+            AgentRequest::Ping => AgentResponse::Done,
+            AgentRequest::Reports => AgentResponse::Reports(self.for_node(from, self.answer_reports().await)),
+            AgentRequest::Disks => AgentResponse::Disks(self.disks()),
+            AgentRequest::Capacities => AgentResponse::Capacities(self.capacities()),
+            AgentRequest::ApplyCapacity(order) => {
+                AgentResponse::CapacityApplied(self.apply_capacity(order).await)
             }
-            Request::Doubt(node) => {
+            AgentRequest::Confirm { voter, epoch } => AgentResponse::Confirmed(self.confirms(voter, epoch)),
+            AgentRequest::Order(order) => AgentResponse::OrderResult(self.execute_order(order).await),
+            AgentRequest::Push(reports) => {
                 if let Some(coordinator) = self.0.coordinator.get() {
-                    coordinator.doubt(node, from);
+                    coordinator.submit_reports(from, reports);
                 }
-                Response::Done
+                AgentResponse::Done
+            }
+            AgentRequest::Doubt(node) => {
+                if let Some(coordinator) = self.0.coordinator.get() {
+                    coordinator.force_suspicion(node, from);
+                }
+                AgentResponse::Done
             }
         };
         Ok(encode(&response))

@@ -3,14 +3,14 @@
 
 use super::Agent;
 use super::fencing::FenceEffect;
-use super::replica::Replica;
-use crate::decide::{Behalf, Failure, Fenced, Order, Promoted, Reply, What};
+use super::replica::LocalReplica;
+use crate::decide::{Fenced, OperationAttempt, Order, OrderAction, OrderError, OrderReply, PromoteReply};
 use crate::instance::{InstanceError, StopMode};
 use crate::tunnel::Route;
 use quorate_clock::boot_now;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::position::{Relation, relate};
-use quorate_model::{Epoch, InstanceRole, Lineage, NodeId, Position, ReplicaId, RunState};
+use quorate_model::{Epoch, HistoryEntry, InstanceRole, NodeId, Position, ReplicaId, RunState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,66 +23,66 @@ const BARRIER_DEADLINE: Duration = Duration::from_secs(4);
 const ROW_DEADLINE: Duration = Duration::from_secs(4);
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
 
-fn failed(error: InstanceError) -> Failure {
-    Failure::Instance(error.to_string())
+fn failed(error: InstanceError) -> OrderError {
+    OrderError::Instance(error.to_string())
 }
 
 impl Agent {
-    pub(super) async fn obey(&self, order: Order) -> Result<Reply, Failure> {
-        let replica = self.replica(order.replica).ok_or(Failure::NotHere(order.replica))?;
-        if let Some(behalf) = order.behalf {
+    pub(super) async fn execute_order(&self, order: Order) -> Result<OrderReply, OrderError> {
+        let replica = self.replica(order.replica).ok_or(OrderError::NotHere(order.replica))?;
+        if let Some(behalf) = order.on_behalf_of {
             self.accept_attempt(&replica, behalf)?;
         }
         let epoch = order.epoch;
-        let result = match order.what {
-            What::Fence => self.fence(&replica, epoch).await,
-            What::Promote { sync_names, allowed, uuid } => {
+        let result = match order.action {
+            OrderAction::Fence => self.fence(&replica, epoch).await,
+            OrderAction::Promote { sync_names, allowed, uuid } => {
                 self.promote(&replica, epoch, &sync_names, allowed, uuid).await
             }
-            What::Attach { primary, node, history } => {
+            OrderAction::Attach { primary, node, history } => {
                 self.attach(&replica, epoch, primary, node, history).await
             }
-            What::Barrier { sync_names, allowed, uuid } => {
+            OrderAction::Barrier { sync_names, allowed, uuid } => {
                 self.barrier(&replica, epoch, &sync_names, allowed, uuid).await
             }
-            What::Open => self.open(&replica, epoch),
-            What::Checkpoint => {
-                replica.state().obeys(replica.id, epoch)?;
+            OrderAction::Open => self.open(&replica, epoch),
+            OrderAction::Checkpoint => {
+                replica.state().check_epoch(replica.id, epoch)?;
                 replica.instance.checkpoint().await.map_err(failed)?;
-                Ok(Reply::Done)
+                Ok(OrderReply::Done)
             }
-            What::PrepareSource => {
-                replica.state().leads(replica.id, epoch)?;
+            OrderAction::PrepareSource => {
+                replica.state().check_leading(replica.id, epoch)?;
                 replica.instance.prepare_source().await.map_err(failed)?;
-                Ok(Reply::Done)
+                Ok(OrderReply::Done)
             }
-            What::Retire { drain_ms } => self.retire(&replica, epoch, drain_ms).await,
+            OrderAction::Retire { drain_ms } => self.retire(&replica, epoch, drain_ms).await,
         };
         replica.wake.notify_one();
         self.0.changed.notify_one();
         result
     }
 
-    /// Refuses orders from an operation's executor that this node knows to be replaced (I13).
-    fn accept_attempt(&self, replica: &Replica, behalf: Behalf) -> Result<(), Failure> {
-        let Behalf { operation, attempt } = behalf;
+    /// Refuses orders from an operation's executor that this node knows to be replaced (safety:steps-once).
+    fn accept_attempt(&self, replica: &LocalReplica, behalf: OperationAttempt) -> Result<(), OrderError> {
+        let OperationAttempt { operation, attempt } = behalf;
         if let Some(known) = self.map().operations.get(&operation)
             && (known.attempt > attempt || known.state.is_over())
         {
-            return Err(Failure::Superseded { operation, attempt: known.attempt });
+            return Err(OrderError::Superseded { operation, attempt: known.attempt });
         }
         let mut state = replica.state();
         if let Some(latest) = state.latest_order_for
-            && behalf.yields_to(latest)
+            && behalf.is_superseded_by(latest)
         {
-            return Err(Failure::Superseded { operation, attempt: latest.attempt });
+            return Err(OrderError::Superseded { operation, attempt: latest.attempt });
         }
         state.latest_order_for = Some(behalf);
         Ok(())
     }
 
     /// After the promise to `epoch`: closes the gate and the tunnels of every older term.
-    async fn close_older(&self, replica: &Arc<Replica>, epoch: Epoch) -> FenceEffect {
+    async fn close_older(&self, replica: &Arc<LocalReplica>, epoch: Epoch) -> FenceEffect {
         let effect = {
             let mut state = replica.state();
             let effect = state.fence(epoch, boot_now());
@@ -101,7 +101,7 @@ impl Agent {
         effect
     }
 
-    async fn fence(&self, replica: &Arc<Replica>, epoch: Epoch) -> Result<Reply, Failure> {
+    async fn fence(&self, replica: &Arc<LocalReplica>, epoch: Epoch) -> Result<OrderReply, OrderError> {
         replica.make_promise(epoch).await?;
         let effect = self.close_older(replica, epoch).await;
         let (role, lease_left_ms) = (effect.role, effect.lease_left.div_ceil(1_000_000));
@@ -123,22 +123,22 @@ impl Agent {
             database = %replica.database, replica = %replica.id, %epoch, lease_left_ms,
             position = ?position.map(|p| (p.epoch.to_string(), p.lsn.to_string())), note, "fenced"
         );
-        Ok(Reply::Fenced(Fenced { position, role, lease_left_ms, note }))
+        Ok(OrderReply::Fenced(Fenced { position, role, lease_left_ms, note }))
     }
 
     async fn promote(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         epoch: Epoch,
         sync_names: &str,
         allowed: BTreeSet<ReplicaId>,
         uuid: uuid::Uuid,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<OrderReply, OrderError> {
         replica.make_promise(epoch).await?;
         let _changing = replica.changing.lock().await;
-        replica.state().arranges(replica.id, epoch)?;
+        replica.state().accept_membership(replica.id, epoch)?;
         replica.downstream.cut().await;
-        // The synchronous standbys are set before the term's first write (R6).
+        // The synchronous standbys are set before the term's first write (safety:sync-names-first).
         replica.instance.set_sync_names(sync_names).await.map_err(failed)?;
         let was_primary = replica.state().role == InstanceRole::Primary;
         replica.state().begin_promotion(replica.id, epoch)?;
@@ -146,7 +146,7 @@ impl Agent {
         {
             let mut state = replica.state();
             state.became_primary(epoch, was_primary);
-            state.obeys(replica.id, epoch)?;
+            state.check_epoch(replica.id, epoch)?;
         }
         // The epoch row is written before any standby attaches: WAL with this promotion but without its row
         // could not be placed in the history (see `quorate_model::position::full_history`).
@@ -160,16 +160,16 @@ impl Agent {
             let mut state = replica.state();
             let since = state.lead(replica.id, epoch, was_primary)?;
             let sockets = replica.instance.sockets().to_owned();
-            self.0.upstreams.admit(replica.database, replica.id, epoch.reign(), sockets, allowed);
+            self.0.upstreams.admit(replica.database, replica.id, epoch.term(), sockets, allowed);
             since
         };
-        self.count_lease(replica);
+        self.recompute_lease(replica);
         self.gates().renew_leases();
         tracing::info!(
             database = %replica.database, replica = %replica.id, %epoch,
             timeline = %promoted.timeline, promoted = !was_primary, "primary"
         );
-        Ok(Reply::Promoted(Promoted {
+        Ok(OrderReply::Promoted(PromoteReply {
             promoted: !was_primary,
             since,
             timeline: promoted.timeline,
@@ -182,71 +182,71 @@ impl Agent {
 
     async fn attach(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         epoch: Epoch,
         primary: ReplicaId,
         node: NodeId,
-        history: Vec<Lineage>,
-    ) -> Result<Reply, Failure> {
+        history: Vec<HistoryEntry>,
+    ) -> Result<OrderReply, OrderError> {
         replica.make_promise(epoch).await?;
-        let route = Route { node, primary, epoch: epoch.reign() };
+        let route = Route { node, primary, epoch: epoch.term() };
         if replica.state().may_be_primary() {
             self.demote(replica, epoch, "another replica is primary now").await?;
-            return Err(Failure::Instance(format!("{} is being demoted", replica.id)));
+            return Err(OrderError::Instance(format!("{} is being demoted", replica.id)));
         }
         // The fence may have failed, so this order fences too.
         self.close_older(replica, epoch).await;
         self.attach_checked(replica, route, &history).await?;
-        Ok(Reply::Done)
+        Ok(OrderReply::Done)
     }
 
     /// Attaches a standby if its WAL is a prefix of the history, which is checked once per term. The term is
     /// promised first: see [`LocalReplica::attach`].
     pub(super) async fn attach_checked(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         route: Route,
-        lineage: &[Lineage],
-    ) -> Result<(), Failure> {
-        let reign = route.epoch;
-        replica.make_promise(reign).await?;
+        lineage: &[HistoryEntry],
+    ) -> Result<(), OrderError> {
+        let term = route.epoch;
+        replica.make_promise(term).await?;
         let is_new = {
             let state = replica.state();
-            state.obeys(replica.id, reign)?;
+            state.check_epoch(replica.id, term)?;
             if state.is_copying() {
-                return Err(Failure::Instance(format!("{} is {}", replica.id, state.run.name())));
+                return Err(OrderError::Instance(format!("{} is {}", replica.id, state.run.name())));
             }
             // After the promise no older promotion can begin, so the WAL cannot change behind the check.
             if state.may_be_primary() {
-                return Err(Failure::Instance(format!("{} must be demoted first", replica.id)));
+                return Err(OrderError::Instance(format!("{} must be demoted first", replica.id)));
             }
-            state.needs_check(reign)
+            state.needs_check(term)
         };
         if is_new {
             replica.downstream.cut().await;
             // A former primary may still admit replicas of its own term, and a late fence would not cut them
-            // (I2). Admissions by a newer promotion must stay.
+            // (safety:fenced-acks). Admissions by a newer promotion must stay.
             let follows = {
                 let state = replica.state();
-                state.leading.is_none() && state.obeys(replica.id, reign).is_ok()
+                state.leading.is_none() && state.check_epoch(replica.id, term).is_ok()
             };
             if follows {
                 self.0.upstreams.cut_all(replica.database).await;
             }
             let position = replica.instance.position().await.map_err(failed)?;
             if relate(lineage, &position) == Relation::Divergent {
-                replica.set_divergent(reign, &position)?;
+                replica.set_divergent(term, &position)?;
                 self.0.changed.notify_one();
-                return Err(Failure::Divergent {
+                return Err(OrderError::Divergent {
                     replica: replica.id,
                     lsn: position.lsn,
                     timeline: position.timeline,
                 });
             }
-            self.take_torn_off(replica, reign, &position, lineage).await?;
+            self.remove_torn_record(replica, term, &position, lineage).await?;
         }
         let mut state = replica.state();
-        let first = state.follow(replica.id, reign)?;
+        let first = state.follow(replica.id, term)?;
         replica.downstream.attach(route);
         drop(state);
         if first {
@@ -258,13 +258,13 @@ impl Agent {
 
     /// Removes a torn record that would keep the standby from switching timelines, and then fails: the
     /// reconciler restarts the instance, and the next attempt succeeds.
-    async fn take_torn_off(
+    async fn remove_torn_record(
         &self,
-        replica: &Arc<Replica>,
-        reign: Epoch,
+        replica: &Arc<LocalReplica>,
+        term: Epoch,
         position: &Position,
-        lineage: &[Lineage],
-    ) -> Result<(), Failure> {
+        lineage: &[HistoryEntry],
+    ) -> Result<(), OrderError> {
         let goes_on = lineage.last().is_none_or(|present| present.timeline == position.timeline);
         if goes_on || !replica.instance.is_torn(position.lsn).await.map_err(failed)? {
             return Ok(());
@@ -274,40 +274,40 @@ impl Agent {
         let is_torn = replica.instance.is_torn(end).await.map_err(failed)?;
         let may_follow = {
             let state = replica.state();
-            state.obeys(replica.id, reign)?;
+            state.check_epoch(replica.id, term)?;
             // If it began to follow meanwhile, the WAL after `end` is new and must stay.
-            state.role == InstanceRole::Standby && state.needs_check(reign)
+            state.role == InstanceRole::Standby && state.needs_check(term)
         };
         if is_torn && may_follow {
             tracing::warn!(
                 database = %replica.database, replica = %replica.id, %end,
                 "removing a torn record from the end of the WAL"
             );
-            replica.instance.take_torn_off(end).await.map_err(failed)?;
+            replica.instance.remove_torn_record(end).await.map_err(failed)?;
         }
-        Err(Failure::Instance(format!("{} starts again, without a record that was torn", replica.id)))
+        Err(OrderError::Instance(format!("{} starts again, without a record that was torn", replica.id)))
     }
 
     async fn barrier(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         epoch: Epoch,
         sync_names: &str,
         allowed: BTreeSet<ReplicaId>,
         uuid: uuid::Uuid,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<OrderReply, OrderError> {
         // Serialized, so that an older record's standby names never overwrite a newer one's.
         let changing = replica.changing.lock().await;
-        // The order matters: cut off removed voters, set the names, then write (R2).
+        // The order matters: cut off removed voters, set the names, then write (safety:cut-before-uncount).
         {
             let mut state = replica.state();
-            state.leads(replica.id, epoch)?;
-            state.arranges(replica.id, epoch)?;
+            state.check_leading(replica.id, epoch)?;
+            state.accept_membership(replica.id, epoch)?;
             let sockets = replica.instance.sockets().to_owned();
-            self.0.upstreams.admit(replica.database, replica.id, epoch.reign(), sockets, allowed.clone());
+            self.0.upstreams.admit(replica.database, replica.id, epoch.term(), sockets, allowed.clone());
         }
         // A removed voter's grant must stop counting before the map drops the voter.
-        self.count_lease(replica);
+        self.recompute_lease(replica);
         replica.arrange_slots(allowed.iter().copied()).await.map_err(failed)?;
         replica.instance.set_sync_names(sync_names).await.map_err(failed)?;
         drop(changing);
@@ -318,54 +318,59 @@ impl Agent {
             replica.instance.write_epoch(epoch, uuid, BARRIER_DEADLINE).await
         };
         let lsn = lsn.map_err(failed)?;
-        replica.state().leads(replica.id, epoch)?;
-        Ok(Reply::Passed { lsn })
+        replica.state().check_leading(replica.id, epoch)?;
+        Ok(OrderReply::Passed { lsn })
     }
 
-    fn open(&self, replica: &Arc<Replica>, epoch: Epoch) -> Result<Reply, Failure> {
+    fn open(&self, replica: &Arc<LocalReplica>, epoch: Epoch) -> Result<OrderReply, OrderError> {
         let state = replica.state();
-        state.leads(replica.id, epoch)?;
+        state.check_leading(replica.id, epoch)?;
         if let Some(record) = self.map().databases.get(&replica.database) {
             self.gates().set_rules(replica.database, record.options.reads, record.options.commits);
         }
-        self.gates().open(replica.database, epoch.reign(), replica.instance.sockets());
+        self.gates().open(replica.database, epoch.term(), replica.instance.sockets());
         drop(state);
-        self.count_lease(replica);
+        self.recompute_lease(replica);
         self.gates().renew_leases();
-        Ok(Reply::Done)
+        Ok(OrderReply::Done)
     }
 
-    async fn retire(&self, replica: &Arc<Replica>, epoch: Epoch, drain_ms: u64) -> Result<Reply, Failure> {
-        replica.state().leads(replica.id, epoch)?;
+    async fn retire(
+        &self,
+        replica: &Arc<LocalReplica>,
+        epoch: Epoch,
+        drain_ms: u64,
+    ) -> Result<OrderReply, OrderError> {
+        replica.state().check_leading(replica.id, epoch)?;
         let (kept, cut) = self.gates().park(replica.database, Duration::from_millis(drain_ms)).await;
         let _changing = replica.changing.lock().await;
         {
             let mut state = replica.state();
             // Draining takes time. The coordinator may have failed meanwhile, and this replica may now lead a
             // newer term.
-            state.leads(replica.id, epoch)?;
+            state.check_leading(replica.id, epoch)?;
             state.retired = true;
             state.led_until = Some(Instant::now());
         }
         let stopped = replica.instance.stop(StopMode::Fast, STOP_DEADLINE).await.map_err(failed);
         replica.state().stopped("stopped for a switchover");
         stopped?;
-        Ok(Reply::Retired { kept, cut })
+        Ok(OrderReply::Retired { kept, cut })
     }
 
     /// Closes the sessions of a primary that was replaced in the term of `epoch`, and stops it. The
     /// reconciler restarts it as a standby.
     pub(super) async fn demote(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         epoch: Epoch,
         why: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), OrderError> {
         let _changing = replica.changing.lock().await;
         {
             let mut state = replica.state();
             // It may have been promoted in a newer term during the wait for the lock.
-            if !state.demote(replica.id, epoch.reign())? {
+            if !state.demote(replica.id, epoch.term())? {
                 return Ok(());
             }
             self.gates().drop_lease(replica.database);

@@ -2,11 +2,11 @@
 
 mod adapters;
 
-use super::disk::Disks;
-use super::host::{Failed, Host, Parts, PrimaryTunnels, PromiseStore};
+use super::disk::DiskMonitor;
+use super::host::{HostError, PrimaryTunnels, PromiseStore, ReplicaHost, ReplicaParts};
 use super::promise::PromiseFile;
 use super::replica_dirs::{self, replica_of};
-use crate::instance::{Instance, Limits, OsUser, Paths, Postgres, data_major};
+use crate::instance::{Instance, InstanceLimits, OsUser, Paths, Postgres, data_major};
 use crate::tunnel::{Downstream, Upstreams};
 use quorate_model::postgres::untested;
 use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, PartitionMap, ReplicaId};
@@ -22,8 +22,8 @@ pub struct HostConfig {
     pub run_dir: PathBuf,
     pub postgres: Arc<Postgres>,
     pub user: OsUser,
-    pub limits: Limits,
-    pub disks: Arc<Disks>,
+    pub limits: InstanceLimits,
+    pub disks: Arc<DiskMonitor>,
     pub map: watch::Receiver<Arc<PartitionMap>>,
 }
 
@@ -45,8 +45,8 @@ impl PostgresHost {
     }
 }
 
-impl Host for PostgresHost {
-    fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<Parts, Failed> {
+impl ReplicaHost for PostgresHost {
+    fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<ReplicaParts, HostError> {
         let config = &self.config;
         let paths = Paths::new(&config.replicas_dir, &config.run_dir, id)?;
         paths.prepare(&config.user)?;
@@ -67,8 +67,8 @@ impl Host for PostgresHost {
         if let Some(warning) = data_major(&instance.paths().data).and_then(untested) {
             tracing::warn!(%database, replica = %id, "{warning}");
         }
-        instance.follow_through(downstream.ledger());
-        Ok(Parts {
+        instance.set_tunnel_status(downstream.standby_status());
+        Ok(ReplicaParts {
             instance: Arc::new(instance),
             downstream: Arc::new(downstream),
             promise: Box::new(promise),
@@ -76,11 +76,11 @@ impl Host for PostgresHost {
         })
     }
 
-    fn claim(&self, cluster: Option<ClusterId>) -> Result<bool, Failed> {
+    fn claim(&self, cluster: Option<ClusterId>) -> Result<bool, HostError> {
         replica_dirs::claim(&self.config.replicas_dir, cluster)
     }
 
-    fn found(&self) -> Vec<ReplicaId> {
+    fn replicas_on_disk(&self) -> Vec<ReplicaId> {
         // An unreadable directory is retried at the next change of the map.
         let Ok(entries) = std::fs::read_dir(&self.config.replicas_dir) else { return Vec::new() };
         entries.flatten().filter_map(|entry| entry.file_name().to_str().and_then(replica_of)).collect()

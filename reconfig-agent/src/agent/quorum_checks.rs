@@ -6,7 +6,7 @@
 
 use super::Agent;
 use super::lease::voters;
-use crate::protocol::{Request, Response};
+use crate::protocol::{AgentRequest, AgentResponse};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
@@ -21,7 +21,7 @@ impl Agent {
     /// Whether enough voters confirm, after this call began, that they have promised no term newer than
     /// `epoch`.
     pub async fn confirm(&self, database: DatabaseId, epoch: Epoch) -> bool {
-        let epoch = epoch.reign();
+        let epoch = epoch.term();
         if self.reached_by_quorum(database, epoch, |_| None).is_some() {
             return true;
         }
@@ -44,9 +44,9 @@ impl Agent {
     }
 
     async fn ask_to_confirm(&self, voter: ReplicaId, node: NodeId, epoch: Epoch) -> bool {
-        let body = encode(&Request::Confirm { voter, epoch });
+        let body = encode(&AgentRequest::Confirm { voter, epoch });
         match self.0.peers.call(node, Service::Agent, body, CONFIRM_DEADLINE).await {
-            Ok(answer) => matches!(decode(&answer), Ok(Response::Confirmed(true))),
+            Ok(answer) => matches!(decode(&answer), Ok(AgentResponse::Confirmed(true))),
             Err(error) => {
                 tracing::debug!(replica = %voter, %node, %error, "a voter did not confirm");
                 false
@@ -59,14 +59,14 @@ impl Agent {
     pub(super) fn confirms(&self, voter: ReplicaId, epoch: Epoch) -> bool {
         self.replica(voter).is_some_and(|replica| {
             let state = replica.state();
-            state.remembers() && state.supports(epoch)
+            state.has_promise_history() && state.supports(epoch)
         })
     }
 
     /// Waits until a quorum has acknowledged WAL up to `lsn` in the term of `epoch`. False on timeout or if
     /// the term has ended.
     pub async fn on_quorum(&self, database: DatabaseId, epoch: Epoch, lsn: Lsn, limit: Duration) -> bool {
-        let epoch = epoch.reign();
+        let epoch = epoch.term();
         let until = Instant::now() + limit;
         let is_there = || {
             let flushes = self.0.upstreams.flushes(database);
@@ -106,7 +106,7 @@ impl Agent {
         let record = map.databases.get(&database)?;
         let replica = self.replica_of(database)?;
         let me = replica.id;
-        if !replica.state().is_settled_by(record) {
+        if !replica.state().is_current_record(record) {
             return None;
         }
         let configurations = record.configurations().filter(|c| c.primary == me);
@@ -118,6 +118,7 @@ impl Agent {
     }
 
     fn leads(&self, database: DatabaseId, epoch: Epoch) -> bool {
-        self.replica_of(database).is_some_and(|replica| replica.state().leads(replica.id, epoch).is_ok())
+        self.replica_of(database)
+            .is_some_and(|replica| replica.state().check_leading(replica.id, epoch).is_ok())
     }
 }

@@ -1,12 +1,12 @@
 //! Reconcilers: one task per replica makes the replica match the map.
 
 use super::Agent;
-use super::fencing::{Duty, rewinders, route};
-use super::host::Failed;
+use super::fencing::{ReplicaTask, rewinders, route};
+use super::host::HostError;
 use super::lease::MAX_LEASE;
-use super::replica::Replica;
-use crate::decide::Failure;
-use crate::instance::{Bootstrap, InstanceError, Process, StopMode};
+use super::replica::LocalReplica;
+use crate::decide::OrderError;
+use crate::instance::{Bootstrap, InstanceError, PostmasterState, StopMode};
 use crate::tunnel::Route;
 use quorate_clock::{boot_now, nanos};
 use quorate_model::{Database, DatabaseId, InstanceRole, PartitionMap, Phase, ReplicaId, RunState};
@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// A reconciler also runs after every order and every change of the map or the postmaster.
-const LOOK: Duration = Duration::from_millis(250);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after a failed attempt to build or start, doubled up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ const SHIP_DEADLINE: Duration = Duration::from_secs(3);
 impl Agent {
     /// Gives every replica that the map places here a reconciler, and removes directories of replicas that the map
     /// no longer knows.
-    pub(super) async fn keep(self) {
+    pub(super) async fn supervise_replicas(self) {
         let mut watch = self.0.watch.clone();
         let mut claimed = None;
         loop {
@@ -75,7 +75,7 @@ impl Agent {
             Ok(replica) => {
                 let replica = Arc::new(replica);
                 self.0.replicas.write().insert(id, replica.clone());
-                self.0.keepers.spawn(self.clone().keep_replica(replica));
+                self.0.reconcilers.spawn(self.clone().run_reconciler(replica));
             }
             Err(error) => {
                 tracing::error!(%database, replica = %id, %error, "the replica cannot be opened")
@@ -83,10 +83,10 @@ impl Agent {
         }
     }
 
-    fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<Replica, Failed> {
+    fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<LocalReplica, HostError> {
         let parts = self.0.host.assemble(database, id)?;
         let granted_until = boot_now() + nanos(MAX_LEASE);
-        Ok(Replica::new(database, id, parts, granted_until))
+        Ok(LocalReplica::new(database, id, parts, granted_until))
     }
 
     /// Deletes directories of replicas that were dropped while this node was away. An id that the map has not
@@ -94,7 +94,7 @@ impl Agent {
     async fn sweep(&self, map: &PartitionMap) {
         let known: BTreeSet<ReplicaId> =
             map.databases.values().flat_map(|d| d.replicas.keys().copied()).collect();
-        for id in self.0.host.found() {
+        for id in self.0.host.replicas_on_disk() {
             if known.contains(&id) || id.0 > map.last_id || self.replica(id).is_some() {
                 continue;
             }
@@ -111,24 +111,24 @@ impl Agent {
         }
     }
 
-    pub(super) async fn keep_replica(self, replica: Arc<Replica>) {
+    pub(super) async fn run_reconciler(self, replica: Arc<LocalReplica>) {
         let mut pause = FIRST_PAUSE;
         let mut process = replica.instance.process();
         let mut tunnel = replica.downstream.watch();
         let mut hung_since: Option<Instant> = None;
         loop {
             let before = replica.state().run.clone();
-            let outcome = self.look(&replica, &mut hung_since).await;
+            let outcome = self.reconcile(&replica, &mut hung_since).await;
             if replica.state().run != before {
                 self.0.changed.notify_one();
             }
             // A failed start changes the process and the tunnel too; that must not cut the backoff short.
             let failed = outcome.is_err();
             let wait = match outcome {
-                Ok(Next::Gone) => break,
-                Ok(Next::Look) => {
+                Ok(ReconcileResult::Gone) => break,
+                Ok(ReconcileResult::Continue) => {
                     pause = FIRST_PAUSE;
-                    LOOK
+                    RECONCILE_INTERVAL
                 }
                 Err(error) => {
                     tracing::warn!(database = %replica.database, replica = %replica.id, %error, "trying again");
@@ -142,7 +142,7 @@ impl Agent {
                 _ = process.changed(), if !failed => {}
                 _ = tunnel.changed(), if !failed => self.0.changed.notify_one(),
                 () = tokio::time::sleep(wait) => {}
-                () = self.0.stop.cancelled() => return self.stop_in_order(&replica).await,
+                () = self.0.stop.cancelled() => return self.shut_down(&replica).await,
             }
         }
         self.0.replicas.write().remove(&replica.id);
@@ -155,7 +155,7 @@ impl Agent {
     /// Stops the replica at daemon shutdown. Stopping PostgreSQL cancels quorum waits and exposes commits
     /// that may be on no other node, so the gate is held first. The tunnels stay open so that the remaining
     /// WAL and the shutdown checkpoint are sent; an election in the meantime cuts them at the other end.
-    async fn stop_in_order(&self, replica: &Arc<Replica>) {
+    async fn shut_down(&self, replica: &Arc<LocalReplica>) {
         let _changing = replica.changing.lock().await;
         {
             let mut state = replica.state();
@@ -179,11 +179,11 @@ impl Agent {
     }
 
     /// Compares the instance with the map and takes one step.
-    pub(super) async fn look(
+    pub(super) async fn reconcile(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         hung_since: &mut Option<Instant>,
-    ) -> Result<Next, Failed> {
+    ) -> Result<ReconcileResult, HostError> {
         let map = self.map();
         let database = map.databases.get(&replica.database);
         let Some(database) =
@@ -192,43 +192,43 @@ impl Agent {
             return self.discard(replica, &map).await;
         };
         if database.is_quarantined(replica.id) {
-            return self.set_aside(replica).await;
+            return self.quarantine(replica).await;
         }
-        let duty = replica.state().duty(replica.id, database);
-        if let Duty::Rewind(route) = duty {
+        let duty = replica.state().next_task(replica.id, database);
+        if let ReplicaTask::Rewind(route) = duty {
             return self.rewind(replica, database, route).await;
         }
         let process = replica.instance.process().borrow().clone();
-        if !matches!(process, Process::Hung { .. }) {
+        if !matches!(process, PostmasterState::Hung { .. }) {
             *hung_since = None;
         }
         match process {
-            Process::Running { .. } => self.keep_running(replica, database).await,
-            Process::Starting { .. } => Ok(Next::Look),
-            Process::Hung { .. } => {
+            PostmasterState::Running { .. } => self.reconcile_running(replica, database).await,
+            PostmasterState::Starting { .. } => Ok(ReconcileResult::Continue),
+            PostmasterState::Hung { .. } => {
                 replica.set_run(RunState::Hung);
                 let since = *hung_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > HUNG_LIMIT && database.current.primary != replica.id {
                     self.stop_hung(replica, database).await?;
                 }
-                Ok(Next::Look)
+                Ok(ReconcileResult::Continue)
             }
-            Process::Exited { reason, .. } => {
+            PostmasterState::Exited { reason, .. } => {
                 self.ended(replica, &reason);
                 self.bring_up(replica, database).await
             }
-            Process::Down => self.bring_up(replica, database).await,
+            PostmasterState::Down => self.bring_up(replica, database).await,
         }
     }
 
     /// Stops a hung standby so that the next pass restarts it.
-    async fn stop_hung(&self, replica: &Arc<Replica>, database: &Database) -> Result<(), Failed> {
+    async fn stop_hung(&self, replica: &Arc<LocalReplica>, database: &Database) -> Result<(), HostError> {
         let _changing = replica.changing.lock().await;
-        let is_hung = matches!(*replica.instance.process().borrow(), Process::Hung { .. });
+        let is_hung = matches!(*replica.instance.process().borrow(), PostmasterState::Hung { .. });
         {
             let state = replica.state();
             // It may have recovered and been promoted during the wait for the lock.
-            if !is_hung || state.leading.is_some() || state.obeys(replica.id, database.epoch).is_err() {
+            if !is_hung || state.leading.is_some() || state.check_epoch(replica.id, database.epoch).is_err() {
                 return Ok(());
             }
         }
@@ -237,7 +237,7 @@ impl Agent {
     }
 
     /// Handles a postmaster's exit: holds its gate and notifies the coordinator.
-    fn ended(&self, replica: &Arc<Replica>, reason: &str) {
+    fn ended(&self, replica: &Arc<LocalReplica>, reason: &str) {
         let mut state = replica.state();
         let ran = state.run == RunState::Running;
         if state.ended(reason) {
@@ -250,14 +250,18 @@ impl Agent {
         }
     }
 
-    async fn bring_up(&self, replica: &Arc<Replica>, database: &Database) -> Result<Next, Failed> {
+    async fn bring_up(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
         if !replica.state().may_be_started(database) {
-            return Ok(Next::Look);
+            return Ok(ReconcileResult::Continue);
         }
-        if let Some(reason) = replica.instance.distrust() {
+        if let Some(reason) = replica.instance.unusable_reason() {
             tracing::error!(database = %replica.database, replica = %replica.id, reason, "not started again");
             replica.set_run(RunState::Failed(reason));
-            return Ok(Next::Look);
+            return Ok(ReconcileResult::Continue);
         }
         if !replica.instance.is_complete() {
             return self.build(replica, database).await;
@@ -269,14 +273,14 @@ impl Agent {
             if replica.state().role == InstanceRole::Unknown {
                 replica.instance.stop(StopMode::Immediate, STOP_DEADLINE).await?;
             }
-            return Ok(Next::Look);
+            return Ok(ReconcileResult::Continue);
         }
         {
             let mut state = replica.state();
             // A switchover may just have retired it.
             let down_for = state.led_until.map(|at| at.elapsed());
-            if down_for.is_some_and(|down_for| state.may_rest(replica.id, database, down_for)) {
-                return Ok(Next::Look);
+            if down_for.is_some_and(|down_for| state.may_delay_restart(replica.id, database, down_for)) {
+                return Ok(ReconcileResult::Continue);
             }
             state.retired = false;
             state.led_until = None;
@@ -289,12 +293,14 @@ impl Agent {
         let divergent = replica.state().run == RunState::Divergent;
         replica.set_run(RunState::Starting);
         self.0.changed.notify_one();
-        let Some(started) = self.start_while_wanted(replica).await else { return Ok(Next::Look) };
+        let Some(started) = self.start_while_wanted(replica).await else {
+            return Ok(ReconcileResult::Continue);
+        };
         if let Err(error) = started {
             if divergent {
                 replica.set_run(RunState::Divergent);
             }
-            return self.did_not_start(replica, database, error);
+            return self.handle_failed_start(replica, database, error);
         }
         replica.failed_starts.store(0, Ordering::Relaxed);
         if divergent {
@@ -304,17 +310,17 @@ impl Agent {
         }
         self.0.changed.notify_one();
         replica.wake.notify_one();
-        Ok(Next::Look)
+        Ok(ReconcileResult::Continue)
     }
 
     /// Starts the instance. Recovery can take hours, so this gives way (`None`) when the daemon stops or the map gives the
     /// replica up; the caller's next step then stops the instance.
-    async fn start_while_wanted(&self, replica: &Replica) -> Option<Result<(), InstanceError>> {
+    async fn start_while_wanted(&self, replica: &LocalReplica) -> Option<Result<(), InstanceError>> {
         let (mut map, mut process) = (self.0.watch.clone(), replica.instance.process());
         let is_wanted = |d: &Database| d.phase != Phase::Dropping && d.copies().any(|id| id == replica.id);
         let unwanted = async {
             // Not before the launch, so that the stop finds the postmaster.
-            let _ = process.wait_for(Process::is_live).await;
+            let _ = process.wait_for(PostmasterState::is_live).await;
             tokio::select! {
                 biased;
                 () = self.0.stop.cancelled() => {}
@@ -332,33 +338,37 @@ impl Agent {
     /// ("previous recovered WAL file came from timeline …"), and a base backup may never fit on this disk.
     /// Such a learner is replaced. A member is always retried because its WAL may be needed, and so is a
     /// complete replica that only waits for disk space.
-    fn did_not_start(
+    fn handle_failed_start(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         database: &Database,
         error: InstanceError,
-    ) -> Result<Next, Failed> {
+    ) -> Result<ReconcileResult, HostError> {
         let ended = matches!(
             error,
             InstanceError::Exited(_) | InstanceError::Tool { .. } | InstanceError::Inconsistent
         );
         let failed = replica.failed_starts.fetch_add(u32::from(ended), Ordering::Relaxed) + u32::from(ended);
-        let waits_for_room = replica.instance.is_complete() && self.trouble(replica).is_some();
+        let waits_for_room = replica.instance.is_complete() && self.impairment(replica).is_some();
         if failed < MAX_FAILED_STARTS || database.members().contains(&replica.id) || waits_for_room {
             return Err(error.into());
         }
         tracing::error!(database = %replica.database, replica = %replica.id, failed, %error, "given up");
         replica.set_run(RunState::Failed(error.to_string()));
         self.0.changed.notify_one();
-        Ok(Next::Look)
+        Ok(ReconcileResult::Continue)
     }
 
-    async fn build(&self, replica: &Arc<Replica>, database: &Database) -> Result<Next, Failed> {
+    async fn build(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
         let creating = database.phase == Phase::Creating;
         if !creating && database.members().contains(&replica.id) {
-            // A member that lost its data must not count for the WAL it once held (I12).
+            // A member that lost its data must not count for the WAL it once held (safety:rewound-past-floor).
             replica.set_run(RunState::Failed("its data directory is gone".to_owned()));
-            return Ok(Next::Look);
+            return Ok(ReconcileResult::Continue);
         }
         let _changing = replica.changing.lock().await;
         replica.set_run(RunState::Building);
@@ -366,26 +376,28 @@ impl Agent {
         if creating && database.current.primary == replica.id {
             return self.bootstrap(replica, database).await;
         }
-        let Some(route) = route(database) else { return Ok(Next::Look) };
+        let Some(route) = route(database) else { return Ok(ReconcileResult::Continue) };
         match replica.attach(route.clone()).await {
             Ok(()) => {}
-            Err(Failure::Promised { .. }) => return Ok(Next::Look),
+            Err(OrderError::Promised { .. }) => return Ok(ReconcileResult::Continue),
             Err(error) => return Err(error.into()),
         }
         let seeded = tokio::select! {
             seeded = replica.instance.seed() => seeded,
             () = self.superseded(replica.id, &route) => {
                 replica.downstream.cut().await;
-                return Ok(Next::Look);
+                return Ok(ReconcileResult::Continue);
             }
         };
         if let Err(error) = seeded {
-            return self.did_not_start(replica, database, error);
+            return self.handle_failed_start(replica, database, error);
         }
         replica.downstream.cut().await;
-        let Some(started) = self.start_while_wanted(replica).await else { return Ok(Next::Look) };
+        let Some(started) = self.start_while_wanted(replica).await else {
+            return Ok(ReconcileResult::Continue);
+        };
         if let Err(error) = started {
-            return self.did_not_start(replica, database, error);
+            return self.handle_failed_start(replica, database, error);
         }
         replica.failed_starts.store(0, Ordering::Relaxed);
         let mut state = replica.state();
@@ -395,7 +407,7 @@ impl Agent {
         }
         drop(state);
         replica.wake.notify_one();
-        Ok(Next::Look)
+        Ok(ReconcileResult::Continue)
     }
 
     /// Returns when the map drops the replica or has another primary or term than `from`.
@@ -408,7 +420,7 @@ impl Agent {
                 let wanted = database.is_some_and(|d| {
                     d.phase != Phase::Dropping
                         && d.current.primary == from.primary
-                        && d.epoch.reign() == from.epoch
+                        && d.epoch.term() == from.epoch
                 });
                 if !wanted {
                     return;
@@ -420,11 +432,15 @@ impl Agent {
         }
     }
 
-    async fn bootstrap(&self, replica: &Arc<Replica>, database: &Database) -> Result<Next, Failed> {
+    async fn bootstrap(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
         let map = self.map();
         let server = map.servers.get(&database.server).ok_or("the server of this database is gone")?;
-        let reign = database.epoch.reign();
-        replica.make_promise(reign).await?;
+        let term = database.epoch.term();
+        replica.make_promise(term).await?;
         self.request_cluster_capacity(replica);
         replica
             .instance
@@ -437,69 +453,77 @@ impl Agent {
                 sync_names: database.current.sync_names(),
             })
             .await?;
-        replica.state().founded(reign);
-        self.keep_running(replica, database).await
+        replica.state().bootstrapped(term);
+        self.reconcile_running(replica, database).await
     }
 
-    async fn keep_running(&self, replica: &Arc<Replica>, database: &Database) -> Result<Next, Failed> {
+    async fn reconcile_running(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
         let duty = {
             let mut state = replica.state();
             if !state.is_failed() {
                 state.run = RunState::Running;
             }
-            state.duty(replica.id, database)
+            state.next_task(replica.id, database)
         };
         if replica.state().leading.is_some() {
             self.gates().set_rules(replica.database, database.options.reads, database.options.commits);
             let (current, settled) = (&database.current, database.phase == Phase::Stable);
-            self.0.upstreams.count(replica.database, &current.voters, current.k as usize, settled);
-            self.count_lease(replica);
+            self.0.upstreams.set_voters(replica.database, &current.voters, current.k as usize, settled);
+            self.recompute_lease(replica);
         }
         match duty {
-            Duty::Nothing => {}
-            Duty::Admit(allowed) => self.admit_replicas(replica, database, allowed).await?,
-            Duty::Demote => self.demote(replica, database.epoch, "another replica is primary now").await?,
-            Duty::Follow(route) => {
+            ReplicaTask::Nothing => {}
+            ReplicaTask::Admit(allowed) => self.admit_replicas(replica, database, allowed).await?,
+            ReplicaTask::Demote => {
+                self.demote(replica, database.epoch, "another replica is primary now").await?
+            }
+            ReplicaTask::Follow(route) => {
                 self.attach_checked(replica, route, &database.lineage).await?;
                 replica.arrange_slots(database.replicas.keys().copied()).await?;
                 if replica.downstream.status().streaming.is_none() && replica.instance.is_log_gone().await {
                     let mut state = replica.state();
                     // It may have been elected during the check.
-                    if state.obeys(replica.id, database.epoch).is_ok() {
+                    if state.check_epoch(replica.id, database.epoch).is_ok() {
                         state.run = RunState::Failed("the primary no longer has the log it needs".to_owned());
                     }
                 }
             }
             // Handled in `reconcile`.
-            Duty::Rewind(_) => {}
+            ReplicaTask::Rewind(_) => {}
         }
         if !database.is_barred(replica.id) && replica.instance.was_rewound() {
             replica.instance.forget_rewind().await?;
         }
-        Ok(Next::Look)
+        Ok(ReconcileResult::Continue)
     }
 
     /// New learners may replicate; those that the record no longer has may not.
     async fn admit_replicas(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         database: &Database,
         allowed: BTreeSet<ReplicaId>,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), HostError> {
         replica.arrange_slots(allowed.iter().copied()).await?;
         let mut state = replica.state();
-        let reign = database.epoch.reign();
+        let term = database.epoch.term();
         // The map may be older than the orders that came meanwhile.
-        if state.leads(replica.id, reign).is_ok() && state.arranges(replica.id, database.epoch).is_ok() {
+        if state.check_leading(replica.id, term).is_ok()
+            && state.accept_membership(replica.id, database.epoch).is_ok()
+        {
             let sockets = replica.instance.sockets().to_owned();
-            self.0.upstreams.admit(replica.database, replica.id, reign, sockets, allowed);
-            self.0.upstreams.admit_rewinds(replica.database, reign, rewinders(database));
+            self.0.upstreams.admit(replica.database, replica.id, term, sockets, allowed);
+            self.0.upstreams.admit_rewinds(replica.database, term, rewinders(database));
         }
         Ok(())
     }
 
     /// Stops a replica that a forced recovery gave up, and leaves its data untouched.
-    async fn set_aside(&self, replica: &Arc<Replica>) -> Result<Next, Failed> {
+    async fn quarantine(&self, replica: &Arc<LocalReplica>) -> Result<ReconcileResult, HostError> {
         tracing::warn!(
             database = %replica.database, replica = %replica.id,
             data = %replica.instance.data_directory().display(), "quarantined; its data is kept for salvage"
@@ -508,11 +532,11 @@ impl Agent {
         self.end_service(replica, "this copy was given up by a forced recovery").await;
         // An immediate stop leaves the WAL unchanged for salvage.
         replica.instance.stop(StopMode::Immediate, STOP_DEADLINE).await?;
-        Ok(Next::Gone)
+        Ok(ReconcileResult::Gone)
     }
 
     /// Closes the replica's gate and tunnels.
-    async fn end_service(&self, replica: &Arc<Replica>, why: &str) {
+    async fn end_service(&self, replica: &Arc<LocalReplica>, why: &str) {
         {
             let mut state = replica.state();
             if state.leading.take().is_some() {
@@ -526,19 +550,23 @@ impl Agent {
         }
     }
 
-    async fn discard(&self, replica: &Arc<Replica>, map: &PartitionMap) -> Result<Next, Failed> {
+    async fn discard(
+        &self,
+        replica: &Arc<LocalReplica>,
+        map: &PartitionMap,
+    ) -> Result<ReconcileResult, HostError> {
         if replica.id.0 > map.last_id {
-            return Ok(Next::Look);
+            return Ok(ReconcileResult::Continue);
         }
         tracing::info!(database = %replica.database, replica = %replica.id, "dropped from the map; deleting it");
         let _changing = replica.changing.lock().await;
         self.end_service(replica, "the database was dropped").await;
         replica.instance.destroy().await?;
-        Ok(Next::Gone)
+        Ok(ReconcileResult::Gone)
     }
 }
 
-pub(super) enum Next {
-    Look,
+pub(super) enum ReconcileResult {
+    Continue,
     Gone,
 }

@@ -1,12 +1,12 @@
 //! Samples this node's standbys, reports the faults that [`crate::decide::replay`] finds, and repairs them.
 
 use super::Agent;
-use super::fencing::Duty;
-use super::host::Failed;
-use super::replica::Replica;
+use super::fencing::ReplicaTask;
+use super::host::HostError;
+use super::replica::LocalReplica;
 use crate::decide::replay::{ReplayFault, ReplayWatch};
 use crate::instance::{Instance, StopMode};
-use quorate_model::disk::of_copies;
+use quorate_model::disk::replica_disk;
 use quorate_model::{ClusterSetting, Database, InstanceRole, RunState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,23 +31,23 @@ impl Agent {
         }
     }
 
-    async fn watch_standby(self, replica: Arc<Replica>) {
+    async fn watch_standby(self, replica: Arc<LocalReplica>) {
         let Some(instance) = replica.instance.real() else { return };
         let mut watch = ReplayWatch::default();
         while self.replica(replica.id).is_some() {
-            if let Err(error) = self.look_at_replay(&replica, instance, &mut watch).await {
+            if let Err(error) = self.check_replay(&replica, instance, &mut watch).await {
                 tracing::debug!(replica = %replica.id, %error, "replay was not checked");
             }
             tokio::time::sleep(INTERVAL).await;
         }
     }
 
-    async fn look_at_replay(
+    async fn check_replay(
         &self,
-        replica: &Replica,
+        replica: &LocalReplica,
         instance: &Instance,
         watch: &mut ReplayWatch,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), HostError> {
         let sample = if is_running_standby(replica) { instance.sample_replay().await? } else { None };
         let map = self.map();
         let (Some(sample), Some(database)) = (sample, map.databases.get(&replica.database)) else {
@@ -55,7 +55,7 @@ impl Agent {
             instance.set_replay_fault(None);
             return Ok(());
         };
-        let follows = matches!(replica.state().duty(replica.id, database), Duty::Follow(_));
+        let follows = matches!(replica.state().next_task(replica.id, database), ReplicaTask::Follow(_));
         // Time is counted in samples: a daemon that was suspended has observed nothing.
         let fault = watch.observe(sample, follows, INTERVAL);
         instance.set_replay_fault(fault.map(ReplayFault::describe));
@@ -72,7 +72,7 @@ impl Agent {
             return Ok(());
         }
         // On a full disk the instance would not start again.
-        let has_room = !of_copies(&self.0.host.disks()).is_some_and(|disk| disk.state.takes_nothing());
+        let has_room = !replica_disk(&self.0.host.disks()).is_some_and(|disk| disk.state.is_unwritable());
         if watch.take_repair(follows) && has_room {
             drop(self.stop_standby(replica, database, StopMode::Immediate, fault.describe()).await?);
         }
@@ -82,14 +82,14 @@ impl Agent {
     /// Stops a standby. Its reconciler starts it again once the returned guard is dropped.
     pub(super) async fn stop_standby<'a>(
         &self,
-        replica: &'a Replica,
+        replica: &'a LocalReplica,
         database: &Database,
         mode: StopMode,
         why: &str,
-    ) -> Result<MutexGuard<'a, ()>, Failed> {
+    ) -> Result<MutexGuard<'a, ()>, HostError> {
         let changing = replica.changing.lock().await;
         // It may have been promoted while the lock was awaited.
-        replica.state().obeys(replica.id, database.epoch)?;
+        replica.state().check_epoch(replica.id, database.epoch)?;
         if !is_running_standby(replica) {
             return Err(format!("{} is not a running standby", replica.id).into());
         }
@@ -104,7 +104,7 @@ impl Agent {
     }
 }
 
-fn is_running_standby(replica: &Replica) -> bool {
+fn is_running_standby(replica: &LocalReplica) -> bool {
     let state = replica.state();
     state.role == InstanceRole::Standby && state.run == RunState::Running
 }

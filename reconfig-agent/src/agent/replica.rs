@@ -1,8 +1,8 @@
 //! One replica on this node: its instance, its end of the tunnel, and what it has promised.
 
-use crate::agent::fencing::Standing;
-use crate::agent::host::{Parts, PromiseStore, ReplicaInstance, StandbyTunnel};
-use crate::decide::{Behalf, Failure};
+use crate::agent::fencing::FencingState;
+use crate::agent::host::{PromiseStore, ReplicaInstance, ReplicaParts, StandbyTunnel};
+use crate::decide::{OperationAttempt, OrderError};
 use crate::instance::InstanceError;
 use crate::tunnel::Route;
 use parking_lot::{Mutex, MutexGuard};
@@ -16,12 +16,12 @@ use std::sync::atomic::AtomicU32;
 use std::time::Instant;
 use tokio::sync::Notify;
 
-pub struct Replica {
+pub struct LocalReplica {
     pub id: ReplicaId,
     pub database: DatabaseId,
     pub instance: Arc<dyn ReplicaInstance>,
     pub downstream: Arc<dyn StandbyTunnel>,
-    state: Mutex<State>,
+    state: Mutex<LocalState>,
     promise: Box<dyn PromiseStore>,
     /// Held while the instance is built, started, promoted or stopped. A fence never waits for it.
     pub changing: tokio::sync::Mutex<()>,
@@ -32,12 +32,12 @@ pub struct Replica {
 }
 
 /// Guarded by one briefly held lock, so that a fence and an attach cannot interleave.
-pub struct State {
-    standing: Standing,
+pub struct LocalState {
+    standing: FencingState,
     pub report: Option<ReplicaReport>,
     pub capacity: CapacityChange,
     /// The latest attempt of an operation for which an order was obeyed here.
-    pub latest_order_for: Option<Behalf>,
+    pub latest_order_for: Option<OperationAttempt>,
     /// When its instance ended or was retired as a primary, until it is started again.
     pub led_until: Option<Instant>,
     /// The slots that were last set up, with the postmaster's pid at that time.
@@ -61,7 +61,7 @@ impl CapacityChange {
     }
 }
 
-impl State {
+impl LocalState {
     /// The last known end of its WAL; for a divergent replica, the position that was found divergent.
     pub fn position(&self) -> Option<Position> {
         let sampled = self.report.as_ref().and_then(|r| r.position);
@@ -69,26 +69,31 @@ impl State {
     }
 }
 
-impl Deref for State {
-    type Target = Standing;
+impl Deref for LocalState {
+    type Target = FencingState;
 
-    fn deref(&self) -> &Standing {
+    fn deref(&self) -> &FencingState {
         &self.standing
     }
 }
 
-impl DerefMut for State {
-    fn deref_mut(&mut self) -> &mut Standing {
+impl DerefMut for LocalState {
+    fn deref_mut(&mut self) -> &mut FencingState {
         &mut self.standing
     }
 }
 
-impl Replica {
-    pub fn new(database: DatabaseId, id: ReplicaId, parts: Parts, granted_until: BootTime) -> Replica {
-        let Parts { instance, downstream, promise, promised } = parts;
+impl LocalReplica {
+    pub fn new(
+        database: DatabaseId,
+        id: ReplicaId,
+        parts: ReplicaParts,
+        granted_until: BootTime,
+    ) -> LocalReplica {
+        let ReplicaParts { instance, downstream, promise, promised } = parts;
         // A grant made before a restart of this daemon is not remembered, but it still runs.
-        let standing = Standing::new(promised, granted_until);
-        let state = State {
+        let standing = FencingState::new(promised, granted_until);
+        let state = LocalState {
             standing,
             report: None,
             capacity: CapacityChange::default(),
@@ -97,7 +102,7 @@ impl Replica {
             slots: None,
             divergent_at: None,
         };
-        Replica {
+        LocalReplica {
             id,
             database,
             instance,
@@ -111,7 +116,7 @@ impl Replica {
     }
 
     /// Hold the guard only briefly: the ring's thread takes this lock too.
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, LocalState> {
         self.state.lock()
     }
 
@@ -142,40 +147,40 @@ impl Replica {
 
     /// Durably promises `epoch`, unless a newer one is promised. Older epochs are refused from the start of
     /// the call. The state lock is not held during the write.
-    pub async fn make_promise(&self, epoch: Epoch) -> Result<(), Failure> {
-        let refused = |promise| Failure::Promised { replica: self.id, promise };
-        let Some(reign) = self.state().begin_promise(epoch).map_err(refused)? else { return Ok(()) };
-        let unwritten = |e: io::Error| Failure::Instance(format!("the promise cannot be written: {e}"));
-        self.promise.write(reign).await.map_err(unwritten)?;
-        self.state().promised(reign).map_err(refused)
+    pub async fn make_promise(&self, epoch: Epoch) -> Result<(), OrderError> {
+        let refused = |promise| OrderError::Promised { replica: self.id, promise };
+        let Some(term) = self.state().begin_promise(epoch).map_err(refused)? else { return Ok(()) };
+        let unwritten = |e: io::Error| OrderError::Instance(format!("the promise cannot be written: {e}"));
+        self.promise.write(term).await.map_err(unwritten)?;
+        self.state().promise_persisted(term).map_err(refused)
     }
 
     /// Attaches the standby's tunnel unless a newer term is promised. This happens under the lock, so a fence
     /// either prevents the attachment or cuts it.
     ///
     /// The term is promised first; otherwise a new replica could grant leases to a deposed primary.
-    pub async fn attach(&self, route: Route) -> Result<(), Failure> {
+    pub async fn attach(&self, route: Route) -> Result<(), OrderError> {
         self.make_promise(route.epoch).await?;
         let state = self.state();
-        state.obeys(self.id, route.epoch)?;
+        state.check_epoch(self.id, route.epoch)?;
         self.downstream.attach(route);
         Ok(())
     }
 
     /// As [`LocalReplica::attach`], for a rewind and nothing else.
-    pub async fn attach_rewind(&self, route: Route) -> Result<(), Failure> {
+    pub async fn attach_rewind(&self, route: Route) -> Result<(), OrderError> {
         self.make_promise(route.epoch).await?;
         let state = self.state();
-        state.obeys(self.id, route.epoch)?;
+        state.check_epoch(self.id, route.epoch)?;
         self.downstream.attach_rewind(route);
         Ok(())
     }
 
     /// Records that its WAL diverged from the term's history, so it must not stream. Refused if a newer term
     /// is promised: the replica may have been elected in it.
-    pub fn set_divergent(&self, reign: Epoch, position: &Position) -> Result<(), Failure> {
+    pub fn set_divergent(&self, term: Epoch, position: &Position) -> Result<(), OrderError> {
         let mut state = self.state();
-        state.obeys(self.id, reign)?;
+        state.check_epoch(self.id, term)?;
         tracing::warn!(
             database = %self.database, replica = %self.id, lsn = %position.lsn,
             timeline = %position.timeline, epoch = %position.epoch,

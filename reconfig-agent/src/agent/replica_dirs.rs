@@ -1,7 +1,7 @@
 //! Records which cluster owns a node's replica directories. Replica ids are unique only within one map, so
 //! another cluster's directories must be neither used nor deleted as dropped replicas.
 
-use super::host::Failed;
+use super::host::HostError;
 use crate::instance::files::{self, Durability};
 use quorate_model::{ClusterId, ReplicaId};
 use std::io::ErrorKind;
@@ -12,7 +12,7 @@ const MARK: &str = "cluster";
 
 /// Claims `replicas` for this cluster, first moving another cluster's directories aside. False if the
 /// directory has an owner and this cluster has no id yet.
-pub fn claim(replicas: &Path, cluster: Option<ClusterId>) -> Result<bool, Failed> {
+pub fn claim(replicas: &Path, cluster: Option<ClusterId>) -> Result<bool, HostError> {
     let mark = replicas.join(MARK);
     let marked = match std::fs::read_to_string(&mark) {
         Ok(text) => Some(text.trim().to_owned()).filter(|text| !text.is_empty()),
@@ -44,7 +44,7 @@ pub fn claim(replicas: &Path, cluster: Option<ClusterId>) -> Result<bool, Failed
 
 /// Moves every replica directory into a subdirectory. An interrupted move resumes next time, because the
 /// marker still names the other cluster.
-fn put_aside(replicas: &Path, other: &str) -> Result<PathBuf, Failed> {
+fn put_aside(replicas: &Path, other: &str) -> Result<PathBuf, HostError> {
     let word: String = other.chars().filter(char::is_ascii_alphanumeric).take(32).collect();
     let aside = replicas.join(format!("of-{word}"));
     files::make_directory(&aside, 0o700)?;
@@ -72,7 +72,7 @@ fn put_aside(replicas: &Path, other: &str) -> Result<PathBuf, Failed> {
 /// The replica that owns a directory, including one left by an interrupted deletion.
 pub fn replica_of(directory: &str) -> Option<ReplicaId> {
     let own = directory
-        .strip_suffix(crate::instance::ASIDE)
+        .strip_suffix(crate::instance::DROPPED_SUFFIX)
         .and_then(|own| own.strip_suffix('.'))
         .unwrap_or(directory);
     ReplicaId::from_standby_name(own)

@@ -1,9 +1,9 @@
 //! Samples this node's replicas and pushes their reports to the coordinator.
 
 use super::Agent;
-use super::replica::Replica;
-use crate::instance::Process;
-use crate::protocol::Request;
+use super::replica::LocalReplica;
+use crate::instance::PostmasterState;
+use crate::protocol::AgentRequest;
 use quorate_model::{
     GateReport, InstanceRole, Lsn, NodeId, Position, Release, ReplicaReport, RunState, Timeline,
 };
@@ -47,7 +47,7 @@ impl Agent {
         self.replicas().iter().map(|replica| self.report(replica)).collect()
     }
 
-    fn report(&self, replica: &Arc<Replica>) -> ReplicaReport {
+    fn report(&self, replica: &Arc<LocalReplica>) -> ReplicaReport {
         let mut report = self_report(replica);
         report.node = self.0.node;
         let leads = replica.state().leading.is_some();
@@ -60,7 +60,7 @@ impl Agent {
             report.flush_lsn = report.flush_lsn.max(tunnel.acknowledged);
             report.lag_bytes = tunnel.upstream_end.since(report.flush_lsn);
         }
-        if let Some(trouble) = self.trouble(replica) {
+        if let Some(trouble) = self.impairment(replica) {
             match report.run {
                 RunState::Running => report.run = RunState::Impaired(trouble),
                 // Its starts keep failing until the fault, such as a full disk, is gone.
@@ -105,7 +105,7 @@ impl Agent {
         let told = leader.map_or_else(|| self.0.peers.nodes(), |leader| vec![leader]);
         let reports = self.reports();
         let tell = |node: NodeId| {
-            let body = encode(&Request::Push(self.for_node(node, reports.clone())));
+            let body = encode(&AgentRequest::Push(self.for_node(node, reports.clone())));
             async move {
                 if let Err(error) = self.0.peers.call(node, Service::Agent, body, PUSH_DEADLINE).await {
                     tracing::debug!(%node, %error, "a report was not delivered");
@@ -117,8 +117,8 @@ impl Agent {
 }
 
 /// Stores a running instance's progress for reports.
-async fn sample_one(replica: &Replica, deadline: Duration) {
-    if !matches!(*replica.instance.process().borrow(), Process::Running { .. }) {
+async fn sample_one(replica: &LocalReplica, deadline: Duration) {
+    if !matches!(*replica.instance.process().borrow(), PostmasterState::Running { .. }) {
         return;
     }
     let Ok(Ok(progress)) = tokio::time::timeout(deadline, replica.instance.progress()).await else { return };
@@ -131,15 +131,20 @@ async fn sample_one(replica: &Replica, deadline: Duration) {
     replica.state().report = Some(report);
 }
 
-fn self_report(replica: &Replica) -> ReplicaReport {
+fn self_report(replica: &LocalReplica) -> ReplicaReport {
     let state = replica.state();
     let (pid, run) = match (&*replica.instance.process().borrow(), &state.run) {
         // The reconciler may not have seen the exit yet.
-        (Process::Exited { reason, .. }, RunState::Running) => (None, RunState::Stopped(reason.clone())),
-        (Process::Hung { pid }, RunState::Running) => (Some(*pid), RunState::Hung),
-        (Process::Running { pid } | Process::Hung { pid } | Process::Starting { pid }, run) => {
-            (Some(*pid), run.clone())
+        (PostmasterState::Exited { reason, .. }, RunState::Running) => {
+            (None, RunState::Stopped(reason.clone()))
         }
+        (PostmasterState::Hung { pid }, RunState::Running) => (Some(*pid), RunState::Hung),
+        (
+            PostmasterState::Running { pid }
+            | PostmasterState::Hung { pid }
+            | PostmasterState::Starting { pid },
+            run,
+        ) => (Some(*pid), run.clone()),
         (_, run) => (None, run.clone()),
     };
     let sampled = state.report.as_ref();

@@ -5,11 +5,11 @@
 //! new id.
 
 use super::Agent;
-use super::fencing::Duty;
-use super::host::{Failed, ReplicaInstance};
-use super::reconciler::Next;
-use super::replica::Replica;
-use crate::decide::Failure;
+use super::fencing::ReplicaTask;
+use super::host::{HostError, ReplicaInstance};
+use super::reconciler::ReconcileResult;
+use super::replica::LocalReplica;
+use crate::decide::OrderError;
 use crate::instance::InstanceError;
 use crate::tunnel::Route;
 use quorate_model::{Database, RunState};
@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The first check is delayed too, so that an error from before the rewind does not count.
-const LOOK: Duration = Duration::from_secs(2);
+const WAL_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns when the primary no longer has the WAL that the replica needs to become consistent. The start
 /// would otherwise take minutes to fail.
-async fn asks_in_vain(instance: &dyn ReplicaInstance) {
+async fn wait_until_wal_is_gone(instance: &dyn ReplicaInstance) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(WAL_CHECK_INTERVAL).await;
         if instance.is_log_gone().await {
             return;
         }
@@ -33,16 +33,16 @@ async fn asks_in_vain(instance: &dyn ReplicaInstance) {
 impl Agent {
     pub(super) async fn rewind(
         &self,
-        replica: &Arc<Replica>,
+        replica: &Arc<LocalReplica>,
         database: &Database,
         route: Route,
-    ) -> Result<Next, Failed> {
+    ) -> Result<ReconcileResult, HostError> {
         let _changing = replica.changing.lock().await;
         {
             let mut state = replica.state();
             // Decided again under the lock: a fence may have come between.
-            if state.duty(replica.id, database) != Duty::Rewind(route.clone()) {
-                return Ok(Next::Look);
+            if state.next_task(replica.id, database) != ReplicaTask::Rewind(route.clone()) {
+                return Ok(ReconcileResult::Continue);
             }
             state.run = RunState::Rewinding;
         }
@@ -58,10 +58,11 @@ impl Agent {
             state.started();
             drop(state);
             replica.wake.notify_one();
-            return Ok(Next::Look);
+            return Ok(ReconcileResult::Continue);
         };
         replica.downstream.cut().await;
-        let is_final = replica.instance.distrust().is_some() || matches!(error, InstanceError::NotRewound(_));
+        let is_final =
+            replica.instance.unusable_reason().is_some() || matches!(error, InstanceError::NotRewound(_));
         if is_final {
             replica.set_run(RunState::Failed(format!("the rewind failed: {error}")));
         } else {
@@ -72,18 +73,18 @@ impl Agent {
         Err(error.into())
     }
 
-    async fn rewind_to(&self, replica: &Arc<Replica>, route: &Route) -> Result<(), InstanceError> {
+    async fn rewind_to(&self, replica: &Arc<LocalReplica>, route: &Route) -> Result<(), InstanceError> {
         let instance = &replica.instance;
         replica.downstream.cut().await;
         // Attaching fails if a newer term has fenced the replica meanwhile.
-        let overtaken = |failure: Failure| InstanceError::SourceNotReady(failure.to_string());
+        let overtaken = |failure: OrderError| InstanceError::SourceNotReady(failure.to_string());
         replica.attach_rewind(route.clone()).await.map_err(overtaken)?;
         instance.rewind().await?;
         replica.downstream.cut().await;
         replica.attach(route.clone()).await.map_err(overtaken)?;
         tokio::select! {
             finished = instance.finish_rewind() => finished?,
-            () = asks_in_vain(instance.as_ref()) => {
+            () = wait_until_wal_is_gone(instance.as_ref()) => {
                 let gone = "the primary no longer has the log that it needs".to_owned();
                 return Err(InstanceError::NotRewound(gone));
             }

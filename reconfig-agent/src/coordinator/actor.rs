@@ -5,18 +5,18 @@ mod orders;
 mod proposals;
 
 use super::failpoint;
-use super::inbox::{Event, Point, Proposal};
-use super::nodes::Nodes;
+use super::inbox::{CoordinatorEvent, FailpointSite, PendingProposal};
+use super::nodes::NodeMonitor;
 use super::refusals::Refusals;
-use super::step_timer::Laps;
+use super::step_timer::StepTimer;
 use super::unix_time::unix_ms;
-use crate::decide::{self, Act, Claim, Heard, Progress, Timers, Trigger, View};
-use crate::map::{Leader, Map, ProposeError};
+use crate::decide::{self, ClusterView, Decision, LastReport, OperationClaim, TermProgress, Timers, Trigger};
+use crate::map::{Leader, MapAccess, ProposeError};
 use parking_lot::Mutex;
-use proposals::word_of;
+use proposals::failpoint_name;
 use quorate_model::{
-    Applied, Change, Command, Database, DatabaseId, GateReport, NodeId, OperationId, PartitionMap, ReplicaId,
-    ReplicaReport, RunState,
+    Command, CommandResult, Database, DatabaseChange, DatabaseId, GateReport, NodeId, OperationId,
+    PartitionMap, ReplicaId, ReplicaReport, RunState,
 };
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,23 +33,23 @@ const RECHECK: Duration = Duration::from_millis(500);
 pub(super) struct Actor {
     me: NodeId,
     timers: Timers,
-    map: Arc<dyn Map>,
+    map: Arc<dyn MapAccess>,
     watch: watch::Receiver<Arc<PartitionMap>>,
     leader: watch::Receiver<Leader>,
     peers: Arc<dyn PeerNetwork>,
-    inbox: mpsc::Sender<Event>,
+    inbox: mpsc::Sender<CoordinatorEvent>,
     shared_down: Arc<Mutex<BTreeSet<NodeId>>>,
-    born: Instant,
+    started: Instant,
     leading_since_ms: Option<u64>,
-    nodes: Nodes,
-    reports: BTreeMap<ReplicaId, Heard>,
-    progress: BTreeMap<DatabaseId, Progress>,
-    laps: BTreeMap<DatabaseId, Laps>,
+    nodes: NodeMonitor,
+    reports: BTreeMap<ReplicaId, LastReport>,
+    progress: BTreeMap<DatabaseId, TermProgress>,
+    laps: BTreeMap<DatabaseId, StepTimer>,
     /// Databases with a proposal that is in flight or not yet applied on this node.
     proposing: BTreeMap<DatabaseId, Proposing>,
     refusals: Refusals,
     /// Operations claimed since this node became leader.
-    claims: BTreeMap<OperationId, Claim>,
+    claims: BTreeMap<OperationId, OperationClaim>,
     claiming: BTreeSet<OperationId>,
 }
 
@@ -62,10 +62,10 @@ impl Actor {
     pub fn new(
         me: NodeId,
         timers: Timers,
-        map: Arc<dyn Map>,
+        map: Arc<dyn MapAccess>,
         leader: watch::Receiver<Leader>,
         peers: Arc<dyn PeerNetwork>,
-        inbox: mpsc::Sender<Event>,
+        inbox: mpsc::Sender<CoordinatorEvent>,
         shared_down: Arc<Mutex<BTreeSet<NodeId>>>,
     ) -> Actor {
         let watch = map.watch();
@@ -78,9 +78,9 @@ impl Actor {
             peers,
             inbox,
             shared_down,
-            born: Instant::now(),
+            started: Instant::now(),
             leading_since_ms: None,
-            nodes: Nodes::default(),
+            nodes: NodeMonitor::default(),
             reports: BTreeMap::new(),
             progress: BTreeMap::new(),
             laps: BTreeMap::new(),
@@ -92,14 +92,14 @@ impl Actor {
     }
 
     fn now_ms(&self) -> u64 {
-        self.born.elapsed().as_millis() as u64 + 1
+        self.started.elapsed().as_millis() as u64 + 1
     }
 
     fn now_us(&self) -> u64 {
-        self.born.elapsed().as_micros() as u64 + 1
+        self.started.elapsed().as_micros() as u64 + 1
     }
 
-    pub async fn run(mut self, mut events: mpsc::Receiver<Event>, stop: CancellationToken) {
+    pub async fn run(mut self, mut events: mpsc::Receiver<CoordinatorEvent>, stop: CancellationToken) {
         let mut recheck = Instant::now();
         let mut leader = self.leader.clone();
         let mut watch = self.watch.clone();
@@ -109,9 +109,9 @@ impl Actor {
             tokio::select! {
                 event = events.recv() => {
                     let Some(event) = event else { return };
-                    self.take(event);
+                    self.handle(event);
                     while let Ok(event) = events.try_recv() {
-                        self.take(event);
+                        self.handle(event);
                     }
                 }
                 changed = watch.changed() => if changed.is_err() { return },
@@ -133,27 +133,29 @@ impl Actor {
         }
     }
 
-    fn take(&mut self, event: Event) {
+    fn handle(&mut self, event: CoordinatorEvent) {
         let now = self.now_ms();
         match event {
-            Event::Reports { from, reports } => self.heard(from, reports, now),
-            Event::Suspect { node, reporter, silent_ms } => {
+            CoordinatorEvent::Reports { from, reports } => self.on_reports(from, reports, now),
+            CoordinatorEvent::Suspect { node, reporter, silent_ms } => {
                 self.nodes.check(node, reporter, silent_ms, &self.peers, &self.inbox);
             }
-            Event::Alive { node } => self.nodes.check(node, self.me, 0, &self.peers, &self.inbox),
-            Event::Checked { node, reporter, silent_ms, answered } => {
+            CoordinatorEvent::Alive { node } => self.nodes.check(node, self.me, 0, &self.peers, &self.inbox),
+            CoordinatorEvent::Checked { node, reporter, silent_ms, answered } => {
                 self.nodes.checked(node, reporter, silent_ms, answered, now);
                 self.publish_down();
             }
-            Event::Disks(disks) => self.nodes.disks = disks,
-            Event::Obeyed { database, given, outcome } => {
-                self.obeyed(database, given, outcome, now);
+            CoordinatorEvent::Disks(disks) => self.nodes.disks = disks,
+            CoordinatorEvent::OrderFinished { database, sent, outcome } => {
+                self.on_order_finished(database, sent, outcome, now);
             }
-            Event::Proposed { database, version, proposal, point, outcome } => {
+            CoordinatorEvent::Proposed { database, version, proposal, point, outcome } => {
                 self.proposed(database, version, proposal, point, outcome);
             }
-            Event::Claimed { operation, point, outcome } => self.claimed(operation, point, outcome),
-            Event::Doubt { node, reporter } => self.doubt(node, reporter),
+            CoordinatorEvent::Claimed { operation, point, outcome } => {
+                self.claimed(operation, point, outcome)
+            }
+            CoordinatorEvent::ForcedSuspicion { node, reporter } => self.on_forced_suspicion(node, reporter),
         }
     }
 
@@ -170,18 +172,20 @@ impl Actor {
         }
     }
 
-    fn heard(&mut self, from: NodeId, reports: Vec<ReplicaReport>, now: u64) {
-        self.nodes.heard(from);
+    fn on_reports(&mut self, from: NodeId, reports: Vec<ReplicaReport>, now: u64) {
+        self.nodes.mark_up(from);
         self.publish_down();
         let named: BTreeSet<ReplicaId> = reports.iter().map(|r| r.replica).collect();
         // A replica that the map places on the node but that the node does not report is absent.
         let map = self.watch.borrow().clone();
         for database in map.databases.values() {
             for id in database.replicas_on(from).filter(|r| !named.contains(r)) {
-                let unwell_since_ms = self.reports.get(&id).and_then(|h| h.unwell_since_ms).or(Some(now));
-                let led = self.reports.get(&id).and_then(|h| h.led);
+                let unhealthy_since_ms =
+                    self.reports.get(&id).and_then(|h| h.unhealthy_since_ms).or(Some(now));
+                let last_open_term = self.reports.get(&id).and_then(|h| h.last_open_term);
                 let report = ReplicaReport::absent(database.id, id, from);
-                self.reports.insert(id, Heard { report, at_ms: now, unwell_since_ms, led });
+                self.reports
+                    .insert(id, LastReport { report, at_ms: now, unhealthy_since_ms, last_open_term });
             }
         }
         let is_dropped = |report: &ReplicaReport| {
@@ -194,12 +198,15 @@ impl Actor {
             }
             let unwell = report.run != RunState::Running;
             let known = self.reports.get(&report.replica);
-            let unwell_since_ms = unwell.then(|| known.and_then(|h| h.unwell_since_ms).unwrap_or(now));
-            let led = match report.gate {
-                GateReport::Open(reign) => Some(reign),
-                _ => known.and_then(|h| h.led),
+            let unhealthy_since_ms = unwell.then(|| known.and_then(|h| h.unhealthy_since_ms).unwrap_or(now));
+            let last_open_term = match report.gate {
+                GateReport::Open(term) => Some(term),
+                _ => known.and_then(|h| h.last_open_term),
             };
-            self.reports.insert(report.replica, Heard { report, at_ms: now, unwell_since_ms, led });
+            self.reports.insert(
+                report.replica,
+                LastReport { report, at_ms: now, unhealthy_since_ms, last_open_term },
+            );
         }
     }
 
@@ -243,13 +250,13 @@ impl Actor {
                 }
                 self.proposing.remove(&database.id);
             }
-            let reign = database.epoch.reign();
-            let progress = self.progress.entry(database.id).or_insert_with(|| Progress::new(reign));
-            if progress.reign != reign {
-                *progress = Progress::new(reign);
+            let term = database.epoch.term();
+            let progress = self.progress.entry(database.id).or_insert_with(|| TermProgress::new(term));
+            if progress.term != term {
+                *progress = TermProgress::new(term);
             }
             progress.enter(database.phase.name(), now_ms);
-            let view = View {
+            let view = ClusterView {
                 me: self.me,
                 now_ms,
                 unix_ms: unix_ms(),
@@ -264,8 +271,8 @@ impl Actor {
             let acts = decide::next(&view, database, progress);
             for act in acts {
                 match act {
-                    Act::Elect(trigger) => elections.push((database.id, database.version, trigger)),
-                    act => self.act(&map, database, act),
+                    Decision::Elect(trigger) => elections.push((database.id, database.version, trigger)),
+                    act => self.dispatch(&map, database, act),
                 }
             }
         }
@@ -282,24 +289,24 @@ impl Actor {
             self.proposing.insert(*database, Proposing { version: *version, ended: false });
             // The election that ends a switchover continues the switchover's timer.
             if !(trigger.switchover && self.laps.contains_key(database)) {
-                self.laps.insert(*database, Laps::begin(trigger.detect_ms, self.now_us()));
+                self.laps.insert(*database, StepTimer::begin(trigger.detect_ms, self.now_us()));
             }
             let name = map.databases.get(database).map(|d| map.full_name(d));
             tracing::warn!(database = name, reason = trigger.reason, "electing a primary");
             commands.push(Command::Reconfigure {
                 database: *database,
                 version: *version,
-                change: Change::Elect { coordinator: self.me },
+                change: DatabaseChange::Elect { coordinator: self.me },
             });
         }
-        let point = Point { scope: "electing", step: "record_elect" };
+        let point = FailpointSite { scope: "electing", step: "record_elect" };
         failpoint::hit(point.scope, "before", point.step);
         let (map, inbox) = (self.map.clone(), self.inbox.clone());
         tokio::spawn(async move {
             let outcome = map.propose(Command::Batch(commands)).await;
             for (i, (database, version, trigger)) in elections.into_iter().enumerate() {
                 let outcome = match &outcome {
-                    Ok(Applied::Batch(results)) => match results.get(i) {
+                    Ok(CommandResult::Batch(results)) => match results.get(i) {
                         Some(Ok(applied)) => Ok(applied.clone()),
                         Some(Err(refusal)) => Err(ProposeError::Refused(refusal.clone())),
                         None => Err(ProposeError::Unavailable("no answer".to_owned())),
@@ -307,17 +314,19 @@ impl Actor {
                     Ok(other) => Ok(other.clone()),
                     Err(e) => Err(e.clone()),
                 };
-                let proposal = Proposal::Elect(trigger);
-                let _ = inbox.send(Event::Proposed { database, version, proposal, point, outcome }).await;
+                let proposal = PendingProposal::Elect(trigger);
+                let _ = inbox
+                    .send(CoordinatorEvent::Proposed { database, version, proposal, point, outcome })
+                    .await;
             }
         });
     }
 
     /// Fences the primaries of a node that an operator suspects. Healthy ones are re-elected.
-    fn doubt(&mut self, node: NodeId, reporter: NodeId) {
+    fn on_forced_suspicion(&mut self, node: NodeId, reporter: NodeId) {
         let Some(leading_since_ms) = self.leading_since_ms else { return };
         let map = self.watch.borrow().clone();
-        let view = View {
+        let view = ClusterView {
             me: self.me,
             now_ms: self.now_ms(),
             unix_ms: unix_ms(),
@@ -342,70 +351,70 @@ impl Actor {
             let inbox = self.inbox.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(TICK).await;
-                let _ = inbox.send(Event::Doubt { node, reporter }).await;
+                let _ = inbox.send(CoordinatorEvent::ForcedSuspicion { node, reporter }).await;
             });
         }
         self.elect(&map, free);
     }
 
-    fn act(&mut self, map: &PartitionMap, database: &Database, act: Act) {
-        let word = |id: OperationId| map.operations.get(&id).map_or("operation", |o| o.kind.word());
+    fn dispatch(&mut self, map: &PartitionMap, database: &Database, act: Decision) {
+        let word = |id: OperationId| map.operations.get(&id).map_or("operation", |o| o.kind.failpoint_name());
         let now_ms = unix_ms();
-        if let Act::Claim { operation, attempt } = act {
-            self.claim(operation, attempt, Point { scope: word(operation), step: "claim" });
+        if let Decision::Claim { operation, attempt } = act {
+            self.claim(operation, attempt, FailpointSite { scope: word(operation), step: "claim" });
             return;
         }
         if self.proposing.contains_key(&database.id) {
             return;
         }
-        if let Act::Propose { change, .. } | Act::Advance { change: Some(change), .. } = &act
-            && self.refusals.holds(database, change, self.now_ms())
+        if let Decision::Propose { change, .. } | Decision::Advance { change: Some(change), .. } = &act
+            && self.refusals.is_paused(database, change, self.now_ms())
         {
             return;
         }
         match act {
-            Act::Order(order) => self.order(database, order),
-            Act::Elect(_) | Act::Claim { .. } => {}
-            Act::Propose { change, note } => {
-                if matches!(change, Change::Promote { .. }) {
+            Decision::Order(order) => self.order(database, order),
+            Decision::Elect(_) | Decision::Claim { .. } => {}
+            Decision::Propose { change, note } => {
+                if matches!(change, DatabaseChange::Promote { .. }) {
                     self.lap(database.id, "fence");
                 }
                 tracing::debug!(database = %database.id, ?change, "proposing");
-                let point = Point { scope: database.phase.name(), step: word_of(&change) };
+                let point = FailpointSite { scope: database.phase.name(), step: failpoint_name(&change) };
                 let command = Command::Reconfigure {
                     database: database.id,
                     version: database.version,
                     change: change.clone(),
                 };
                 let event = self.event(map, database, note);
-                self.propose(database, command, Proposal::Change(change, event), point);
+                self.propose(database, command, PendingProposal::Change(change, event), point);
             }
-            Act::Advance { operation, attempt, step, change, note } => {
-                let point = Point { scope: word(operation), step: step.word() };
+            Decision::Advance { operation, attempt, step, change, note } => {
+                let point = FailpointSite { scope: word(operation), step: step.failpoint_name() };
                 tracing::info!(database = %database.id, %operation, attempt, %step, "operation");
                 let with = change.clone().map(|change| (database.version, change));
                 let command = Command::Advance { operation, attempt, step, change: with, now_ms };
                 match change {
                     Some(change) => {
                         let event = self.event(map, database, note);
-                        self.propose(database, command, Proposal::Change(change, event), point);
+                        self.propose(database, command, PendingProposal::Change(change, event), point);
                     }
                     None => self.spawn_progress(command, point),
                 }
             }
-            Act::GiveUp { operation, attempt, because } => {
+            Decision::Abort { operation, attempt, because } => {
                 tracing::warn!(database = %database.id, %operation, because, "giving an operation up");
                 let (attempt, because) = (Some(attempt), Some(because));
                 let command = Command::CancelOperation { operation, attempt, because, now_ms };
-                let point = Point { scope: word(operation), step: "give_up" };
-                self.propose(database, command, Proposal::Operation(None), point);
+                let point = FailpointSite { scope: word(operation), step: "give_up" };
+                self.propose(database, command, PendingProposal::Operation(None), point);
             }
-            Act::EndOperation { operation, attempt, state, note } => {
+            Decision::EndOperation { operation, attempt, state, note } => {
                 tracing::info!(database = %database.id, %operation, ?state, "operation ends");
                 let command = Command::EndOperation { operation, attempt, state, now_ms };
-                let point = Point { scope: word(operation), step: "end" };
+                let point = FailpointSite { scope: word(operation), step: "end" };
                 let event = self.event(map, database, note);
-                self.propose(database, command, Proposal::Operation(event), point);
+                self.propose(database, command, PendingProposal::Operation(event), point);
             }
         }
     }

@@ -1,14 +1,15 @@
 //! The messages that the coordinator's actor receives.
 
-use crate::decide::{Failure, OrderKind, Reply, Trigger};
+use crate::decide::{OrderError, OrderKind, OrderReply, Trigger};
 use crate::map::ProposeError;
 use quorate_model::{
-    Applied, Change, DatabaseId, DiskState, Epoch, NodeId, OperationId, ReplicaId, ReplicaReport,
+    CommandResult, DatabaseChange, DatabaseId, DiskState, Epoch, NodeId, OperationId, ReplicaId,
+    ReplicaReport,
 };
 use std::collections::BTreeMap;
 
 /// The actor's input.
-pub(super) enum Event {
+pub(super) enum CoordinatorEvent {
     Reports {
         from: NodeId,
         reports: Vec<ReplicaReport>,
@@ -30,32 +31,32 @@ pub(super) enum Event {
     },
     /// Nodes with unhealthy disks.
     Disks(BTreeMap<NodeId, DiskState>),
-    Obeyed {
+    OrderFinished {
         database: DatabaseId,
-        given: Given,
-        outcome: Result<Reply, Failure>,
+        sent: SentOrder,
+        outcome: Result<OrderReply, OrderError>,
     },
     Proposed {
         database: DatabaseId,
         version: u64,
-        proposal: Proposal,
-        point: Point,
-        outcome: Result<Applied, ProposeError>,
+        proposal: PendingProposal,
+        point: FailpointSite,
+        outcome: Result<CommandResult, ProposeError>,
     },
     Claimed {
         operation: OperationId,
-        point: Point,
-        outcome: Result<Applied, ProposeError>,
+        point: FailpointSite,
+        outcome: Result<CommandResult, ProposeError>,
     },
     /// An operator suspects a node, even if it responds.
-    Doubt {
+    ForcedSuspicion {
         node: NodeId,
         reporter: NodeId,
     },
 }
 
 /// What the actor needs to interpret the reply to an order.
-pub(super) struct Given {
+pub(super) struct SentOrder {
     pub kind: OrderKind,
     pub replica: ReplicaId,
     pub epoch: Epoch,
@@ -65,15 +66,15 @@ pub(super) struct Given {
 
 /// Identifies the failpoints before and after a proposal.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Point {
+pub(super) struct FailpointSite {
     pub scope: &'static str,
     pub step: &'static str,
 }
 
 /// A proposal in flight, with the event that is recorded with it.
 #[derive(Debug)]
-pub(super) enum Proposal {
+pub(super) enum PendingProposal {
     Elect(Trigger),
-    Change(Change, Option<quorate_model::Event>),
+    Change(DatabaseChange, Option<quorate_model::Event>),
     Operation(Option<quorate_model::Event>),
 }

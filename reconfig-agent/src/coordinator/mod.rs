@@ -14,8 +14,8 @@ mod step_timer;
 mod unix_time;
 
 use crate::decide::Timers;
-use crate::map::{Leader, Map};
-use inbox::Event;
+use crate::map::{Leader, MapAccess};
+use inbox::CoordinatorEvent;
 use parking_lot::Mutex;
 use quorate_model::{NodeId, ReplicaReport};
 use quorate_transport::PeerNetwork;
@@ -30,7 +30,7 @@ const QUEUE: usize = 4096;
 /// A cheap handle to the actor.
 #[derive(Clone)]
 pub struct Coordinator {
-    inbox: mpsc::Sender<Event>,
+    inbox: mpsc::Sender<CoordinatorEvent>,
     down: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
@@ -38,7 +38,7 @@ impl Coordinator {
     pub fn start(
         me: NodeId,
         timers: Timers,
-        map: Arc<dyn Map>,
+        map: Arc<dyn MapAccess>,
         leader: watch::Receiver<Leader>,
         peers: Arc<dyn PeerNetwork>,
         stop: CancellationToken,
@@ -51,32 +51,32 @@ impl Coordinator {
         coordinator
     }
 
-    fn send(&self, event: Event) {
+    fn send(&self, event: CoordinatorEvent) {
         if self.inbox.try_send(event).is_err() {
             tracing::debug!("the coordinator's queue is full; the event will be repeated");
         }
     }
 
     /// A node's report of its replicas.
-    pub fn hear(&self, from: NodeId, reports: Vec<ReplicaReport>) {
-        self.send(Event::Reports { from, reports });
+    pub fn submit_reports(&self, from: NodeId, reports: Vec<ReplicaReport>) {
+        self.send(CoordinatorEvent::Reports { from, reports });
     }
 
     /// A ring neighbour has received nothing from `node` for `silent_ms`.
     pub fn suspect(&self, node: NodeId, reporter: NodeId, silent_ms: u64) {
-        self.send(Event::Suspect { node, reporter, silent_ms });
+        self.send(CoordinatorEvent::Suspect { node, reporter, silent_ms });
     }
 
     /// An operator suspects `node`. If it does not respond, it is marked down; otherwise its primaries are
     /// fenced and re-elected.
-    pub fn doubt(&self, node: NodeId, reporter: NodeId) {
-        self.send(Event::Suspect { node, reporter, silent_ms: 0 });
-        self.send(Event::Doubt { node, reporter });
+    pub fn force_suspicion(&self, node: NodeId, reporter: NodeId) {
+        self.send(CoordinatorEvent::Suspect { node, reporter, silent_ms: 0 });
+        self.send(CoordinatorEvent::ForcedSuspicion { node, reporter });
     }
 
     /// The ring received a packet from a suspect.
     pub fn alive(&self, node: NodeId) {
-        self.send(Event::Alive { node });
+        self.send(CoordinatorEvent::Alive { node });
     }
 
     /// Nodes that this coordinator considers down.

@@ -1,10 +1,10 @@
 //! Tracks unhealthy disks and down nodes. A node is down if the ring suspects it and the coordinator cannot
 //! reach it.
 
-use super::inbox::Event;
+use super::inbox::CoordinatorEvent;
 use crate::decide::NodeDown;
-use crate::protocol::{Request, Response, ask_disks};
-use quorate_model::disk::of_copies;
+use crate::protocol::{AgentRequest, AgentResponse, ask_disks};
+use quorate_model::disk::replica_disk;
 use quorate_model::{DiskState, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,14 +19,14 @@ const DISKS_EVERY: Duration = Duration::from_secs(5);
 const DISKS_DEADLINE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct Nodes {
+pub struct NodeMonitor {
     pub down: BTreeMap<NodeId, NodeDown>,
     pub disks: BTreeMap<NodeId, DiskState>,
     checking: BTreeSet<NodeId>,
     disks_asked: Option<Instant>,
 }
 
-impl Nodes {
+impl NodeMonitor {
     /// Pings a suspect, unless a ping is in flight.
     pub fn check(
         &mut self,
@@ -34,17 +34,17 @@ impl Nodes {
         reporter: NodeId,
         silent_ms: u64,
         peers: &Arc<dyn PeerNetwork>,
-        inbox: &mpsc::Sender<Event>,
+        inbox: &mpsc::Sender<CoordinatorEvent>,
     ) {
         if !self.checking.insert(node) {
             return;
         }
         let (peers, inbox) = (peers.clone(), inbox.clone());
         tokio::spawn(async move {
-            let answer = peers.call(node, Service::Agent, encode(&Request::Ping), CHECK_DEADLINE).await;
-            let answered = answer.is_ok_and(|a| decode::<Response>(&a).is_ok());
+            let answer = peers.call(node, Service::Agent, encode(&AgentRequest::Ping), CHECK_DEADLINE).await;
+            let answered = answer.is_ok_and(|a| decode::<AgentResponse>(&a).is_ok());
             // Fails only if the actor has stopped.
-            let _ = inbox.send(Event::Checked { node, reporter, silent_ms, answered }).await;
+            let _ = inbox.send(CoordinatorEvent::Checked { node, reporter, silent_ms, answered }).await;
         });
     }
 
@@ -67,7 +67,7 @@ impl Nodes {
         &mut self,
         map: Arc<PartitionMap>,
         peers: &Arc<dyn PeerNetwork>,
-        inbox: &mpsc::Sender<Event>,
+        inbox: &mpsc::Sender<CoordinatorEvent>,
     ) {
         if self.disks_asked.is_some_and(|asked| asked.elapsed() < DISKS_EVERY) {
             return;
@@ -78,14 +78,14 @@ impl Nodes {
             let reports = ask_disks(peers.as_ref(), &map, DISKS_DEADLINE).await;
             let states = reports
                 .into_iter()
-                .filter_map(|(node, disks)| Some((node, of_copies(&disks)?.state.clone())));
-            let unwell = states.filter(|(_, state)| *state != DiskState::Well).collect();
+                .filter_map(|(node, disks)| Some((node, replica_disk(&disks)?.state.clone())));
+            let unwell = states.filter(|(_, state)| *state != DiskState::Healthy).collect();
             // Fails only if the actor has stopped.
-            let _ = inbox.send(Event::Disks(unwell)).await;
+            let _ = inbox.send(CoordinatorEvent::Disks(unwell)).await;
         });
     }
 
-    pub fn heard(&mut self, node: NodeId) {
+    pub fn mark_up(&mut self, node: NodeId) {
         if self.down.remove(&node).is_some() {
             tracing::info!(%node, "the node is back");
         }

@@ -1,6 +1,6 @@
 //! Backs off from refused changes, which would otherwise be proposed and refused on every tick.
 
-use quorate_model::{Change, Database, DatabaseId};
+use quorate_model::{Database, DatabaseChange, DatabaseId};
 use std::collections::BTreeMap;
 
 /// The pause is limited because some refusals depend on more than the database's record.
@@ -11,17 +11,17 @@ pub struct Refusals(BTreeMap<DatabaseId, Refused>);
 
 struct Refused {
     version: u64,
-    change: Change,
+    change: DatabaseChange,
     until_ms: u64,
 }
 
 impl Refusals {
-    pub fn add(&mut self, database: DatabaseId, version: u64, change: Change, now_ms: u64) {
+    pub fn add(&mut self, database: DatabaseId, version: u64, change: DatabaseChange, now_ms: u64) {
         self.0.insert(database, Refused { version, change, until_ms: now_ms + PAUSE_MS });
     }
 
     /// Whether this change was refused recently, at the same version.
-    pub fn holds(&self, database: &Database, change: &Change, now_ms: u64) -> bool {
+    pub fn is_paused(&self, database: &Database, change: &DatabaseChange, now_ms: u64) -> bool {
         self.0.get(&database.id).is_some_and(|refused| {
             refused.version == database.version && refused.change == *change && now_ms < refused.until_ms
         })
@@ -54,14 +54,14 @@ mod tests {
     #[test]
     fn a_refused_change_waits_for_a_new_version_or_the_pause() {
         let mut database = database();
-        let change = |replica| Change::DropReplica { replica: ReplicaId(replica) };
+        let change = |replica| DatabaseChange::DropReplica { replica: ReplicaId(replica) };
         let mut refusals = Refusals::default();
-        assert!(!refusals.holds(&database, &change(1), 0));
+        assert!(!refusals.is_paused(&database, &change(1), 0));
         refusals.add(database.id, database.version, change(1), 0);
-        assert!(refusals.holds(&database, &change(1), PAUSE_MS - 1));
-        assert!(!refusals.holds(&database, &change(2), 0), "another change may be right");
-        assert!(!refusals.holds(&database, &change(1), PAUSE_MS));
+        assert!(refusals.is_paused(&database, &change(1), PAUSE_MS - 1));
+        assert!(!refusals.is_paused(&database, &change(2), 0), "another change may be right");
+        assert!(!refusals.is_paused(&database, &change(1), PAUSE_MS));
         database.version += 1;
-        assert!(!refusals.holds(&database, &change(1), 0));
+        assert!(!refusals.is_paused(&database, &change(1), 0));
     }
 }

@@ -3,8 +3,8 @@
 
 use super::unix_time::unix_ms;
 use crate::decide::rollout::{RolloutStep, next_step};
-use crate::map::{Leader, Map};
-use crate::protocol::{CapacityAction, CapacityOrder, Request, Response, ask_capacities};
+use crate::map::{Leader, MapAccess};
+use crate::protocol::{AgentRequest, AgentResponse, CapacityAction, CapacityOrder, ask_capacities};
 use quorate_model::{Capacity, CapacityGoal, Command, Database, DatabaseId, ReplicaId};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ const LONGEST_PAUSE_S: u64 = 600;
 const DATABASES_AT_ONCE: usize = 4;
 
 /// Runs until it is dropped.
-pub async fn run(map: Arc<dyn Map>, leader: watch::Receiver<Leader>, peers: Arc<dyn PeerNetwork>) {
+pub async fn run(map: Arc<dyn MapAccess>, leader: watch::Receiver<Leader>, peers: Arc<dyn PeerNetwork>) {
     // For each database, the steps taken for `last_goal` and when the next one is due.
     let mut taken: BTreeMap<DatabaseId, (u32, Instant)> = BTreeMap::new();
     let mut last_goal = None;
@@ -69,7 +69,7 @@ fn pause_after(steps: u32) -> Duration {
 }
 
 struct Rollout<'a> {
-    map: &'a dyn Map,
+    map: &'a dyn MapAccess,
     peers: &'a dyn PeerNetwork,
     database: &'a Database,
     goal: CapacityGoal,
@@ -112,10 +112,10 @@ impl Rollout<'_> {
             CapacityOrder { replica, version: self.database.version, goal: self.goal, action, values };
         let answer = self
             .peers
-            .call(node, Service::Agent, encode(&Request::ApplyCapacity(order)), ORDER_DEADLINE)
+            .call(node, Service::Agent, encode(&AgentRequest::ApplyCapacity(order)), ORDER_DEADLINE)
             .await;
         match decode(&answer.map_err(|error| error.to_string())?) {
-            Ok(Response::CapacityApplied(outcome)) => outcome,
+            Ok(AgentResponse::CapacityApplied(outcome)) => outcome,
             _ => Err(format!("{node} gave an unexpected answer")),
         }
     }

@@ -4,15 +4,15 @@ use quorate_model::StepTime;
 
 /// A stopwatch with named laps; laps of the same name are added up.
 #[derive(Debug, Default)]
-pub struct Laps {
+pub struct StepTimer {
     last_us: u64,
     steps: Vec<StepTime>,
 }
 
-impl Laps {
-    pub fn begin(detect_ms: u64, now_us: u64) -> Laps {
+impl StepTimer {
+    pub fn begin(detect_ms: u64, now_us: u64) -> StepTimer {
         let detect = StepTime { name: "detect".to_owned(), micros: detect_ms * 1_000 };
-        Laps { last_us: now_us, steps: vec![detect] }
+        StepTimer { last_us: now_us, steps: vec![detect] }
     }
 
     pub fn lap(&mut self, name: &str, now_us: u64) {

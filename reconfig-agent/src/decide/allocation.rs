@@ -1,43 +1,52 @@
 //! Chooses the node for a new replica. Adds node health and recent failures to the rules of [`placement`].
 
-use super::decision::{Act, Note};
-use super::loss::is_beyond_return;
-use super::view::View;
-use quorate_model::{Change, Database, DiskState, EventKind, NodeId, ReplicaId, RunState, placement};
+use super::decision::{Decision, EventDraft};
+use super::loss::needs_replacement;
+use super::view::ClusterView;
+use quorate_model::{Database, DatabaseChange, DiskState, EventKind, NodeId, ReplicaId, RunState, placement};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A new learner on the best node, if there is one.
-pub(super) fn allocate(view: &View<'_>, database: &Database) -> Option<Act> {
+pub(super) fn allocate(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
     place(view, database, None).map(|node| allocate_on(view, database, node))
 }
 
 /// A new learner for a primary whose other replicas are all given up: it may share a fault domain with them.
-pub(super) fn allocate_second(view: &View<'_>, database: &Database) -> Option<Act> {
+pub(super) fn allocate_second(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
     let node = place_apart_from(view, database, &database.primary_node().into_iter().collect())?;
     Some(allocate_on(view, database, node))
 }
 
-fn allocate_on(view: &View<'_>, database: &Database, node: NodeId) -> Act {
-    let note = view.map.collation_mismatch(database, node).map_or(Note::Nothing, |mismatch| Note::Event {
-        kind: EventKind::CollationsDiffer,
-        reason: format!("{mismatch}; a new copy goes there for lack of a better node. {}", mismatch.hint()),
-        from: None,
-        to: None,
+fn allocate_on(view: &ClusterView<'_>, database: &Database, node: NodeId) -> Decision {
+    let note = view.map.collation_mismatch(database, node).map_or(EventDraft::Nothing, |mismatch| {
+        EventDraft::Event {
+            kind: EventKind::CollationsDiffer,
+            reason: format!(
+                "{mismatch}; a new copy goes there for lack of a better node. {}",
+                mismatch.hint()
+            ),
+            from: None,
+            to: None,
+        }
     });
-    Act::Propose { change: Change::AllocateReplica { node }, note }
+    Decision::Propose { change: DatabaseChange::AllocateReplica { node }, note }
 }
 
-pub(super) fn place(view: &View<'_>, database: &Database, without: Option<ReplicaId>) -> Option<NodeId> {
+pub(super) fn place(
+    view: &ClusterView<'_>,
+    database: &Database,
+    without: Option<ReplicaId>,
+) -> Option<NodeId> {
     let kept: BTreeSet<NodeId> = database
         .copies()
-        .filter(|id| Some(*id) != without && !is_beyond_return(view, database, *id))
+        .filter(|id| Some(*id) != without && !needs_replacement(view, database, *id))
         .filter_map(|id| database.node_of(id))
         .collect();
     place_apart_from(view, database, &kept)
 }
 
 /// The best node outside the fault domains of `kept`.
-fn place_apart_from(view: &View<'_>, database: &Database, kept: &BTreeSet<NodeId>) -> Option<NodeId> {
+fn place_apart_from(view: &ClusterView<'_>, database: &Database, kept: &BTreeSet<NodeId>) -> Option<NodeId> {
     let usable: BTreeSet<NodeId> =
         view.usable_nodes().into_iter().filter(|node| !is_impaired(view, *node)).collect();
     let scarce = view.disks.keys().copied().collect();
@@ -45,7 +54,7 @@ fn place_apart_from(view: &View<'_>, database: &Database, kept: &BTreeSet<NodeId
     let mut by_failures: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
     for node in usable {
         let failed = view.failed_copies(database, node);
-        if failed.is_none_or(|f| f.is_over(view.now_ms)) {
+        if failed.is_none_or(|f| f.may_retry(view.now_ms)) {
             by_failures.entry(failed.map_or(0, |f| f.count)).or_default().insert(node);
         }
     }
@@ -53,8 +62,8 @@ fn place_apart_from(view: &View<'_>, database: &Database, kept: &BTreeSet<NodeId
 }
 
 /// Whether the node's disk is unwritable or a replica of any database is impaired there.
-fn is_impaired(view: &View<'_>, node: NodeId) -> bool {
-    if view.disks.get(&node).is_some_and(DiskState::takes_nothing) {
+fn is_impaired(view: &ClusterView<'_>, node: NodeId) -> bool {
+    if view.disks.get(&node).is_some_and(DiskState::is_unwritable) {
         return true;
     }
     let mut reports = view.reports.keys().filter_map(|id| view.report(*id));

@@ -1,18 +1,20 @@
 //! The output of the decision functions.
 
-use super::order::{Order, What};
+use super::order::{Order, OrderAction};
 use super::ownership;
-use super::progress::{Progress, Trigger};
-use super::view::View;
-use quorate_model::{Change, Database, EventKind, Operation, OperationId, OperationState, ReplicaId, Step};
+use super::progress::{TermProgress, Trigger};
+use super::view::ClusterView;
+use quorate_model::{
+    Database, DatabaseChange, EventKind, Operation, OperationId, OperationState, OperationStep, ReplicaId,
+};
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum Decision {
     /// Propose a change of the record, at the version that was decided against.
     Propose {
-        change: Change,
-        note: Note,
+        change: DatabaseChange,
+        note: EventDraft,
     },
     /// Begin a reconfiguration for this reason.
     Elect(Trigger),
@@ -24,16 +26,16 @@ pub enum Act {
         attempt: u32,
     },
     /// Record an operation's next step with its change of the record. The map refuses an outdated attempt
-    /// (I13).
+    /// (safety:steps-once).
     Advance {
         operation: OperationId,
         attempt: u32,
-        step: Step,
-        change: Option<Change>,
-        note: Note,
+        step: OperationStep,
+        change: Option<DatabaseChange>,
+        note: EventDraft,
     },
     /// Abort an operation and roll it back.
-    GiveUp {
+    Abort {
         operation: OperationId,
         attempt: u32,
         because: String,
@@ -42,13 +44,13 @@ pub enum Act {
         operation: OperationId,
         attempt: u32,
         state: OperationState,
-        note: Note,
+        note: EventDraft,
     },
 }
 
 /// The event to record with a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum EventDraft {
     Nothing,
     Event {
         kind: EventKind,
@@ -62,30 +64,47 @@ pub enum Note {
 
 /// An order to the node of `replica`, unless the same order is in flight or has just failed.
 pub(super) fn order(
-    view: &View<'_>,
+    view: &ClusterView<'_>,
     database: &Database,
-    progress: &Progress,
+    progress: &TermProgress,
     replica: ReplicaId,
-    what: What,
-) -> Option<Act> {
-    if !progress.may_send(what.kind(), replica, view.now_ms) {
+    action: OrderAction,
+) -> Option<Decision> {
+    if !progress.may_send(action.kind(), replica, view.now_ms) {
         return None;
     }
-    let behalf = ownership::behalf(view, database);
-    Some(Act::Order(Order { database: database.id, replica, epoch: database.epoch, behalf, what }))
+    let on_behalf_of = ownership::current_attempt(view, database);
+    Some(Decision::Order(Order {
+        database: database.id,
+        replica,
+        epoch: database.epoch,
+        on_behalf_of,
+        action,
+    }))
 }
 
-pub(super) fn end(operation: &Operation, state: OperationState, note: Note) -> Act {
-    Act::EndOperation { operation: operation.id, attempt: operation.attempt, state, note }
+pub(super) fn end_operation(operation: &Operation, state: OperationState, note: EventDraft) -> Decision {
+    Decision::EndOperation { operation: operation.id, attempt: operation.attempt, state, note }
 }
 
-pub(super) fn advance(operation: &Operation, step: Step, change: Change, note: Note) -> Act {
-    Act::Advance { operation: operation.id, attempt: operation.attempt, step, change: Some(change), note }
+pub(super) fn advance(
+    operation: &Operation,
+    step: OperationStep,
+    change: DatabaseChange,
+    note: EventDraft,
+) -> Decision {
+    Decision::Advance {
+        operation: operation.id,
+        attempt: operation.attempt,
+        step,
+        change: Some(change),
+        note,
+    }
 }
 
 /// Records the step, unless the map already has it.
-pub(super) fn at(operation: Option<&Operation>, step: Step) -> Option<Act> {
+pub(super) fn record_step(operation: Option<&Operation>, step: OperationStep) -> Option<Decision> {
     let operation = operation.filter(|o| o.step != step)?;
     let (id, attempt) = (operation.id, operation.attempt);
-    Some(Act::Advance { operation: id, attempt, step, change: None, note: Note::Nothing })
+    Some(Decision::Advance { operation: id, attempt, step, change: None, note: EventDraft::Nothing })
 }

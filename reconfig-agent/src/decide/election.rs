@@ -1,18 +1,19 @@
 //! Chooses the primary and its voters from the replies to a fence. See docs/internals/safety.md.
 //!
 //! * Only replies with a position count towards the cover: a promise alone does not show what the WAL holds.
-//! * The most advanced member wins, epoch first (R8). Ties go to the incumbent, then to the preferred
-//!   replica.
+//! * The most advanced member wins, epoch first (safety:epoch-before-lsn). Ties go to the incumbent, then to
+//!   the preferred replica.
 //! * An incumbent that is still a primary is re-elected without promotion.
 //! * Only replicas that replied become voters. If there are none, the former voters stay as placeholders, and
-//!   the gate stays closed until one of them or a learner acknowledges the barrier (I9).
+//!   the gate stays closed until one of them or a learner acknowledges the barrier
+//!   (safety:valid-configuration).
 
 use super::order::Fenced;
 use quorate_model::{Configuration, Database, InstanceRole, Position, ReplicaId, position};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The current state of an election.
-pub struct Ballot<'a> {
+pub struct ElectionInput<'a> {
     pub database: &'a Database,
     pub fences: &'a BTreeMap<ReplicaId, Fenced>,
     /// Replicas whose position is still worth waiting for.
@@ -22,13 +23,13 @@ pub struct Ballot<'a> {
     /// yet.
     pub divergent: &'a BTreeSet<ReplicaId>,
     /// A replica to prefer among the most advanced (the target of a switchover).
-    pub wish: Option<ReplicaId>,
+    pub preferred: Option<ReplicaId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ElectionResult {
     /// The fence set covers, but more replies are worth a short wait.
-    Patience,
+    Wait,
     Elected(Configuration),
     /// It does not cover: the position of any of these could complete it.
     Uncovered {
@@ -36,9 +37,10 @@ pub enum Outcome {
     },
 }
 
-pub fn judge(ballot: &Ballot<'_>) -> Outcome {
+pub fn choose_primary(ballot: &ElectionInput<'_>) -> ElectionResult {
     let database = ballot.database;
-    // An incomplete replica may lack commits that it acknowledged, so its reply is ignored (I12).
+    // An incomplete replica may lack commits that it acknowledged, so its reply is ignored
+    // (safety:rewound-past-floor).
     let positions: BTreeMap<ReplicaId, Position> = ballot
         .fences
         .iter()
@@ -47,31 +49,33 @@ pub fn judge(ballot: &Ballot<'_>) -> Outcome {
         .collect();
     let fenced: BTreeSet<ReplicaId> = positions.keys().copied().collect();
     if !database.is_covered_by(&fenced) {
-        return Outcome::Uncovered { missing: database.missing_for_cover(&fenced) };
+        return ElectionResult::Uncovered { missing: database.missing_for_cover(&fenced) };
     }
     if !ballot.awaited.is_empty() {
-        return Outcome::Patience;
+        return ElectionResult::Wait;
     }
     let members = database.members();
     let incumbent = database.current.primary;
     let winner = positions
         .iter()
         .filter(|(r, _)| members.contains(r))
-        .max_by_key(|(r, p)| (p.rank(), **r == incumbent, Some(**r) == ballot.wish, std::cmp::Reverse(**r)))
+        .max_by_key(|(r, p)| {
+            (p.rank(), **r == incumbent, Some(**r) == ballot.preferred, std::cmp::Reverse(**r))
+        })
         .map(|(r, _)| *r);
-    let winner = match (winner, ballot.wish) {
+    let winner = match (winner, ballot.preferred) {
         // The preferred replica wins a tie, even against the incumbent if that is no longer a primary.
-        (Some(w), Some(wish))
-            if members.contains(&wish)
-                && positions.get(&wish).is_some_and(|p| p.rank() == positions[&w].rank())
+        (Some(w), Some(preferred))
+            if members.contains(&preferred)
+                && positions.get(&preferred).is_some_and(|p| p.rank() == positions[&w].rank())
                 && !is_primary(ballot.fences, w) =>
         {
-            wish
+            preferred
         }
         (Some(w), _) => w,
-        (None, _) => return Outcome::Uncovered { missing: members.into_iter().collect() },
+        (None, _) => return ElectionResult::Uncovered { missing: members.into_iter().collect() },
     };
-    Outcome::Elected(configuration(ballot, &positions, winner))
+    ElectionResult::Elected(configuration(ballot, &positions, winner))
 }
 
 fn is_primary(fences: &BTreeMap<ReplicaId, Fenced>, replica: ReplicaId) -> bool {
@@ -81,7 +85,7 @@ fn is_primary(fences: &BTreeMap<ReplicaId, Fenced>, replica: ReplicaId) -> bool 
 /// The configuration under `winner`. Its voters are standbys that replied and hold a prefix of the winner's
 /// WAL.
 fn configuration(
-    ballot: &Ballot<'_>,
+    ballot: &ElectionInput<'_>,
     positions: &BTreeMap<ReplicaId, Position>,
     winner: ReplicaId,
 ) -> Configuration {
@@ -114,7 +118,7 @@ fn configuration(
 /// The voters to name when no replica can vote: members that may return and follow. If all are divergent,
 /// only the most advanced is kept, so that the others can be dropped to free a node.
 fn placeholders(
-    ballot: &Ballot<'_>,
+    ballot: &ElectionInput<'_>,
     positions: &BTreeMap<ReplicaId, Position>,
     winner: ReplicaId,
     wanted: usize,
@@ -137,7 +141,7 @@ fn follows(database: &Database, position: &Position, best: &Position) -> bool {
     if position.rank() > best.rank() {
         return false;
     }
-    if position.epoch.reign() == best.epoch.reign() {
+    if position.epoch.term() == best.epoch.term() {
         return position.timeline == best.timeline;
     }
     position::relate(&database.lineage, position) == position::Relation::Prefix
@@ -170,7 +174,7 @@ mod tests {
             replicas: (1..=4)
                 .map(|i| (ReplicaId(i), Replica { node: NodeId(i), state: ReplicaState::Up }))
                 .collect(),
-            lineage: vec![Lineage {
+            lineage: vec![HistoryEntry {
                 epoch: Epoch::new(0, 1, 0),
                 timeline: Timeline(1),
                 start_lsn: Lsn(0),
@@ -186,10 +190,16 @@ mod tests {
         database: &Database,
         fences: BTreeMap<ReplicaId, Fenced>,
         divergent: &[u64],
-        wish: Option<ReplicaId>,
-    ) -> Outcome {
+        preferred: Option<ReplicaId>,
+    ) -> ElectionResult {
         let divergent = divergent.iter().copied().map(ReplicaId).collect();
-        judge(&Ballot { database, fences: &fences, awaited: &BTreeSet::new(), divergent: &divergent, wish })
+        choose_primary(&ElectionInput {
+            database,
+            fences: &fences,
+            awaited: &BTreeSet::new(),
+            divergent: &divergent,
+            preferred,
+        })
     }
 
     /// It diverges from an unrecorded history, so by the record alone every election would make it a voter.
@@ -202,15 +212,19 @@ mod tests {
             (ReplicaId(2), fenced(position(1, 10), Standby)),
             (ReplicaId(4), fenced(position(2, 20), Standby)),
         ];
-        let Outcome::Elected(c) = elect_among(&d, fences.clone().into(), &[2], None) else { panic!() };
+        let ElectionResult::Elected(c) = elect_among(&d, fences.clone().into(), &[2], None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(1), [ReplicaId(4)], 1));
-        let Outcome::Elected(c) = elect_among(&d, fences.into(), &[], None) else { panic!() };
+        let ElectionResult::Elected(c) = elect_among(&d, fences.into(), &[], None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(1), [ReplicaId(2)], 1), "the record alone does not know");
     }
 
-    fn elect_with(database: &Database, fences: &[(u64, Fenced)], wish: Option<ReplicaId>) -> Outcome {
+    fn elect_with(
+        database: &Database,
+        fences: &[(u64, Fenced)],
+        preferred: Option<ReplicaId>,
+    ) -> ElectionResult {
         let fences = fences.iter().map(|(r, f)| (ReplicaId(*r), f.clone())).collect();
-        elect_among(database, fences, &[], wish)
+        elect_among(database, fences, &[], preferred)
     }
 
     use InstanceRole::{Primary, Standby};
@@ -218,19 +232,19 @@ mod tests {
     #[test]
     fn one_secondary_is_no_cover() {
         let out = elect_with(&database(), &[(2, fenced(position(1, 10), Standby))], None);
-        assert_eq!(out, Outcome::Uncovered { missing: vec![ReplicaId(1), ReplicaId(3)] });
+        assert_eq!(out, ElectionResult::Uncovered { missing: vec![ReplicaId(1), ReplicaId(3)] });
     }
 
     #[test]
     fn a_promise_without_a_position_is_no_cover() {
         let fences = [(2, fenced(position(1, 10), Standby)), (1, fenced(None, InstanceRole::Unknown))];
-        assert!(matches!(elect_with(&database(), &fences, None), Outcome::Uncovered { .. }));
+        assert!(matches!(elect_with(&database(), &fences, None), ElectionResult::Uncovered { .. }));
     }
 
     #[test]
     fn the_most_advanced_wins_epoch_first() {
         let fences = [(2, fenced(position(1, 99), Standby)), (3, fenced(position(2, 10), Standby))];
-        let Outcome::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
+        let ElectionResult::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
         assert_eq!(c.primary, ReplicaId(3), "the mutant 'elect by LSN alone' would take r2");
     }
 
@@ -241,24 +255,28 @@ mod tests {
             (2, fenced(position(1, 10), Standby)),
             (3, fenced(position(1, 9), Standby)),
         ];
-        let Outcome::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
+        let ElectionResult::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(1), [ReplicaId(2), ReplicaId(3)], 1));
     }
 
     #[test]
     fn a_dead_primary_does_not_stay_a_voter() {
         let fences = [(2, fenced(position(1, 10), Standby)), (3, fenced(position(1, 10), Standby))];
-        let Outcome::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
+        let ElectionResult::Elected(c) = elect_with(&database(), &fences, None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(2), [ReplicaId(3)], 1));
     }
 
     #[test]
     fn the_target_of_a_switchover_wins_among_equals_only() {
         let equal = [(2, fenced(position(1, 10), Standby)), (3, fenced(position(1, 10), Standby))];
-        let Outcome::Elected(c) = elect_with(&database(), &equal, Some(ReplicaId(3))) else { panic!() };
+        let ElectionResult::Elected(c) = elect_with(&database(), &equal, Some(ReplicaId(3))) else {
+            panic!()
+        };
         assert_eq!(c.primary, ReplicaId(3));
         let behind = [(2, fenced(position(1, 10), Standby)), (3, fenced(position(1, 9), Standby))];
-        let Outcome::Elected(c) = elect_with(&database(), &behind, Some(ReplicaId(3))) else { panic!() };
+        let ElectionResult::Elected(c) = elect_with(&database(), &behind, Some(ReplicaId(3))) else {
+            panic!()
+        };
         assert_eq!(c.primary, ReplicaId(2));
     }
 
@@ -267,10 +285,10 @@ mod tests {
         let mut d = database();
         d.current = Configuration::new(ReplicaId(1), [ReplicaId(2)], 1);
         let fences = [(2, fenced(position(1, 10), Standby)), (4, fenced(position(1, 10), Standby))];
-        let Outcome::Elected(c) = elect_with(&d, &fences, None) else { panic!() };
+        let ElectionResult::Elected(c) = elect_with(&d, &fences, None) else { panic!() };
         assert_eq!(c, Configuration::new(ReplicaId(2), [ReplicaId(4)], 1));
         let more = [(2, fenced(position(1, 10), Standby)), (4, fenced(position(1, 11), Standby))];
-        let Outcome::Elected(c) = elect_with(&d, &more, None) else { panic!() };
+        let ElectionResult::Elected(c) = elect_with(&d, &more, None) else { panic!() };
         assert_eq!(c.primary, ReplicaId(2), "a learner's flush never counted");
     }
 
@@ -278,7 +296,8 @@ mod tests {
     fn alone_it_keeps_its_former_voters_as_placeholders() {
         let mut d = database();
         d.current = Configuration::new(ReplicaId(1), [ReplicaId(2)], 1);
-        let Outcome::Elected(c) = elect_with(&d, &[(2, fenced(position(1, 10), Standby))], None) else {
+        let ElectionResult::Elected(c) = elect_with(&d, &[(2, fenced(position(1, 10), Standby))], None)
+        else {
             panic!()
         };
         assert_eq!(c, Configuration::new(ReplicaId(2), [ReplicaId(1)], 1));
@@ -291,7 +310,7 @@ mod tests {
         let fences = [(2, fenced(position(1, 10), Standby)), (3, fenced(position(1, 10), Standby))];
         assert_eq!(
             elect_with(&d, &fences, None),
-            Outcome::Uncovered { missing: vec![ReplicaId(1), ReplicaId(4)] }
+            ElectionResult::Uncovered { missing: vec![ReplicaId(1), ReplicaId(4)] }
         );
     }
 }

@@ -3,7 +3,7 @@
 
 mod summary;
 
-use super::election::{Ballot, Outcome, judge};
+use super::election::{ElectionInput, ElectionResult, choose_primary};
 use super::order::Fenced;
 use quorate_model::{
     Database, InstanceRole, NodeId, PartitionMap, Position, ReplicaId, ReplicaReport, RunState,
@@ -16,12 +16,12 @@ const MAX_ENUMERATED: usize = 12;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
     /// What would happen, or why nothing does: one sentence a line.
-    pub verdict: Vec<String>,
-    pub rows: Vec<Row>,
+    pub summary: Vec<String>,
+    pub rows: Vec<FailoverRow>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct FailoverRow {
     pub replica: ReplicaId,
     pub node: NodeId,
     pub role: &'static str,
@@ -37,17 +37,17 @@ pub struct Row {
 }
 
 /// The input of [`explain`].
-pub struct Question<'a> {
+pub struct FailoverQuery<'a> {
     pub map: &'a PartitionMap,
     pub database: &'a Database,
     /// Fresh reports from the reachable nodes.
     pub reports: &'a BTreeMap<ReplicaId, ReplicaReport>,
 }
 
-impl Question<'_> {
+impl FailoverQuery<'_> {
     /// The position that a replica would return to a fence. A divergent replica returns one too.
     fn position(&self, replica: ReplicaId) -> Option<Position> {
-        let answers = |r: &&ReplicaReport| r.run.answers() || r.run == RunState::Divergent;
+        let answers = |r: &&ReplicaReport| r.run.is_responsive() || r.run == RunState::Divergent;
         let report = self.reports.get(&replica).filter(answers)?;
         report.position.filter(|_| !self.database.is_barred(replica))
     }
@@ -65,16 +65,16 @@ impl Question<'_> {
             })
             .collect();
         let is_divergent = |r: &&ReplicaId| report_of(r).is_some_and(|r| r.run == RunState::Divergent);
-        let outcome = judge(&Ballot {
+        let outcome = choose_primary(&ElectionInput {
             database: self.database,
             fences: &fences,
             awaited: &BTreeSet::new(),
             divergent: &answering.keys().filter(is_divergent).copied().collect(),
-            wish: self.unimpaired(),
+            preferred: self.unimpaired(),
         });
         match outcome {
-            Outcome::Elected(configuration) => Some(configuration.primary),
-            Outcome::Patience | Outcome::Uncovered { .. } => None,
+            ElectionResult::Elected(configuration) => Some(configuration.primary),
+            ElectionResult::Wait | ElectionResult::Uncovered { .. } => None,
         }
     }
 
@@ -106,11 +106,11 @@ impl Question<'_> {
     fn healthy_primary(&self) -> Option<ReplicaId> {
         let primary = self.database.primary()?;
         let report = self.reports.get(&primary)?;
-        (report.run.answers() && report.role == InstanceRole::Primary).then_some(primary)
+        (report.run.is_responsive() && report.role == InstanceRole::Primary).then_some(primary)
     }
 }
 
-pub fn explain(question: &Question<'_>) -> Explanation {
+pub fn explain(question: &FailoverQuery<'_>) -> Explanation {
     let database = question.database;
     let primary = question.healthy_primary();
     // The replicas that would reply if the primary were lost now.
@@ -131,7 +131,7 @@ pub fn explain(question: &Question<'_>) -> Explanation {
             let why = why(question, *id, primary, covers, best, &missing);
             let mismatch = question.map.collation_mismatch(database, replica.node);
             let mismatch = mismatch.map(|mismatch| format!("; {mismatch}")).unwrap_or_default();
-            Row {
+            FailoverRow {
                 replica: *id,
                 node: replica.node,
                 role: role(database, *id),
@@ -144,7 +144,10 @@ pub fn explain(question: &Question<'_>) -> Explanation {
             }
         })
         .collect();
-    Explanation { verdict: summary::verdict(question, primary, covers, best.map(|(r, _)| r), &missing), rows }
+    Explanation {
+        summary: summary::summarise(question, primary, covers, best.map(|(r, _)| r), &missing),
+        rows,
+    }
 }
 
 fn role(database: &Database, replica: ReplicaId) -> &'static str {
@@ -157,7 +160,7 @@ fn role(database: &Database, replica: ReplicaId) -> &'static str {
     }
 }
 
-fn state(question: &Question<'_>, replica: ReplicaId) -> &'static str {
+fn state(question: &FailoverQuery<'_>, replica: ReplicaId) -> &'static str {
     if question.database.is_quarantined(replica) {
         return "quarantined";
     }
@@ -198,7 +201,7 @@ fn minimal_covers(database: &Database) -> Vec<BTreeSet<ReplicaId>> {
 
 /// Why this replica could lead (`Ok`), or could not.
 fn why(
-    question: &Question<'_>,
+    question: &FailoverQuery<'_>,
     replica: ReplicaId,
     primary: Option<ReplicaId>,
     covers: bool,

@@ -1,14 +1,15 @@
 //! Changes the primary: election, promotion and switchover. See docs/internals/safety.md.
 
-use super::decision::{Act, Note, order};
-use super::election::{Ballot, Outcome};
+use super::decision::{Decision, EventDraft, order};
+use super::election::{ElectionInput, ElectionResult};
 use super::loss::{is_divergent, is_down};
-use super::order::{OrderKind, Promoted, What, allowed, barrier, uuid_of};
-use super::progress::{Progress, Trigger};
-use super::view::{Health, View};
+use super::order::{OrderAction, OrderKind, PromoteReply, allowed, barrier, uuid_of};
+use super::progress::{TermProgress, Trigger};
+use super::view::{ClusterView, ReplicaHealth};
 use super::{election, operations, placeholders, recovery};
 use quorate_model::{
-    Change, Database, EventKind, InstanceRole, Lineage, NodeId, Phase, ReplicaId, RunState, position,
+    Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, NodeId, Phase, ReplicaId, RunState,
+    position,
 };
 use std::collections::BTreeSet;
 
@@ -17,47 +18,58 @@ const PROMOTE_TRIES: u32 = 3;
 
 /// Whether this coordinator sent the orders of this term. Otherwise it does not know their results and must
 /// start over.
-fn is_mine(view: &View<'_>, database: &Database, progress: &Progress) -> bool {
-    database.phase.coordinator() == Some(view.me) && progress.reign == database.epoch.reign()
+fn is_mine(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> bool {
+    database.phase.coordinator() == Some(view.me) && progress.term == database.epoch.term()
 }
 
-fn take_over(view: &View<'_>, database: &Database) -> Vec<Act> {
+fn take_over(view: &ClusterView<'_>, database: &Database) -> Vec<Decision> {
     let former = database.phase.coordinator().unwrap_or(view.me);
     let reason = format!("coordinator {former} left the database {}", database.phase.name());
-    let wish = operations::wished(view, database);
+    let preferred = operations::switchover_target(view, database);
     let trigger = Trigger::new(reason, view.me, database.current.primary);
-    vec![Act::Elect(Trigger { switchover: wish.is_some(), wish, ..trigger })]
+    vec![Decision::Elect(Trigger { switchover: preferred.is_some(), preferred, ..trigger })]
 }
 
 /// Electing and QuorumLost: fences all replicas and evaluates their replies.
-pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+pub fn electing(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     if !is_mine(view, database, progress) {
         return take_over(view, database);
     }
-    let mut acts: Vec<Act> = database
+    let mut acts: Vec<Decision> = database
         .copies()
         .filter(|r| progress.fences.get(r).is_none_or(|f| f.position.is_none()))
-        .filter_map(|r| order(view, database, progress, r, What::Fence))
+        .filter_map(|r| order(view, database, progress, r, OrderAction::Fence))
         .collect();
     let awaited = awaited(view, database, progress);
-    let wish = progress.trigger.as_ref().and_then(|t| t.wish).or_else(|| operations::wished(view, database));
-    let wish = wish.or_else(|| unimpaired(view, database));
-    let divergent = database.copies().filter(|r| view.is_no_copy(*r)).collect();
-    let ballot =
-        Ballot { database, fences: &progress.fences, awaited: &awaited, divergent: &divergent, wish };
-    let outcome = match election::judge(&ballot) {
-        Outcome::Elected(current) if placeholders::are_given_up(view, database, progress, &current) => {
-            Outcome::Uncovered { missing: current.voters.into_iter().collect() }
+    let preferred = progress
+        .trigger
+        .as_ref()
+        .and_then(|t| t.preferred)
+        .or_else(|| operations::switchover_target(view, database));
+    let preferred = preferred.or_else(|| unimpaired(view, database));
+    let divergent = database.copies().filter(|r| view.is_failed_or_divergent(*r)).collect();
+    let ballot = ElectionInput {
+        database,
+        fences: &progress.fences,
+        awaited: &awaited,
+        divergent: &divergent,
+        preferred,
+    };
+    let outcome = match election::choose_primary(&ballot) {
+        ElectionResult::Elected(current)
+            if placeholders::are_given_up(view, database, progress, &current) =>
+        {
+            ElectionResult::Uncovered { missing: current.voters.into_iter().collect() }
         }
         outcome => outcome,
     };
     match outcome {
-        Outcome::Elected(current) => acts.push(Act::Propose {
-            change: Change::Promote { coordinator: view.me, current },
-            note: Note::Nothing,
+        ElectionResult::Elected(current) => acts.push(Decision::Propose {
+            change: DatabaseChange::Promote { coordinator: view.me, current },
+            note: EventDraft::Nothing,
         }),
-        Outcome::Patience => {}
-        Outcome::Uncovered { missing } => {
+        ElectionResult::Wait => {}
+        ElectionResult::Uncovered { missing } => {
             if let Some(act) = recovery::recover(view, database, progress) {
                 acts.push(act);
                 return acts;
@@ -69,9 +81,9 @@ pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
             };
             if !recorded {
                 let names: Vec<String> = missing.iter().map(|r| describe(view, database, *r)).collect();
-                acts.push(Act::Propose {
-                    change: Change::LoseQuorum { coordinator: view.me, missing },
-                    note: Note::Event {
+                acts.push(Decision::Propose {
+                    change: DatabaseChange::LoseQuorum { coordinator: view.me, missing },
+                    note: EventDraft::Event {
                         kind: EventKind::QuorumLost,
                         reason: format!("the position of one of these is missing: {}", names.join(", ")),
                         from: None,
@@ -85,14 +97,14 @@ pub fn electing(view: &View<'_>, database: &Database, progress: &Progress) -> Ve
 }
 
 /// If a voter is impaired, returns a healthy one to prefer in a tie.
-fn unimpaired(view: &View<'_>, database: &Database) -> Option<ReplicaId> {
+fn unimpaired(view: &ClusterView<'_>, database: &Database) -> Option<ReplicaId> {
     let is_impaired = |r: &ReplicaId| matches!(view.report(*r).map(|x| &x.run), Some(RunState::Impaired(_)));
     let voters = &database.current.voters;
     voters.iter().find(|r| is_impaired(r))?;
-    voters.iter().copied().find(|r| view.health(database, *r) == Health::Well)
+    voters.iter().copied().find(|r| view.health(database, *r) == ReplicaHealth::Healthy)
 }
 
-fn describe(view: &View<'_>, database: &Database, replica: ReplicaId) -> String {
+fn describe(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> String {
     let node = database.node_of(replica).and_then(|n| view.map.nodes.get(&n));
     format!("{replica} on {}", node.map_or("?", |n| n.name.as_str()))
 }
@@ -103,7 +115,7 @@ fn describe(view: &View<'_>, database: &Database, replica: ReplicaId) -> String 
 /// An incumbent gets longer, because its re-election disturbs no session. A restarted incumbent gets longest,
 /// because it is probably the most advanced and would otherwise be rebuilt. So does a stopped incumbent
 /// without which too few replicas remain to commit: a restart is faster than a rewind or a base backup.
-fn awaited(view: &View<'_>, database: &Database, progress: &Progress) -> BTreeSet<ReplicaId> {
+fn awaited(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> BTreeSet<ReplicaId> {
     let incumbent = database.current.primary;
     let waited = view.now_ms.saturating_sub(progress.entered_ms);
     let trigger = progress.trigger.as_ref();
@@ -118,7 +130,7 @@ fn awaited(view: &View<'_>, database: &Database, progress: &Progress) -> BTreeSe
     let others = database.copies().filter(|r| *r != incumbent && may_vote(*r)).count();
     // A primary that a switchover stopped has no WAL that the others lack.
     let is_needed = others <= database.current.k as usize
-        && !view.is_no_copy(incumbent)
+        && !view.is_failed_or_divergent(incumbent)
         && !trigger.is_some_and(|t| t.switchover);
     database
         .copies()
@@ -145,14 +157,14 @@ fn awaited(view: &View<'_>, database: &Database, progress: &Progress) -> BTreeSe
 }
 
 /// Promoting: promote, attach, barrier, wait out the lease, open, record.
-pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     let fenced: BTreeSet<ReplicaId> =
         progress.fences.iter().filter(|(_, f)| f.position.is_some()).map(|(r, _)| *r).collect();
     if !is_mine(view, database, progress) || !fenced.contains(&database.current.primary) {
         return take_over(view, database);
     }
     let candidate = database.current.primary;
-    let restart = |reason: String| vec![Act::Elect(Trigger::new(reason, view.me, candidate))];
+    let restart = |reason: String| vec![Decision::Elect(Trigger::new(reason, view.me, candidate))];
     if let Some(down) = database.node_of(candidate).and_then(|n| view.down.get(&n)) {
         return restart(format!("the candidate's node was silent for {} ms", down.silent_ms));
     }
@@ -161,7 +173,7 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
         if failures >= PROMOTE_TRIES {
             return restart(format!("promotion of {candidate} failed {failures} times"));
         }
-        let what = What::Promote {
+        let what = OrderAction::Promote {
             sync_names: database.current.sync_names(),
             allowed: allowed(database),
             uuid: uuid_of(database),
@@ -180,30 +192,30 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
         .any(|kind| progress.failures_of(kind, candidate) > 0);
     let follows = view.reports.get(&candidate).is_some_and(|heard| {
         heard.at_ms > progress.entered_ms + view.timers.settle
-            && heard.report.run.answers()
+            && heard.report.run.is_responsive()
             && heard.report.role == InstanceRole::Standby
     });
     if refused && follows {
         return restart(format!("candidate {candidate} was restarted"));
     }
     let lineage = lineage(database, promoted);
-    let history = position::written_out(
+    let history = position::full_history(
         &database.lineage,
         &promoted.rows,
         &promoted.history,
-        database.epoch.reign(),
+        database.epoch.term(),
         promoted.timeline,
     );
-    let mut acts: Vec<Act> = database
+    let mut acts: Vec<Decision> = database
         .copies()
         .filter(|r| *r != candidate && !progress.divergent.contains(r))
-        .filter(|r| progress.attached.get(r).is_none_or(|at| fell_off(view, database, *r, *at)))
+        .filter(|r| progress.attached.get(r).is_none_or(|at| has_detached(view, database, *r, *at)))
         // A replica that missed the fence is attached too: the order includes the promise, and the fence is
         // not repeated.
-        .filter(|r| progress.fences.contains_key(r) || view.health(database, *r) == Health::Well)
+        .filter(|r| progress.fences.contains_key(r) || view.health(database, *r) == ReplicaHealth::Healthy)
         .filter_map(|r| {
             let node = database.node_of(candidate)?;
-            let what = What::Attach { primary: candidate, node, history: history.clone() };
+            let what = OrderAction::Attach { primary: candidate, node, history: history.clone() };
             order(view, database, progress, r, what)
         })
         .collect();
@@ -219,25 +231,33 @@ pub fn promoting(view: &View<'_>, database: &Database, progress: &Progress) -> V
         return acts;
     }
     if !progress.opened {
-        acts.extend(order(view, database, progress, candidate, What::Open));
+        acts.extend(order(view, database, progress, candidate, OrderAction::Open));
         return acts;
     }
-    acts.push(Act::Propose { change: Change::Stabilize { lineage }, note: Note::Reconfigured });
+    acts.push(Decision::Propose {
+        change: DatabaseChange::Stabilize { lineage },
+        note: EventDraft::Reconfigured,
+    });
     acts
 }
 
 /// Whether an attached replica has stopped streaming, as after a restart, and needs the order again.
-fn fell_off(view: &View<'_>, database: &Database, replica: ReplicaId, attached_ms: u64) -> bool {
+fn has_detached(view: &ClusterView<'_>, database: &Database, replica: ReplicaId, attached_ms: u64) -> bool {
     view.reports.get(&replica).is_some_and(|heard| {
         heard.at_ms > attached_ms + view.timers.settle
-            && heard.report.run.answers()
-            && !heard.report.streaming.is_some_and(|reign| reign.same_reign(database.epoch))
+            && heard.report.run.is_responsive()
+            && !heard.report.streaming.is_some_and(|term| term.same_term(database.epoch))
     })
 }
 
 /// The trigger for fencing and re-electing the primary of a suspected node. `None` if the node has no serving
 /// primary of this database.
-pub fn suspected(view: &View<'_>, database: &Database, node: NodeId, reported_by: NodeId) -> Option<Trigger> {
+pub fn suspected(
+    view: &ClusterView<'_>,
+    database: &Database,
+    node: NodeId,
+    reported_by: NodeId,
+) -> Option<Trigger> {
     let led = matches!(database.phase, Phase::Stable | Phase::Joint) && database.primary_node() == Some(node);
     let name = view.map.nodes.get(&node).map_or("?", |n| n.name.as_str());
     led.then(|| {
@@ -250,37 +270,37 @@ pub fn suspected(view: &View<'_>, database: &Database, node: NodeId, reported_by
 ///
 /// Its term is that of the promotion, or `primary_since` if that is later. This excludes the WAL of a
 /// candidate that was elected in between and may have chosen the same timeline.
-pub fn lineage(database: &Database, promoted: &Promoted) -> Option<Lineage> {
+pub fn lineage(database: &Database, promoted: &PromoteReply) -> Option<HistoryEntry> {
     let last = database.lineage.last();
-    if last.is_some_and(|l| l.epoch.reign() >= promoted.since) {
+    if last.is_some_and(|l| l.epoch.term() >= promoted.since) {
         return None;
     }
     let left = last.and_then(|l| promoted.history.iter().find(|(t, _)| *t == l.timeline));
     let start_lsn = left.or(promoted.history.last()).map_or(promoted.lsn, |(_, lsn)| *lsn);
     let epoch = promoted.since.max(database.primary_since);
-    Some(Lineage { epoch, timeline: promoted.timeline, start_lsn, uuid: promoted.uuid })
+    Some(HistoryEntry { epoch, timeline: promoted.timeline, start_lsn, uuid: promoted.uuid })
 }
 
 /// Switching: the old primary stops at a transaction boundary, then a normal election finds equal positions.
-pub fn switching(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+pub fn switching(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     let from = database.current.primary;
     let Phase::Switching { to, coordinator } = &database.phase else { return Vec::new() };
     let elect = |reason: String| {
-        vec![Act::Elect(Trigger {
+        vec![Decision::Elect(Trigger {
             reason,
             reported_by: Some(view.me),
             detect_ms: 0,
             from,
             restart: false,
             switchover: true,
-            wish: *to,
+            preferred: *to,
         })]
     };
     if *coordinator != view.me {
         return elect(format!("coordinator {coordinator} left the switchover"));
     }
-    let answers = view.report(from).is_some_and(|report| report.run.answers());
-    if let Health::Unwell { reason, .. } = view.health(database, from)
+    let answers = view.report(from).is_some_and(|report| report.run.is_responsive());
+    if let ReplicaHealth::Unhealthy { reason, .. } = view.health(database, from)
         && !answers
         && !progress.retired
         && !progress.in_flight.contains(&(OrderKind::Retire, from))
@@ -293,10 +313,12 @@ pub fn switching(view: &View<'_>, database: &Database, progress: &Progress) -> V
     if progress.failures_of(OrderKind::Retire, from) > 0 {
         return elect("switchover; the old primary did not stop in time".to_owned());
     }
-    order(view, database, progress, from, What::Retire { drain_ms: view.timers.drain }).into_iter().collect()
+    order(view, database, progress, from, OrderAction::Retire { drain_ms: view.timers.drain })
+        .into_iter()
+        .collect()
 }
 
 /// Whether the elected replica was already a primary.
-pub fn is_reelection(progress: &Progress) -> bool {
+pub fn is_reelection(progress: &TermProgress) -> bool {
     progress.promoted.as_ref().is_some_and(|p| !p.promoted)
 }

@@ -1,35 +1,36 @@
 //! Classifies unavailable replicas, from briefly down to beyond repair.
 
 use super::rewind;
-use super::view::{Health, View};
+use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{Database, ReplicaId, ReplicaState, RunState};
 
-pub(super) fn is_down(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+pub(super) fn is_down(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     database.node_of(replica).is_some_and(|n| view.down.contains_key(&n))
 }
 
 /// Whether a replica reports that its WAL diverges from the history.
-pub(super) fn is_divergent(view: &View<'_>, replica: ReplicaId) -> bool {
+pub(super) fn is_divergent(view: &ClusterView<'_>, replica: ReplicaId) -> bool {
     view.report(replica).is_some_and(|report| report.run == RunState::Divergent)
 }
 
-pub(super) fn has_failed(view: &View<'_>, replica: ReplicaId) -> bool {
+pub(super) fn has_failed(view: &ClusterView<'_>, replica: ReplicaId) -> bool {
     view.report(replica).is_some_and(|report| matches!(report.run, RunState::Failed(_)))
 }
 
-pub(super) fn lost(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
-    matches!(view.health(database, replica), Health::Unwell { .. })
-        && view.unwell_for(database, replica) >= view.timers.shrink_after
+pub(super) fn lost(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    matches!(view.health(database, replica), ReplicaHealth::Unhealthy { .. })
+        && view.unhealthy_for(database, replica) >= view.timers.shrink_after
 }
 
 /// Whether a replica's data is unusable, or it has been unavailable for longer than a reboot takes.
-pub(super) fn is_lost_for_good(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
-    view.is_no_copy(replica)
-        || (lost(view, database, replica) && view.unwell_for(database, replica) >= view.timers.replace_after)
+pub(super) fn is_lost_for_good(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    view.is_failed_or_divergent(replica)
+        || (lost(view, database, replica)
+            && view.unhealthy_for(database, replica) >= view.timers.replace_after)
 }
 
 /// Whether a replica is beyond repair or has been unavailable for too long.
-pub(super) fn is_beyond_return(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+pub(super) fn needs_replacement(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     let run = view.report(replica).map(|r| &r.run);
     match run {
         Some(RunState::Failed(_)) => return true,
@@ -44,7 +45,7 @@ pub(super) fn is_beyond_return(view: &View<'_>, database: &Database, replica: Re
         Some(ReplicaState::Incomplete { .. }) => {
             run != Some(&RunState::Rewinding)
                 && lost(view, database, replica)
-                && view.unwell_for(database, replica) >= view.timers.replace_after
+                && view.unhealthy_for(database, replica) >= view.timers.replace_after
         }
         Some(ReplicaState::Down { since_ms }) => {
             lost(view, database, replica)

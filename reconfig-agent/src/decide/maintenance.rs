@@ -1,17 +1,17 @@
 //! The phases Stable and Joint: detects a failed primary, and runs operations and repairs in order of priority.
 
-use super::decision::{Act, Note, order};
-use super::loss::{has_failed, is_beyond_return, is_lost_for_good};
+use super::decision::{Decision, EventDraft, order};
+use super::loss::{has_failed, is_lost_for_good, needs_replacement};
 use super::order::barrier;
-use super::ownership::UnderWay;
-use super::progress::{Progress, Trigger};
-use super::view::{Health, View};
+use super::ownership::Ownership;
+use super::progress::{TermProgress, Trigger};
+use super::view::{ClusterView, ReplicaHealth};
 use super::{membership, operations, ownership, rewind};
-use quorate_model::{Change, Configuration, Database, EventKind, InstanceRole, ReplicaId, RunState};
+use quorate_model::{Configuration, Database, DatabaseChange, EventKind, InstanceRole, ReplicaId, RunState};
 use std::collections::BTreeSet;
 
 /// The reason to elect a new primary, if there is one.
-fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Trigger> {
+fn primary_fault(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Option<Trigger> {
     let primary = database.current.primary;
     let trigger = |reason: String, reported_by, detect_ms, restart| Trigger {
         reason,
@@ -20,10 +20,12 @@ fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) ->
         from: primary,
         restart,
         switchover: false,
-        wish: None,
+        preferred: None,
     };
     if let Some(down) = database.node_of(primary).and_then(|n| view.down.get(&n)) {
-        let Health::Unwell { reason, reported_by } = view.health(database, primary) else { return None };
+        let ReplicaHealth::Unhealthy { reason, reported_by } = view.health(database, primary) else {
+            return None;
+        };
         return Some(trigger(reason, reported_by, down.silent_ms, false));
     }
     let heard = view.reports.get(&primary);
@@ -37,11 +39,11 @@ fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) ->
     };
     let report = &heard.report;
     match &report.run {
-        run if run.answers() && report.role == InstanceRole::Primary => {}
+        run if run.is_responsive() && report.role == InstanceRole::Primary => {}
         // A restarted instance is a standby. Unless its gate was seen open in this term, the report may
         // predate the record.
         RunState::Running | RunState::Impaired(_) | RunState::Starting
-            if heard.led == Some(database.epoch.reign()) =>
+            if heard.last_open_term == Some(database.epoch.term()) =>
         {
             let reason = format!("postmaster of {primary} ended and was started again");
             return Some(trigger(reason, Some(report.node), 0, false));
@@ -52,11 +54,15 @@ fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) ->
         }
         // Its node has just started, and its agent has not inspected the replica yet.
         RunState::Absent | RunState::Building => {
-            let Health::Unwell { reason, reported_by } = view.health(database, primary) else { return None };
+            let ReplicaHealth::Unhealthy { reason, reported_by } = view.health(database, primary) else {
+                return None;
+            };
             return (heard.at_ms > settled).then(|| trigger(reason, reported_by, 0, true));
         }
         _ => {
-            let Health::Unwell { reason, reported_by } = view.health(database, primary) else { return None };
+            let ReplicaHealth::Unhealthy { reason, reported_by } = view.health(database, primary) else {
+                return None;
+            };
             return Some(trigger(reason, reported_by, 0, false));
         }
     }
@@ -65,49 +71,51 @@ fn primary_trouble(view: &View<'_>, database: &Database, progress: &Progress) ->
 }
 
 /// Stable: a fault of the primary first, then an operation, then the number and the health of the copies.
-pub fn stable(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
-    if let Some(trigger) = primary_trouble(view, database, progress) {
-        return vec![Act::Elect(trigger)];
+pub fn stable(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    if let Some(trigger) = primary_fault(view, database, progress) {
+        return vec![Decision::Elect(trigger)];
     }
     if let Some(trigger) = second_copy(view, database) {
-        return vec![Act::Elect(trigger)];
+        return vec![Decision::Elect(trigger)];
     }
-    if let Some(act) = hand_over(view, database, progress) {
+    if let Some(act) = replace_impaired_primary(view, database, progress) {
         return vec![act];
     }
-    match ownership::under_way(view, database) {
-        UnderWay::Nothing => {}
-        UnderWay::Elsewhere => return Vec::new(),
-        UnderWay::Mine(operation) => {
+    match ownership::ownership_of(view, database) {
+        Ownership::Nothing => {}
+        Ownership::Unclaimed => return Vec::new(),
+        Ownership::Owned(operation) => {
             if let Some(acts) = operations::stable(view, database, progress, operation) {
                 return acts;
             }
         }
     }
-    let act = membership::marks(view, database)
-        .or_else(|| membership::shrink(view, database))
-        .or_else(|| membership::take_out_surplus(view, database))
+    let act = membership::update_replica_states(view, database)
+        .or_else(|| membership::remove_lost_voter(view, database))
+        .or_else(|| membership::remove_surplus_voter(view, database))
         .or_else(|| membership::admit_learner(view, database))
         .or_else(|| rewind::rewind(view, database, progress))
-        .or_else(|| membership::forget_lost(view, database))
-        .or_else(|| membership::complete(view, database))
+        .or_else(|| membership::drop_lost_learner(view, database))
+        .or_else(|| membership::adjust_replica_count(view, database))
         .or_else(|| elect_without_voters(view, database));
     act.into_iter().collect()
 }
 
 /// Every voter is lost and no node is free for a learner. No change of voters can pass its barrier, so only an election
 /// can free the node of a failed voter.
-fn elect_without_voters(view: &View<'_>, database: &Database) -> Option<Act> {
+fn elect_without_voters(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
     let Configuration { primary, voters, .. } = &database.current;
     let is_stuck = voters.iter().any(|r| has_failed(view, *r))
         && voters.iter().all(|r| is_lost_for_good(view, database, *r))
-        && database.learners().all(|r| is_beyond_return(view, database, r));
-    is_stuck.then(|| Act::Elect(Trigger::new(format!("every voter of {primary} is lost"), view.me, *primary)))
+        && database.learners().all(|r| needs_replacement(view, database, r));
+    is_stuck.then(|| {
+        Decision::Elect(Trigger::new(format!("every voter of {primary} is lost"), view.me, *primary))
+    })
 }
 
 /// A lone primary gets its first voter by an election: it holds no lease, so it must be fenced before another
 /// replica may count.
-fn second_copy(view: &View<'_>, database: &Database) -> Option<Trigger> {
+fn second_copy(view: &ClusterView<'_>, database: &Database) -> Option<Trigger> {
     if !database.is_read_only() {
         return None;
     }
@@ -121,7 +129,11 @@ fn second_copy(view: &View<'_>, database: &Database) -> Option<Trigger> {
 
 /// Switches over from an impaired primary, for example one with a full disk, if enough healthy voters remain
 /// to commit without it. Otherwise the primary stays and serves what it can.
-fn hand_over(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
+fn replace_impaired_primary(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Option<Decision> {
     /// The least time between such switchovers, in case they do not help.
     const REST_MS: u64 = 10_000;
     let primary = database.current.primary;
@@ -131,9 +143,9 @@ fn hand_over(view: &View<'_>, database: &Database, progress: &Progress) -> Optio
     };
     let ready = database.current.voters.iter().filter(|r| view.is_ready(database, **r)).count();
     let to = view.successor(database).filter(|_| ready > database.current.k as usize)?;
-    Some(Act::Propose {
-        change: Change::Switch { coordinator: view.me, to: Some(to) },
-        note: Note::Event {
+    Some(Decision::Propose {
+        change: DatabaseChange::Switch { coordinator: view.me, to: Some(to) },
+        note: EventDraft::Event {
             kind: EventKind::ReplicaLost,
             reason: format!("{primary} is impaired: {why}; another copy becomes the primary"),
             from: Some(primary),
@@ -143,16 +155,17 @@ fn hand_over(view: &View<'_>, database: &Database, progress: &Progress) -> Optio
 }
 
 /// Joint: the barrier of the new configuration, then Stable.
-pub fn joint(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
-    if let Some(trigger) = primary_trouble(view, database, progress) {
-        return vec![Act::Elect(trigger)];
+pub fn joint(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    if let Some(trigger) = primary_fault(view, database, progress) {
+        return vec![Decision::Elect(trigger)];
     }
-    // All new voters are lost, so the barrier cannot pass. Only an election may abandon the change (R3).
+    // All new voters are lost, so the barrier cannot pass. Only an election may abandon the change
+    // (safety:fence-covers-all).
     if !progress.passed_barrier_of(database.epoch)
         && database.current.voters.iter().all(|r| is_lost_for_good(view, database, *r))
     {
         let reason = "every voter of the change under way is lost".to_owned();
-        return vec![Act::Elect(Trigger::new(reason, view.me, database.current.primary))];
+        return vec![Decision::Elect(Trigger::new(reason, view.me, database.current.primary))];
     }
     if !progress.passed_barrier_of(database.epoch) {
         return order(view, database, progress, database.current.primary, barrier(database))
@@ -168,14 +181,14 @@ pub fn joint(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<A
         (None, Some(r)) => (
             EventKind::VoterRemoved,
             match view.health(database, r) {
-                Health::Unwell { reason, .. } => reason,
+                ReplicaHealth::Unhealthy { reason, .. } => reason,
                 _ => format!("{r} is taken out"),
             },
         ),
         (None, None) => (EventKind::VoterAdded, "no voter changed".to_owned()),
     };
-    vec![Act::Propose {
-        change: Change::Stabilize { lineage: None },
-        note: Note::Event { kind, reason, from: removed, to: added },
+    vec![Decision::Propose {
+        change: DatabaseChange::Stabilize { lineage: None },
+        note: EventDraft::Event { kind, reason, from: removed, to: added },
     }]
 }

@@ -4,8 +4,8 @@
 //! returns what to do now. It uses no I/O, clock or randomness, so the daemon, the simulator and the model
 //! checker share it.
 //!
-//! Each change is proposed against the version that it was decided from (R4), and each order names that
-//! record's epoch.
+//! Each change is proposed against the version that it was decided from (safety:compare-and-set), and each
+//! order names that record's epoch.
 
 mod allocation;
 mod decision;
@@ -27,11 +27,13 @@ pub mod rollout;
 pub mod timers;
 pub mod view;
 
-pub use decision::{Act, Note};
-pub use order::{Behalf, Failure, Fenced, Order, OrderKind, Promoted, Reply, What};
-pub use progress::{Progress, Trigger};
+pub use decision::{Decision, EventDraft};
+pub use order::{
+    Fenced, OperationAttempt, Order, OrderAction, OrderError, OrderKind, OrderReply, PromoteReply,
+};
+pub use progress::{TermProgress, Trigger};
 pub use timers::Timers;
-pub use view::{Claim, Health, Heard, NodeDown, View};
+pub use view::{ClusterView, LastReport, NodeDown, OperationClaim, ReplicaHealth};
 
 #[cfg(test)]
 mod tests;
@@ -40,8 +42,8 @@ use quorate_model::{Database, Phase};
 
 /// What to do now for this database. Nothing is decided twice: orders under way are in `progress`, and a proposal
 /// that was accepted changes the record.
-pub fn next(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
-    if let Some(act) = operations::give_up(view, database) {
+pub fn next(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
+    if let Some(act) = operations::abort_if_overdue(view, database) {
         return vec![act];
     }
     let mut acts = in_phase(view, database, progress);
@@ -49,7 +51,7 @@ pub fn next(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Ac
     acts
 }
 
-fn in_phase(view: &View<'_>, database: &Database, progress: &Progress) -> Vec<Act> {
+fn in_phase(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
     match &database.phase {
         Phase::Creating => operations::creating(view, database, progress),
         Phase::Dropping => operations::dropping(view, database),

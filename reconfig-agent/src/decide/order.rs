@@ -1,11 +1,11 @@
 //! The coordinator's orders to the node of a replica, and their replies.
 //!
-//! Each order names its epoch, and a node refuses one that is older than the replica's promise (I5, I13). All
-//! orders are idempotent.
+//! Each order names its epoch, and a node refuses one that is older than the replica's promise
+//! (safety:one-primary, safety:steps-once). All orders are idempotent.
 
 use quorate_model::{
-    Database, DatabaseId, Epoch, InstanceRole, Lineage, Lsn, NodeId, OperationId, Phase, Position, ReplicaId,
-    Timeline,
+    Database, DatabaseId, Epoch, HistoryEntry, InstanceRole, Lsn, NodeId, OperationId, Phase, Position,
+    ReplicaId, Timeline,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -17,37 +17,39 @@ pub struct Order {
     pub replica: ReplicaId,
     /// The epoch of the map's record from which this order was decided.
     pub epoch: Epoch,
-    /// The operation that this order is a part of. A node that knows of a later attempt refuses it (I13).
-    pub behalf: Option<Behalf>,
-    pub what: What,
+    /// The operation that this order is a part of. A node that knows of a later attempt refuses it
+    /// (safety:steps-once).
+    pub on_behalf_of: Option<OperationAttempt>,
+    pub action: OrderAction,
 }
 
 /// The attempt of an operation for which an order is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Behalf {
+pub struct OperationAttempt {
     pub operation: OperationId,
     pub attempt: u32,
 }
 
-impl Behalf {
+impl OperationAttempt {
     /// Whether `latest` is a later attempt of this operation or a later operation. A database has one
     /// operation at a time.
-    pub fn yields_to(self, latest: Behalf) -> bool {
+    pub fn is_superseded_by(self, latest: OperationAttempt) -> bool {
         (latest.operation, latest.attempt) > (self.operation, self.attempt)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum What {
+pub enum OrderAction {
     /// Promise the epoch durably, close the gate and tunnels to older epochs, and report the end of the WAL.
     Fence,
-    /// Set `synchronous_standby_names`, then promote (R6). An incumbent only changes its term.
+    /// Set `synchronous_standby_names`, then promote (safety:sync-names-first). An incumbent only changes its
+    /// term.
     Promote { sync_names: String, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid },
     /// Follow the new primary if the local WAL is a prefix of `history`. See
     /// [`quorate_model::position::full_history`].
-    Attach { primary: ReplicaId, node: NodeId, history: Vec<Lineage> },
+    Attach { primary: ReplicaId, node: NodeId, history: Vec<HistoryEntry> },
     /// On the primary: restrict replication to `allowed`, set `sync_names`, and only then commit a write
-    /// through the quorum (R2).
+    /// through the quorum (safety:cut-before-uncount).
     Barrier { sync_names: String, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid },
     /// Open the gate.
     Open,
@@ -61,17 +63,17 @@ pub enum What {
     Retire { drain_ms: u64 },
 }
 
-impl What {
+impl OrderAction {
     pub fn kind(&self) -> OrderKind {
         match self {
-            What::Fence => OrderKind::Fence,
-            What::Promote { .. } => OrderKind::Promote,
-            What::Attach { .. } => OrderKind::Attach,
-            What::Barrier { .. } => OrderKind::Barrier,
-            What::Open => OrderKind::Open,
-            What::Checkpoint => OrderKind::Checkpoint,
-            What::PrepareSource => OrderKind::PrepareSource,
-            What::Retire { .. } => OrderKind::Retire,
+            OrderAction::Fence => OrderKind::Fence,
+            OrderAction::Promote { .. } => OrderKind::Promote,
+            OrderAction::Attach { .. } => OrderKind::Attach,
+            OrderAction::Barrier { .. } => OrderKind::Barrier,
+            OrderAction::Open => OrderKind::Open,
+            OrderAction::Checkpoint => OrderKind::Checkpoint,
+            OrderAction::PrepareSource => OrderKind::PrepareSource,
+            OrderAction::Retire { .. } => OrderKind::Retire,
         }
     }
 }
@@ -105,9 +107,9 @@ impl OrderKind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Reply {
+pub enum OrderReply {
     Fenced(Fenced),
-    Promoted(Promoted),
+    Promoted(PromoteReply),
     /// The barrier's commit was acknowledged by the quorum.
     Passed {
         lsn: Lsn,
@@ -133,7 +135,7 @@ pub struct Fenced {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Promoted {
+pub struct PromoteReply {
     /// False when it was primary already.
     pub promoted: bool,
     /// The term in which it was promoted to its current timeline. For an incumbent this is an earlier term.
@@ -149,7 +151,7 @@ pub struct Promoted {
 
 /// Why an order was refused or failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum Failure {
+pub enum OrderError {
     #[error("{replica} has promised epoch {promise}")]
     Promised { replica: ReplicaId, promise: Epoch },
     #[error("{operation} is in attempt {attempt} now")]
@@ -171,8 +173,9 @@ pub(super) fn allowed(database: &Database) -> BTreeSet<ReplicaId> {
     database.copies().filter(|r| *r != database.current.primary).collect()
 }
 
-/// The barrier of the current configuration. It disconnects removed voters before it writes (R2).
-pub fn barrier(database: &Database) -> What {
+/// The barrier of the current configuration. It disconnects removed voters before it writes
+/// (safety:cut-before-uncount).
+pub fn barrier(database: &Database) -> OrderAction {
     let removed: BTreeSet<ReplicaId> = database
         .previous
         .iter()
@@ -180,7 +183,7 @@ pub fn barrier(database: &Database) -> What {
         .filter(|r| !database.current.contains(*r))
         .collect();
     let in_joint = database.phase == Phase::Joint;
-    What::Barrier {
+    OrderAction::Barrier {
         sync_names: database.current.sync_names(),
         allowed: allowed(database).into_iter().filter(|r| !(in_joint && removed.contains(r))).collect(),
         uuid: uuid_of(database),
@@ -199,10 +202,10 @@ mod tests {
 
     #[test]
     fn an_order_yields_to_later_attempts_and_later_operations_only() {
-        let of = |operation, attempt| Behalf { operation: OperationId(operation), attempt };
-        assert!(of(7, 1).yields_to(of(7, 2)));
-        assert!(of(7, 9).yields_to(of(8, 1)));
-        assert!(!of(7, 2).yields_to(of(7, 2)), "the same order may come twice");
-        assert!(!of(7, 2).yields_to(of(7, 1)));
+        let of = |operation, attempt| OperationAttempt { operation: OperationId(operation), attempt };
+        assert!(of(7, 1).is_superseded_by(of(7, 2)));
+        assert!(of(7, 9).is_superseded_by(of(8, 1)));
+        assert!(!of(7, 2).is_superseded_by(of(7, 2)), "the same order may come twice");
+        assert!(!of(7, 2).is_superseded_by(of(7, 1)));
     }
 }

@@ -1,6 +1,6 @@
 //! A coordinator's volatile state for one database: why its term began, and the results of its orders.
 
-use super::order::{Failure, Fenced, OrderKind, Promoted, Reply};
+use super::order::{Fenced, OrderError, OrderKind, OrderReply, PromoteReply};
 use quorate_model::{Epoch, Lsn, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub struct Trigger {
     /// The incumbent was only restarted: its position is worth waiting for.
     pub restart: bool,
     pub switchover: bool,
-    pub wish: Option<ReplicaId>,
+    pub preferred: Option<ReplicaId>,
 }
 
 impl Trigger {
@@ -28,7 +28,7 @@ impl Trigger {
             from,
             restart: false,
             switchover: false,
-            wish: None,
+            preferred: None,
         }
     }
 }
@@ -36,14 +36,14 @@ impl Trigger {
 /// The results of one term's orders. It is not stored: a coordinator that finds a reconfiguration without
 /// having its progress starts a new election.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Progress {
-    pub reign: Epoch,
+pub struct TermProgress {
+    pub term: Epoch,
     /// Monotonic milliseconds at which the current phase was first seen.
     pub entered_ms: u64,
     pub phase: &'static str,
     pub trigger: Option<Trigger>,
     pub fences: BTreeMap<ReplicaId, Fenced>,
-    pub promoted: Option<Promoted>,
+    pub promoted: Option<PromoteReply>,
     /// The attached replicas, with the time of their replies in milliseconds.
     pub attached: BTreeMap<ReplicaId, u64>,
     pub divergent: BTreeSet<ReplicaId>,
@@ -63,12 +63,12 @@ pub struct Progress {
 pub struct FailureCount {
     pub count: u32,
     pub retry_at_ms: u64,
-    pub last: Failure,
+    pub last: OrderError,
 }
 
-impl Progress {
-    pub fn new(reign: Epoch) -> Self {
-        Progress { reign, ..Progress::default() }
+impl TermProgress {
+    pub fn new(term: Epoch) -> Self {
+        TermProgress { term, ..TermProgress::default() }
     }
 
     /// Records when the phase was first seen. Delays count from then.
@@ -95,7 +95,7 @@ impl Progress {
         kind: OrderKind,
         replica: ReplicaId,
         epoch: Epoch,
-        outcome: Result<Reply, Failure>,
+        outcome: Result<OrderReply, OrderError>,
         now_ms: u64,
         retry_ms: u64,
     ) {
@@ -103,7 +103,7 @@ impl Progress {
         let reply = match outcome {
             Ok(reply) => reply,
             Err(failure) => {
-                if matches!(failure, Failure::Divergent { .. }) {
+                if matches!(failure, OrderError::Divergent { .. }) {
                     self.divergent.insert(replica);
                 }
                 let count = self.failures_of(kind, replica) + 1;
@@ -114,23 +114,23 @@ impl Progress {
         };
         self.failures.remove(&(kind, replica));
         match (kind, reply) {
-            (OrderKind::Fence, Reply::Fenced(fenced)) => {
+            (OrderKind::Fence, OrderReply::Fenced(fenced)) => {
                 if fenced.lease_left_ms > 0 {
                     self.lease_until_ms = self.lease_until_ms.max(now_ms + fenced.lease_left_ms + 1);
                 }
                 if fenced.position.is_none() {
-                    let failure = Failure::Instance(fenced.note.clone());
+                    let failure = OrderError::Instance(fenced.note.clone());
                     let count = self.failures_of(kind, replica) + 1;
                     let retry_at_ms = now_ms + retry_ms;
                     self.failures.insert((kind, replica), FailureCount { count, retry_at_ms, last: failure });
                 }
                 self.fences.insert(replica, fenced);
             }
-            (OrderKind::Promote, Reply::Promoted(promoted)) => self.promoted = Some(promoted),
+            (OrderKind::Promote, OrderReply::Promoted(promoted)) => self.promoted = Some(promoted),
             (OrderKind::Attach, _) => {
                 self.attached.insert(replica, now_ms);
             }
-            (OrderKind::Barrier, Reply::Passed { lsn }) => self.barrier = Some((epoch, lsn)),
+            (OrderKind::Barrier, OrderReply::Passed { lsn }) => self.barrier = Some((epoch, lsn)),
             (OrderKind::Open, _) => self.opened = true,
             (OrderKind::Retire, _) => self.retired = true,
             (OrderKind::Checkpoint, _) => self.checkpointed = true,

@@ -1,12 +1,13 @@
-//! The steps of a forced recovery, in which an operator gives up the data of unreachable replicas (I10).
+//! The steps of a forced recovery, in which an operator gives up the data of unreachable replicas
+//! (safety:loss-by-order-only).
 
-use super::decision::{Act, Note, advance, at, end};
-use super::ownership::{held_for, mine};
-use super::progress::{Progress, Trigger};
-use super::view::View;
+use super::decision::{Decision, EventDraft, advance, end_operation, record_step};
+use super::ownership::{held_for, owned_operation};
+use super::progress::{TermProgress, Trigger};
+use super::view::ClusterView;
 use quorate_model::{
-    Change, Configuration, Database, EventKind, NodeId, Operation, OperationKind, OperationState, Phase,
-    Position, Release, ReplicaId, ReplicaState, Step,
+    Configuration, Database, DatabaseChange, EventKind, NodeId, Operation, OperationKind, OperationState,
+    OperationStep, Phase, Position, Release, ReplicaId, ReplicaState,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,49 +17,66 @@ const LAST_CHANCE_MS: u64 = 3_000;
 
 /// A forced recovery that has not recorded its loss yet, with the candidate that it names. A coordinator of release 0.2
 /// promotes whoever covers, so a primary without voters is recovered only when every node runs 0.3.
-fn pending_recovery<'a>(view: &'a View<'_>, database: &Database) -> Option<(&'a Operation, Option<NodeId>)> {
-    let operation = mine(view, database)?;
+fn pending_recovery<'a>(
+    view: &'a ClusterView<'_>,
+    database: &Database,
+) -> Option<(&'a Operation, Option<NodeId>)> {
+    let operation = owned_operation(view, database)?;
     let OperationKind::ForceRecover { candidate } = operation.kind else { return None };
-    let is_pending = !matches!(operation.step, Step::Recovering { .. }) && !database.is_read_only();
+    let is_pending = !matches!(operation.step, OperationStep::Recovering { .. }) && !database.is_read_only();
     (is_pending && view.map.all_understand(Release::V0_3)).then_some((operation, candidate))
 }
 
 /// Whether an operator has ordered that the primary of `elected` goes on without voters.
-pub(super) fn may_recover_alone(view: &View<'_>, database: &Database, elected: &Configuration) -> bool {
+pub(super) fn may_recover_alone(
+    view: &ClusterView<'_>,
+    database: &Database,
+    elected: &Configuration,
+) -> bool {
     pending_recovery(view, database)
         .is_some_and(|(_, candidate)| candidate.is_none() || candidate == database.node_of(elected.primary))
 }
 
 /// Starts an election for a forced recovery while no voter of the elected primary responds. Every replica is
 /// then fenced once more before [`recover`] gives any up.
-pub(super) fn recover_from_promoting(view: &View<'_>, database: &Database) -> Option<Act> {
+pub(super) fn recover_from_promoting(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
     let (operation, _) = pending_recovery(view, database)?;
     let primary = database.current.primary;
     Some(if operation.state != OperationState::Running {
-        end(operation, operation.end_of_way_back(), Note::Nothing)
+        end_operation(operation, operation.state_after_rollback(), EventDraft::Nothing)
     } else if may_recover_alone(view, database, &database.current) {
-        Act::Elect(Trigger::new(format!("forced recovery: no voter of {primary} answers"), view.me, primary))
+        Decision::Elect(Trigger::new(
+            format!("forced recovery: no voter of {primary} answers"),
+            view.me,
+            primary,
+        ))
     } else {
         let reason = format!("{primary} holds every acknowledged commit; repeat the order without CANDIDATE");
-        end(operation, OperationState::Failed(reason), Note::Nothing)
+        end_operation(operation, OperationState::Failed(reason), EventDraft::Nothing)
     })
 }
 
 /// The next step of a forced recovery while the election cannot cover.
-pub(super) fn recover(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
-    let operation = mine(view, database)?;
+pub(super) fn recover(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Option<Decision> {
+    let operation = owned_operation(view, database)?;
     let OperationKind::ForceRecover { candidate } = operation.kind else { return None };
     if matches!(operation.state, OperationState::Cancelling { .. }) {
-        return Some(end(operation, operation.end_of_way_back(), Note::Nothing));
+        return Some(end_operation(operation, operation.state_after_rollback(), EventDraft::Nothing));
     }
-    if matches!(operation.step, Step::Recorded) {
-        return at(Some(operation), Step::Asking);
+    if matches!(operation.step, OperationStep::Recorded) {
+        return record_step(Some(operation), OperationStep::Asking);
     }
     // If the survivor fails after the loss was recorded, the operator must give a new order.
-    if matches!(operation.step, Step::Recovering { .. }) {
+    if matches!(operation.step, OperationStep::Recovering { .. }) {
         let lost_again = matches!(database.phase, Phase::QuorumLost { .. });
         let reason = "the survivor does not answer any more";
-        return lost_again.then(|| end(operation, OperationState::Failed(reason.to_owned()), Note::Nothing));
+        return lost_again.then(|| {
+            end_operation(operation, OperationState::Failed(reason.to_owned()), EventDraft::Nothing)
+        });
     }
     // The election waits for replies until the loss of quorum is recorded.
     if !matches!(database.phase, Phase::QuorumLost { .. }) {
@@ -78,7 +96,7 @@ pub(super) fn recover(view: &View<'_>, database: &Database, progress: &Progress)
     let survivor = answered
         .iter()
         .filter(|(r, _)| candidate.is_none_or(|node| database.node_of(**r) == Some(node)))
-        // An incomplete replica may lack commits that it acknowledged (I12).
+        // An incomplete replica may lack commits that it acknowledged (safety:rewound-past-floor).
         .max_by_key(|(r, p)| {
             (!database.is_barred(**r), p.rank(), members.contains(r), std::cmp::Reverse(**r))
         });
@@ -87,16 +105,17 @@ pub(super) fn recover(view: &View<'_>, database: &Database, progress: &Progress)
         let subject =
             candidate.map_or("no replica says".to_owned(), |n| format!("the replica on {n} does not say"));
         let state = OperationState::Failed(format!("{subject} where its log ends; see EXPLAIN FAILOVER"));
-        return (waited > view.timers.quorum_lost_after).then(|| end(operation, state, Note::Nothing));
+        return (waited > view.timers.quorum_lost_after)
+            .then(|| end_operation(operation, state, EventDraft::Nothing));
     };
-    if let Some(act) = take_for_whole(database, operation, survivor) {
+    if let Some(act) = mark_complete(database, operation, survivor) {
         return Some(act);
     }
     // Replicas ahead of the survivor are quarantined too, which preserves the data that is given up.
     let quarantined: BTreeSet<ReplicaId> =
         database.copies().filter(|r| answered.get(r).is_none_or(|p| p.rank() > position.rank())).collect();
     let names: Vec<String> = quarantined.iter().map(ReplicaId::to_string).collect();
-    let note = Note::Event {
+    let note = EventDraft::Event {
         kind: EventKind::ForcedRecovery,
         reason: format!(
             "by an operator's order: {survivor} goes on from {} of epoch {}; quarantined: {}",
@@ -107,16 +126,16 @@ pub(super) fn recover(view: &View<'_>, database: &Database, progress: &Progress)
         from: Some(database.current.primary),
         to: Some(survivor),
     };
-    let change = Change::Recover { coordinator: view.me, survivor, quarantined };
-    Some(advance(operation, Step::Recovering { survivor }, change, note))
+    let change = DatabaseChange::Recover { coordinator: view.me, survivor, quarantined };
+    Some(advance(operation, OperationStep::Recovering { survivor }, change, note))
 }
 
 /// Marks an incomplete survivor as complete, so that it can be a member; the operator's order covers what it
 /// may lack. This is a separate step. If the other replicas return before the next one, the survivor is still
 /// only a learner.
-fn take_for_whole(database: &Database, operation: &Operation, survivor: ReplicaId) -> Option<Act> {
+fn mark_complete(database: &Database, operation: &Operation, survivor: ReplicaId) -> Option<Decision> {
     let ReplicaState::Incomplete { floor } = database.replicas.get(&survivor)?.state else { return None };
-    let note = Note::Event {
+    let note = EventDraft::Event {
         kind: EventKind::ForcedRecovery,
         reason: format!(
             "by an operator's order: {survivor} is treated as complete, as no complete copy answers; it may lack what it had \
@@ -126,6 +145,6 @@ fn take_for_whole(database: &Database, operation: &Operation, survivor: ReplicaI
         from: None,
         to: Some(survivor),
     };
-    let change = Change::MarkReplica { replica: survivor, state: ReplicaState::Up };
-    Some(advance(operation, Step::Asking, change, note))
+    let change = DatabaseChange::MarkReplica { replica: survivor, state: ReplicaState::Up };
+    Some(advance(operation, OperationStep::Asking, change, note))
 }

@@ -5,28 +5,28 @@
 //!
 //! 1. The primary is prepared as the source ([`OrderAction::PrepareSource`]).
 //! 2. The replica is marked `Incomplete { floor }`. Its node now rewinds it, and its fence replies do not
-//!    count (I12).
+//!    count (safety:rewound-past-floor).
 //! 3. Once past its floor, it is marked `Up` and is an ordinary learner.
 //!
 //! After step 2 the node reports any error, including an interrupted rewind, as `Failed`.
 //!
-//! The floor is compared as in an election, epoch first (R8). A WAL with the current term's epoch row holds
-//! everything acknowledged before that row, however long the discarded WAL was.
+//! The floor is compared as in an election, epoch first (safety:epoch-before-lsn). A WAL with the current
+//! term's epoch row holds everything acknowledged before that row, however long the discarded WAL was.
 
-use super::decision::{Act, Note, order};
-use super::order::What;
-use super::progress::Progress;
-use super::view::{Health, View};
+use super::decision::{Decision, EventDraft, order};
+use super::order::OrderAction;
+use super::progress::TermProgress;
+use super::view::{ClusterView, ReplicaHealth};
 use quorate_model::{
-    Change, Database, EventKind, InstanceRole, Position, ReplicaId, ReplicaState, RunState, position,
+    Database, DatabaseChange, EventKind, InstanceRole, Position, ReplicaId, ReplicaState, RunState, position,
 };
 
 /// Whether a divergent replica is in no configuration and has a known fork point.
-pub fn can_be_rewound(view: &View<'_>, database: &Database, replica: ReplicaId) -> bool {
+pub fn can_be_rewound(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     floor(view, database, replica).is_some()
 }
 
-fn floor(view: &View<'_>, database: &Database, replica: ReplicaId) -> Option<Position> {
+fn floor(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> Option<Position> {
     let report = view.report(replica).filter(|r| r.run == RunState::Divergent)?;
     let end = report.position?;
     position::fork(&database.lineage, &end)?;
@@ -34,31 +34,36 @@ fn floor(view: &View<'_>, database: &Database, replica: ReplicaId) -> Option<Pos
 }
 
 /// The next step towards rewinding a divergent replica.
-pub fn rewind(view: &View<'_>, database: &Database, progress: &Progress) -> Option<Act> {
+pub fn rewind(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Option<Decision> {
     let mut divergent = database.learners().filter_map(|r| Some((r, floor(view, database, r)?))).peekable();
     divergent.peek()?;
     if !progress.source_ready {
-        return order(view, database, progress, database.current.primary, What::PrepareSource);
+        return order(view, database, progress, database.current.primary, OrderAction::PrepareSource);
     }
     let (replica, floor) = divergent.find(|(r, _)| !database.is_barred(*r))?;
     let reason = match view.health(database, replica) {
-        Health::Unwell { reason, .. } => format!("{reason}; it is rewound from {}", floor.lsn),
+        ReplicaHealth::Unhealthy { reason, .. } => format!("{reason}; it is rewound from {}", floor.lsn),
         _ => format!("{replica} is rewound from {}", floor.lsn),
     };
-    Some(Act::Propose {
-        change: Change::MarkReplica { replica, state: ReplicaState::Incomplete { floor } },
-        note: Note::Event { kind: EventKind::ReplicaLost, reason, from: Some(replica), to: None },
+    Some(Decision::Propose {
+        change: DatabaseChange::MarkReplica { replica, state: ReplicaState::Incomplete { floor } },
+        note: EventDraft::Event { kind: EventKind::ReplicaLost, reason, from: Some(replica), to: None },
     })
 }
 
 /// Whether an incomplete replica follows the present primary, on the recorded history, past its floor.
-pub fn is_past(view: &View<'_>, database: &Database, replica: ReplicaId, floor: Position) -> bool {
-    view.health(database, replica) == Health::Well
+pub fn is_past_floor(
+    view: &ClusterView<'_>,
+    database: &Database,
+    replica: ReplicaId,
+    floor: Position,
+) -> bool {
+    view.health(database, replica) == ReplicaHealth::Healthy
         && view.report(replica).is_some_and(|r| {
             r.role == InstanceRole::Standby
-                && r.streaming.is_some_and(|reign| reign.same_reign(database.epoch))
+                && r.streaming.is_some_and(|term| term.same_term(database.epoch))
                 && r.position.is_some_and(|p| {
-                    p.epoch.same_reign(database.epoch)
+                    p.epoch.same_term(database.epoch)
                         && p.rank() >= floor.rank()
                         && position::relate(&database.lineage, &p) == position::Relation::Prefix
                 })

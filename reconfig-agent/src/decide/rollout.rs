@@ -38,14 +38,16 @@ pub enum RolloutStep {
 
 pub fn next_step(database: &Database, goal: CapacityGoal, reports: &CapacityReports) -> RolloutStep {
     let copies: Vec<&CapacityReport> = database.copies().filter_map(|id| reports.get(&id)).collect();
-    let has_goal = |copy: &&CapacityReport| copy.running == goal.values && copy.report.run.answers();
+    let has_goal = |copy: &&CapacityReport| copy.running == goal.values && copy.report.run.is_responsive();
     if copies.len() == database.copies().count() && copies.iter().all(has_goal) {
         return RolloutStep::Done;
     }
     if let Some(operation) = database.operation {
         return RolloutStep::Wait(format!("operation {operation} is under way"));
     }
-    let Some(primary) = reports.get(&database.current.primary).filter(|_| is_whole(database, reports)) else {
+    let Some(primary) =
+        reports.get(&database.current.primary).filter(|_| all_replicas_serve(database, reports))
+    else {
         return RolloutStep::Wait("not all of its copies are in service; see SHOW REPLICAS".to_owned());
     };
     let outcome = |copy: &CapacityReport| {
@@ -79,11 +81,11 @@ pub fn next_step(database: &Database, goal: CapacityGoal, reports: &CapacityRepo
     RolloutStep::Switchover(values)
 }
 
-fn is_whole(database: &Database, reports: &CapacityReports) -> bool {
+fn all_replicas_serve(database: &Database, reports: &CapacityReports) -> bool {
     let serves = |report: &ReplicaReport| match report.replica == database.current.primary {
         true => report.gate.is_open(),
         false => {
-            report.streaming.is_some_and(|reign| reign.same_reign(database.epoch))
+            report.streaming.is_some_and(|term| term.same_term(database.epoch))
                 && report.lag_bytes <= MAX_LAG_BYTES
         }
     };

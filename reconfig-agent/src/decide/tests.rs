@@ -81,7 +81,7 @@ fn a_rewind_goes_on_under_another_coordinator() {
     }
     // The coordinator loses its state after every step, so only the record carries the progress.
     for _ in 0..100 {
-        world.progress = Progress::new(world.db().epoch.reign());
+        world.progress = TermProgress::new(world.db().epoch.term());
         world.step();
         world.step();
     }
@@ -113,7 +113,7 @@ fn a_replica_on_an_unrecorded_timeline_is_rebuilt_without_a_rewind() {
     world.run_until("whole", World::is_whole);
 }
 
-/// Until it passes its floor, it may lack commits that it acknowledged (I12).
+/// Until it passes its floor, it may lack commits that it acknowledged (safety:rewound-past-floor).
 #[test]
 fn an_incomplete_copy_makes_no_cover_and_never_wins() {
     let mut world = World::new(4);
@@ -131,21 +131,21 @@ fn an_incomplete_copy_makes_no_cover_and_never_wins() {
         };
         let fences = fences.iter().map(|r| (*r, fenced.clone())).collect();
         let awaited = BTreeSet::new();
-        election::judge(&election::Ballot {
+        election::choose_primary(&election::ElectionInput {
             database: &d,
             fences: &fences,
             awaited: &awaited,
             divergent: &std::collections::BTreeSet::new(),
-            wish: Some(first),
+            preferred: Some(first),
         })
     };
-    assert!(matches!(elect(&[first]), election::Outcome::Uncovered { .. }));
-    let election::Outcome::Elected(c) = elect(&[first, voter]) else { panic!() };
+    assert!(matches!(elect(&[first]), election::ElectionResult::Uncovered { .. }));
+    let election::ElectionResult::Elected(c) = elect(&[first, voter]) else { panic!() };
     assert!(!c.contains(first), "{c:?}");
-    let change = Change::Join { current: Configuration::new(d.current.primary, [first], 1) };
+    let change = DatabaseChange::Join { current: Configuration::new(d.current.primary, [first], 1) };
     world.apply(&d, change);
-    assert!(matches!(world.refused.last(), Some(Refusal::Unsafe(_))), "the record refuses it as well");
-    let forget = Change::MarkReplica { replica: first, state: ReplicaState::Down { since_ms: 0 } };
+    assert!(matches!(world.refused.last(), Some(CommandError::Unsafe(_))), "the record refuses it as well");
+    let forget = DatabaseChange::MarkReplica { replica: first, state: ReplicaState::Down { since_ms: 0 } };
     world.apply(&d, forget);
     assert_eq!(world.refused.len(), 2, "and does not forget the floor");
 }
@@ -187,8 +187,8 @@ fn a_false_alarm_keeps_the_incumbent() {
     let mut world = World::new(4);
     let first = world.db().current.primary;
     let d = world.db().clone();
-    world.apply(&d, Change::Elect { coordinator: world.me });
-    world.progress = Progress::new(world.db().epoch.reign());
+    world.apply(&d, DatabaseChange::Elect { coordinator: world.me });
+    world.progress = TermProgress::new(world.db().epoch.term());
     let epoch = world.db().epoch;
     world.run_until("open", |w| w.is_open() && w.db().phase == Phase::Stable);
     assert_eq!(world.db().current.primary, first);
@@ -226,13 +226,13 @@ fn a_voter_too_many_is_taken_out() {
     let mut world = World::new(4);
     world.run_until("whole", World::is_whole);
     let d = world.db().clone();
-    world.apply(&d, Change::AllocateReplica { node: NodeId(4) });
+    world.apply(&d, DatabaseChange::AllocateReplica { node: NodeId(4) });
     let extra = world.db().learners().next().unwrap();
     let (d, fake) = (world.db().clone(), world.replicas[d.current.voters.first().unwrap()].clone());
     world.replicas.insert(extra, fake);
     let mut current = d.current.clone();
     current.voters.insert(extra);
-    world.apply(&d, Change::Join { current });
+    world.apply(&d, DatabaseChange::Join { current });
     world.run_until("three voters", |w| w.db().phase == Phase::Stable && w.db().current.voters.len() == 3);
     world.run_until("whole again", |w| w.is_whole() && w.db().replicas.len() == 3);
     assert!(world.db().current.voters.contains(&extra), "the oldest goes");
@@ -245,7 +245,7 @@ fn a_change_whose_voters_are_lost_is_abandoned() {
     let d = world.db().clone();
     let lost = *d.current.voters.first().unwrap();
     let current = Configuration { voters: BTreeSet::from([lost]), ..d.current.clone() };
-    world.apply(&d, Change::Join { current });
+    world.apply(&d, DatabaseChange::Join { current });
     world.replicas.get_mut(&lost).unwrap().run = RunState::Failed("its data directory is gone".to_owned());
     world.run_until("open", |w| w.is_open() && w.db().phase == Phase::Stable);
     assert!(!world.db().current.voters.contains(&lost));

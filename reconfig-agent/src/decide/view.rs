@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica's last report and its arrival time, in the coordinator's monotonic milliseconds.
 #[derive(Clone, Debug)]
-pub struct Heard {
+pub struct LastReport {
     pub report: ReplicaReport,
     pub at_ms: u64,
     /// Since when it has been continuously unhealthy.
-    pub unwell_since_ms: Option<u64>,
+    pub unhealthy_since_ms: Option<u64>,
     /// The last term in which it reported an open gate. This reveals a restart between two reports.
-    pub led: Option<Epoch>,
+    pub last_open_term: Option<Epoch>,
 }
 
 /// A node that the ring suspects and the coordinator cannot reach.
@@ -27,7 +27,7 @@ pub struct NodeDown {
     pub silent_ms: u64,
 }
 
-pub struct View<'a> {
+pub struct ClusterView<'a> {
     pub me: NodeId,
     /// Monotonic milliseconds of the coordinator.
     pub now_ms: u64,
@@ -39,15 +39,15 @@ pub struct View<'a> {
     pub down: &'a BTreeMap<NodeId, NodeDown>,
     /// Nodes whose disk for replicas is unhealthy.
     pub disks: &'a BTreeMap<NodeId, DiskState>,
-    pub reports: &'a BTreeMap<ReplicaId, Heard>,
+    pub reports: &'a BTreeMap<ReplicaId, LastReport>,
     pub timers: &'a Timers,
     /// Operations claimed since this node became leader. It acts for no others.
-    pub claims: &'a BTreeMap<OperationId, Claim>,
+    pub claims: &'a BTreeMap<OperationId, OperationClaim>,
 }
 
 /// A coordinator's ownership of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Claim {
+pub struct OperationClaim {
     pub attempt: u32,
     /// The time of the claim by the coordinator's monotonic clock. Time limits count from here, because
     /// clocks of different nodes are not compared.
@@ -56,33 +56,33 @@ pub struct Claim {
 
 /// A replica's health as its coordinator sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Health {
-    Well,
-    Unwell { reason: String, reported_by: Option<NodeId> },
+pub enum ReplicaHealth {
+    Healthy,
+    Unhealthy { reason: String, reported_by: Option<NodeId> },
     Unknown,
 }
 
-impl View<'_> {
+impl ClusterView<'_> {
     pub fn report(&self, replica: ReplicaId) -> Option<&ReplicaReport> {
         let heard = self.reports.get(&replica)?;
         (self.now_ms.saturating_sub(heard.at_ms) <= self.timers.report_stale).then_some(&heard.report)
     }
 
-    pub fn health(&self, database: &Database, replica: ReplicaId) -> Health {
+    pub fn health(&self, database: &Database, replica: ReplicaId) -> ReplicaHealth {
         let Some(node) = database.node_of(replica) else {
-            return Health::Unwell { reason: format!("{replica} is gone"), reported_by: None };
+            return ReplicaHealth::Unhealthy { reason: format!("{replica} is gone"), reported_by: None };
         };
         if let Some(down) = self.down.get(&node) {
             let name = self.map.nodes.get(&node).map_or("?", |n| n.name.as_str());
-            return Health::Unwell {
+            return ReplicaHealth::Unhealthy {
                 reason: format!("node {name} was silent for {} ms", down.silent_ms),
                 reported_by: Some(down.reported_by),
             };
         }
-        let Some(report) = self.report(replica) else { return Health::Unknown };
-        let because = |what: String| Health::Unwell { reason: what, reported_by: Some(node) };
+        let Some(report) = self.report(replica) else { return ReplicaHealth::Unknown };
+        let because = |what: String| ReplicaHealth::Unhealthy { reason: what, reported_by: Some(node) };
         match &report.run {
-            RunState::Running => Health::Well,
+            RunState::Running => ReplicaHealth::Healthy,
             RunState::Stopped(why) => because(format!("postmaster of {replica} stopped: {why}")),
             RunState::Failed(why) => because(format!("{replica} failed: {why}")),
             RunState::Impaired(why) => because(format!("{replica} is impaired: {why}")),
@@ -95,9 +95,9 @@ impl View<'_> {
     }
 
     /// For how many milliseconds a replica has been unhealthy.
-    pub fn unwell_for(&self, database: &Database, replica: ReplicaId) -> u64 {
+    pub fn unhealthy_for(&self, database: &Database, replica: ReplicaId) -> u64 {
         let by_node = database.node_of(replica).and_then(|n| self.down.get(&n)).map(|d| d.since_ms);
-        let by_report = self.reports.get(&replica).and_then(|h| h.unwell_since_ms);
+        let by_report = self.reports.get(&replica).and_then(|h| h.unhealthy_since_ms);
         let since = match (by_node, by_report) {
             (Some(a), Some(b)) => a.min(b),
             (Some(a), None) | (None, Some(a)) => a,
@@ -107,17 +107,17 @@ impl View<'_> {
     }
 
     /// Whether a replica reports that it has failed or is divergent.
-    pub fn is_no_copy(&self, replica: ReplicaId) -> bool {
+    pub fn is_failed_or_divergent(&self, replica: ReplicaId) -> bool {
         matches!(self.report(replica).map(|r| &r.run), Some(RunState::Failed(_) | RunState::Divergent))
     }
 
     /// Whether a standby follows this term's primary closely enough to vote.
     pub fn is_ready(&self, database: &Database, replica: ReplicaId) -> bool {
-        self.health(database, replica) == Health::Well
+        self.health(database, replica) == ReplicaHealth::Healthy
             && !database.is_barred(replica)
             && self.report(replica).is_some_and(|r| {
                 r.role == InstanceRole::Standby
-                    && r.streaming.is_some_and(|e| e.same_reign(database.epoch))
+                    && r.streaming.is_some_and(|e| e.same_term(database.epoch))
                     && r.lag_bytes <= self.timers.learner_lag_bytes
             })
     }
@@ -132,7 +132,7 @@ impl View<'_> {
 
     pub fn is_gate_open(&self, database: &Database) -> bool {
         self.report(database.current.primary)
-            .is_some_and(|r| matches!(r.gate, GateReport::Open(e) if e.same_reign(database.epoch)))
+            .is_some_and(|r| matches!(r.gate, GateReport::Open(e) if e.same_term(database.epoch)))
     }
 
     /// The database's replicas on a node that were recently dropped while failed, stopped or impaired. A new
@@ -172,7 +172,7 @@ impl FailedCopies {
     const LONGEST_PAUSE_MS: u64 = 600_000;
 
     /// Whether the node may be tried again. The first failure causes no pause.
-    pub fn is_over(self, now_ms: u64) -> bool {
+    pub fn may_retry(self, now_ms: u64) -> bool {
         let pause = match self.count {
             0 | 1 => 0,
             more => (Self::FIRST_PAUSE_MS << (more - 2).min(10)).min(Self::LONGEST_PAUSE_MS),

@@ -2,7 +2,7 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
-use super::lifecycle::Role;
+use super::lifecycle::StartRole;
 use super::settings::{SUPERUSER, conninfo_value};
 use super::{Instance, process, spawn, tool};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
@@ -52,7 +52,7 @@ impl Instance {
         .await?;
 
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
-        self.inner.prepare(Role::Standby).await?;
+        self.inner.prepare(StartRole::Standby).await?;
         self.inner.mark_complete("base backup", disk).await
     }
 

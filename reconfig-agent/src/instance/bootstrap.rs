@@ -5,9 +5,9 @@
 
 use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
-use super::lifecycle::Role;
+use super::lifecycle::StartRole;
 use super::process;
-use super::session::{Purpose, Session, quote_identifier, quote_literal, within};
+use super::session::{SqlPurpose, SqlSession, quote_identifier, quote_literal, within};
 use super::settings::{MAINTENANCE_DATABASE, SUPERUSER};
 use super::{Inner, Instance, StopMode, spawn, tool};
 use crate::tunnel::REWIND_USER;
@@ -82,7 +82,7 @@ impl Instance {
         }
         self.inner.initdb().await?;
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
-        self.inner.prepare(Role::FirstPrimary).await?;
+        self.inner.prepare(StartRole::Primary).await?;
         process::launch(&self.inner).await?;
         self.inner.wait_until_answering(FIRST_START_DEADLINE).await?;
         within("making the database", STATEMENTS_DEADLINE, self.inner.fill(wanted)).await?;
@@ -137,7 +137,7 @@ impl Inner {
     }
 
     async fn fill(&self, wanted: &Bootstrap) -> Result<(), InstanceError> {
-        let session = Session::open(&self.paths.sockets, Purpose::Local).await?;
+        let session = SqlSession::open(&self.paths.sockets, SqlPurpose::Local).await?;
         let Epoch { data_loss, primary, config } = wanted.epoch;
         let uuid = wanted.uuid;
         let own_table = format!(
@@ -184,7 +184,8 @@ impl Inner {
         session.rows("making the tenant's database", &create).await?;
         let revoke = format!("REVOKE CONNECT, TEMPORARY ON DATABASE {name} FROM PUBLIC");
         session.rows("closing the tenant's database", &revoke).await?;
-        let inside = Session::open_in(&wanted.database_name, &self.paths.sockets, Purpose::Local).await?;
+        let inside =
+            SqlSession::open_in(&wanted.database_name, &self.paths.sockets, SqlPurpose::Local).await?;
         inside.rows("closing the view pg_settings", CLOSE_SETTINGS_VIEW).await?;
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
-use super::lifecycle::Role;
+use super::lifecycle::StartRole;
 use super::{Inner, Instance, StopMode, process, spawn, tool};
 use quorate_model::{Capacity, ClusterSetting};
 use rustix::process::Signal;
@@ -89,11 +89,11 @@ impl Instance {
     pub async fn restart_primary(&self, values: Capacity) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         self.stop(StopMode::Fast, RESTART_DEADLINE).await?;
-        if let Some(reason) = self.distrust() {
-            return Err(InstanceError::Distrusted(reason));
+        if let Some(reason) = self.unusable_reason() {
+            return Err(InstanceError::Unusable(reason));
         }
         self.request_capacity(values);
-        self.inner.prepare(Role::FirstPrimary).await?;
+        self.inner.prepare(StartRole::Primary).await?;
         process::launch(&self.inner).await?;
         self.inner.wait_until_answering(RESTART_DEADLINE).await
     }
@@ -105,8 +105,8 @@ impl Inner {
     }
 
     /// Decides the values of the start that is being prepared.
-    pub async fn choose_capacity(&self, role: Role) {
-        if role != Role::Standby {
+    pub async fn choose_capacity(&self, role: StartRole) {
+        if role != StartRole::Standby {
             let mut values = self.start_values.lock();
             *values = StartValues { current: values.requested, ..StartValues::default() };
             return;

@@ -11,8 +11,8 @@
 use super::error::InstanceError;
 use super::files::blocking;
 use super::position::{EPOCH_ROW, EPOCH_WRITER, epoch_of};
-use super::session::{Purpose, Session, within};
-use super::sync_names::SyncNames;
+use super::session::{SqlPurpose, SqlSession, within};
+use super::sync_names::SyncStandbyNames;
 use super::{Inner, Instance};
 use quorate_model::{Epoch, Lsn};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const RELOAD_POLL: Duration = Duration::from_millis(1);
 const TERMINATE_DEADLINE: Duration = Duration::from_secs(5);
 /// The number of epoch rows kept, one per term. Every attach order carries them all. A replica that missed
 /// more terms is rebuilt.
-pub(super) const MAX_REIGNS: usize = 512;
+pub(super) const MAX_TERMS: usize = 512;
 const BARRIER: &str = "the barrier";
 const EPOCH: &str = "the epoch row";
 
@@ -33,14 +33,15 @@ const WAITER: &str = "quorate_barrier";
 
 impl Instance {
     /// Changes `synchronous_standby_names` and returns once new sessions use it. Existing sessions and
-    /// walsenders pick it up later (R2).
+    /// walsenders pick it up later (safety:cut-before-uncount).
     pub async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError> {
-        SyncNames::parse(names)?;
+        SyncStandbyNames::parse(names)?;
         within("setting the sync names", SYNC_NAMES_DEADLINE, self.inner.set_sync_names(names)).await
     }
 
-    /// Writes the epoch row and passes a barrier, as required before a gate opens (I6). Returns an LSN after
-    /// the row that the quorum has flushed. Idempotent; the epoch never decreases.
+    /// Writes the epoch row and passes a barrier, as required before a gate opens
+    /// (safety:open-after-barrier). Returns an LSN after the row that the quorum has flushed. Idempotent; the
+    /// epoch never decreases.
     pub async fn write_epoch(
         &self,
         epoch: Epoch,
@@ -149,11 +150,11 @@ impl Inner {
              ), old AS ( \
                  DELETE FROM quorate.reigns WHERE (data_loss, primary_epoch) < ( \
                      SELECT data_loss, primary_epoch FROM quorate.reigns \
-                     ORDER BY data_loss DESC, primary_epoch DESC OFFSET {MAX_REIGNS} - 1 LIMIT 1) \
+                     ORDER BY data_loss DESC, primary_epoch DESC OFFSET {MAX_TERMS} - 1 LIMIT 1) \
              ) SELECT the_row FROM now"
         );
         let _only_writer = self.epoch_writer.lock().await;
-        let session = self.sessions.fresh(Purpose::Local, deadline).await?;
+        let session = self.sessions.fresh(SqlPurpose::Local, deadline).await?;
         session.rows(EPOCH, &format!("SET application_name = {EPOCH_WRITER}")).await?;
         if !session.rows(EPOCH, &update).await?.is_empty() {
             return Ok(());
@@ -167,14 +168,14 @@ impl Inner {
 /// connection until a quorum responds. Such a commit is never reported as successful.
 struct Waiter {
     inner: Arc<Inner>,
-    session: Session,
+    session: SqlSession,
     backend: u32,
     waiting: bool,
 }
 
 impl Waiter {
     async fn open(inner: &Arc<Inner>, deadline: Duration) -> Result<Waiter, InstanceError> {
-        let session = inner.sessions.fresh(Purpose::Patient, deadline).await?;
+        let session = inner.sessions.fresh(SqlPurpose::Unbounded, deadline).await?;
         let name = format!("SET application_name = {WAITER}; SELECT pg_backend_pid()");
         let backend = session.row(BARRIER, &name).await?.get(0)?;
         Ok(Waiter { inner: inner.clone(), session, backend, waiting: false })
@@ -183,14 +184,14 @@ impl Waiter {
     async fn pass(mut self, what: &'static str) -> Result<Lsn, InstanceError> {
         const COMMIT: &str = "BEGIN; SET LOCAL synchronous_commit = on; \
             SELECT pg_logical_emit_message(true, 'quorate', 'barrier'); COMMIT";
-        let names = SyncNames::parse(&self.inner.sync_names.lock().clone())?;
+        let names = SyncStandbyNames::parse(&self.inner.sync_names.lock().clone())?;
         self.waiting = true;
         let outcome = self.session.row(what, COMMIT).await;
         self.waiting = false;
         // The end of the message, which is before the end of its commit.
         let lsn = outcome?.lsn(0)?;
         if let Some(warning) = self.session.take_warnings().pop() {
-            return Err(InstanceError::Doubt { what, detail: warning });
+            return Err(InstanceError::Unconfirmed { what, detail: warning });
         }
         const FLUSHED: &str = "SELECT application_name, flush_lsn FROM pg_stat_replication \
             WHERE flush_lsn IS NOT NULL";
@@ -200,7 +201,7 @@ impl Waiter {
         }
         if !names.is_met(&flushed, lsn) {
             let detail = format!("too few of the named standbys say that they have {lsn}");
-            return Err(InstanceError::Doubt { what, detail });
+            return Err(InstanceError::Unconfirmed { what, detail });
         }
         Ok(lsn)
     }

@@ -8,32 +8,32 @@ use std::path::Path;
 const FULL_BYTES: u64 = 16 << 20;
 /// A full disk stays full until this much is free. Recycled WAL frees space briefly, and a primary must not
 /// flap between full disks.
-const ROOM_AGAIN_BYTES: u64 = 8 * FULL_BYTES;
+const RECOVERED_BYTES: u64 = 8 * FULL_BYTES;
 /// A disk is nearly full below a tenth of its size or this, whichever is less.
 const SCARCE_BYTES: u64 = 10 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     pub total_bytes: u64,
     /// Excludes the blocks reserved for root.
     pub free_bytes: u64,
 }
 
-impl Room {
+impl DiskSpace {
     /// Also fails on a read-only file system: Linux remounts that way after disk errors.
-    pub fn of(path: &Path) -> io::Result<Room> {
+    pub fn of(path: &Path) -> io::Result<DiskSpace> {
         let found = rustix::fs::statvfs(path)?;
         if found.f_flag.contains(StatVfsMountFlags::RDONLY) {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
-        Ok(Room {
+        Ok(DiskSpace {
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
             free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
         })
     }
 
     pub fn is_full(self, was_full: bool) -> bool {
-        self.free_bytes < if was_full { ROOM_AGAIN_BYTES } else { FULL_BYTES }
+        self.free_bytes < if was_full { RECOVERED_BYTES } else { FULL_BYTES }
     }
 
     pub fn is_scarce(self) -> bool {
@@ -47,17 +47,17 @@ mod tests {
 
     #[test]
     fn a_disk_is_full_until_there_is_room_for_more_than_a_moment() {
-        let free = |mib: u64| Room { total_bytes: 1 << 40, free_bytes: mib << 20 };
+        let free = |mib: u64| DiskSpace { total_bytes: 1 << 40, free_bytes: mib << 20 };
         assert!(free(15).is_full(false) && !free(16).is_full(false));
         assert!(free(127).is_full(true) && !free(128).is_full(true));
         assert!(free(10_000).is_scarce() && !free(10_300).is_scarce());
-        let small = Room { total_bytes: 1 << 30, free_bytes: 200 << 20 };
+        let small = DiskSpace { total_bytes: 1 << 30, free_bytes: 200 << 20 };
         assert!(!small.is_scarce(), "a tenth of a small one");
     }
 
     #[test]
     fn a_file_system_tells_its_room() {
-        let room = Room::of(&std::env::temp_dir()).unwrap();
+        let room = DiskSpace::of(&std::env::temp_dir()).unwrap();
         assert!(room.total_bytes > 0 && room.free_bytes <= room.total_bytes);
     }
 }

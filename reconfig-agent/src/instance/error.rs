@@ -33,7 +33,7 @@ pub enum InstanceError {
     Incomplete,
 
     #[error("the data cannot be trusted: {0}")]
-    Distrusted(String),
+    Unusable(String),
 
     /// The data is unchanged, so the rewind can be retried.
     #[error("the primary cannot be the source of a rewind yet: {0}")]
@@ -71,7 +71,7 @@ pub enum InstanceError {
 
     /// The commit may lack its quorum and must not be reported as durable.
     #[error("{what} was not acknowledged for certain: {detail}")]
-    Doubt { what: &'static str, detail: String },
+    Unconfirmed { what: &'static str, detail: String },
 
     #[error("the epoch row is at {found} and does not go back to {wanted}")]
     EpochWentBack { found: Epoch, wanted: Epoch },

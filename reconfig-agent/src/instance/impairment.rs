@@ -2,7 +2,7 @@
 
 use super::{Instance, InstanceError};
 use crate::decide::replay::ReplaySample;
-use crate::tunnel::Ledger;
+use crate::tunnel::StandbyStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ const QUERY_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Instance {
     /// Call this once, before the first start.
-    pub fn follow_through(&self, tunnel: Arc<Ledger>) {
+    pub fn set_tunnel_status(&self, tunnel: Arc<StandbyStatus>) {
         // An instance has only one tunnel.
         let _ = self.inner.tunnel.set(tunnel);
     }
 
     /// Whether this standby needs WAL that its primary has recycled, and so can never stream.
     pub fn is_log_gone(&self) -> bool {
-        self.inner.tunnel.get().is_some_and(|tunnel| tunnel.is_log_gone())
+        self.inner.tunnel.get().is_some_and(|tunnel| tunnel.is_wal_gone())
     }
 
     /// Why the instance is unreliable or cannot start.
-    pub fn trouble(&self, leads: bool) -> Option<String> {
+    pub fn impairment(&self, leads: bool) -> Option<String> {
         if let Some(missing) = self.inner.pg.missing() {
             return Some(missing.to_string());
         }
@@ -39,7 +39,7 @@ impl Instance {
     }
 
     fn stuck_for(&self) -> Option<Duration> {
-        self.inner.tunnel.get()?.takes_no_log_for().filter(|stuck| *stuck >= STUCK_AFTER)
+        self.inner.tunnel.get()?.stalled_for().filter(|stuck| *stuck >= STUCK_AFTER)
     }
 
     /// Sets what [`Instance::impairment`] says about this standby's replay.

@@ -2,8 +2,8 @@
 
 use super::error::InstanceError;
 use super::files::{self, blocking};
-use super::process::{self, Process};
-use super::settings::Settings;
+use super::process::{self, PostmasterState};
+use super::settings::InstanceSettings;
 use super::{Inner, Instance, StopMode, orphan, unfilled_segment};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use rustix::process::Signal;
@@ -16,7 +16,7 @@ pub const START_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 /// A start fails once it has waited this many seconds for WAL that it needs to become consistent.
 const STARVED_LIMIT_S: u32 = 300;
 /// The extension of a replica directory that is being deleted.
-pub const ASIDE: &str = "dropped";
+pub const DROPPED_SUFFIX: &str = "dropped";
 const DESTROY_STOP_DEADLINE: Duration = Duration::from_secs(2);
 const QUICK: Duration = Duration::from_secs(5);
 
@@ -28,8 +28,8 @@ impl Instance {
         if !self.is_complete() {
             return Err(InstanceError::Incomplete);
         }
-        if let Some(reason) = self.distrust() {
-            return Err(InstanceError::Distrusted(reason));
+        if let Some(reason) = self.unusable_reason() {
+            return Err(InstanceError::Unusable(reason));
         }
         if !self.inner.process.borrow().is_live() {
             {
@@ -37,7 +37,7 @@ impl Instance {
                 let _in_order = self.inner.reconfiguring.lock().await;
                 *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
             }
-            self.inner.prepare(Role::Standby).await?;
+            self.inner.prepare(StartRole::Standby).await?;
             process::launch(&self.inner).await?;
             // A failed start must not leave a postmaster whose role the agent has not recorded.
             let started = self.inner.wait_until_answering(START_DEADLINE).await;
@@ -64,7 +64,7 @@ impl Instance {
         blocking("deleting the replica", move || {
             orphan::clear(&paths)?;
             // Renamed first, so that a half-deleted directory is never mistaken for a replica.
-            let aside = paths.root.with_extension(ASIDE);
+            let aside = paths.root.with_extension(DROPPED_SUFFIX);
             files::remove_tree(&aside)?;
             if paths.root.exists() {
                 files::remove_durably(&paths.complete)?;
@@ -80,15 +80,15 @@ impl Instance {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum StartRole {
     Standby,
     /// Right after initdb, and in [`Instance::restart_primary`].
-    FirstPrimary,
+    Primary,
 }
 
 impl Inner {
     /// Prepares a start: clears orphan processes and writes the configuration and signal files.
-    pub async fn prepare(self: &Arc<Self>, role: Role) -> Result<(), InstanceError> {
+    pub async fn prepare(self: &Arc<Self>, role: StartRole) -> Result<(), InstanceError> {
         let inner = self.clone();
         blocking("selecting the programs", move || inner.pg.select()).await?;
         self.choose_capacity(role).await;
@@ -97,7 +97,7 @@ impl Inner {
             inner.paths.prepare(&inner.user)?;
             orphan::clear(&inner.paths)?;
             // Not fatal: PostgreSQL gives the better error for unreadable WAL.
-            if role == Role::Standby
+            if role == StartRole::Standby
                 && let Err(error) = unfilled_segment::clear(&inner.paths.data.join("pg_wal"))
             {
                 tracing::warn!(%error, "the check for partly received WAL segments failed");
@@ -107,13 +107,13 @@ impl Inner {
             files::remove(&signal("recovery.signal"))?;
             files::remove(&signal("promote"))?;
             match role {
-                Role::Standby => files::replace(
+                StartRole::Standby => files::replace(
                     &signal("standby.signal"),
                     "",
                     files::Durability::Durable,
                     Some(&inner.user),
                 ),
-                Role::FirstPrimary => files::remove(&signal("standby.signal")),
+                StartRole::Primary => files::remove(&signal("standby.signal")),
             }
         })
         .await
@@ -125,8 +125,8 @@ impl Inner {
         self.settings(&sync_names).write_all(&self.user)
     }
 
-    pub fn settings<'a>(&'a self, sync_names: &'a str) -> Settings<'a> {
-        Settings {
+    pub fn settings<'a>(&'a self, sync_names: &'a str) -> InstanceSettings<'a> {
+        InstanceSettings {
             paths: &self.paths,
             replica: self.replica,
             limits: &self.limits,
@@ -157,10 +157,10 @@ impl Inner {
         let mut starved_s = 0;
         for _ in 0..deadline.as_secs() {
             tokio::select! {
-                settled = process.wait_for(|state| !matches!(state, Process::Starting { .. })) => {
+                settled = process.wait_for(|state| !matches!(state, PostmasterState::Starting { .. })) => {
                     return match settled.as_deref() {
-                        Ok(Process::Exited { reason, .. }) => Err(InstanceError::Exited(reason.clone())),
-                        Ok(Process::Running { .. } | Process::Hung { .. }) => Ok(()),
+                        Ok(PostmasterState::Exited { reason, .. }) => Err(InstanceError::Exited(reason.clone())),
+                        Ok(PostmasterState::Running { .. } | PostmasterState::Hung { .. }) => Ok(()),
                         _ => Err(InstanceError::NotRunning),
                     };
                 }

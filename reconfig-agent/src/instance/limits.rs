@@ -3,7 +3,7 @@
 use quorate_model::capacity::{Capacity, RESERVED_CONNECTIONS};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct InstanceLimits {
     /// From this node's file. Used only for a database that is created before the map has the cluster's values.
     pub capacity: Capacity,
     /// The part of `max_connections` reserved for the daemon, so that tenants cannot lock it out.
@@ -21,9 +21,9 @@ pub struct Limits {
     pub seed_rate_kib_per_s: Option<u32>,
 }
 
-impl Default for Limits {
+impl Default for InstanceLimits {
     fn default() -> Self {
-        Limits {
+        InstanceLimits {
             capacity: Capacity::default(),
             reserved_connections: RESERVED_CONNECTIONS,
             max_replication_slots: 16,

@@ -4,8 +4,10 @@
 //!
 //! * an instance starts as a standby, except right after initdb. Only [`Instance::promote`] makes a primary,
 //!   which [`Instance::restart_primary`] may restart before it serves clients;
-//! * `synchronous_standby_names` is never empty (R5), and only the daemon writes the configuration;
-//! * [`Instance::position`] is the exact end of valid WAL, where a promotion would continue (R8);
+//! * `synchronous_standby_names` is never empty (safety:explicit-sync-names), and only the daemon writes the
+//!   configuration;
+//! * [`Instance::position`] is the exact end of valid WAL, where a promotion would continue
+//!   (safety:epoch-before-lsn);
 //! * [`Instance::write_epoch`] and [`Instance::barrier`] succeed only with a confirmed quorum;
 //! * an instance never starts after a failed flush or an interrupted rewind ([`Instance::unusable_reason`]);
 //! * the postmaster does not outlive the daemon, and orphan processes are cleared before a start.
@@ -55,21 +57,21 @@ mod without_sql;
 
 pub use base_backup::SeedProgress;
 pub use bootstrap::Bootstrap;
-pub use disk_space::Room;
+pub use disk_space::DiskSpace;
 pub use error::InstanceError;
-pub use lifecycle::ASIDE;
-pub use limits::Limits;
+pub use lifecycle::DROPPED_SUFFIX;
+pub use limits::InstanceLimits;
 pub use locate::{LocateError, Postgres};
-pub use observe::{Progress, StandbyRow};
+pub use observe::{InstanceProgress, StandbyRow};
 pub use paths::{PathError, Paths, SOCKET_NAME, SOCKET_PATH_LIMIT_BYTES};
-pub use process::Process;
+pub use process::PostmasterState;
 pub use programs::data_major;
-pub use promote::Promoted;
+pub use promote::Promotion;
 pub use settings::{MAINTENANCE_DATABASE, SUPERUSER};
 pub use user::{OsUser, UserError};
 pub use version::Version;
 
-use crate::tunnel::Ledger;
+use crate::tunnel::StandbyStatus;
 use parking_lot::Mutex;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::{DatabaseId, ReplicaId};
@@ -98,20 +100,20 @@ struct Inner {
     database: DatabaseId,
     replica: ReplicaId,
     paths: Paths,
-    limits: Limits,
+    limits: InstanceLimits,
     start_values: Mutex<capacity::StartValues>,
     /// See [`impairment`].
     replay_fault: Mutex<Option<&'static str>>,
     /// Held while the data directory is created, started or deleted.
     lifecycle: tokio::sync::Mutex<()>,
-    process: watch::Sender<Process>,
-    postmaster: Mutex<Option<Arc<process::Postmaster>>>,
+    process: watch::Sender<PostmasterState>,
+    postmaster: Mutex<Option<Arc<process::PostmasterProcess>>>,
     /// See [`unusable`].
     storage_failure: Mutex<Option<String>>,
     /// The error with which the instance keeps refusing the probe's new sessions.
     refusal: Mutex<Option<String>>,
-    tunnel: OnceLock<Arc<Ledger>>,
-    sessions: session::Sessions,
+    tunnel: OnceLock<Arc<StandbyStatus>>,
+    sessions: session::SqlSessionPool,
     /// `synchronous_standby_names` in the generated configuration.
     sync_names: Mutex<String>,
     /// The value confirmed for new sessions, with the postmaster's pid.
@@ -135,20 +137,20 @@ impl Instance {
         database: DatabaseId,
         replica: ReplicaId,
         paths: Paths,
-        limits: Limits,
+        limits: InstanceLimits,
     ) -> Instance {
         let inner = Inner {
             pg: programs::InstancePrograms::new(pg, &paths.data),
             user,
             database,
             replica,
-            sessions: session::Sessions::new(paths.sockets.clone()),
+            sessions: session::SqlSessionPool::new(paths.sockets.clone()),
             paths,
             limits,
             start_values: Mutex::default(),
             replay_fault: Mutex::default(),
             lifecycle: tokio::sync::Mutex::new(()),
-            process: watch::Sender::new(Process::Down),
+            process: watch::Sender::new(PostmasterState::Down),
             postmaster: Mutex::new(None),
             storage_failure: Mutex::new(None),
             refusal: Mutex::new(None),
@@ -184,7 +186,7 @@ impl Instance {
     }
 
     /// The state of the postmaster, now and as it changes.
-    pub fn process(&self) -> watch::Receiver<Process> {
+    pub fn process(&self) -> watch::Receiver<PostmasterState> {
         self.inner.process.subscribe()
     }
 

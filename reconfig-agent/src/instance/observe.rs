@@ -2,7 +2,7 @@
 
 use super::error::InstanceError;
 use super::position::{epoch_of, timeline_of};
-use super::session::{Purpose, quote_literal, within};
+use super::session::{SqlPurpose, quote_literal, within};
 use super::{Inner, Instance};
 use parking_lot::Mutex;
 use quorate_model::{Epoch, Lsn, Position, ReplicaId, Timeline};
@@ -18,7 +18,7 @@ const SIZE_MAX_AGE: Duration = Duration::from_secs(5);
 
 /// Approximate positions, for reports and lag. [`Instance::position`] gives the exact end of WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct InstanceProgress {
     pub in_recovery: bool,
     pub receive_lsn: Option<Lsn>,
     pub replay_lsn: Option<Lsn>,
@@ -71,7 +71,7 @@ impl TimelineCache {
 
 impl Instance {
     /// Usually costs one short query.
-    pub async fn progress(&self) -> Result<Progress, InstanceError> {
+    pub async fn progress(&self) -> Result<InstanceProgress, InstanceError> {
         within("looking at the progress", QUICK, self.inner.progress()).await
     }
 
@@ -111,13 +111,13 @@ impl Instance {
         if self.inner.without_sql.is_active() {
             return Ok(());
         }
-        let session = self.inner.sessions.fresh(Purpose::Patient, QUICK).await?;
+        let session = self.inner.sessions.fresh(SqlPurpose::Unbounded, QUICK).await?;
         within(WHAT, CHECKPOINT_DEADLINE, session.rows(WHAT, "CHECKPOINT")).await.map(|_| ())
     }
 }
 
 impl Inner {
-    async fn progress(self: &Arc<Self>) -> Result<Progress, InstanceError> {
+    async fn progress(self: &Arc<Self>) -> Result<InstanceProgress, InstanceError> {
         const WHAT: &str = "looking at the progress";
         const ROW: &str = "SELECT data_loss, primary_epoch, config, \
                 pg_is_in_recovery(), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), \
@@ -127,7 +127,7 @@ impl Inner {
             FROM quorate.epoch";
         if self.without_sql.is_active() {
             let Position { epoch, lsn, timeline } = self.scan_log().await?.position;
-            return Ok(Progress {
+            return Ok(InstanceProgress {
                 in_recovery: true,
                 receive_lsn: Some(lsn),
                 replay_lsn: None,
@@ -146,7 +146,7 @@ impl Inner {
         } else {
             (row.lsn(6)?, timeline_of(&row, 7)?)
         };
-        Ok(Progress {
+        Ok(InstanceProgress {
             in_recovery,
             receive_lsn,
             replay_lsn,

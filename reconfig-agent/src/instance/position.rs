@@ -1,4 +1,5 @@
-//! A replica's position: the highest epoch row in its WAL, and the end of its valid WAL (R8).
+//! A replica's position: the highest epoch row in its WAL, and the end of its valid WAL
+//! (safety:epoch-before-lsn).
 //!
 //! A standby's WAL ends after the last complete record, where a promotion would continue. The value is exact
 //! once these conditions hold, awaited in order:
@@ -13,9 +14,9 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
-use super::session::{Row, Session, within};
+use super::session::{SqlRow, SqlSession, within};
 use super::wal::{self, Segments, Tail};
-use super::{Inner, Instance, Process, identify};
+use super::{Inner, Instance, PostmasterState, identify};
 use quorate_model::{Epoch, Lsn, Position, Timeline};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -26,13 +27,13 @@ use std::time::Duration;
 pub const POSITION_DEADLINE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(1);
 /// Lagging replay may be sleeping for `wal_retrieve_retry_interval`. A reload after this many polls wakes it.
-const WAKE_AFTER_LOOKS: u32 = 8;
+const WAKE_AFTER_POLLS: u32 = 8;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const WHAT: &str = "finding the end of the log";
 
 /// The receiver is checked before the LSNs, because it flushes before it exits. A `waiting` receiver has
 /// flushed at the end of a timeline; a `connecting` one (PostgreSQL 19) has received nothing.
-const LOOK: &str = "SELECT pg_is_in_recovery(), \
+const STATUS_QUERY: &str = "SELECT pg_is_in_recovery(), \
      EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status NOT IN ('waiting', 'stopped', 'connecting')), \
      pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()";
 
@@ -50,7 +51,7 @@ impl Instance {
 
 /// The result of one poll of a standby.
 #[derive(Debug, PartialEq, Eq)]
-enum Look {
+enum ReplayStatus {
     /// It is attached, or has not read its own WAL to the end, or replay is behind.
     NotYet,
     /// Everything that was received is replayed.
@@ -59,23 +60,27 @@ enum Look {
     More { replay: Lsn, receive: Lsn },
 }
 
-fn judge(detached: bool, receive: Option<Lsn>, replay: Option<Lsn>) -> Look {
+fn replay_status(detached: bool, receive: Option<Lsn>, replay: Option<Lsn>) -> ReplayStatus {
     match (detached, receive, replay) {
-        (true, Some(receive), Some(replay)) if replay >= receive => Look::End(replay),
-        (true, Some(receive), Some(replay)) => Look::More { replay, receive },
-        _ => Look::NotYet,
+        (true, Some(receive), Some(replay)) if replay >= receive => ReplayStatus::End(replay),
+        (true, Some(receive), Some(replay)) => ReplayStatus::More { replay, receive },
+        _ => ReplayStatus::NotYet,
     }
 }
 
 impl Inner {
     pub(super) async fn position(self: &Arc<Self>) -> Result<Position, InstanceError> {
         // Asking a starting server would only fill its log.
-        let _ = self.process.subscribe().wait_for(|state| !matches!(state, Process::Starting { .. })).await;
+        let _ = self
+            .process
+            .subscribe()
+            .wait_for(|state| !matches!(state, PostmasterState::Starting { .. }))
+            .await;
         if let Some(end) = self.end_without_sql().await? {
             return Ok(end.position);
         }
         let session = self.answering().await?;
-        let first = session.row(WHAT, LOOK).await?;
+        let first = session.row(WHAT, STATUS_QUERY).await?;
         let position = if first.is_true(0)? {
             self.standby_position(&session, !first.is_true(1)?).await?
         } else {
@@ -86,7 +91,7 @@ impl Inner {
     }
 
     /// A connection, as soon as the instance takes one.
-    async fn answering(&self) -> Result<Session, InstanceError> {
+    async fn answering(&self) -> Result<SqlSession, InstanceError> {
         loop {
             if !self.process.borrow().is_live() {
                 return Err(InstanceError::NotRunning);
@@ -102,7 +107,7 @@ impl Inner {
 
     async fn standby_position(
         self: &Arc<Self>,
-        session: &Session,
+        session: &SqlSession,
         detached: bool,
     ) -> Result<Position, InstanceError> {
         let lsn = self.end_of_log(session, detached).await?;
@@ -111,22 +116,22 @@ impl Inner {
     }
 
     /// Uses the LSNs of a poll after the one that found the receiver gone.
-    async fn end_of_log(&self, session: &Session, mut detached: bool) -> Result<Lsn, InstanceError> {
+    async fn end_of_log(&self, session: &SqlSession, mut detached: bool) -> Result<Lsn, InstanceError> {
         for look in 0u32.. {
-            if look == WAKE_AFTER_LOOKS {
+            if look == WAKE_AFTER_POLLS {
                 self.reload();
             }
-            let row = session.row(WHAT, LOOK).await?;
+            let row = session.row(WHAT, STATUS_QUERY).await?;
             let was_detached = detached;
             detached = !row.is_true(1)?;
-            match judge(was_detached && detached, row.maybe(2)?, row.maybe(3)?) {
-                Look::End(lsn) => return Ok(lsn),
-                Look::More { replay, receive } if self.is_last(replay, receive).await? => {
+            match replay_status(was_detached && detached, row.maybe(2)?, row.maybe(3)?) {
+                ReplayStatus::End(lsn) => return Ok(lsn),
+                ReplayStatus::More { replay, receive } if self.is_last(replay, receive).await? => {
                     return Ok(replay);
                 }
                 // The next poll is valid, so there is no need to sleep.
-                Look::NotYet if detached && !was_detached => continue,
-                Look::More { .. } | Look::NotYet => tokio::time::sleep(POLL).await,
+                ReplayStatus::NotYet if detached && !was_detached => continue,
+                ReplayStatus::More { .. } | ReplayStatus::NotYet => tokio::time::sleep(POLL).await,
             }
         }
         Err(InstanceError::Timeout { what: WHAT, after: POSITION_DEADLINE })
@@ -169,7 +174,7 @@ impl Inner {
 
     /// Reads the end of WAL before the epoch, so that every row up to that end is seen. A row can be in the
     /// WAL but invisible only while its writer runs, so this waits for writers, including abandoned ones.
-    async fn primary_position(&self, session: &Session) -> Result<Position, InstanceError> {
+    async fn primary_position(&self, session: &SqlSession) -> Result<Position, InstanceError> {
         const END: &str = "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_flush_lsn())";
         let writing = format!(
             "SELECT EXISTS (SELECT FROM pg_stat_activity \
@@ -186,12 +191,12 @@ impl Inner {
 }
 
 /// The epoch in three columns.
-pub fn epoch_of(row: &Row, first: usize) -> Result<Epoch, InstanceError> {
+pub fn epoch_of(row: &SqlRow, first: usize) -> Result<Epoch, InstanceError> {
     Ok(Epoch::new(row.get(first)?, row.get(first + 1)?, row.get(first + 2)?))
 }
 
 /// The timeline in the name of a segment file.
-pub fn timeline_of(row: &Row, column: usize) -> Result<Timeline, InstanceError> {
+pub fn timeline_of(row: &SqlRow, column: usize) -> Result<Timeline, InstanceError> {
     row.text(column).and_then(wal::timeline_of_file).ok_or_else(|| InstanceError::Protocol {
         what: WHAT,
         detail: format!("{:?} is no segment file", row.text(column)),
@@ -243,12 +248,12 @@ mod tests {
 
     #[test]
     fn nothing_is_known_before_the_log_was_read_to_its_end() {
-        assert_eq!(judge(true, None, Some(Lsn(100))), Look::NotYet);
-        assert_eq!(judge(false, Some(Lsn(90)), Some(Lsn(100))), Look::NotYet);
-        assert_eq!(judge(true, Some(Lsn(90)), Some(Lsn(100))), Look::End(Lsn(100)));
+        assert_eq!(replay_status(true, None, Some(Lsn(100))), ReplayStatus::NotYet);
+        assert_eq!(replay_status(false, Some(Lsn(90)), Some(Lsn(100))), ReplayStatus::NotYet);
+        assert_eq!(replay_status(true, Some(Lsn(90)), Some(Lsn(100))), ReplayStatus::End(Lsn(100)));
         assert_eq!(
-            judge(true, Some(Lsn(110)), Some(Lsn(100))),
-            Look::More { replay: Lsn(100), receive: Lsn(110) }
+            replay_status(true, Some(Lsn(110)), Some(Lsn(100))),
+            ReplayStatus::More { replay: Lsn(100), receive: Lsn(110) }
         );
     }
 }

@@ -4,7 +4,7 @@
 mod startup_probe;
 
 use super::error::InstanceError;
-use super::session::{Purpose, Session};
+use super::session::{SqlPurpose, SqlSession};
 use super::stall::{self, LogProgress, Stall};
 use super::{Inner, files, orphan, spawn};
 use rustix::process::{Pid, PidfdFlags, Signal};
@@ -32,7 +32,7 @@ const LOG_TAIL_BYTES: u64 = 8 * 1024;
 
 /// The state of an instance's postmaster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Process {
+pub enum PostmasterState {
     /// It was never started here, or was stopped as ordered.
     Down,
     /// It runs and does not answer queries yet.
@@ -45,11 +45,13 @@ pub enum Process {
     Exited { reason: String, at: Instant },
 }
 
-impl Process {
+impl PostmasterState {
     pub fn pid(&self) -> Option<u32> {
         match self {
-            Process::Starting { pid } | Process::Running { pid } | Process::Hung { pid } => Some(*pid),
-            Process::Down | Process::Exited { .. } => None,
+            PostmasterState::Starting { pid }
+            | PostmasterState::Running { pid }
+            | PostmasterState::Hung { pid } => Some(*pid),
+            PostmasterState::Down | PostmasterState::Exited { .. } => None,
         }
     }
 
@@ -59,15 +61,15 @@ impl Process {
 }
 
 /// A child postmaster that has not been reaped. The pidfd protects against pid reuse.
-pub struct Postmaster {
+pub struct PostmasterProcess {
     pid: u32,
     descriptor: OwnedFd,
     /// Whether the daemon requested the exit.
     pub stopping: AtomicBool,
 }
 
-impl Postmaster {
-    fn new(pid: u32) -> Result<Postmaster, InstanceError> {
+impl PostmasterProcess {
+    fn new(pid: u32) -> Result<PostmasterProcess, InstanceError> {
         let open = || {
             let raw = i32::try_from(pid).ok().and_then(Pid::from_raw);
             let raw = raw.ok_or(std::io::ErrorKind::InvalidInput)?;
@@ -75,7 +77,7 @@ impl Postmaster {
         };
         let descriptor =
             open().map_err(|source| InstanceError::Spawn { program: "postgres".to_owned(), source })?;
-        Ok(Postmaster { pid, descriptor, stopping: AtomicBool::new(false) })
+        Ok(PostmasterProcess { pid, descriptor, stopping: AtomicBool::new(false) })
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -89,9 +91,9 @@ impl Postmaster {
 }
 
 /// Sends SIGQUIT to the postmaster if the runtime drops its watcher.
-struct Leash(Arc<Postmaster>);
+struct QuitOnDrop(Arc<PostmasterProcess>);
 
-impl Drop for Leash {
+impl Drop for QuitOnDrop {
     fn drop(&mut self) {
         self.0.signal(Signal::QUIT);
     }
@@ -106,19 +108,19 @@ pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
     let log_from = log.metadata().map(|meta| meta.len()).unwrap_or(0);
     let child = spawn::spawn(command).await?;
     let pid = child.id().ok_or(InstanceError::NotRunning)?;
-    let postmaster = Arc::new(Postmaster::new(pid).inspect_err(|_| spawn::kill_group(Some(pid)))?);
+    let postmaster = Arc::new(PostmasterProcess::new(pid).inspect_err(|_| spawn::kill_group(Some(pid)))?);
     *inner.postmaster.lock() = Some(postmaster.clone());
     inner.timeline.clear();
     *inner.sync_names_in_force.lock() = None;
     *inner.refusal.lock() = None;
-    inner.process.send_replace(Process::Starting { pid });
+    inner.process.send_replace(PostmasterState::Starting { pid });
     tracing::info!(database = %inner.database, replica = %inner.replica, pid, "postmaster started");
     tokio::spawn(watch(inner.clone(), postmaster, child, log_from));
     Ok(())
 }
 
-async fn watch(inner: Arc<Inner>, postmaster: Arc<Postmaster>, mut child: Child, log_from: u64) {
-    let leash = Leash(postmaster.clone());
+async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child: Child, log_from: u64) {
+    let leash = QuitOnDrop(postmaster.clone());
     let status = tokio::select! {
         biased;
         status = child.wait() => status,
@@ -138,7 +140,7 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<Postmaster>, mut child: Child,
     let (database, replica, pid) = (inner.database, inner.replica, postmaster.pid);
     if postmaster.stopping.load(Ordering::Acquire) {
         tracing::info!(%database, %replica, pid, "postmaster stopped");
-        inner.process.send_replace(Process::Down);
+        inner.process.send_replace(PostmasterState::Down);
         return;
     }
     let status = match status {
@@ -146,20 +148,20 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<Postmaster>, mut child: Child,
         Err(e) => e.to_string(),
     };
     let at = Instant::now();
-    let reason = match failure.or_else(|| last_words(&inner.paths.log, log_from)) {
+    let reason = match failure.or_else(|| last_fatal_message(&inner.paths.log, log_from)) {
         Some(words) => format!("{status}: {words}"),
         None => status,
     };
     tracing::warn!(%database, %replica, pid, reason, "postmaster ended");
-    inner.process.send_replace(Process::Exited { reason, at });
+    inner.process.send_replace(PostmasterState::Exited { reason, at });
 }
 
 enum Never {}
 
-async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
+async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Never {
     let pid = postmaster.pid;
     let mut session = Some(startup_probe::first_session(inner, pid).await);
-    inner.process.send_replace(Process::Running { pid });
+    inner.process.send_replace(PostmasterState::Running { pid });
     let mut probes = 0u32;
     let mut stall = Stall::default();
     let mut refused_since: Option<Instant> = None;
@@ -194,7 +196,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
             None => !stall.is_known(),
         };
         let answers = answer.is_some() && writes;
-        let now = if answers { Process::Running { pid } } else { Process::Hung { pid } };
+        let now = if answers { PostmasterState::Running { pid } } else { PostmasterState::Hung { pid } };
         inner.process.send_if_modified(|state| {
             let changed = *state != now;
             if changed {
@@ -208,11 +210,11 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &Postmaster) -> Never {
 
 /// Probes until the instance responds; the caller bounds the wait. Returns a primary's WAL positions, or the
 /// error with which a non-busy instance refuses sessions.
-async fn answer(sockets: &Path, kept: &mut Option<Session>) -> Result<Option<LogProgress>, String> {
+async fn answer(sockets: &Path, kept: &mut Option<SqlSession>) -> Result<Option<LogProgress>, String> {
     loop {
         let session = match kept.take() {
             Some(session) if !session.is_closed() => Ok(session),
-            _ => Session::open(sockets, Purpose::Quick).await,
+            _ => SqlSession::open(sockets, SqlPurpose::Quick).await,
         };
         let outcome = match session {
             Ok(session) => session.row("probe", stall::PROBE).await.map(|row| (session, row)),
@@ -243,9 +245,9 @@ pub async fn stop(
     let running = inner.postmaster.lock().clone();
     let Some(postmaster) = running else {
         inner.process.send_if_modified(|state| {
-            let changed = matches!(state, Process::Exited { .. });
+            let changed = matches!(state, PostmasterState::Exited { .. });
             if changed {
-                *state = Process::Down;
+                *state = PostmasterState::Down;
             }
             changed
         });
@@ -281,7 +283,7 @@ pub async fn stop(
 }
 
 /// Waits for the exit, but gives up on a suspended process unless the signal was SIGKILL.
-async fn ends_within(inner: &Inner, postmaster: &Postmaster, signal: Signal, grace: Duration) -> bool {
+async fn ends_within(inner: &Inner, postmaster: &PostmasterProcess, signal: Signal, grace: Duration) -> bool {
     const LOOK_INTERVAL: Duration = Duration::from_millis(100);
     let mut process = inner.process.subscribe();
     let deadline = tokio::time::Instant::now() + grace;
@@ -310,7 +312,7 @@ fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
 }
 
 /// The last fatal message that this run wrote.
-fn last_words(path: &Path, from: u64) -> Option<String> {
+fn last_fatal_message(path: &Path, from: u64) -> Option<String> {
     let text = end_of_log(path, from, LOG_TAIL_BYTES)?;
     let is_fatal = |line: &&str| matches!(super::unusable::message(line), Some(("FATAL" | "PANIC", _)));
     let said = |line: &&str| !line.trim().is_empty();

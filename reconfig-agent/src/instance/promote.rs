@@ -11,7 +11,7 @@
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
 use super::position::timeline_of;
-use super::session::{Purpose, Row, within};
+use super::session::{SqlPurpose, SqlRow, within};
 use super::{Inner, Instance, wal};
 use quorate_model::{Epoch, Lsn, Timeline};
 use rustix::process::Signal;
@@ -28,7 +28,7 @@ const QUICK: Duration = Duration::from_secs(5);
 
 /// The result of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Promoted {
+pub struct Promotion {
     pub timeline: Timeline,
     /// The timelines before, oldest first, each with the position at which it was left.
     pub history: Vec<(Timeline, Lsn)>,
@@ -39,9 +39,9 @@ pub struct Promoted {
 }
 
 impl Instance {
-    /// Ends recovery and returns when the instance accepts writes. The sync names must already be set (R6).
-    /// On a primary, returns the result of its earlier promotion.
-    pub async fn promote(&self) -> Result<Promoted, InstanceError> {
+    /// Ends recovery and returns when the instance accepts writes. The sync names must already be set
+    /// (safety:sync-names-first). On a primary, returns the result of its earlier promotion.
+    pub async fn promote(&self) -> Result<Promotion, InstanceError> {
         let promoted = within(WHAT, PROMOTE_DEADLINE, self.inner.promote()).await?;
         // Costs nothing unless the names were set while the standby accepted no SQL.
         let names = self.inner.sync_names.lock().clone();
@@ -51,7 +51,7 @@ impl Instance {
 }
 
 impl Inner {
-    async fn promote(self: &Arc<Self>) -> Result<Promoted, InstanceError> {
+    async fn promote(self: &Arc<Self>) -> Result<Promotion, InstanceError> {
         if self.is_in_recovery(QUICK).await? {
             let mark = self.paths.promoting.clone();
             blocking(WHAT, move || files::replace(&mark, "", Durability::Durable, None)).await?;
@@ -66,8 +66,8 @@ impl Inner {
             };
             // Opens the sessions for the epoch row and the barrier during the wait.
             let ahead = async {
-                self.sessions.open_ahead(Purpose::Local).await;
-                self.sessions.open_ahead(Purpose::Patient).await;
+                self.sessions.open_ahead(SqlPurpose::Local).await;
+                self.sessions.open_ahead(SqlPurpose::Unbounded).await;
             };
             tokio::join!(promoted, ahead).0?;
         }
@@ -113,18 +113,18 @@ impl Inner {
         blocking(WHAT, move || files::remove(&mark)).await
     }
 
-    async fn read_history(&self) -> Result<Promoted, InstanceError> {
+    async fn read_history(&self) -> Result<Promotion, InstanceError> {
         const CURRENT: &str = "SELECT pg_walfile_name(pg_current_wal_lsn()), \
             data_loss, primary_epoch, timeline FROM quorate.reigns ORDER BY data_loss, primary_epoch";
         let found = self.sessions.rows(WHAT, CURRENT, QUICK).await?;
         let first = found
             .first()
-            .ok_or_else(|| InstanceError::Protocol { what: WHAT, detail: "no reign has a row".to_owned() })?;
+            .ok_or_else(|| InstanceError::Protocol { what: WHAT, detail: "no term has a row".to_owned() })?;
         let timeline = timeline_of(first, 0)?;
-        let reign = |row: &Row| Ok((Epoch::new(row.get(1)?, row.get(2)?, 0), Timeline(row.get(3)?)));
-        let rows = found.iter().map(reign).collect::<Result<_, InstanceError>>()?;
+        let term = |row: &SqlRow| Ok((Epoch::new(row.get(1)?, row.get(2)?, 0), Timeline(row.get(3)?)));
+        let rows = found.iter().map(term).collect::<Result<_, InstanceError>>()?;
         if timeline == Timeline(1) {
-            return Ok(Promoted { timeline, history: Vec::new(), rows, lsn: Lsn(0) });
+            return Ok(Promotion { timeline, history: Vec::new(), rows, lsn: Lsn(0) });
         }
         let path = self.paths.data.join("pg_wal").join(wal::history_name(timeline));
         let text = blocking(WHAT, move || {
@@ -137,6 +137,6 @@ impl Inner {
             detail: "the history file is not one".to_owned(),
         })?;
         let lsn = history.last().map(|(_, left_at)| *left_at).unwrap_or_default();
-        Ok(Promoted { timeline, history, rows, lsn })
+        Ok(Promotion { timeline, history, rows, lsn })
     }
 }

@@ -13,9 +13,9 @@
 
 use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
-use super::lifecycle::{Role, START_DEADLINE};
+use super::lifecycle::{START_DEADLINE, StartRole};
 use super::position::timeline_of;
-use super::session::{Purpose, Session, within};
+use super::session::{SqlPurpose, SqlSession, within};
 use super::settings::{MAINTENANCE_DATABASE, conninfo_value};
 use super::{Inner, Instance, StopMode, process, spawn, tool};
 use crate::tunnel::REWIND_USER;
@@ -42,7 +42,7 @@ impl Instance {
     pub async fn prepare_source(&self) -> Result<(), InstanceError> {
         within("preparing the source", ROLE_DEADLINE, self.inner.ensure_role()).await?;
         self.checkpoint().await?;
-        let session = self.inner.sessions.fresh(Purpose::Quick, SOURCE_DEADLINE).await?;
+        let session = self.inner.sessions.fresh(SqlPurpose::Quick, SOURCE_DEADLINE).await?;
         within(WHAT, SOURCE_DEADLINE, check_source(&session)).await
     }
 
@@ -53,11 +53,11 @@ impl Instance {
         if !self.is_complete() {
             return Err(InstanceError::Incomplete);
         }
-        if let Some(reason) = self.distrust() {
-            return Err(InstanceError::Distrusted(reason));
+        if let Some(reason) = self.unusable_reason() {
+            return Err(InstanceError::Unusable(reason));
         }
         process::stop(&self.inner, StopMode::Fast, STOP_DEADLINE).await?;
-        let open = Session::open_as(REWIND_USER, APPLICATION, source_dir, Purpose::Quick);
+        let open = SqlSession::open_as(REWIND_USER, APPLICATION, source_dir, SqlPurpose::Quick);
         let source = within(WHAT, SOURCE_DEADLINE, async { check_source(&open.await?).await }).await;
         source.map_err(|e| match e {
             InstanceError::SourceNotReady(_) => e,
@@ -73,11 +73,11 @@ impl Instance {
             FileSystem::open(&paths.data)
         })
         .await?;
-        self.inner.recover_alone().await?;
+        self.inner.recover_single_user().await?;
         self.inner.run_rewind(source_dir).await?;
 
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
-        self.inner.prepare(Role::Standby).await?;
+        self.inner.prepare(StartRole::Standby).await?;
         let paths = self.inner.paths.clone();
         blocking(WHAT, move || {
             // The rewind has undone any promotion.
@@ -117,11 +117,11 @@ impl Instance {
 impl Inner {
     async fn ensure_role(&self) -> Result<(), InstanceError> {
         // Local: nothing that is acknowledged depends on it, and a rewind waits for no quorum.
-        make_role(&self.sessions.fresh(Purpose::Local, ROLE_DEADLINE).await?).await
+        make_role(&self.sessions.fresh(SqlPurpose::Local, ROLE_DEADLINE).await?).await
     }
 
     /// Brings a data directory that was not shut down as a primary to the end of its WAL, and ends that with a checkpoint.
-    async fn recover_alone(self: &Arc<Self>) -> Result<(), InstanceError> {
+    async fn recover_single_user(self: &Arc<Self>) -> Result<(), InstanceError> {
         let control = self.paths.data.join("global/pg_control");
         if blocking(WHAT, move || is_shut_down(&control)).await? {
             return Ok(());
@@ -155,7 +155,7 @@ impl Inner {
 
 /// Creates the role for rewinds, with the privileges that pg_rewind documents. It has no password, so clients
 /// cannot WAL in with it; only the tunnel and the daemon reach the socket.
-pub async fn make_role(session: &Session) -> Result<(), InstanceError> {
+pub async fn make_role(session: &SqlSession) -> Result<(), InstanceError> {
     let make = format!(
         "DO $do$ BEGIN
              IF EXISTS (SELECT FROM pg_roles WHERE rolname = '{REWIND_USER}') THEN RETURN; END IF;
@@ -170,7 +170,7 @@ pub async fn make_role(session: &Session) -> Result<(), InstanceError> {
 }
 
 /// Fails unless the source's last checkpoint is on its current timeline.
-async fn check_source(session: &Session) -> Result<(), InstanceError> {
+async fn check_source(session: &SqlSession) -> Result<(), InstanceError> {
     const TIMELINES: &str = "SELECT (SELECT timeline_id FROM pg_control_checkpoint()), \
         pg_walfile_name(pg_current_wal_lsn())";
     let row = session.row(WHAT, TIMELINES).await?;

@@ -19,21 +19,21 @@ const KEPT_SESSIONS: usize = 2;
 
 /// What a connection is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum SqlPurpose {
     /// Short statements with the server's own deadline.
     Quick,
     /// No server timeout: one that fires during a quorum wait makes the commit report success.
-    Patient,
+    Unbounded,
     /// Commits without waiting for a quorum.
     Local,
 }
 
-impl Purpose {
+impl SqlPurpose {
     fn options(self) -> String {
         let rest = match self {
-            Purpose::Quick => format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"),
-            Purpose::Patient => "-c statement_timeout=0 -c lock_timeout=0".to_owned(),
-            Purpose::Local => "-c statement_timeout=0 -c synchronous_commit=local".to_owned(),
+            SqlPurpose::Quick => format!("-c statement_timeout={STATEMENT_TIMEOUT_MS}"),
+            SqlPurpose::Unbounded => "-c statement_timeout=0 -c lock_timeout=0".to_owned(),
+            SqlPurpose::Local => "-c statement_timeout=0 -c synchronous_commit=local".to_owned(),
         };
         format!(
             "-c search_path=pg_catalog -c idle_in_transaction_session_timeout=0 \
@@ -43,35 +43,39 @@ impl Purpose {
 }
 
 /// One connection. Dropping it closes the socket; a statement that waits goes on waiting on the server.
-pub struct Session {
+pub struct SqlSession {
     client: Client,
     warnings: Arc<Mutex<Vec<String>>>,
     driver: JoinHandle<()>,
 }
 
-impl Drop for Session {
+impl Drop for SqlSession {
     fn drop(&mut self) {
         self.driver.abort();
     }
 }
 
-impl Session {
-    pub async fn open(sockets: &Path, purpose: Purpose) -> Result<Session, InstanceError> {
-        Session::open_as(SUPERUSER, "quorate", sockets, purpose).await
+impl SqlSession {
+    pub async fn open(sockets: &Path, purpose: SqlPurpose) -> Result<SqlSession, InstanceError> {
+        SqlSession::open_as(SUPERUSER, "quorate", sockets, purpose).await
     }
 
     /// Connects to `database` instead of the maintenance database.
-    pub async fn open_in(database: &str, sockets: &Path, purpose: Purpose) -> Result<Session, InstanceError> {
-        Session::connect(SUPERUSER, database, "quorate", sockets, purpose).await
+    pub async fn open_in(
+        database: &str,
+        sockets: &Path,
+        purpose: SqlPurpose,
+    ) -> Result<SqlSession, InstanceError> {
+        SqlSession::connect(SUPERUSER, database, "quorate", sockets, purpose).await
     }
 
     pub async fn open_as(
         user: &str,
         application: &str,
         sockets: &Path,
-        purpose: Purpose,
-    ) -> Result<Session, InstanceError> {
-        Session::connect(user, MAINTENANCE_DATABASE, application, sockets, purpose).await
+        purpose: SqlPurpose,
+    ) -> Result<SqlSession, InstanceError> {
+        SqlSession::connect(user, MAINTENANCE_DATABASE, application, sockets, purpose).await
     }
 
     async fn connect(
@@ -79,8 +83,8 @@ impl Session {
         database: &str,
         application: &str,
         sockets: &Path,
-        purpose: Purpose,
-    ) -> Result<Session, InstanceError> {
+        purpose: SqlPurpose,
+    ) -> Result<SqlSession, InstanceError> {
         const WHAT: &str = "connecting to the instance";
         let (client, mut connection) = Config::new()
             .host_path(sockets)
@@ -104,23 +108,23 @@ impl Session {
                 }
             }
         });
-        Ok(Session { client, warnings, driver })
+        Ok(SqlSession { client, warnings, driver })
     }
 
     /// Runs statements and returns the rows of all of them.
-    pub async fn rows(&self, what: &'static str, sql: &str) -> Result<Vec<Row>, InstanceError> {
+    pub async fn rows(&self, what: &'static str, sql: &str) -> Result<Vec<SqlRow>, InstanceError> {
         let messages = self.client.simple_query(sql).await.map_err(|e| InstanceError::sql(what, &e))?;
         let rows = messages.into_iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => {
                 let values = (0..row.len()).map(|i| row.get(i).map(str::to_owned)).collect();
-                Some(Row { what, values })
+                Some(SqlRow { what, values })
             }
             _ => None,
         });
         Ok(rows.collect())
     }
 
-    pub async fn row(&self, what: &'static str, sql: &str) -> Result<Row, InstanceError> {
+    pub async fn row(&self, what: &'static str, sql: &str) -> Result<SqlRow, InstanceError> {
         let mut rows = self.rows(what, sql).await?;
         rows.pop().ok_or_else(|| InstanceError::Protocol { what, detail: "no row".to_owned() })
     }
@@ -149,12 +153,12 @@ impl Session {
 }
 
 /// A row of text values.
-pub struct Row {
+pub struct SqlRow {
     what: &'static str,
     values: Vec<Option<String>>,
 }
 
-impl Row {
+impl SqlRow {
     pub fn text(&self, column: usize) -> Option<&str> {
         self.values.get(column)?.as_deref()
     }
@@ -189,16 +193,16 @@ impl Row {
 
 /// Idle connections for short statements. When all are busy a new one is opened, so a slow statement cannot
 /// delay a fence.
-pub struct Sessions {
+pub struct SqlSessionPool {
     sockets: PathBuf,
-    idle: Mutex<Vec<Session>>,
+    idle: Mutex<Vec<SqlSession>>,
     /// Unused sessions opened in advance, one per purpose.
-    ahead: Mutex<Vec<(Purpose, Session)>>,
+    ahead: Mutex<Vec<(SqlPurpose, SqlSession)>>,
 }
 
-impl Sessions {
-    pub fn new(sockets: PathBuf) -> Sessions {
-        Sessions { sockets, idle: Mutex::default(), ahead: Mutex::default() }
+impl SqlSessionPool {
+    pub fn new(sockets: PathBuf) -> SqlSessionPool {
+        SqlSessionPool { sockets, idle: Mutex::default(), ahead: Mutex::default() }
     }
 
     pub fn clear(&self) {
@@ -208,42 +212,42 @@ impl Sessions {
 
     /// Opens a session that will be needed soon, while there is something else to wait for. A session that cannot be
     /// opened now is opened when it is needed.
-    pub async fn open_ahead(&self, purpose: Purpose) {
+    pub async fn open_ahead(&self, purpose: SqlPurpose) {
         if self.ahead.lock().iter().any(|(known, _)| *known == purpose) {
             return;
         }
-        if let Ok(session) = Session::open(&self.sockets, purpose).await {
+        if let Ok(session) = SqlSession::open(&self.sockets, purpose).await {
             self.ahead.lock().push((purpose, session));
         }
     }
 
-    fn opened_ahead(&self, purpose: Purpose) -> Option<Session> {
+    fn opened_ahead(&self, purpose: SqlPurpose) -> Option<SqlSession> {
         let mut ahead = self.ahead.lock();
         let at = ahead.iter().position(|(known, _)| *known == purpose)?;
         Some(ahead.swap_remove(at).1).filter(|session| !session.is_closed())
     }
 
     /// An unused session.
-    pub async fn fresh(&self, purpose: Purpose, deadline: Duration) -> Result<Session, InstanceError> {
+    pub async fn fresh(&self, purpose: SqlPurpose, deadline: Duration) -> Result<SqlSession, InstanceError> {
         if let Some(session) = self.opened_ahead(purpose) {
             return Ok(session);
         }
-        within("connecting to the instance", deadline, Session::open(&self.sockets, purpose)).await
+        within("connecting to the instance", deadline, SqlSession::open(&self.sockets, purpose)).await
     }
 
     /// An idle or new connection. Return it with [`SqlSessionPool::keep`] after success.
-    pub async fn quick(&self, deadline: Duration) -> Result<Session, InstanceError> {
+    pub async fn quick(&self, deadline: Duration) -> Result<SqlSession, InstanceError> {
         loop {
             let kept = self.idle.lock().pop();
             match kept {
                 Some(session) if session.is_closed() => continue,
                 Some(session) => return Ok(session),
-                None => return self.fresh(Purpose::Quick, deadline).await,
+                None => return self.fresh(SqlPurpose::Quick, deadline).await,
             }
         }
     }
 
-    pub fn keep(&self, session: Session) {
+    pub fn keep(&self, session: SqlSession) {
         let mut idle = self.idle.lock();
         if idle.len() < KEPT_SESSIONS && !session.is_closed() {
             idle.push(session);
@@ -256,14 +260,19 @@ impl Sessions {
         what: &'static str,
         sql: &str,
         deadline: Duration,
-    ) -> Result<Vec<Row>, InstanceError> {
+    ) -> Result<Vec<SqlRow>, InstanceError> {
         let session = self.quick(deadline).await?;
         let rows = within(what, deadline, session.rows(what, sql)).await?;
         self.keep(session);
         Ok(rows)
     }
 
-    pub async fn row(&self, what: &'static str, sql: &str, deadline: Duration) -> Result<Row, InstanceError> {
+    pub async fn row(
+        &self,
+        what: &'static str,
+        sql: &str,
+        deadline: Duration,
+    ) -> Result<SqlRow, InstanceError> {
         let mut rows = self.rows(what, sql, deadline).await?;
         rows.pop().ok_or_else(|| InstanceError::Protocol { what, detail: "no row".to_owned() })
     }

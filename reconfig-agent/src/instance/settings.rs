@@ -3,7 +3,7 @@
 
 use super::error::InstanceError;
 use super::files::{self, Durability};
-use super::limits::Limits;
+use super::limits::InstanceLimits;
 use super::paths::Paths;
 use super::user::OsUser;
 use super::version::Version;
@@ -27,17 +27,17 @@ local replication quorate trust
 ";
 
 /// What one instance's configuration depends on.
-pub struct Settings<'a> {
+pub struct InstanceSettings<'a> {
     pub paths: &'a Paths,
     pub replica: ReplicaId,
-    pub limits: &'a Limits,
+    pub limits: &'a InstanceLimits,
     pub capacity: Capacity,
     pub version: Version,
-    /// Never empty (R5).
+    /// Never empty (safety:explicit-sync-names).
     pub sync_names: &'a str,
 }
 
-impl Settings<'_> {
+impl InstanceSettings<'_> {
     /// Writes every configuration file, and empties what ALTER SYSTEM wrote. Blocking.
     pub fn write_all(&self, user: &OsUser) -> Result<(), InstanceError> {
         let data = &self.paths.data;
@@ -165,10 +165,10 @@ mod tests {
     #[allow(clippy::unwrap_used)]
     fn a_tunnel_path_with_quotes_survives_both_layers() {
         let paths = Paths::new(Path::new("/var/q"), Path::new("/run/o'q"), ReplicaId(9)).unwrap();
-        let settings = Settings {
+        let settings = InstanceSettings {
             paths: &paths,
             replica: ReplicaId(9),
-            limits: &Limits::default(),
+            limits: &InstanceLimits::default(),
             capacity: Capacity::default(),
             version: Version { major: 15, minor: 0 },
             sync_names: SENTINEL_SYNC_NAMES,

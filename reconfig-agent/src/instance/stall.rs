@@ -5,7 +5,7 @@
 //! instance counts as hung only if that times out. An idle database is never written to.
 
 use super::error::InstanceError;
-use super::session::{Purpose, Row, Session};
+use super::session::{SqlPurpose, SqlRow, SqlSession};
 use quorate_model::Lsn;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ pub struct LogProgress {
 }
 
 impl LogProgress {
-    pub fn read(row: &Row) -> Option<LogProgress> {
+    pub fn read(row: &SqlRow) -> Option<LogProgress> {
         Some(LogProgress { inserted: row.lsn(0).ok()?, flushed: row.lsn(1).ok()? })
     }
 }
@@ -84,7 +84,7 @@ impl Stall {
 /// A commit that waits only for the local disk. If it is cancelled, the backend exits when it can.
 async fn write(sockets: &Path) -> Result<(), InstanceError> {
     const WHAT: &str = "the write probe";
-    let session = Session::open(sockets, Purpose::Local).await?;
+    let session = SqlSession::open(sockets, SqlPurpose::Local).await?;
     session.rows(WHAT, "SELECT pg_logical_emit_message(true, 'quorate', 'probe')").await.map(|_| ())
 }
 

@@ -1,4 +1,5 @@
-//! Validates `synchronous_standby_names`: a quorum of named standbys, never empty and never `*` (R5).
+//! Validates `synchronous_standby_names`: a quorum of named standbys, never empty and never `*`
+//! (safety:explicit-sync-names).
 
 use super::error::InstanceError;
 use quorate_model::Lsn;
@@ -6,17 +7,17 @@ use std::collections::BTreeSet;
 
 /// `ANY k (name, ...)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SyncNames {
+pub struct SyncStandbyNames {
     k: usize,
     names: BTreeSet<String>,
 }
 
-impl SyncNames {
-    pub fn parse(text: &str) -> Result<SyncNames, InstanceError> {
+impl SyncStandbyNames {
+    pub fn parse(text: &str) -> Result<SyncStandbyNames, InstanceError> {
         Self::read(text).ok_or_else(|| InstanceError::BadSyncNames(text.to_owned()))
     }
 
-    fn read(text: &str) -> Option<SyncNames> {
+    fn read(text: &str) -> Option<SyncStandbyNames> {
         let (k, list) = text.trim().strip_prefix("ANY ")?.split_once('(')?;
         let k: usize = k.trim().parse().ok()?;
         let listed: Vec<&str> = list.strip_suffix(')')?.split(',').map(str::trim).collect();
@@ -26,7 +27,7 @@ impl SyncNames {
         };
         let names: BTreeSet<String> = listed.iter().map(|name| (*name).to_owned()).collect();
         let valid = listed.iter().all(plain) && names.len() == listed.len();
-        (valid && k >= 1 && k <= names.len()).then_some(SyncNames { k, names })
+        (valid && k >= 1 && k <= names.len()).then_some(SyncStandbyNames { k, names })
     }
 
     /// Whether enough named standbys report a flush up to `lsn`. Duplicate names count once.
@@ -50,9 +51,9 @@ mod tests {
     #[test]
     fn what_a_configuration_writes_is_read() {
         let configuration = Configuration::new(ReplicaId(1), [ReplicaId(2), ReplicaId(3)], 2);
-        let names = SyncNames::parse(&configuration.sync_names()).unwrap();
+        let names = SyncStandbyNames::parse(&configuration.sync_names()).unwrap();
         assert_eq!(names.k, 2);
-        assert!(SyncNames::parse(SENTINEL_SYNC_NAMES).is_ok());
+        assert!(SyncStandbyNames::parse(SENTINEL_SYNC_NAMES).is_ok());
     }
 
     #[test]
@@ -68,13 +69,13 @@ mod tests {
             "r1",
             "ANY 1 (\"r1\")",
         ] {
-            assert!(SyncNames::parse(bad).is_err(), "{bad}");
+            assert!(SyncStandbyNames::parse(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn duplicates_count_once_and_unlisted_names_never() {
-        let names = SyncNames::parse("ANY 2 (r2, r3)").unwrap();
+        let names = SyncStandbyNames::parse("ANY 2 (r2, r3)").unwrap();
         let at = |name: &str, lsn| (name.to_owned(), Lsn(lsn));
         assert!(names.is_met(&[at("r2", 5), at("r3", 6)], Lsn(5)));
         assert!(!names.is_met(&[at("r2", 5), at("r2", 6)], Lsn(5)));

@@ -36,7 +36,7 @@ impl Instance {
     }
 
     /// Stops the instance and removes all WAL after its position `end`. The caller restarts it.
-    pub async fn take_torn_off(&self, end: Lsn) -> Result<(), InstanceError> {
+    pub async fn remove_torn_record(&self, end: Lsn) -> Result<(), InstanceError> {
         let _only_one = self.inner.lifecycle.lock().await;
         process::stop(&self.inner, StopMode::Immediate, STOP_DEADLINE).await?;
         let paths = self.inner.paths.clone();

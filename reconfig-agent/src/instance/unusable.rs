@@ -25,7 +25,7 @@ const MARK_RETRY: Duration = Duration::from_secs(1);
 
 impl Instance {
     /// Why the data must not be used, if so.
-    pub fn distrust(&self) -> Option<String> {
+    pub fn unusable_reason(&self) -> Option<String> {
         if let Some(failure) = &*self.inner.storage_failure.lock() {
             return Some(failure.clone());
         }
@@ -61,7 +61,7 @@ impl Inner {
 
     async fn write_mark(&self, failure: String) -> Result<(), InstanceError> {
         let paths = self.paths.clone();
-        files::blocking("marking the replica", move || paths.mark_distrusted(&failure)).await
+        files::blocking("marking the replica", move || paths.mark_unusable(&failure)).await
     }
 
     /// Retries until the marker is written or the data is gone.
@@ -82,7 +82,7 @@ impl Inner {
 
 impl Paths {
     /// Blocking.
-    pub(super) fn mark_distrusted(&self, reason: &str) -> Result<(), InstanceError> {
+    pub(super) fn mark_unusable(&self, reason: &str) -> Result<(), InstanceError> {
         files::replace(&self.distrusted, &format!("{reason}\n"), Durability::Durable, None)
     }
 

@@ -1,9 +1,9 @@
 //! Tracks the acknowledgements of each standby at the primary's end.
 
-use super::batched_feed::{Lead, Turns};
-use super::learner_delay::Hold;
-use super::parser::Sighting;
-use super::relay::Observe;
+use super::batched_feed::{BatchedFeed, FastestVoter};
+use super::learner_delay::LearnerDelay;
+use super::parser::ReplicationEvent;
+use super::relay::RelayObserver;
 use parking_lot::Mutex;
 use quorate_model::{Lsn, ReplicaId};
 use std::collections::BTreeMap;
@@ -23,9 +23,9 @@ pub struct Flush {
 
 /// One standby in one term. Every commit updates it, so it uses only atomics and notifies only if there are
 /// waiters.
-pub struct Standby {
+pub struct StandbyAcks {
     replica: ReplicaId,
-    lead: Arc<Lead>,
+    fastest: Arc<FastestVoter>,
     quorum: Weak<Quorum>,
     /// Whether it is one of several voters of which a commit needs only one.
     takes_turns: AtomicBool,
@@ -36,11 +36,16 @@ pub struct Standby {
     changed: Notify,
 }
 
-impl Standby {
-    pub fn new(replica: ReplicaId, lead: Arc<Lead>, quorum: &Arc<Quorum>, takes_turns: bool) -> Standby {
-        Standby {
+impl StandbyAcks {
+    pub fn new(
+        replica: ReplicaId,
+        fastest: Arc<FastestVoter>,
+        quorum: &Arc<Quorum>,
+        takes_turns: bool,
+    ) -> StandbyAcks {
+        StandbyAcks {
             replica,
-            lead,
+            fastest,
             quorum: Arc::downgrade(quorum),
             takes_turns: AtomicBool::new(takes_turns),
             flushed: AtomicU64::default(),
@@ -51,10 +56,10 @@ impl Standby {
         }
     }
 
-    pub fn take_turns(&self, takes_turns: bool) {
+    pub fn set_batched(&self, takes_turns: bool) {
         self.takes_turns.store(takes_turns, Ordering::Relaxed);
         if !takes_turns {
-            self.lead.gone(self.replica);
+            self.fastest.gone(self.replica);
         }
     }
 
@@ -64,7 +69,7 @@ impl Standby {
 
     /// Whether its WAL may be batched, because another voter is the fastest.
     fn may_wait(&self) -> bool {
-        self.takes_turns() && self.lead.is_another(self.replica)
+        self.takes_turns() && self.fastest.is_another(self.replica)
     }
 
     pub fn flush(&self) -> Flush {
@@ -100,7 +105,7 @@ impl Standby {
 
     fn record(&self, flush: Lsn) {
         if self.takes_turns() {
-            self.lead.acknowledged(self.replica, flush, Instant::now());
+            self.fastest.acknowledged(self.replica, flush, Instant::now());
         }
         self.flushed.fetch_max(flush.0, Ordering::SeqCst);
         if self.waiters.load(Ordering::SeqCst) > 0 {
@@ -124,11 +129,11 @@ pub struct Quorum(Mutex<Voters>);
 #[derive(Default)]
 struct Voters {
     k: usize,
-    voters: BTreeMap<ReplicaId, Arc<Standby>>,
+    voters: BTreeMap<ReplicaId, Arc<StandbyAcks>>,
 }
 
 impl Quorum {
-    pub fn set(&self, k: usize, voters: BTreeMap<ReplicaId, Arc<Standby>>) {
+    pub fn set(&self, k: usize, voters: BTreeMap<ReplicaId, Arc<StandbyAcks>>) {
         *self.0.lock() = Voters { k, voters };
     }
 
@@ -152,27 +157,27 @@ fn kth(k: usize, mut flushed: Vec<Lsn>) -> Option<Lsn> {
 }
 
 /// Records the acknowledgements that one relay forwards. A base backup has no standby and acknowledges
-/// nothing (I11).
-pub struct Sentry {
-    standby: Option<Arc<Standby>>,
+/// nothing (safety:only-voters-count).
+pub struct AckObserver {
+    standby: Option<Arc<StandbyAcks>>,
     /// A flush position that was read but not yet forwarded.
     pending: Option<Lsn>,
     streaming: bool,
-    turns: Turns,
+    batching: BatchedFeed,
     /// The end of the WAL received from the primary.
     shipped: Option<Lsn>,
-    hold: Hold,
+    learner_delay: LearnerDelay,
 }
 
-impl Sentry {
-    pub fn new(standby: Option<Arc<Standby>>) -> Sentry {
-        Sentry {
+impl AckObserver {
+    pub fn new(standby: Option<Arc<StandbyAcks>>) -> AckObserver {
+        AckObserver {
             standby,
             pending: None,
             streaming: false,
-            turns: Turns::default(),
+            batching: BatchedFeed::default(),
             shipped: None,
-            hold: Hold::default(),
+            learner_delay: LearnerDelay::default(),
         }
     }
 
@@ -182,7 +187,7 @@ impl Sentry {
             (false, true) => drop(standby.streams.fetch_add(1, Ordering::SeqCst)),
             (true, false) => {
                 standby.streams.fetch_sub(1, Ordering::SeqCst);
-                standby.lead.gone(standby.replica);
+                standby.fastest.gone(standby.replica);
             }
             _ => {}
         }
@@ -190,17 +195,17 @@ impl Sentry {
     }
 }
 
-impl Observe for Sentry {
-    fn saw(&mut self, event: Sighting) {
+impl RelayObserver for AckObserver {
+    fn on_event(&mut self, event: ReplicationEvent) {
         match event {
-            Sighting::CopyBothBegan => self.set_streaming(true),
-            Sighting::CopyBothEnded => self.set_streaming(false),
-            Sighting::LogGone => {}
-            Sighting::Flushed { flush } => self.pending = Some(flush),
-            Sighting::Heard { end, shipped } => {
+            ReplicationEvent::CopyBothBegan => self.set_streaming(true),
+            ReplicationEvent::CopyBothEnded => self.set_streaming(false),
+            ReplicationEvent::WalGone => {}
+            ReplicationEvent::Flushed { flush } => self.pending = Some(flush),
+            ReplicationEvent::Received { end, shipped } => {
                 self.shipped = shipped.or(self.shipped);
                 if let Some(standby) = self.standby.as_ref().filter(|s| s.takes_turns()) {
-                    standby.lead.fed(standby.replica, end, Instant::now());
+                    standby.fastest.fed(standby.replica, end, Instant::now());
                 }
             }
         }
@@ -212,7 +217,7 @@ impl Observe for Sentry {
 
     fn waits_until(&self) -> Option<Instant> {
         let standby = self.standby.as_ref().filter(|standby| self.streaming && standby.may_wait())?;
-        self.turns.until(&standby.lead, Instant::now())
+        self.batching.until(&standby.fastest, Instant::now())
     }
 
     fn holds_until(&mut self) -> Option<Instant> {
@@ -222,12 +227,12 @@ impl Observe for Sentry {
             return None;
         }
         let quorum = standby.quorum.upgrade().filter(|quorum| !quorum.counts(standby.replica))?;
-        self.hold.until(shipped, quorum.position(), Instant::now())
+        self.learner_delay.until(shipped, quorum.position(), Instant::now())
     }
 
-    fn took_from_primary(&mut self, bytes: usize) {
+    fn read_from_primary(&mut self, bytes: usize) {
         if self.streaming && self.standby.as_ref().is_some_and(|s| s.takes_turns()) {
-            self.turns.fed(bytes, Instant::now());
+            self.batching.fed(bytes, Instant::now());
         }
     }
 
@@ -238,7 +243,7 @@ impl Observe for Sentry {
     }
 }
 
-impl Drop for Sentry {
+impl Drop for AckObserver {
     fn drop(&mut self) {
         self.set_streaming(false);
     }
@@ -262,14 +267,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_flush_counts_when_it_was_handed_on_and_wakes_who_waits() {
-        let standby = Arc::new(Standby::new(ReplicaId(2), Arc::default(), &Arc::default(), false));
+        let standby = Arc::new(StandbyAcks::new(ReplicaId(2), Arc::default(), &Arc::default(), false));
         let waiting = tokio::spawn({
             let standby = standby.clone();
             async move { standby.reached(Lsn(10)).await }
         });
-        let mut sentry = Sentry::new(Some(standby.clone()));
-        sentry.saw(Sighting::CopyBothBegan);
-        sentry.saw(Sighting::Flushed { flush: Lsn(12) });
+        let mut sentry = AckObserver::new(Some(standby.clone()));
+        sentry.on_event(ReplicationEvent::CopyBothBegan);
+        sentry.on_event(ReplicationEvent::Flushed { flush: Lsn(12) });
         assert_eq!(standby.flush(), Flush { lsn: Lsn(0), streaming: true });
         sentry.delivered_to_primary();
         assert_eq!(standby.flush().lsn, Lsn(12));
@@ -280,9 +285,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_retired_standby_is_not_waited_for() {
-        let standby = Standby::new(ReplicaId(2), Arc::default(), &Arc::default(), false);
+        let standby = StandbyAcks::new(ReplicaId(2), Arc::default(), &Arc::default(), false);
         standby.record(Lsn(100));
         standby.retire();
-        assert!(!standby.reached(Lsn(1)).await, "a flush of a former reign says nothing");
+        assert!(!standby.reached(Lsn(1)).await, "a flush of a former term says nothing");
     }
 }

@@ -17,48 +17,48 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A complete standby status update.
-pub type Report = [u8; KEEPALIVE_REQUEST.len()];
+pub type StatusUpdate = [u8; KEEPALIVE_REQUEST.len()];
 
 /// The longest delay.
 const WAIT: Duration = Duration::from_millis(5);
 
 /// Consecutive expired delays after which delaying is suspended.
-const IN_VAIN: u32 = 4;
+const MAX_EXPIRED: u32 = 4;
 
 /// While delaying is suspended, one in this many reports is still delayed.
 const RETRY: u32 = 64;
 
 /// The delayed report of one stream.
 #[derive(Debug, Default)]
-pub struct Applied {
-    waits: Option<(Report, Instant)>,
+pub struct ApplyReportDelay {
+    delayed: Option<(StatusUpdate, Instant)>,
     /// The standby's socket is not read before this time.
-    quiet: Option<Instant>,
+    paused_until: Option<Instant>,
     /// A read pause expired, so the next report has already been delayed.
     waited: bool,
     /// Consecutive delays that expired.
-    in_vain: u32,
+    expired: u32,
     /// Delays skipped since the last one.
     passed: u32,
 }
 
-impl Applied {
+impl ApplyReportDelay {
     /// Delays an apply report. Returns false if it must be forwarded now.
-    pub fn put_aside(&mut self, bytes: &[u8], now: Instant) -> bool {
-        let Ok(report) = Report::try_from(bytes) else { return false };
-        if let Some((waiting, _)) = &mut self.waits {
+    pub fn delay(&mut self, bytes: &[u8], now: Instant) -> bool {
+        let Ok(report) = StatusUpdate::try_from(bytes) else { return false };
+        if let Some((waiting, _)) = &mut self.delayed {
             *waiting = report;
             return true;
         }
-        if std::mem::take(&mut self.waited) || !self.is_worth_it() {
+        if std::mem::take(&mut self.waited) || !self.should_delay() {
             return false;
         }
-        self.waits = Some((report, now + WAIT));
+        self.delayed = Some((report, now + WAIT));
         true
     }
 
-    fn is_worth_it(&mut self) -> bool {
-        if self.in_vain >= IN_VAIN {
+    fn should_delay(&mut self) -> bool {
+        if self.expired >= MAX_EXPIRED {
             self.passed += 1;
             if self.passed < RETRY {
                 return false;
@@ -71,47 +71,47 @@ impl Applied {
     /// Called when a report confirms the flush of all WAL sent. Returns true if reads from the standby pause.
     pub fn all_flushed(&mut self, now: Instant) -> bool {
         self.waited = false;
-        if self.is_worth_it() {
-            self.quiet = Some(now + WAIT);
+        if self.should_delay() {
+            self.paused_until = Some(now + WAIT);
         }
-        self.is_quiet()
+        self.reads_paused()
     }
 
-    pub fn is_quiet(&self) -> bool {
-        self.quiet.is_some()
+    pub fn reads_paused(&self) -> bool {
+        self.paused_until.is_some()
     }
 
     /// Resumes reads, because data was sent to the standby.
-    pub fn spoken_to(&mut self) {
-        if self.quiet.take().is_some() {
-            self.in_vain = 0;
+    pub fn sent_to_standby(&mut self) {
+        if self.paused_until.take().is_some() {
+            self.expired = 0;
         }
     }
 
     /// Drops the delayed report, because a later one is forwarded.
     pub fn superseded(&mut self) {
-        if self.waits.take().is_some() {
-            self.in_vain = 0;
+        if self.delayed.take().is_some() {
+            self.expired = 0;
         }
     }
 
     /// When the read pause or the report's delay ends.
     pub fn due(&self) -> Option<Instant> {
-        self.quiet.or(self.waits.as_ref().map(|(_, due)| *due))
+        self.paused_until.or(self.delayed.as_ref().map(|(_, due)| *due))
     }
 
     /// Resumes reads, because the pause expired.
-    pub fn listens(&mut self) {
-        if self.quiet.take().is_some() {
-            self.in_vain = self.in_vain.saturating_add(1);
+    pub fn pause_expired(&mut self) {
+        if self.paused_until.take().is_some() {
+            self.expired = self.expired.saturating_add(1);
             self.waited = true;
         }
     }
 
     /// Returns the report whose delay expired.
-    pub fn take(&mut self) -> Option<Report> {
-        let (report, _) = self.waits.take()?;
-        self.in_vain = self.in_vain.saturating_add(1);
+    pub fn take(&mut self) -> Option<StatusUpdate> {
+        let (report, _) = self.delayed.take()?;
+        self.expired = self.expired.saturating_add(1);
         Some(report)
     }
 }
@@ -120,7 +120,7 @@ impl Applied {
 mod tests {
     use super::*;
 
-    fn report(apply: u8) -> Report {
+    fn report(apply: u8) -> StatusUpdate {
         let mut report = KEEPALIVE_REQUEST;
         report[29] = apply;
         report
@@ -128,51 +128,51 @@ mod tests {
 
     #[test]
     fn the_latest_waits_until_it_is_due_or_superseded() {
-        let (mut applied, now) = (Applied::default(), Instant::now());
-        assert!(!applied.put_aside(&[0; 7], now), "no report");
-        assert!(applied.put_aside(&report(1), now));
-        assert!(applied.put_aside(&report(2), now + WAIT / 2));
+        let (mut applied, now) = (ApplyReportDelay::default(), Instant::now());
+        assert!(!applied.delay(&[0; 7], now), "no report");
+        assert!(applied.delay(&report(1), now));
+        assert!(applied.delay(&report(2), now + WAIT / 2));
         assert_eq!(applied.due(), Some(now + WAIT), "no longer than the first");
         assert_eq!(applied.take(), Some(report(2)));
         assert_eq!((applied.due(), applied.take()), (None, None));
-        assert!(applied.put_aside(&report(3), now));
+        assert!(applied.delay(&report(3), now));
         applied.superseded();
         assert_eq!(applied.take(), None);
     }
 
     #[test]
     fn expired_delays_suspend_delaying() {
-        let (mut applied, now) = (Applied::default(), Instant::now());
+        let (mut applied, now) = (ApplyReportDelay::default(), Instant::now());
         let mut waited = 0;
-        for n in 0..IN_VAIN + 4 * RETRY {
-            if applied.put_aside(&report(n as u8), now) {
+        for n in 0..MAX_EXPIRED + 4 * RETRY {
+            if applied.delay(&report(n as u8), now) {
                 waited += 1;
                 assert!(applied.take().is_some());
             }
         }
-        assert_eq!(waited, IN_VAIN + 4);
-        while !applied.put_aside(&report(0), now) {}
+        assert_eq!(waited, MAX_EXPIRED + 4);
+        while !applied.delay(&report(0), now) {}
         applied.superseded();
-        assert!(applied.put_aside(&report(0), now));
+        assert!(applied.delay(&report(0), now));
     }
     #[test]
     fn reads_pause_after_a_full_flush_until_more_is_sent() {
-        let (mut applied, now) = (Applied::default(), Instant::now());
-        assert!(applied.all_flushed(now) && applied.is_quiet());
+        let (mut applied, now) = (ApplyReportDelay::default(), Instant::now());
+        assert!(applied.all_flushed(now) && applied.reads_paused());
         assert_eq!(applied.due(), Some(now + WAIT));
-        applied.spoken_to();
-        assert!(!applied.is_quiet() && applied.due().is_none());
-        assert!(applied.put_aside(&report(1), now), "what it said meanwhile waits as any other");
+        applied.sent_to_standby();
+        assert!(!applied.reads_paused() && applied.due().is_none());
+        assert!(applied.delay(&report(1), now), "what it said meanwhile waits as any other");
         applied.superseded();
         // After an expired pause, the report is not delayed again.
-        for n in 1..=IN_VAIN {
+        for n in 1..=MAX_EXPIRED {
             assert!(applied.all_flushed(now), "{n}");
-            applied.listens();
-            assert!(!applied.is_quiet() && !applied.put_aside(&report(2), now));
+            applied.pause_expired();
+            assert!(!applied.reads_paused() && !applied.delay(&report(2), now));
         }
-        assert!(!applied.all_flushed(now) && !applied.is_quiet(), "it is in vain");
+        assert!(!applied.all_flushed(now) && !applied.reads_paused(), "it is in vain");
         while !applied.all_flushed(now) {}
-        applied.spoken_to();
+        applied.sent_to_standby();
         assert!(applied.all_flushed(now), "until it is worth it again");
     }
 }

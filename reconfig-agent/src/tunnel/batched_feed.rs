@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const TURN: Duration = Duration::from_millis(20);
+const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Batches are sent early when the fastest voter has not acknowledged for this long.
 const LATE: Duration = Duration::from_millis(5);
@@ -28,7 +28,7 @@ const OVERTAKES: u32 = 3;
 
 /// The voter that acknowledges first, for one database and term. Only a hint: safety does not depend on it.
 #[derive(Debug)]
-pub struct Lead {
+pub struct FastestVoter {
     /// Its replica id, or 0 for none.
     first: AtomicU64,
     /// The end of the WAL sent to it.
@@ -43,16 +43,24 @@ pub struct Lead {
     overtakes: AtomicU32,
 }
 
-impl Default for Lead {
+impl Default for FastestVoter {
     fn default() -> Self {
         let number = AtomicU64::default;
         let (first, fed, flushed, behind_since, overtaken) =
             (number(), number(), number(), number(), number());
-        Lead { first, fed, flushed, behind_since, epoch: Instant::now(), overtaken, overtakes: 0.into() }
+        FastestVoter {
+            first,
+            fed,
+            flushed,
+            behind_since,
+            epoch: Instant::now(),
+            overtaken,
+            overtakes: 0.into(),
+        }
     }
 }
 
-impl Lead {
+impl FastestVoter {
     /// Records that a voter was sent WAL up to `end`.
     pub fn fed(&self, replica: ReplicaId, end: Lsn, now: Instant) {
         if self.first.load(Ordering::Relaxed) == replica.0 {
@@ -117,15 +125,15 @@ impl Lead {
 
 /// The batching state of one stream.
 #[derive(Debug, Default)]
-pub struct Turns {
+pub struct BatchedFeed {
     /// The time of the last read, if that was small.
     last: Option<Instant>,
 }
 
-impl Turns {
+impl BatchedFeed {
     /// When the next batch is due. `None` if it is due now.
-    pub fn until(&self, lead: &Lead, now: Instant) -> Option<Instant> {
-        let until = (self.last? + TURN).min(lead.late_at(now));
+    pub fn until(&self, lead: &FastestVoter, now: Instant) -> Option<Instant> {
+        let until = (self.last? + BATCH_INTERVAL).min(lead.late_at(now));
         (until > now).then_some(until)
     }
 
@@ -142,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_fastest_voter_changes_after_repeated_overtakes_or_its_loss() {
-        let (lead, now) = (Lead::default(), Instant::now());
+        let (lead, now) = (FastestVoter::default(), Instant::now());
         assert!(!lead.is_another(A) && !lead.is_another(B), "nobody waits before anybody acknowledged");
         lead.acknowledged(A, Lsn(10), now);
         lead.acknowledged(B, Lsn(10), now);
@@ -168,18 +176,18 @@ mod tests {
 
     #[test]
     fn a_quiet_stream_and_a_fast_one_never_wait() {
-        let (mut turns, lead, now) = (Turns::default(), Lead::default(), Instant::now());
+        let (mut turns, lead, now) = (BatchedFeed::default(), FastestVoter::default(), Instant::now());
         assert_eq!(turns.until(&lead, now), None, "nothing was fed yet");
         turns.fed(100, now);
         assert!(turns.until(&lead, now).is_some());
-        assert_eq!(turns.until(&lead, now + TURN), None);
+        assert_eq!(turns.until(&lead, now + BATCH_INTERVAL), None);
         turns.fed(SMALL_BYTES, now);
         assert_eq!(turns.until(&lead, now), None, "much log");
     }
 
     #[test]
     fn batching_stops_when_the_fastest_voter_is_late() {
-        let (mut turns, lead) = (Turns::default(), Lead::default());
+        let (mut turns, lead) = (BatchedFeed::default(), FastestVoter::default());
         // The state counts in whole microseconds.
         let begin = lead.epoch + Duration::from_millis(1);
         let at = |ms| begin + Duration::from_millis(ms);

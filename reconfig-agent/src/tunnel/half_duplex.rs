@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Moves bytes from a source to a sink.
 #[derive(Debug, Default)]
-pub struct Pump {
+pub struct HalfDuplex {
     buffer: Option<Box<[u8]>>,
     /// `start..end` of the buffer was received and not yet sent; `start <= end`.
     start: usize,
@@ -30,27 +30,27 @@ pub enum PumpError {
 
 /// What to do with bytes just received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pass {
+pub enum ForwardMode {
     Forward,
     /// Keep all buffered bytes until [`HalfDuplex::release`], and read on while there is space.
     Hold,
     /// Drop them: they are whole messages that the other side does not need.
-    Withhold,
+    Discard,
 }
 
 /// What one step did.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Step {
+pub struct PumpStep {
     pub read: usize,
     pub wrote: usize,
     /// Everything that was received has been handed to the sink, in this step.
     pub delivered: bool,
 }
 
-impl Pump {
+impl HalfDuplex {
     /// Starts with bytes that were already received.
-    pub fn preloaded(bytes: &[u8]) -> Pump {
-        let mut pump = Pump::default();
+    pub fn preloaded(bytes: &[u8]) -> HalfDuplex {
+        let mut pump = HalfDuplex::default();
         pump.inject(bytes);
         pump
     }
@@ -93,9 +93,9 @@ impl Pump {
         cx: &mut Context<'_>,
         source: &mut (impl AsyncRead + Unpin),
         sink: &mut (impl AsyncWrite + Unpin),
-        scan: impl FnOnce(&[u8]) -> Result<Pass, Malformed>,
-    ) -> Result<Step, PumpError> {
-        let mut step = Step { read: self.receive(cx, source, scan)?, ..Step::default() };
+        scan: impl FnOnce(&[u8]) -> Result<ForwardMode, Malformed>,
+    ) -> Result<PumpStep, PumpError> {
+        let mut step = PumpStep { read: self.receive(cx, source, scan)?, ..PumpStep::default() };
         if let Some(bytes) = &self.buffer {
             while self.start < self.end && !self.held {
                 match Pin::new(&mut *sink).poll_write(cx, &bytes[self.start..self.end]) {
@@ -134,7 +134,7 @@ impl Pump {
     }
 
     /// Returns the buffer to the pool if it is empty.
-    pub fn rest(&mut self) {
+    pub fn release_buffer(&mut self) {
         if self.start == self.end
             && let Some(buffer) = self.buffer.take()
         {
@@ -146,7 +146,7 @@ impl Pump {
         &mut self,
         cx: &mut Context<'_>,
         source: &mut (impl AsyncRead + Unpin),
-        scan: impl FnOnce(&[u8]) -> Result<Pass, Malformed>,
+        scan: impl FnOnce(&[u8]) -> Result<ForwardMode, Malformed>,
     ) -> Result<usize, PumpError> {
         if self.source_ended || self.end == buffer::BUFFER_BYTES {
             return Ok(0);
@@ -159,10 +159,10 @@ impl Pump {
                 let read = free.filled().len();
                 self.source_ended = read == 0;
                 let pass = scan(free.filled()).map_err(PumpError::Malformed)?;
-                if pass != Pass::Withhold {
+                if pass != ForwardMode::Discard {
                     self.end += read;
                 }
-                self.held |= pass == Pass::Hold;
+                self.held |= pass == ForwardMode::Hold;
                 Ok(read)
             }
             // A read error counts as EOF, so buffered bytes are still delivered.

@@ -19,7 +19,7 @@ pub const REASON_LIMIT_CHARS: usize = 200;
 
 /// The request to open a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hello {
+pub struct TunnelHandshake {
     pub database: DatabaseId,
     /// The requesting replica.
     pub replica: ReplicaId,
@@ -27,23 +27,23 @@ pub struct Hello {
     pub primary: ReplicaId,
     /// The term that it expects.
     pub epoch: Epoch,
-    pub purpose: Purpose,
+    pub purpose: TunnelPurpose,
 }
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Purpose {
+pub enum TunnelPurpose {
     /// The walreceiver of a standby. Its flushes are acknowledgements.
     Stream,
     /// A base backup or its WAL. The target is not a replica yet, so its flushes are not acknowledgements and
-    /// its name is in no synchronous set (I11).
+    /// its name is in no synchronous set (safety:only-voters-count).
     Copy,
     /// pg_rewind, which reads the primary's files by SQL. It passes only while both ends allow the rewind,
     /// with a role that can do nothing else.
     Rewind,
 }
 
-impl Purpose {
+impl TunnelPurpose {
     /// The default `application_name` of pg_basebackup.
     pub const COPY_APPLICATION: &str = "pg_basebackup";
     /// The `application_name` of a rewind.
@@ -52,26 +52,26 @@ impl Purpose {
     /// The name by which the primary knows the connection.
     pub fn application_name(self, replica: ReplicaId) -> String {
         match self {
-            Purpose::Stream => replica.standby_name(),
-            Purpose::Copy => format!("{}_copy", replica.standby_name()),
-            Purpose::Rewind => format!("{}_rewind", replica.standby_name()),
+            TunnelPurpose::Stream => replica.standby_name(),
+            TunnelPurpose::Copy => format!("{}_copy", replica.standby_name()),
+            TunnelPurpose::Rewind => format!("{}_rewind", replica.standby_name()),
         }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum TunnelReply {
     Accepted,
-    Refused(Refusal),
+    Refused(TunnelError),
 }
 
 /// Why a stream is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum TunnelError {
     #[error("nothing is admitted to the database here")]
     NotAdmitted,
-    #[error("the reign here is {0}")]
-    WrongReign(Epoch),
+    #[error("the term here is {0}")]
+    WrongTerm(Epoch),
     #[error("the primary here is {0}")]
     WrongPrimary(ReplicaId),
     #[error("the replica is not allowed to do this")]
@@ -87,22 +87,22 @@ pub enum Refusal {
     NotReady(String),
 }
 
-impl Refusal {
-    pub fn not_ready(reason: impl std::fmt::Display) -> Refusal {
-        Refusal::NotReady(reason.to_string().chars().take(REASON_LIMIT_CHARS).collect())
+impl TunnelError {
+    pub fn not_ready(reason: impl std::fmt::Display) -> TunnelError {
+        TunnelError::NotReady(reason.to_string().chars().take(REASON_LIMIT_CHARS).collect())
     }
 
     /// For metrics.
     pub fn name(&self) -> &'static str {
         match self {
-            Refusal::NotAdmitted => "not_admitted",
-            Refusal::WrongReign(_) => "wrong_reign",
-            Refusal::WrongPrimary(_) => "wrong_primary",
-            Refusal::NotAllowed => "not_allowed",
-            Refusal::WrongNode => "wrong_node",
-            Refusal::TooMany => "too_many",
-            Refusal::BadHello => "bad_hello",
-            Refusal::NotReady(_) => "not_ready",
+            TunnelError::NotAdmitted => "not_admitted",
+            TunnelError::WrongTerm(_) => "wrong_term",
+            TunnelError::WrongPrimary(_) => "wrong_primary",
+            TunnelError::NotAllowed => "not_allowed",
+            TunnelError::WrongNode => "wrong_node",
+            TunnelError::TooMany => "too_many",
+            TunnelError::BadHello => "bad_hello",
+            TunnelError::NotReady(_) => "not_ready",
         }
     }
 }

@@ -3,9 +3,9 @@
 //! A walsender sends flushed WAL to all standbys at once. If the primary is lost, a learner that is ahead of
 //! every voter diverges from the next primary and must be rewound or rebuilt, just when replicas are scarce.
 //!
-//! Safety does not depend on this, because learners never count (I11). So the delay is skipped where it could
-//! block progress. A base backup needs its WAL to finish. And when too few voters stream, or they acknowledge
-//! nothing for [`LIMIT`], the learner is needed to replace them.
+//! Safety does not depend on this, because learners never count (safety:only-voters-count). So the delay is
+//! skipped where it could block progress. A base backup needs its WAL to finish. And when too few voters
+//! stream, or they acknowledge nothing for [`LIMIT`], the learner is needed to replace them.
 
 use quorate_model::Lsn;
 use std::time::Duration;
@@ -16,16 +16,16 @@ const LIMIT: Duration = Duration::from_secs(5);
 
 /// The polling interval. Acknowledgements do not wake a learner's stream, because they are on the commit
 /// path.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The delay of one stream.
 #[derive(Debug, Default)]
-pub struct Hold {
+pub struct LearnerDelay {
     /// The quorum's position, and since when WAL has waited for it to advance.
     stuck: Option<(Lsn, Instant)>,
 }
 
-impl Hold {
+impl LearnerDelay {
     /// When to check again for WAL that ends at `end`. `None` if it may be sent.
     pub fn until(&mut self, end: Lsn, quorum: Option<Lsn>, now: Instant) -> Option<Instant> {
         let Some(quorum) = quorum.filter(|quorum| *quorum < end) else {
@@ -37,7 +37,7 @@ impl Hold {
             _ => now,
         };
         self.stuck = Some((quorum, since));
-        (now < since + LIMIT).then(|| now + LOOK)
+        (now < since + LIMIT).then(|| now + POLL_INTERVAL)
     }
 }
 
@@ -47,16 +47,20 @@ mod tests {
 
     #[test]
     fn log_waits_for_the_quorum_and_not_for_one_that_is_stuck() {
-        let (mut hold, now) = (Hold::default(), Instant::now());
+        let (mut hold, now) = (LearnerDelay::default(), Instant::now());
         assert_eq!(hold.until(Lsn(10), Some(Lsn(10)), now), None, "the quorum has it");
-        assert_eq!(hold.until(Lsn(11), Some(Lsn(10)), now), Some(now + LOOK));
-        let later = now + LIMIT - LOOK;
-        assert_eq!(hold.until(Lsn(12), Some(Lsn(10)), later), Some(later + LOOK));
-        assert_eq!(hold.until(Lsn(12), Some(Lsn(11)), later), Some(later + LOOK), "it goes on");
+        assert_eq!(hold.until(Lsn(11), Some(Lsn(10)), now), Some(now + POLL_INTERVAL));
+        let later = now + LIMIT - POLL_INTERVAL;
+        assert_eq!(hold.until(Lsn(12), Some(Lsn(10)), later), Some(later + POLL_INTERVAL));
+        assert_eq!(hold.until(Lsn(12), Some(Lsn(11)), later), Some(later + POLL_INTERVAL), "it goes on");
         let stuck = later + LIMIT;
         assert_eq!(hold.until(Lsn(12), Some(Lsn(11)), stuck), None);
         assert_eq!(hold.until(Lsn(13), Some(Lsn(11)), stuck), None, "and is still stuck");
-        assert_eq!(hold.until(Lsn(13), Some(Lsn(12)), stuck), Some(stuck + LOOK), "and goes on again");
+        assert_eq!(
+            hold.until(Lsn(13), Some(Lsn(12)), stuck),
+            Some(stuck + POLL_INTERVAL),
+            "and goes on again"
+        );
         assert_eq!(hold.until(Lsn(13), None, stuck), None, "too few voters stream");
     }
 }

@@ -12,10 +12,10 @@
 //! ```
 //! Guarantees:
 //! - After [`Downstream::cut`], [`Upstreams::cut_all`] or [`Upstreams::cut`] returns, no byte passes in
-//!   either direction (`revocable`). Cutting either end stops all acknowledgements (I2).
+//!   either direction (`revocable`). Cutting either end stops all acknowledgements (safety:fenced-acks).
 //! - A stream belongs to one term, one primary and one replica. The primary's end checks all three and sets
 //!   the application name itself (`startup`), so no other client counts as synchronous.
-//! - After a restart, nothing passes until the agent attaches and admits (R7).
+//! - After a restart, nothing passes until the agent attaches and admits (safety:closed-after-start).
 //! - Besides replication only pg_rewind passes, while both ends allow it for this replica and term, and with
 //!   a role that can only read files.
 //! - [`Upstreams::flushes`] covers every forwarded flush position, and only positions that a standby
@@ -48,6 +48,6 @@ mod tests;
 
 pub use acks::Flush;
 pub use downstream::{Downstream, DownstreamStatus, Route};
-pub use standby_status::Ledger;
+pub use standby_status::StandbyStatus;
 pub use startup::{REPLICATION_USER, REWIND_USER, SOCKET_NAME};
 pub use upstream::Upstreams;

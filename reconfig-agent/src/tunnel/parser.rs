@@ -30,22 +30,22 @@ pub const KEEPALIVE_REQUEST: [u8; 39] = {
 const WAL_HEADER_BYTES: usize = 25;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sighting {
+pub enum ReplicationEvent {
     /// The primary switched to copy-both: WAL will follow.
     CopyBothBegan,
     /// The primary ended copy-both; a command may follow on the same connection.
     CopyBothEnded,
     /// WAL or a keepalive. `end` is the end of the primary's flushed WAL, and `shipped` that of this message.
-    Heard { end: Lsn, shipped: Option<Lsn> },
+    Received { end: Lsn, shipped: Option<Lsn> },
     /// The primary refused or ended the stream because it no longer has the requested WAL.
-    LogGone,
+    WalGone,
     /// A status update of the standby.
     Flushed { flush: Lsn },
 }
 
 /// What is new in a standby's report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tidings {
+pub enum ReportKind {
     /// Only the write position. The flush report will follow.
     Written,
     /// Only the apply position.
@@ -55,7 +55,7 @@ pub enum Tidings {
 
 /// Both directions of one connection, from its first message after the startup packet.
 #[derive(Debug, Default)]
-pub struct Tap {
+pub struct ReplicationParser {
     from_primary: Scanner,
     from_standby: Scanner,
     copy_both: bool,
@@ -67,30 +67,34 @@ pub struct Tap {
     reported: Option<[u8; 16]>,
 }
 
-impl Tap {
-    pub fn primary_said(&mut self, bytes: &[u8], mut saw: impl FnMut(Sighting)) -> Result<(), Malformed> {
-        let Tap { copy_both, wal_unreported, shipped: end, .. } = self;
+impl ReplicationParser {
+    pub fn parse_primary(
+        &mut self,
+        bytes: &[u8],
+        mut saw: impl FnMut(ReplicationEvent),
+    ) -> Result<(), Malformed> {
+        let ReplicationParser { copy_both, wal_unreported, shipped: end, .. } = self;
         self.from_primary.feed(bytes, |head| {
-            if head.kind == b'E' && says_log_is_gone(head.body, *copy_both) {
-                saw(Sighting::LogGone);
+            if head.kind == b'E' && is_wal_gone(head.body, *copy_both) {
+                saw(ReplicationEvent::WalGone);
             }
             let event = match (head.kind, *copy_both) {
                 (b'd', true) => {
                     *wal_unreported |= head.body.first() == Some(&b'w');
-                    heard(head)
+                    parse_copy_data(head)
                 }
-                (b'W', false) => Some(Sighting::CopyBothBegan),
+                (b'W', false) => Some(ReplicationEvent::CopyBothBegan),
                 // CopyDone, CommandComplete, ErrorResponse, ReadyForQuery: each ends the copy.
-                (b'c' | b'C' | b'E' | b'Z', true) => Some(Sighting::CopyBothEnded),
+                (b'c' | b'C' | b'E' | b'Z', true) => Some(ReplicationEvent::CopyBothEnded),
                 _ => None,
             };
             match event {
-                Some(Sighting::CopyBothBegan) => *copy_both = true,
-                Some(Sighting::CopyBothEnded) => *copy_both = false,
+                Some(ReplicationEvent::CopyBothBegan) => *copy_both = true,
+                Some(ReplicationEvent::CopyBothEnded) => *copy_both = false,
                 _ => {}
             }
             if let Some(event) = event {
-                if let Sighting::Heard { shipped: Some(shipped), .. } = event {
+                if let ReplicationEvent::Received { shipped: Some(shipped), .. } = event {
                     *end = Some(shipped);
                 }
                 saw(event);
@@ -115,26 +119,30 @@ impl Tap {
     /// `walreceiver.c`). Commits wait only for the second report, but the first costs as much to forward.
     /// `Written` is returned once per arrival of WAL, so that keepalive replies still reach the primary
     /// during a slow flush.
-    pub fn tidings(&mut self, bytes: &[u8]) -> Tidings {
+    pub fn classify_report(&mut self, bytes: &[u8]) -> ReportKind {
         let is_report = self.copy_both
             && self.from_standby.at_boundary()
             && bytes.len() == KEEPALIVE_REQUEST.len()
             && bytes[..6] == KEEPALIVE_REQUEST[..6]
             && bytes.last() == Some(&0);
         if !is_report {
-            return Tidings::Other;
+            return ReportKind::Other;
         }
         if self.wal_unreported && lsn_at(bytes, 6) > lsn_at(bytes, 14) {
             self.wal_unreported = false;
-            return Tidings::Written;
+            return ReportKind::Written;
         }
         if self.reported.is_some_and(|reported| bytes[6..22] == reported) {
-            return Tidings::Applied;
+            return ReportKind::Applied;
         }
-        Tidings::Other
+        ReportKind::Other
     }
 
-    pub fn standby_said(&mut self, bytes: &[u8], mut saw: impl FnMut(Sighting)) -> Result<(), Malformed> {
+    pub fn parse_standby(
+        &mut self,
+        bytes: &[u8],
+        mut saw: impl FnMut(ReplicationEvent),
+    ) -> Result<(), Malformed> {
         let (copy_both, reported) = (self.copy_both, &mut self.reported);
         self.from_standby.feed(bytes, |head| {
             if copy_both
@@ -143,20 +151,20 @@ impl Tap {
                 && let Some(flush) = lsn_at(head.body, 9)
             {
                 *reported = head.body[1..].first_chunk().copied();
-                saw(Sighting::Flushed { flush });
+                saw(ReplicationEvent::Flushed { flush });
             }
         })
     }
 }
 
-fn heard(head: Head<'_>) -> Option<Sighting> {
+fn parse_copy_data(head: Head<'_>) -> Option<ReplicationEvent> {
     match head.body.first()? {
         b'w' => {
             let log = head.length.saturating_sub(WAL_HEADER_BYTES) as u64;
             let shipped = lsn_at(head.body, 1).map(|start| Lsn(start.0.saturating_add(log)));
-            lsn_at(head.body, 9).map(|end| Sighting::Heard { end, shipped })
+            lsn_at(head.body, 9).map(|end| ReplicationEvent::Received { end, shipped })
         }
-        b'k' => lsn_at(head.body, 1).map(|end| Sighting::Heard { end, shipped: None }),
+        b'k' => lsn_at(head.body, 1).map(|end| ReplicationEvent::Received { end, shipped: None }),
         _ => None,
     }
 }
@@ -166,7 +174,7 @@ fn heard(head: Head<'_>) -> Option<Sighting> {
 /// stream from starting (`ReplicationSlotAcquire` in `slot.c`).
 ///
 /// Each field is a letter and a string: severity, untranslated severity, SQLSTATE.
-fn says_log_is_gone(error: &[u8], streaming: bool) -> bool {
+fn is_wal_gone(error: &[u8], streaming: bool) -> bool {
     let code: &[u8] = if streaming { b"C58P01" } else { b"C55000" };
     error.split(|byte| *byte == 0).any(|field| field == code)
 }
@@ -215,17 +223,17 @@ mod tests {
         ]
         .concat();
         let expected = [
-            Sighting::CopyBothBegan,
-            Sighting::Heard { end: Lsn(100), shipped: None },
-            Sighting::Heard { end: Lsn(300), shipped: Some(Lsn(100 + 70_000)) },
-            Sighting::CopyBothEnded,
+            ReplicationEvent::CopyBothBegan,
+            ReplicationEvent::Received { end: Lsn(100), shipped: None },
+            ReplicationEvent::Received { end: Lsn(300), shipped: Some(Lsn(100 + 70_000)) },
+            ReplicationEvent::CopyBothEnded,
         ];
         for cut in (0..down.len().min(200)).chain(down.len() - 50..down.len()) {
-            let mut tap = Tap::default();
+            let mut tap = ReplicationParser::default();
             let mut seen = Vec::new();
             let (a, b) = down.split_at(cut);
-            tap.primary_said(a, |s| seen.push(s)).unwrap();
-            tap.primary_said(b, |s| seen.push(s)).unwrap();
+            tap.parse_primary(a, |s| seen.push(s)).unwrap();
+            tap.parse_primary(b, |s| seen.push(s)).unwrap();
             assert_eq!(seen, expected, "cut at {cut}");
         }
     }
@@ -233,46 +241,50 @@ mod tests {
     #[test]
     fn a_write_only_report_is_dropped_once() {
         let wal = message(b'd', &[b"w", &n(40), &n(50), &n(1), b"wal"]);
-        let mut tap = Tap::default();
-        assert_eq!(tap.tidings(&status(50, 40)), Tidings::Other, "nothing is before streaming");
-        tap.primary_said(&message(b'W', &[&[0, 0, 0]]), |_| {}).unwrap();
-        assert_eq!(tap.tidings(&status(50, 40)), Tidings::Other, "no WAL came");
-        tap.primary_said(&wal, |_| {}).unwrap();
-        assert_eq!(tap.tidings(&status(50, 50)), Tidings::Other, "the report of the flush passes");
+        let mut tap = ReplicationParser::default();
+        assert_eq!(tap.classify_report(&status(50, 40)), ReportKind::Other, "nothing is before streaming");
+        tap.parse_primary(&message(b'W', &[&[0, 0, 0]]), |_| {}).unwrap();
+        assert_eq!(tap.classify_report(&status(50, 40)), ReportKind::Other, "no WAL came");
+        tap.parse_primary(&wal, |_| {}).unwrap();
+        assert_eq!(tap.classify_report(&status(50, 50)), ReportKind::Other, "the report of the flush passes");
         let mut asking = status(50, 40);
         asking[38] = 1;
-        assert_eq!(tap.tidings(&asking), Tidings::Other, "it asks for an answer");
-        assert_eq!(tap.tidings(&[status(50, 40), status(50, 50)].concat()), Tidings::Other);
-        assert_eq!(tap.tidings(&status(50, 40)), Tidings::Written);
+        assert_eq!(tap.classify_report(&asking), ReportKind::Other, "it asks for an answer");
+        assert_eq!(tap.classify_report(&[status(50, 40), status(50, 50)].concat()), ReportKind::Other);
+        assert_eq!(tap.classify_report(&status(50, 40)), ReportKind::Written);
         assert_eq!(
-            tap.tidings(&status(50, 40)),
-            Tidings::Other,
+            tap.classify_report(&status(50, 40)),
+            ReportKind::Other,
             "the answer to a keepalive passes, however long the flush takes"
         );
-        tap.primary_said(&wal, |_| {}).unwrap();
-        tap.standby_said(&status(50, 50)[..20], |_| {}).unwrap();
+        tap.parse_primary(&wal, |_| {}).unwrap();
+        tap.parse_standby(&status(50, 50)[..20], |_| {}).unwrap();
         assert_eq!(
-            tap.tidings(&status(60, 50)),
-            Tidings::Other,
+            tap.classify_report(&status(60, 50)),
+            ReportKind::Other,
             "in the middle of a message these are other bytes"
         );
     }
 
     #[test]
     fn a_report_with_the_positions_of_the_last_tells_of_what_was_applied() {
-        let mut tap = Tap::default();
-        tap.standby_said(&status(50, 50), |_| {}).unwrap();
-        tap.primary_said(&message(b'W', &[&[0, 0, 0]]), |_| {}).unwrap();
-        assert_eq!(tap.tidings(&applied(50, 50, 50)), Tidings::Other, "none passed while streaming");
-        tap.standby_said(&status(50, 50), |_| {}).unwrap();
-        assert_eq!(tap.tidings(&applied(50, 50, 50)), Tidings::Applied);
+        let mut tap = ReplicationParser::default();
+        tap.parse_standby(&status(50, 50), |_| {}).unwrap();
+        tap.parse_primary(&message(b'W', &[&[0, 0, 0]]), |_| {}).unwrap();
+        assert_eq!(
+            tap.classify_report(&applied(50, 50, 50)),
+            ReportKind::Other,
+            "none passed while streaming"
+        );
+        tap.parse_standby(&status(50, 50), |_| {}).unwrap();
+        assert_eq!(tap.classify_report(&applied(50, 50, 50)), ReportKind::Applied);
         let mut asking = applied(50, 50, 50);
         asking[38] = 1;
-        assert_eq!(tap.tidings(&asking), Tidings::Other, "it asks for an answer");
-        assert_eq!(tap.tidings(&applied(60, 60, 50)), Tidings::Other, "a flush");
-        tap.standby_said(&applied(60, 60, 50), |_| {}).unwrap();
-        assert_eq!(tap.tidings(&applied(50, 50, 50)), Tidings::Other, "not those of the last");
-        assert_eq!(tap.tidings(&applied(60, 60, 60)), Tidings::Applied);
+        assert_eq!(tap.classify_report(&asking), ReportKind::Other, "it asks for an answer");
+        assert_eq!(tap.classify_report(&applied(60, 60, 50)), ReportKind::Other, "a flush");
+        tap.parse_standby(&applied(60, 60, 50), |_| {}).unwrap();
+        assert_eq!(tap.classify_report(&applied(50, 50, 50)), ReportKind::Other, "not those of the last");
+        assert_eq!(tap.classify_report(&applied(60, 60, 60)), ReportKind::Applied);
     }
 
     #[test]
@@ -286,35 +298,35 @@ mod tests {
         for (code, at_start, in_stream) in
             [("58P01", false, true), ("55000", true, false), ("XX000", false, false), ("57P01", false, false)]
         {
-            let mut tap = Tap::default();
+            let mut tap = ReplicationParser::default();
             let mut seen = Vec::new();
-            tap.primary_said(&error(code), |s| seen.push(s)).unwrap();
-            assert_eq!(seen.contains(&Sighting::LogGone), at_start, "{code}");
+            tap.parse_primary(&error(code), |s| seen.push(s)).unwrap();
+            assert_eq!(seen.contains(&ReplicationEvent::WalGone), at_start, "{code}");
             seen.clear();
             let stream = [message(b'W', &[&[0, 0, 0]]), error(code)].concat();
-            tap.primary_said(&stream, |s| seen.push(s)).unwrap();
-            assert_eq!(seen.contains(&Sighting::LogGone), in_stream, "{code}");
-            assert_eq!(seen.last(), Some(&Sighting::CopyBothEnded));
+            tap.parse_primary(&stream, |s| seen.push(s)).unwrap();
+            assert_eq!(seen.contains(&ReplicationEvent::WalGone), in_stream, "{code}");
+            assert_eq!(seen.last(), Some(&ReplicationEvent::CopyBothEnded));
         }
     }
 
     #[test]
     fn flushes_count_only_in_copy_both() {
-        let mut tap = Tap::default();
+        let mut tap = ReplicationParser::default();
         let mut seen = Vec::new();
-        tap.standby_said(&status(9, 8), |s| seen.push(s)).unwrap();
+        tap.parse_standby(&status(9, 8), |s| seen.push(s)).unwrap();
         assert!(seen.is_empty(), "a status before the primary answered START_REPLICATION is nobody's");
-        tap.primary_said(&message(b'W', &[&[0, 0, 0]]), |_| {}).unwrap();
-        tap.standby_said(&status(50, 40), |s| seen.push(s)).unwrap();
-        assert_eq!(seen, [Sighting::Flushed { flush: Lsn(40) }]);
+        tap.parse_primary(&message(b'W', &[&[0, 0, 0]]), |_| {}).unwrap();
+        tap.parse_standby(&status(50, 40), |s| seen.push(s)).unwrap();
+        assert_eq!(seen, [ReplicationEvent::Flushed { flush: Lsn(40) }]);
     }
 
     #[test]
     fn a_base_backup_is_not_mistaken_for_a_stream() {
-        let mut tap = Tap::default();
+        let mut tap = ReplicationParser::default();
         let mut seen = Vec::new();
         let backup = [message(b'H', &[&[0, 0, 0]]), message(b'd', &[b"w", &n(1), &n(2), b"tar"])].concat();
-        tap.primary_said(&backup, |s| seen.push(s)).unwrap();
+        tap.parse_primary(&backup, |s| seen.push(s)).unwrap();
         assert!(seen.is_empty());
     }
 }

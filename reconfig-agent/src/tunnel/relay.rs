@@ -5,11 +5,11 @@
 //! Replication has no half-open connections: when one side closes, its last bytes are delivered and the relay
 //! ends.
 
-use super::apply_delay::Applied;
-use super::half_duplex::{Pass, Pump, PumpError, Step};
-use super::parser::{KEEPALIVE_REQUEST, Sighting, Tap, Tidings};
+use super::apply_delay::ApplyReportDelay;
+use super::half_duplex::{ForwardMode, HalfDuplex, PumpError, PumpStep};
+use super::parser::{KEEPALIVE_REQUEST, ReplicationEvent, ReplicationParser, ReportKind};
 use super::scan::Malformed;
-use super::telemetry::Traffic;
+use super::telemetry::TunnelTraffic;
 use quorate_transport::{LocalStream, PeerStream};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -24,15 +24,15 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(2);
 const ROUNDS_PER_POLL: u32 = 16;
 
 /// Observes and paces a relay. Called inside its poll, so it must not block.
-pub trait Observe: Send + Unpin {
+pub trait RelayObserver: Send + Unpin {
     /// Called before the bytes are forwarded.
-    fn saw(&mut self, event: Sighting);
+    fn on_event(&mut self, event: ReplicationEvent);
     /// Whether the primary is asked for a keepalive when a stream begins.
     fn asks_for_keepalive(&self) -> bool {
         false
     }
     /// Whether to drop write-only reports and delay apply-only reports.
-    fn thins_reports(&self) -> bool {
+    fn filters_reports(&self) -> bool {
         false
     }
     /// Until when to pause reads from the primary, because another standby acknowledges first.
@@ -44,28 +44,28 @@ pub trait Observe: Send + Unpin {
         None
     }
     /// Reports the size of one read from the primary.
-    fn took_from_primary(&mut self, _bytes: usize) {}
+    fn read_from_primary(&mut self, _bytes: usize) {}
     /// Everything received from the standby so far was handed to the primary's side.
     fn delivered_to_primary(&mut self) {}
 }
 
 /// A side of a relay.
-pub trait Side: AsyncRead + AsyncWrite + Unpin {
+pub trait RelaySocket: AsyncRead + AsyncWrite + Unpin {
     /// Suppresses wake-ups until the next read. Only a hint.
     fn mute(&mut self) {}
 }
 
-impl Side for LocalStream {
+impl RelaySocket for LocalStream {
     fn mute(&mut self) {
         LocalStream::mute(self);
     }
 }
 
-impl Side for PeerStream {}
+impl RelaySocket for PeerStream {}
 
 /// How a relay ended.
 #[derive(Debug, thiserror::Error)]
-pub enum End {
+pub enum RelayEnd {
     #[error("the standby's side closed the connection")]
     Standby,
     #[error("the primary's side closed the connection")]
@@ -80,35 +80,35 @@ pub enum End {
     Cut,
 }
 
-impl From<PumpError> for End {
-    fn from(error: PumpError) -> End {
+impl From<PumpError> for RelayEnd {
+    fn from(error: PumpError) -> RelayEnd {
         match error {
-            PumpError::Sink(error) => End::Broken(error),
-            PumpError::Malformed(malformed) => End::Malformed(malformed),
+            PumpError::Sink(error) => RelayEnd::Broken(error),
+            PumpError::Malformed(malformed) => RelayEnd::Malformed(malformed),
         }
     }
 }
 
 /// `S` is the standby's side, `P` the primary's.
-pub struct Relay<S, P, O> {
+pub struct ReplicationRelay<S, P, O> {
     standby: S,
     primary: P,
     observer: O,
-    tap: Tap,
-    applied: Applied,
-    down: Pump,
-    up: Pump,
+    parser: ReplicationParser,
+    applied: ApplyReportDelay,
+    down: HalfDuplex,
+    up: HalfDuplex,
     drain: Option<Pin<Box<Sleep>>>,
-    turn: Option<Pin<Box<Sleep>>>,
-    alarm: Option<Pin<Box<Sleep>>>,
-    traffic: Traffic,
+    wal_timer: Option<Pin<Box<Sleep>>>,
+    report_timer: Option<Pin<Box<Sleep>>>,
+    traffic: TunnelTraffic,
 }
 
-impl<S, P, O> Relay<S, P, O>
+impl<S, P, O> ReplicationRelay<S, P, O>
 where
-    S: Side,
-    P: Side,
-    O: Observe,
+    S: RelaySocket,
+    P: RelaySocket,
+    O: RelayObserver,
 {
     /// `received` was already read from the primary's side: whole messages or a part of one, less than a buffer.
     pub fn new(
@@ -116,27 +116,27 @@ where
         primary: P,
         observer: O,
         received: &[u8],
-        traffic: Traffic,
+        traffic: TunnelTraffic,
     ) -> Result<Self, Malformed> {
-        let mut relay = Relay {
+        let mut relay = ReplicationRelay {
             standby,
             primary,
             observer,
-            tap: Tap::default(),
-            applied: Applied::default(),
-            down: Pump::preloaded(received),
-            up: Pump::default(),
+            parser: ReplicationParser::default(),
+            applied: ApplyReportDelay::default(),
+            down: HalfDuplex::preloaded(received),
+            up: HalfDuplex::default(),
             drain: None,
-            turn: None,
-            alarm: None,
+            wal_timer: None,
+            report_timer: None,
             traffic,
         };
-        relay.tap.primary_said(received, |event| relay.observer.saw(event))?;
+        relay.parser.parse_primary(received, |event| relay.observer.on_event(event))?;
         Ok(relay)
     }
 
     /// Whether reads from the primary pause. They do only while nothing is buffered.
-    fn waits_its_turn(&mut self, cx: &mut Context<'_>) -> bool {
+    fn reads_paused(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.down.is_idle() {
             return false;
         }
@@ -146,7 +146,7 @@ where
 
     /// Whether `until` is in the future. If so, schedules a wake-up.
     fn sleeps(&mut self, cx: &mut Context<'_>, until: Instant) -> bool {
-        let turn = self.turn.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
+        let turn = self.wal_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
         if turn.deadline() != until {
             turn.as_mut().reset(until);
         }
@@ -154,7 +154,7 @@ where
     }
 
     /// Releases held bytes when the observer allows it or the primary's side has closed.
-    fn look_at_held(&mut self, cx: &mut Context<'_>) {
+    fn poll_held(&mut self, cx: &mut Context<'_>) {
         while self.down.is_held() {
             match self.observer.holds_until().filter(|_| !self.down.source_ended()) {
                 Some(until) if self.sleeps(cx, until) => return,
@@ -165,10 +165,10 @@ where
     }
 
     /// Resumes reads from the standby, or sends the delayed apply report, when due.
-    fn look_at_applied(&mut self, cx: &mut Context<'_>) {
+    fn poll_apply_delay(&mut self, cx: &mut Context<'_>) {
         let Some(due) = self.applied.due() else { return };
         // An early wake-up is cheaper than resetting the timer for every report.
-        let alarm = self.alarm.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
+        let alarm = self.report_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(due)));
         if alarm.as_mut().poll(cx).is_pending() {
             return;
         }
@@ -178,66 +178,68 @@ where
                 return;
             }
         }
-        self.applied.listens();
+        self.applied.pause_expired();
         // Otherwise the report follows the bytes in flight, or they supersede it.
         if self.up.is_idle()
-            && self.tap.is_between_messages_of_standby()
+            && self.parser.is_between_messages_of_standby()
             && let Some(report) = self.applied.take()
         {
             self.up.inject(&report);
         }
     }
 
-    fn round(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
-        self.look_at_held(cx);
-        self.look_at_applied(cx);
-        let waits = self.waits_its_turn(cx);
-        let Relay { standby, primary, observer, tap, applied, down, up, traffic, .. } = self;
+    fn round(&mut self, cx: &mut Context<'_>) -> Result<bool, RelayEnd> {
+        self.poll_held(cx);
+        self.poll_apply_delay(cx);
+        let waits = self.reads_paused(cx);
+        let ReplicationRelay { standby, primary, observer, parser: tap, applied, down, up, traffic, .. } =
+            self;
         let (mut began, mut all_flushed) = (false, false);
-        let (mut downward, mut upward) = (Step::default(), Step::default());
+        let (mut downward, mut upward) = (PumpStep::default(), PumpStep::default());
         if waits {
             primary.mute();
         } else {
             downward = down.step(cx, primary, standby, |bytes| {
-                tap.primary_said(bytes, |event| {
-                    began |= event == Sighting::CopyBothBegan;
-                    observer.saw(event);
+                tap.parse_primary(bytes, |event| {
+                    began |= event == ReplicationEvent::CopyBothBegan;
+                    observer.on_event(event);
                 })?;
-                Ok(if observer.holds_until().is_some() { Pass::Hold } else { Pass::Forward })
+                Ok(if observer.holds_until().is_some() { ForwardMode::Hold } else { ForwardMode::Forward })
             })?;
         }
         if downward.read > 0 {
-            observer.took_from_primary(downward.read);
+            observer.read_from_primary(downward.read);
         }
         if downward.wrote > 0 {
-            applied.spoken_to();
+            applied.sent_to_standby();
         }
         if began && observer.asks_for_keepalive() && tap.is_between_messages_of_standby() {
             up.inject(&KEEPALIVE_REQUEST);
         }
-        if !applied.is_quiet() {
+        if !applied.reads_paused() {
             upward = up.step(cx, standby, primary, |bytes| {
-                let tidings = if observer.thins_reports() { tap.tidings(bytes) } else { Tidings::Other };
+                let tidings =
+                    if observer.filters_reports() { tap.classify_report(bytes) } else { ReportKind::Other };
                 match tidings {
-                    Tidings::Written => return Ok(Pass::Withhold),
-                    Tidings::Applied if applied.put_aside(bytes, Instant::now()) => {
-                        return Ok(Pass::Withhold);
+                    ReportKind::Written => return Ok(ForwardMode::Discard),
+                    ReportKind::Applied if applied.delay(bytes, Instant::now()) => {
+                        return Ok(ForwardMode::Discard);
                     }
-                    Tidings::Applied | Tidings::Other => {}
+                    ReportKind::Applied | ReportKind::Other => {}
                 }
                 let mut reports = false;
-                tap.standby_said(bytes, |event| {
-                    if matches!(event, Sighting::Flushed { .. }) {
+                tap.parse_standby(bytes, |event| {
+                    if matches!(event, ReplicationEvent::Flushed { .. }) {
                         applied.superseded();
                         reports = true;
                     }
-                    observer.saw(event);
+                    observer.on_event(event);
                 })?;
-                all_flushed = reports && tidings == Tidings::Other && tap.is_all_flushed();
-                Ok(Pass::Forward)
+                all_flushed = reports && tidings == ReportKind::Other && tap.is_all_flushed();
+                Ok(ForwardMode::Forward)
             })?;
         }
-        if all_flushed && observer.thins_reports() && up.is_idle() && applied.all_flushed(Instant::now()) {
+        if all_flushed && observer.filters_reports() && up.is_idle() && applied.all_flushed(Instant::now()) {
             standby.mute();
         }
         if upward.delivered {
@@ -247,32 +249,32 @@ where
         Ok(downward.read + downward.wrote + upward.read + upward.wrote > 0)
     }
 
-    fn ended(&mut self, cx: &mut Context<'_>) -> Option<End> {
+    fn ended(&mut self, cx: &mut Context<'_>) -> Option<RelayEnd> {
         if self.down.closed() {
-            return Some(End::Primary);
+            return Some(RelayEnd::Primary);
         }
         if self.up.closed() {
-            return Some(End::Standby);
+            return Some(RelayEnd::Standby);
         }
         if self.down.source_ended() || self.up.source_ended() {
             let drain = self.drain.get_or_insert_with(|| Box::pin(tokio::time::sleep(DRAIN_LIMIT)));
             if drain.as_mut().poll(cx).is_ready() {
-                return Some(End::Undelivered);
+                return Some(RelayEnd::Undelivered);
             }
         }
         None
     }
 }
 
-impl<S, P, O> Future for Relay<S, P, O>
+impl<S, P, O> Future for ReplicationRelay<S, P, O>
 where
-    S: Side,
-    P: Side,
-    O: Observe,
+    S: RelaySocket,
+    P: RelaySocket,
+    O: RelayObserver,
 {
-    type Output = End;
+    type Output = RelayEnd;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<End> {
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<RelayEnd> {
         let relay = self.get_mut();
         for _ in 0..ROUNDS_PER_POLL {
             let moved = match relay.round(cx) {
@@ -283,8 +285,8 @@ where
                 return Poll::Ready(end);
             }
             if !moved {
-                relay.down.rest();
-                relay.up.rest();
+                relay.down.release_buffer();
+                relay.up.release_buffer();
                 return Poll::Pending;
             }
         }

@@ -5,11 +5,11 @@
 //! its sockets. A poll never blocks and does bounded work, so a cut waits only briefly. On the commit path
 //! the lock is uncontended.
 //!
-//! After `cut` returns, nothing is read, written or observed (I2). Bytes already written to a PostgreSQL
-//! socket stay readable, but any acknowledgement among them is for WAL that the standby flushed before the
-//! cut.
+//! After `cut` returns, nothing is read, written or observed (safety:fenced-acks). Bytes already written to a
+//! PostgreSQL socket stay readable, but any acknowledgement among them is for WAL that the standby flushed
+//! before the cut.
 
-use super::relay::End;
+use super::relay::RelayEnd;
 use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How long a cut waits for the stream's task to finish. No byte passes meanwhile.
-const LET_GO_LIMIT: Duration = Duration::from_millis(500);
+const FINISH_LIMIT: Duration = Duration::from_millis(500);
 
 enum Stage<R> {
     /// The stream is being opened.
@@ -29,23 +29,23 @@ enum Stage<R> {
 }
 
 /// Shared by the stream's task and the tunnel end that may cut it.
-pub struct Leash<R> {
+pub struct RevocableStream<R> {
     stage: Mutex<Stage<R>>,
     cut: CancellationToken,
-    let_go: CancellationToken,
+    finished: CancellationToken,
 }
 
-impl<R> Default for Leash<R> {
+impl<R> Default for RevocableStream<R> {
     fn default() -> Self {
-        Leash {
+        RevocableStream {
             stage: Mutex::new(Stage::Opening),
             cut: CancellationToken::new(),
-            let_go: CancellationToken::new(),
+            finished: CancellationToken::new(),
         }
     }
 }
 
-impl<R> Leash<R> {
+impl<R> RevocableStream<R> {
     /// Closes the stream permanently. No byte passes after this returns.
     pub fn cut(&self) {
         let mut stage = self.stage.lock();
@@ -70,24 +70,24 @@ impl<R> Leash<R> {
     }
 
     /// Signals that the stream's task has finished.
-    pub fn mark_let_go(&self) {
-        self.let_go.cancel();
+    pub fn mark_finished(&self) {
+        self.finished.cancel();
     }
 }
 
-impl<R: Future<Output = End> + Unpin> Leash<R> {
+impl<R: Future<Output = RelayEnd> + Unpin> RevocableStream<R> {
     /// Runs the relay until it ends or is cut. At most once.
-    pub async fn run(&self, relay: R) -> End {
+    pub async fn run(&self, relay: R) -> RelayEnd {
         {
             let mut stage = self.stage.lock();
             match *stage {
                 Stage::Opening => *stage = Stage::Running(relay, None),
-                _ => return End::Cut,
+                _ => return RelayEnd::Cut,
             }
         }
         std::future::poll_fn(|cx| {
             let mut stage = self.stage.lock();
-            let Stage::Running(relay, waker) = &mut *stage else { return Poll::Ready(End::Cut) };
+            let Stage::Running(relay, waker) = &mut *stage else { return Poll::Ready(RelayEnd::Cut) };
             match Pin::new(relay).poll(cx) {
                 Poll::Ready(end) => {
                     *stage = Stage::Over;
@@ -106,10 +106,10 @@ impl<R: Future<Output = End> + Unpin> Leash<R> {
 }
 
 /// Waits a bounded time for the tasks of cut streams to finish.
-pub async fn await_finished<R>(streams: Vec<Arc<Leash<R>>>) {
+pub async fn await_finished<R>(streams: Vec<Arc<RevocableStream<R>>>) {
     for stream in streams {
         // A late task can no longer forward anything.
-        let _ = tokio::time::timeout(LET_GO_LIMIT, stream.let_go.cancelled()).await;
+        let _ = tokio::time::timeout(FINISH_LIMIT, stream.finished.cancelled()).await;
     }
 }
 
@@ -123,8 +123,8 @@ mod tests {
     struct Busy(Arc<AtomicU64>, Arc<AtomicBool>);
 
     impl Future for Busy {
-        type Output = End;
-        fn poll(self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<End> {
+        type Output = RelayEnd;
+        fn poll(self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<RelayEnd> {
             self.0.fetch_add(1, Ordering::SeqCst);
             cx.waker().wake_by_ref();
             Poll::Pending
@@ -140,7 +140,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn nothing_moves_after_a_cut() {
         for _ in 0..200 {
-            let leash = Arc::new(Leash::default());
+            let leash = Arc::new(RevocableStream::default());
             let (polls, dropped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
             let busy = Busy(polls.clone(), dropped.clone());
             let task = tokio::spawn({
@@ -153,19 +153,19 @@ mod tests {
             leash.cut();
             let after = polls.load(Ordering::SeqCst);
             assert!(dropped.load(Ordering::SeqCst), "its sockets are closed when cut returns");
-            assert!(matches!(task.await.unwrap(), End::Cut));
+            assert!(matches!(task.await.unwrap(), RelayEnd::Cut));
             assert_eq!(polls.load(Ordering::SeqCst), after);
         }
     }
 
     #[tokio::test]
     async fn a_stream_cut_while_it_opens_never_runs() {
-        let leash = Leash::default();
+        let leash = RevocableStream::default();
         leash.cut();
         leash.was_cut().await;
         let polls = Arc::new(AtomicU64::new(0));
         let end = leash.run(Busy(polls.clone(), Arc::default())).await;
-        assert!(matches!(end, End::Cut));
+        assert!(matches!(end, RelayEnd::Cut));
         assert_eq!(polls.load(Ordering::SeqCst), 0);
     }
 }

@@ -1,8 +1,8 @@
 //! The replication status of one standby, as its end of the tunnel observes it.
 
-use super::handshake::Purpose;
-use super::parser::Sighting;
-use super::relay::Observe;
+use super::handshake::TunnelPurpose;
+use super::parser::ReplicationEvent;
+use super::relay::RelayObserver;
 use parking_lot::Mutex;
 use quorate_model::{Epoch, Lsn};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Written by the relays of one [`super::Downstream`].
-pub struct Ledger {
+pub struct StandbyStatus {
     /// Highest flush position that the standby reported.
     acknowledged: AtomicU64,
     /// The end of WAL that the current primary reported.
@@ -31,9 +31,9 @@ pub struct Ledger {
     streaming: watch::Sender<Option<Epoch>>,
 }
 
-impl Default for Ledger {
+impl Default for StandbyStatus {
     fn default() -> Self {
-        Ledger {
+        StandbyStatus {
             acknowledged: AtomicU64::new(0),
             upstream_end: AtomicU64::new(0),
             shipped: AtomicU64::new(0),
@@ -56,7 +56,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 /// enough.
 const REFUSALS: u32 = 3;
 
-impl Ledger {
+impl StandbyStatus {
     pub fn acknowledged(&self) -> Lsn {
         Lsn(self.acknowledged.load(Ordering::Acquire))
     }
@@ -79,7 +79,7 @@ impl Ledger {
     }
 
     /// How long the standby has had WAL to flush without making progress, across reconnects.
-    pub fn takes_no_log_for(&self) -> Option<Duration> {
+    pub fn stalled_for(&self) -> Option<Duration> {
         let since = self.at(&self.behind_since)?;
         // A hung standby reads nothing, so nothing arrives from its primary either, but the stream stays
         // open.
@@ -89,7 +89,7 @@ impl Ledger {
     }
 
     /// Whether the primary has recycled WAL that the standby needs, so that it can never stream.
-    pub fn is_log_gone(&self) -> bool {
+    pub fn is_wal_gone(&self) -> bool {
         self.refused.load(Ordering::Acquire) >= REFUSALS
     }
 
@@ -107,10 +107,10 @@ impl Ledger {
     }
 
     /// Counts a waiting connection until the guard is dropped.
-    pub fn hold(self: &Arc<Self>) -> Held {
+    pub fn hold(self: &Arc<Self>) -> HeldConnection {
         self.held.fetch_add(1, Ordering::AcqRel);
         super::telemetry::held().increment(1.0);
-        Held(self.clone())
+        HeldConnection(self.clone())
     }
 
     /// Resets everything that depends on the primary.
@@ -121,7 +121,7 @@ impl Ledger {
         self.refused.store(0, Ordering::Release);
     }
 
-    fn heard(&self, end: Lsn, shipped: Option<Lsn>) {
+    fn record_received(&self, end: Lsn, shipped: Option<Lsn>) {
         let now = self.now();
         self.upstream_end.fetch_max(end.0, Ordering::AcqRel);
         self.last_heard.store(now, Ordering::Release);
@@ -156,9 +156,9 @@ impl Ledger {
 }
 
 /// A connection that waits.
-pub struct Held(Arc<Ledger>);
+pub struct HeldConnection(Arc<StandbyStatus>);
 
-impl Drop for Held {
+impl Drop for HeldConnection {
     fn drop(&mut self) {
         self.0.held.fetch_sub(1, Ordering::AcqRel);
         super::telemetry::held().decrement(1.0);
@@ -166,56 +166,61 @@ impl Drop for Held {
 }
 
 /// Records the events of one relay.
-pub struct Clerk {
-    ledger: Arc<Ledger>,
+pub struct StatusWriter {
+    status: Arc<StandbyStatus>,
     stream: u64,
     epoch: Epoch,
-    purpose: Purpose,
+    purpose: TunnelPurpose,
     streaming: bool,
 }
 
-impl Clerk {
+impl StatusWriter {
     /// `stream` is unique among the standby's streams.
-    pub fn new(ledger: Arc<Ledger>, stream: u64, epoch: Epoch, purpose: Purpose) -> Clerk {
-        Clerk { ledger, stream, epoch, purpose, streaming: false }
+    pub fn new(
+        status: Arc<StandbyStatus>,
+        stream: u64,
+        epoch: Epoch,
+        purpose: TunnelPurpose,
+    ) -> StatusWriter {
+        StatusWriter { status, stream, epoch, purpose, streaming: false }
     }
 
     fn stop(&mut self) {
         if std::mem::take(&mut self.streaming) {
-            self.ledger.ended_streaming(self.stream);
+            self.status.ended_streaming(self.stream);
         }
     }
 }
 
-impl Observe for Clerk {
-    fn saw(&mut self, event: Sighting) {
+impl RelayObserver for StatusWriter {
+    fn on_event(&mut self, event: ReplicationEvent) {
         match (self.purpose, event) {
-            (_, Sighting::CopyBothBegan) => {}
-            (_, Sighting::CopyBothEnded) => self.stop(),
-            (Purpose::Stream, Sighting::LogGone) => {
-                self.ledger.refused.fetch_add(1, Ordering::AcqRel);
+            (_, ReplicationEvent::CopyBothBegan) => {}
+            (_, ReplicationEvent::CopyBothEnded) => self.stop(),
+            (TunnelPurpose::Stream, ReplicationEvent::WalGone) => {
+                self.status.refused.fetch_add(1, Ordering::AcqRel);
             }
-            (Purpose::Stream, Sighting::Heard { end, shipped }) => {
-                self.ledger.heard(end, shipped);
+            (TunnelPurpose::Stream, ReplicationEvent::Received { end, shipped }) => {
+                self.status.record_received(end, shipped);
                 if !self.streaming {
                     self.streaming = true;
-                    self.ledger.began_streaming(self.stream, self.epoch);
+                    self.status.began_streaming(self.stream, self.epoch);
                 }
             }
             // Recorded before it is forwarded, so the primary never knows a higher position.
-            (Purpose::Stream, Sighting::Flushed { flush }) => {
-                self.ledger.flushed(flush);
+            (TunnelPurpose::Stream, ReplicationEvent::Flushed { flush }) => {
+                self.status.flushed(flush);
             }
-            (Purpose::Copy | Purpose::Rewind, _) => {}
+            (TunnelPurpose::Copy | TunnelPurpose::Rewind, _) => {}
         }
     }
 
-    fn thins_reports(&self) -> bool {
-        self.purpose == Purpose::Stream
+    fn filters_reports(&self) -> bool {
+        self.purpose == TunnelPurpose::Stream
     }
 }
 
-impl Drop for Clerk {
+impl Drop for StatusWriter {
     fn drop(&mut self) {
         self.stop();
     }
@@ -227,80 +232,81 @@ mod tests {
 
     #[test]
     fn streaming_begins_with_the_first_byte_heard_and_ends_with_the_stream() {
-        let ledger = Arc::new(Ledger::default());
-        let mut clerk = Clerk::new(ledger.clone(), 1, Epoch::new(0, 2, 0), Purpose::Stream);
-        clerk.saw(Sighting::CopyBothBegan);
-        assert_eq!((ledger.streaming(), ledger.last_heard()), (None, None));
-        clerk.saw(Sighting::Heard { end: Lsn(10), shipped: None });
-        clerk.saw(Sighting::Flushed { flush: Lsn(7) });
-        clerk.saw(Sighting::Flushed { flush: Lsn(5) });
-        assert_eq!(ledger.streaming(), Some(Epoch::new(0, 2, 0)));
-        assert_eq!((ledger.acknowledged(), ledger.upstream_end()), (Lsn(7), Lsn(10)));
-        assert!(ledger.last_heard().is_some());
+        let status = Arc::new(StandbyStatus::default());
+        let mut clerk = StatusWriter::new(status.clone(), 1, Epoch::new(0, 2, 0), TunnelPurpose::Stream);
+        clerk.on_event(ReplicationEvent::CopyBothBegan);
+        assert_eq!((status.streaming(), status.last_heard()), (None, None));
+        clerk.on_event(ReplicationEvent::Received { end: Lsn(10), shipped: None });
+        clerk.on_event(ReplicationEvent::Flushed { flush: Lsn(7) });
+        clerk.on_event(ReplicationEvent::Flushed { flush: Lsn(5) });
+        assert_eq!(status.streaming(), Some(Epoch::new(0, 2, 0)));
+        assert_eq!((status.acknowledged(), status.upstream_end()), (Lsn(7), Lsn(10)));
+        assert!(status.last_heard().is_some());
         drop(clerk);
-        assert_eq!(ledger.streaming(), None);
-        ledger.rerouted();
-        assert_eq!((ledger.acknowledged(), ledger.upstream_end()), (Lsn(7), Lsn(0)));
+        assert_eq!(status.streaming(), None);
+        status.rerouted();
+        assert_eq!((status.acknowledged(), status.upstream_end()), (Lsn(7), Lsn(0)));
     }
 
     #[test]
     fn a_late_end_of_an_old_stream_does_not_end_the_new_one() {
-        let ledger = Arc::new(Ledger::default());
-        let mut old = Clerk::new(ledger.clone(), 1, Epoch::new(0, 1, 0), Purpose::Stream);
-        old.saw(Sighting::Heard { end: Lsn(1), shipped: None });
-        let mut new = Clerk::new(ledger.clone(), 2, Epoch::new(0, 2, 0), Purpose::Stream);
-        new.saw(Sighting::Heard { end: Lsn(1), shipped: None });
+        let status = Arc::new(StandbyStatus::default());
+        let mut old = StatusWriter::new(status.clone(), 1, Epoch::new(0, 1, 0), TunnelPurpose::Stream);
+        old.on_event(ReplicationEvent::Received { end: Lsn(1), shipped: None });
+        let mut new = StatusWriter::new(status.clone(), 2, Epoch::new(0, 2, 0), TunnelPurpose::Stream);
+        new.on_event(ReplicationEvent::Received { end: Lsn(1), shipped: None });
         drop(old);
-        assert_eq!(ledger.streaming(), Some(Epoch::new(0, 2, 0)));
+        assert_eq!(status.streaming(), Some(Epoch::new(0, 2, 0)));
     }
 
     #[test]
     fn a_stalled_standby_is_detected_across_reconnects() {
-        let ledger = Arc::new(Ledger::default());
-        let log = |shipped| Sighting::Heard { end: Lsn(90), shipped: Some(Lsn(shipped)) };
-        let stream = |number| Clerk::new(ledger.clone(), number, Epoch::new(0, 2, 0), Purpose::Stream);
+        let status = Arc::new(StandbyStatus::default());
+        let log = |shipped| ReplicationEvent::Received { end: Lsn(90), shipped: Some(Lsn(shipped)) };
+        let stream =
+            |number| StatusWriter::new(status.clone(), number, Epoch::new(0, 2, 0), TunnelPurpose::Stream);
         let mut clerk = stream(1);
-        clerk.saw(log(10));
-        clerk.saw(Sighting::Flushed { flush: Lsn(10) });
-        assert_eq!(ledger.takes_no_log_for(), None);
-        clerk.saw(Sighting::Heard { end: Lsn(90), shipped: None });
-        assert_eq!(ledger.takes_no_log_for(), None, "held back by its primary");
+        clerk.on_event(log(10));
+        clerk.on_event(ReplicationEvent::Flushed { flush: Lsn(10) });
+        assert_eq!(status.stalled_for(), None);
+        clerk.on_event(ReplicationEvent::Received { end: Lsn(90), shipped: None });
+        assert_eq!(status.stalled_for(), None, "held back by its primary");
         for number in 2..5 {
             clerk = stream(number);
-            clerk.saw(Sighting::Flushed { flush: Lsn(10) });
-            clerk.saw(log(20));
+            clerk.on_event(ReplicationEvent::Flushed { flush: Lsn(10) });
+            clerk.on_event(log(20));
             std::thread::sleep(Duration::from_millis(5));
         }
-        assert!(ledger.takes_no_log_for() > Some(Duration::from_millis(14)));
+        assert!(status.stalled_for() > Some(Duration::from_millis(14)));
         let before = Instant::now();
-        clerk.saw(log(30));
-        clerk.saw(Sighting::Flushed { flush: Lsn(20) });
-        assert!(ledger.takes_no_log_for() <= Some(before.elapsed()), "slow is not stuck");
-        ledger.rerouted();
-        assert_eq!(ledger.takes_no_log_for(), None);
+        clerk.on_event(log(30));
+        clerk.on_event(ReplicationEvent::Flushed { flush: Lsn(20) });
+        assert!(status.stalled_for() <= Some(before.elapsed()), "slow is not stuck");
+        status.rerouted();
+        assert_eq!(status.stalled_for(), None);
     }
 
     /// Errors of a previous primary must not get a replica rebuilt under the next.
     #[test]
     fn only_the_current_primary_can_report_wal_as_gone() {
-        let ledger = Arc::new(Ledger::default());
-        let mut clerk = Clerk::new(ledger.clone(), 1, Epoch::new(0, 2, 0), Purpose::Stream);
+        let status = Arc::new(StandbyStatus::default());
+        let mut clerk = StatusWriter::new(status.clone(), 1, Epoch::new(0, 2, 0), TunnelPurpose::Stream);
         for _ in 0..REFUSALS {
-            assert!(!ledger.is_log_gone());
-            clerk.saw(Sighting::LogGone);
+            assert!(!status.is_wal_gone());
+            clerk.on_event(ReplicationEvent::WalGone);
         }
-        assert!(ledger.is_log_gone());
-        ledger.rerouted();
-        assert!(!ledger.is_log_gone());
+        assert!(status.is_wal_gone());
+        status.rerouted();
+        assert!(!status.is_wal_gone());
     }
 
-    /// An incomplete replica never counts (I11).
+    /// An incomplete replica never counts (safety:only-voters-count).
     #[test]
     fn a_base_backup_acknowledges_nothing() {
-        let ledger = Arc::new(Ledger::default());
-        let mut clerk = Clerk::new(ledger.clone(), 1, Epoch::new(0, 2, 0), Purpose::Copy);
-        clerk.saw(Sighting::Heard { end: Lsn(10), shipped: None });
-        clerk.saw(Sighting::Flushed { flush: Lsn(7) });
-        assert_eq!((ledger.streaming(), ledger.acknowledged()), (None, Lsn(0)));
+        let status = Arc::new(StandbyStatus::default());
+        let mut clerk = StatusWriter::new(status.clone(), 1, Epoch::new(0, 2, 0), TunnelPurpose::Copy);
+        clerk.on_event(ReplicationEvent::Received { end: Lsn(10), shipped: None });
+        clerk.on_event(ReplicationEvent::Flushed { flush: Lsn(7) });
+        assert_eq!((status.streaming(), status.acknowledged()), (None, Lsn(0)));
     }
 }

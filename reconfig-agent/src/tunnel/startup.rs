@@ -5,7 +5,7 @@
 //! builds a new one from the replica's id ([`write()`]). PostgreSQL counts any standby with a listed
 //! `application_name` as synchronous, so a standby must not choose its own.
 
-use super::handshake::Purpose;
+use super::handshake::TunnelPurpose;
 use quorate_model::ReplicaId;
 
 /// As PostgreSQL's own MAX_STARTUP_PACKET_LENGTH.
@@ -28,12 +28,12 @@ const GSSENC_REQUEST: u32 = 80_877_104;
 
 /// What a connection asks for first.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum StartupRequest {
     /// SSLRequest or GSSENCRequest: answered with 'N', another request follows.
     Encryption,
     /// CancelRequest: has no answer.
     Cancel,
-    Open(Purpose),
+    Open(TunnelPurpose),
 }
 
 /// Why a connection is refused. The client receives the text.
@@ -66,17 +66,17 @@ pub fn body_length(word: [u8; 4]) -> Result<usize, StartupError> {
 }
 
 /// Reads a packet without its length word.
-pub fn read(body: &[u8]) -> Result<Request, StartupError> {
+pub fn read(body: &[u8]) -> Result<StartupRequest, StartupError> {
     let (code, parameters) = body.split_first_chunk::<4>().ok_or(StartupError::Layout)?;
     match u32::from_be_bytes(*code) {
         PROTOCOL_3_0 => read_parameters(parameters),
-        SSL_REQUEST | GSSENC_REQUEST => Ok(Request::Encryption),
-        CANCEL_REQUEST => Ok(Request::Cancel),
+        SSL_REQUEST | GSSENC_REQUEST => Ok(StartupRequest::Encryption),
+        CANCEL_REQUEST => Ok(StartupRequest::Cancel),
         other => Err(StartupError::Protocol((other >> 16) as u16, other as u16)),
     }
 }
 
-fn read_parameters(parameters: &[u8]) -> Result<Request, StartupError> {
+fn read_parameters(parameters: &[u8]) -> Result<StartupRequest, StartupError> {
     let list = parameters.strip_suffix(b"\0").ok_or(StartupError::Layout)?;
     let list = if list.is_empty() { list } else { list.strip_suffix(b"\0").ok_or(StartupError::Layout)? };
     let mut words = list.split(|b| *b == 0);
@@ -96,19 +96,19 @@ fn read_parameters(parameters: &[u8]) -> Result<Request, StartupError> {
     }
     let is = |name: &str| application == name.as_bytes();
     match physical {
-        Some(true) if is(Purpose::COPY_APPLICATION) => Ok(Request::Open(Purpose::Copy)),
-        Some(true) => Ok(Request::Open(Purpose::Stream)),
-        None if is(Purpose::REWIND_APPLICATION) => Ok(Request::Open(Purpose::Rewind)),
+        Some(true) if is(TunnelPurpose::COPY_APPLICATION) => Ok(StartupRequest::Open(TunnelPurpose::Copy)),
+        Some(true) => Ok(StartupRequest::Open(TunnelPurpose::Stream)),
+        None if is(TunnelPurpose::REWIND_APPLICATION) => Ok(StartupRequest::Open(TunnelPurpose::Rewind)),
         _ => Err(StartupError::NotReplication),
     }
 }
 
 /// Builds the packet for the primary. Only the purpose comes from the standby's packet.
-pub fn write(replica: ReplicaId, purpose: Purpose) -> Vec<u8> {
+pub fn write(replica: ReplicaId, purpose: TunnelPurpose) -> Vec<u8> {
     let name = purpose.application_name(replica);
     let parameters = match purpose {
-        Purpose::Stream | Purpose::Copy => [("user", REPLICATION_USER), ("replication", "true")],
-        Purpose::Rewind => [("user", REWIND_USER), ("database", REWIND_DATABASE)],
+        TunnelPurpose::Stream | TunnelPurpose::Copy => [("user", REPLICATION_USER), ("replication", "true")],
+        TunnelPurpose::Rewind => [("user", REWIND_USER), ("database", REWIND_DATABASE)],
     };
     let parameters = parameters.into_iter().chain([("application_name", name.as_str())]);
     let mut packet = vec![0; 4];
@@ -178,13 +178,13 @@ mod tests {
                 ("application_name", "r1"),
             ],
         );
-        assert_eq!(read(&walreceiver), Ok(Request::Open(Purpose::Stream)));
+        assert_eq!(read(&walreceiver), Ok(StartupRequest::Open(TunnelPurpose::Stream)));
         let backup = packet(PROTOCOL_3_0, &[("replication", "true"), ("application_name", "pg_basebackup")]);
-        assert_eq!(read(&backup), Ok(Request::Open(Purpose::Copy)));
+        assert_eq!(read(&backup), Ok(StartupRequest::Open(TunnelPurpose::Copy)));
         let rewind = packet(PROTOCOL_3_0, &[("user", "quorate"), ("application_name", "pg_rewind")]);
-        assert_eq!(read(&rewind), Ok(Request::Open(Purpose::Rewind)));
+        assert_eq!(read(&rewind), Ok(StartupRequest::Open(TunnelPurpose::Rewind)));
         let nameless = packet(PROTOCOL_3_0, &[("replication", "1"), ("application_name", "")]);
-        assert_eq!(read(&nameless), Ok(Request::Open(Purpose::Stream)));
+        assert_eq!(read(&nameless), Ok(StartupRequest::Open(TunnelPurpose::Stream)));
     }
 
     #[test]
@@ -199,9 +199,9 @@ mod tests {
         assert_eq!(read(&packet(PROTOCOL_3_0, &[])), Err(StartupError::NotReplication));
         assert_eq!(read(&packet((3 << 16) | 2, &[])), Err(StartupError::Protocol(3, 2)));
         assert_eq!(read(&packet(2 << 16, &[])), Err(StartupError::Protocol(2, 0)));
-        assert_eq!(read(&SSL_REQUEST.to_be_bytes()), Ok(Request::Encryption));
-        assert_eq!(read(&GSSENC_REQUEST.to_be_bytes()), Ok(Request::Encryption));
-        assert_eq!(read(&packet(CANCEL_REQUEST, &[])), Ok(Request::Cancel));
+        assert_eq!(read(&SSL_REQUEST.to_be_bytes()), Ok(StartupRequest::Encryption));
+        assert_eq!(read(&GSSENC_REQUEST.to_be_bytes()), Ok(StartupRequest::Encryption));
+        assert_eq!(read(&packet(CANCEL_REQUEST, &[])), Ok(StartupRequest::Cancel));
     }
 
     #[test]
@@ -218,12 +218,12 @@ mod tests {
 
     #[test]
     fn what_it_writes_it_reads() {
-        for purpose in [Purpose::Stream, Purpose::Copy, Purpose::Rewind] {
+        for purpose in [TunnelPurpose::Stream, TunnelPurpose::Copy, TunnelPurpose::Rewind] {
             let packet = write(ReplicaId(42), purpose);
             let (word, body) = packet.split_first_chunk::<4>().unwrap();
             assert_eq!(body_length(*word), Ok(body.len()));
             // The tunnel recognizes a rewind by its application name, and replaces that name.
-            assert_eq!(read(body).is_ok(), purpose != Purpose::Rewind);
+            assert_eq!(read(body).is_ok(), purpose != TunnelPurpose::Rewind);
             let text = String::from_utf8_lossy(body).into_owned();
             assert!(
                 text.contains(&format!("application_name\0{}\0", purpose.application_name(ReplicaId(42))))

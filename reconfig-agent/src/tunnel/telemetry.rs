@@ -15,31 +15,31 @@ const HELD: &str = "quorate_tunnel_held";
 
 /// An end of the tunnel.
 #[derive(Clone, Copy, Debug)]
-pub enum Side {
+pub enum TunnelEnd {
     Downstream,
     Upstream,
 }
 
-impl Side {
+impl TunnelEnd {
     fn label(self) -> &'static str {
         match self {
-            Side::Downstream => "downstream",
-            Side::Upstream => "upstream",
+            TunnelEnd::Downstream => "downstream",
+            TunnelEnd::Upstream => "upstream",
         }
     }
 }
 
 /// Counts one stream and its bytes, as long as it lives.
-pub struct Traffic {
+pub struct TunnelTraffic {
     wal: Counter,
     status: Counter,
     streams: Gauge,
 }
 
-impl Traffic {
-    pub fn new(side: Side) -> Traffic {
+impl TunnelTraffic {
+    pub fn new(side: TunnelEnd) -> TunnelTraffic {
         let side = side.label();
-        let traffic = Traffic {
+        let traffic = TunnelTraffic {
             wal: counter!(BYTES, "side" => side, "direction" => "wal"),
             status: counter!(BYTES, "side" => side, "direction" => "status"),
             streams: gauge!(STREAMS, "side" => side),
@@ -58,13 +58,13 @@ impl Traffic {
     }
 }
 
-impl Drop for Traffic {
+impl Drop for TunnelTraffic {
     fn drop(&mut self) {
         self.streams.decrement(1.0);
     }
 }
 
-pub fn cut(side: Side, streams: usize) {
+pub fn cut(side: TunnelEnd, streams: usize) {
     counter!(CUTS, "side" => side.label()).increment(streams as u64);
 }
 

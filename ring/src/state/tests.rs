@@ -8,7 +8,7 @@ const STEP_MS: u64 = 5;
 struct Net {
     now: u64,
     ids: BTreeSet<NodeId>,
-    nodes: BTreeMap<NodeId, Watch>,
+    nodes: BTreeMap<NodeId, RingState>,
     /// Paused nodes. Their datagrams are lost, as when the queue is drained after a scheduling gap.
     frozen: BTreeSet<NodeId>,
     /// Broken links, as (from, to).
@@ -39,7 +39,7 @@ impl Net {
     fn start(&mut self, id: u64) {
         let (heartbeat, suspect_after) = (Duration::from_millis(50), Duration::from_millis(300));
         let watch =
-            Watch::new(self.now, NodeId(id), self.ids.clone(), self.now + 1, heartbeat, suspect_after);
+            RingState::new(self.now, NodeId(id), self.ids.clone(), self.now + 1, heartbeat, suspect_after);
         self.nodes.insert(NodeId(id), watch);
     }
 
@@ -67,12 +67,12 @@ impl Net {
                 }
             }
             for id in self.ids.clone() {
-                self.act(id, Watch::tick);
+                self.act(id, RingState::tick);
             }
         }
     }
 
-    fn act(&mut self, id: NodeId, act: impl FnOnce(&mut Watch, u64, &mut Vec<Output>)) {
+    fn act(&mut self, id: NodeId, act: impl FnOnce(&mut RingState, u64, &mut Vec<RingAction>)) {
         if self.frozen.contains(&id) {
             return;
         }
@@ -81,9 +81,9 @@ impl Net {
         act(node, self.now, &mut out);
         for output in out {
             match output {
-                Output::Send { to, body } => self.flying.push((id, to, body)),
-                Output::Event(event) => self.events.push((self.now / MS, id, event)),
-                Output::Publish(_) => {}
+                RingAction::Send { to, body } => self.flying.push((id, to, body)),
+                RingAction::Event(event) => self.events.push((self.now / MS, id, event)),
+                RingAction::Publish(_) => {}
             }
         }
     }
@@ -279,8 +279,8 @@ fn a_probe_finds_a_dead_node_in_half_the_time_and_spares_a_live_one() {
     net.run(STEP_MS);
     for id in [2, 4] {
         net.act(NodeId(id), |node, now, out| {
-            node.doubt(now, NodeId(3), out);
-            node.doubt(now, NodeId(1), out);
+            node.probe(now, NodeId(3), out);
+            node.probe(now, NodeId(1), out);
         });
     }
     net.run(160);

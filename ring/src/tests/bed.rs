@@ -1,6 +1,6 @@
 //! Test fixtures: in-process rings and a scripted replica agent.
 
-use crate::lease::Leases;
+use crate::lease::LeaseAgent;
 use crate::{Ring, RingConfig};
 use crate::{RingEvent, udp};
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ pub struct Grant {
     pub until: BootTime,
 }
 
-impl Leases for Agent {
+impl LeaseAgent for Agent {
     fn wants(&self) -> Vec<LeaseTargets> {
         if let Some(stall) = self.stall.lock().take() {
             std::thread::sleep(stall);
@@ -86,7 +86,7 @@ pub struct Node {
 impl Node {
     pub async fn start(socket: Option<UdpSocket>, config: RingConfig) -> Node {
         let (agent, stop) = (Arc::new(Agent::default()), CancellationToken::new());
-        let leases: Arc<dyn Leases> = agent.clone();
+        let leases: Arc<dyn LeaseAgent> = agent.clone();
         let (ring, mut incoming) = match socket {
             Some(socket) => Ring::start_on(socket, config, leases, stop.clone()).await,
             None => Ring::start(config, leases, stop.clone()).await,

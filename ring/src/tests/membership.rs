@@ -93,10 +93,10 @@ async fn a_probing_node_reports_a_dead_non_neighbour() {
     let mut bed = Bed::start(4).await;
     // A node that is known only by gossip cannot be probed.
     bed.wait("a datagram from 3", |bed| bed.nodes[&1].ring.view()[2].last_heartbeat_ms.is_some()).await;
-    bed.nodes[&1].ring.doubt(NodeId(3));
+    bed.nodes[&1].ring.probe(NodeId(3));
     bed.stop(3).await;
     // Not a neighbour of 1, but 1 lost its connection to it.
-    bed.nodes[&1].ring.doubt(NodeId(3));
+    bed.nodes[&1].ring.probe(NodeId(3));
     bed.wait("its report", |bed| bed.nodes.values().all(|n| n.suspicions().contains(&(3, 1)))).await;
     bed.assert_only(3).await;
 }

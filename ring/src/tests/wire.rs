@@ -3,7 +3,7 @@
 use super::bed::{KEY, Node, config, socket, wait};
 use crate::RingEvent;
 use crate::packet::{Body, Codec, Envelope, LeaseAnswer, MAX_DATAGRAM};
-use crate::suspicion::{Verdict, Word};
+use crate::suspicion::{NodeStatus, SuspicionReport};
 use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, ReplicaId};
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -152,14 +152,14 @@ async fn a_heartbeat_is_answered_and_a_report_becomes_an_event() {
     let (mut peer, node) = Peer::start().await;
     peer.introduce(&node);
     peer.until("a heartbeat", |_, body| (body == Some(Body::Heartbeat { reply: true })).then_some(()));
-    let word = Word::Suspect { silent_ms: 321 };
-    let verdict = Verdict { subject: NodeId(3), reporter: ME, incarnation: 5, number: 1, word };
+    let status = NodeStatus::Suspect { silent_ms: 321 };
+    let verdict = SuspicionReport { subject: NodeId(3), reporter: ME, incarnation: 5, number: 1, status };
     let event = RingEvent::Suspect { node: NodeId(3), reporter: ME, silent_ms: 321 };
     let mut number = 0;
     peer.until("the verdict", |peer, _| {
         number += 1;
-        peer.send(&Body::Verdict(Verdict { reporter: NodeId(3), subject: ME, number, ..verdict }));
-        peer.send(&Body::Verdict(Verdict { number, ..verdict }));
+        peer.send(&Body::Verdict(SuspicionReport { reporter: NodeId(3), subject: ME, number, ..verdict }));
+        peer.send(&Body::Verdict(SuspicionReport { number, ..verdict }));
         node.events.lock().contains(&event).then_some(())
     });
     assert!(!node.suspicions().contains(&(2, 3)), "a word in another's name is none");

@@ -48,20 +48,20 @@ struct Inner {
     sent: usize,
     /// TLS may still buffer written bytes.
     unflushed: bool,
-    streams: HashMap<u32, Half>,
+    streams: HashMap<u32, StreamState>,
     last: u32,
     broken: Option<(io::ErrorKind, String)>,
     /// The connection accepts no new streams and closes after its last one.
     retired: bool,
     driver: Option<Waker>,
     /// The driver has been woken to send.
-    told: bool,
+    send_requested: bool,
     /// Writers that wait for room in `out`.
-    crowd: Vec<Waker>,
+    blocked_writers: Vec<Waker>,
 }
 
 /// The local state of a stream.
-struct Half {
+struct StreamState {
     input: Vec<u8>,
     /// Bytes of `input` already read.
     taken: usize,
@@ -76,7 +76,7 @@ struct Half {
 }
 
 enum End {
-    Said,
+    Eof,
     Reset(String),
 }
 
@@ -87,9 +87,9 @@ pub(crate) struct Opened {
     pub(crate) stream: MuxStream,
 }
 
-impl Half {
-    fn new() -> Half {
-        Half {
+impl StreamState {
+    fn new() -> StreamState {
+        StreamState {
             input: Vec::new(),
             taken: 0,
             ungranted: 0,
@@ -122,8 +122,8 @@ impl Connection {
                 broken: None,
                 retired: false,
                 driver: None,
-                told: false,
-                crowd: Vec::new(),
+                send_requested: false,
+                blocked_writers: Vec::new(),
             }),
         })
     }
@@ -136,9 +136,9 @@ impl Connection {
             return None;
         }
         inner.last = id;
-        inner.streams.insert(id, Half::new());
+        inner.streams.insert(id, StreamState::new());
         Frame::Open { kind, hello }.put(id, &mut inner.out);
-        inner.tell_driver();
+        inner.request_send();
         Some(MuxStream { connection: Arc::clone(self), id })
     }
 
@@ -173,7 +173,7 @@ impl Connection {
             if half.ungranted >= GRANT_BYTES && half.their_end.is_none() && broken.is_none() {
                 Frame::Window(half.ungranted as u32).put(id, out);
                 half.ungranted = 0;
-                inner.tell_driver();
+                inner.request_send();
             }
             return Poll::Ready(Ok(()));
         }
@@ -181,7 +181,7 @@ impl Connection {
             return Poll::Ready(Ok(()));
         }
         match (&half.their_end, broken) {
-            (Some(End::Said), _) => Poll::Ready(Ok(())),
+            (Some(End::Eof), _) => Poll::Ready(Ok(())),
             (Some(End::Reset(why)), _) => {
                 Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, why.clone())))
             }
@@ -195,13 +195,13 @@ impl Connection {
 
     fn poll_write(&self, id: u32, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let mut inner = self.inner.lock();
-        let Inner { streams, out, sent, broken, crowd, .. } = &mut *inner;
+        let Inner { streams, out, sent, broken, blocked_writers, .. } = &mut *inner;
         let Some(half) = streams.get_mut(&id) else { return Poll::Ready(Err(gone())) };
         if broken.is_some() || half.our_end || half.is_reset() {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         if out.len() - *sent >= MAX_OUT_BYTES {
-            crowd.push(cx.waker().clone());
+            blocked_writers.push(cx.waker().clone());
             return Poll::Pending;
         }
         let bytes = buf.len().min(half.credit).min(MAX_DATA_BYTES);
@@ -211,7 +211,7 @@ impl Connection {
         }
         half.credit -= bytes;
         Frame::Data(&buf[..bytes]).put(id, out);
-        inner.tell_driver();
+        inner.request_send();
         Poll::Ready(Ok(bytes))
     }
 
@@ -236,7 +236,7 @@ impl Connection {
             half.our_end = true;
             if broken.is_none() && !half.is_reset() {
                 Frame::End.put(id, out);
-                inner.tell_driver();
+                inner.request_send();
             }
         }
     }
@@ -245,10 +245,10 @@ impl Connection {
     fn forget(&self, id: u32) {
         let mut inner = self.inner.lock();
         let Some(half) = inner.streams.remove(&id) else { return };
-        let over = half.is_reset() || (half.our_end && matches!(half.their_end, Some(End::Said)));
+        let over = half.is_reset() || (half.our_end && matches!(half.their_end, Some(End::Eof)));
         if inner.broken.is_none() && !over {
             Frame::Reset(b"").put(id, &mut inner.out);
-            inner.tell_driver();
+            inner.request_send();
         }
         if inner.retired {
             inner.wake_driver();
@@ -258,7 +258,7 @@ impl Connection {
     /// Whether nothing has arrived for the stream, even in the kernel.
     fn is_silent(&self, id: u32) -> bool {
         let inner = self.inner.lock();
-        let nothing = |half: &Half| half.input.is_empty() && half.their_end.is_none();
+        let nothing = |half: &StreamState| half.input.is_empty() && half.their_end.is_none();
         inner.broken.is_none()
             && inner.streams.get(&id).is_some_and(nothing)
             && is_silent(inner.tls.get_ref().0.tcp())
@@ -282,9 +282,9 @@ impl Connection {
             .flat_map(|half| [half.reader.take(), half.writer.take()])
             .flatten()
             .collect();
-        let crowd = std::mem::take(&mut inner.crowd);
+        let blocked_writers = std::mem::take(&mut inner.blocked_writers);
         drop(inner);
-        wake.into_iter().chain(crowd).for_each(Waker::wake);
+        wake.into_iter().chain(blocked_writers).for_each(Waker::wake);
     }
 }
 
@@ -293,8 +293,8 @@ impl Inner {
         self.sent < self.out.len() || self.unflushed
     }
 
-    fn tell_driver(&mut self) {
-        if !std::mem::replace(&mut self.told, true) {
+    fn request_send(&mut self) {
+        if !std::mem::replace(&mut self.send_requested, true) {
             self.wake_driver();
         }
     }
@@ -352,13 +352,13 @@ impl Inner {
                 }
                 Poll::Ready(Ok(())) => self.end += free.filled().len(),
             }
-            self.hand_out(connection, accepts, wake, opened)?;
+            self.dispatch_frames(connection, accepts, wake, opened)?;
         }
         cx.waker().wake_by_ref();
         Ok(())
     }
 
-    fn hand_out(
+    fn dispatch_frames(
         &mut self,
         connection: &Arc<Connection>,
         accepts: bool,
@@ -377,7 +377,7 @@ impl Inner {
                     Frame::Reset(b"too many streams").put(id, out);
                     continue;
                 }
-                streams.insert(id, Half::new());
+                streams.insert(id, StreamState::new());
                 let stream = MuxStream { connection: Arc::clone(connection), id };
                 opened.push(Opened { kind, hello: Bytes::copy_from_slice(hello), stream });
                 continue;
@@ -402,12 +402,12 @@ impl Inner {
                     wake.extend(half.writer.take());
                 }
                 Frame::End => {
-                    half.their_end.get_or_insert(End::Said);
+                    half.their_end.get_or_insert(End::Eof);
                     wake.extend(half.reader.take());
                 }
                 Frame::Reset(why) => {
                     // After EOF, a reset only means that the peer has stopped reading.
-                    let after_eof = matches!(half.their_end, Some(End::Said));
+                    let after_eof = matches!(half.their_end, Some(End::Eof));
                     if after_eof {
                         half.our_end = true;
                     } else {
@@ -485,16 +485,16 @@ fn poll_drive(
             return Poll::Pending;
         }
         match inner.poll_send(cx) {
-            Poll::Ready(Ok(())) => (inner.told, *gathered) = (false, false),
+            Poll::Ready(Ok(())) => (inner.send_requested, *gathered) = (false, false),
             Poll::Ready(Err(error)) => return Poll::Ready(error),
             // The socket wakes this task.
             Poll::Pending => {}
         }
         if inner.out.len() - inner.sent < MAX_OUT_BYTES {
-            wake.append(&mut inner.crowd);
+            wake.append(&mut inner.blocked_writers);
         }
     } else {
-        (inner.told, *gathered) = (false, false);
+        (inner.send_requested, *gathered) = (false, false);
     }
     if inner.retired && inner.streams.is_empty() && !inner.has_to_send() {
         return Poll::Ready(io::Error::new(io::ErrorKind::ConnectionAborted, "it was given up"));

@@ -15,4 +15,4 @@ mod frame;
 mod pool;
 
 pub(crate) use connection::{Connection, MAX_STREAMS, MuxStream, Opened, drive};
-pub(crate) use pool::Places;
+pub(crate) use pool::StreamPool;

@@ -18,24 +18,24 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connections are per thread, so that streams and their driver stay on one core.
 #[derive(Default)]
-pub(crate) struct Places {
-    places: Mutex<HashMap<(NodeId, ThreadId), Arc<Place>>>,
+pub(crate) struct StreamPool {
+    entries: Mutex<HashMap<(NodeId, ThreadId), Arc<PoolEntry>>>,
 }
 
 #[derive(Default)]
-struct Place {
+struct PoolEntry {
     connection: Mutex<Option<Arc<Connection>>>,
     /// Serialises connection attempts.
     connecting: tokio::sync::Mutex<()>,
 }
 
-impl Place {
+impl PoolEntry {
     fn usable(&self) -> Option<Arc<Connection>> {
         self.connection.lock().clone().filter(|c| c.takes_streams())
     }
 }
 
-impl Places {
+impl StreamPool {
     /// Opens a stream on this thread's connection, connecting if needed. The caller sets the timeout.
     pub(crate) async fn open(
         &self,
@@ -45,7 +45,7 @@ impl Places {
         kind: u8,
         hello: &[u8],
     ) -> Result<MuxStream, CallError> {
-        let place = self.place(node);
+        let place = self.entry(node);
         if let Some(stream) = place.usable().and_then(|c| c.open(kind, hello)) {
             return Ok(stream);
         }
@@ -71,9 +71,9 @@ impl Places {
     }
 
     /// Retires all connections to the node, so that the next stream opens a new one.
-    pub(crate) fn give_up(&self, node: NodeId) {
+    pub(crate) fn retire(&self, node: NodeId) {
         let places: Vec<_> = {
-            let places = self.places.lock();
+            let places = self.entries.lock();
             places.iter().filter(|((to, _), _)| *to == node).map(|(_, place)| Arc::clone(place)).collect()
         };
         for place in places {
@@ -83,8 +83,8 @@ impl Places {
         }
     }
 
-    fn place(&self, node: NodeId) -> Arc<Place> {
+    fn entry(&self, node: NodeId) -> Arc<PoolEntry> {
         let key = (node, std::thread::current().id());
-        Arc::clone(self.places.lock().entry(key).or_default())
+        Arc::clone(self.entries.lock().entry(key).or_default())
     }
 }

@@ -4,10 +4,10 @@ use crate::dial::tune;
 use crate::frame::{MAX_FRAME_BYTES, put_frame, read_frame, write_frame};
 use crate::identity::node_of;
 use crate::link::{BUFFER_BYTES, MAX_CALLS_IN_FLIGHT};
-use crate::message::{Answer, Call, MAX_PREFACE_BYTES, Preface};
+use crate::message::{MAX_PREFACE_BYTES, Preface, RpcRequest, RpcResponse};
 use crate::mux::{Connection, MAX_STREAMS, Opened, drive};
 use crate::read_ahead::ReadAhead;
-use crate::{Fault, PeerStream, Peers, StreamKind};
+use crate::{PeerStream, Peers, RpcError, StreamKind};
 use bytes::Bytes;
 use quorate_model::{ClusterId, NodeId};
 use std::io;
@@ -60,7 +60,7 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
 }
 
 async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
-    let accepted = timeout(HANDSHAKE_TIMEOUT, welcome(peers, tcp)).await;
+    let accepted = timeout(HANDSHAKE_TIMEOUT, handshake(peers, tcp)).await;
     let (from, preface, mut stream) = match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(accepted) => accepted,
         Err(error) => {
@@ -68,12 +68,12 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
             return;
         }
     };
-    peers.heard_of(from);
+    peers.reset_backoff(from);
     match preface {
         Preface::Rpc(_) => {
             let error = serve_calls(peers, from, stream).await;
             tracing::debug!(node = %peers.me(), peer = %from, %error, "a connection for calls ended");
-            peers.tell_lost(from);
+            peers.report_lost(from);
         }
         preface => {
             let serving = Arc::clone(peers);
@@ -81,7 +81,7 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
             let mut task = JoinSet::new();
             task.spawn_on(
                 async move {
-                    if let Err(error) = stream.get_mut().0.settle() {
+                    if let Err(error) = stream.get_mut().0.move_to_current_runtime() {
                         return tracing::warn!(peer = %from, %error, "a stream cannot be served");
                     }
                     match preface {
@@ -104,7 +104,7 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
 }
 
 /// Authenticates the peer, reads its preface, and accepts or refuses it.
-async fn welcome(peers: &Peers, tcp: TcpStream) -> io::Result<(NodeId, Preface, TlsStream<ReadAhead>)> {
+async fn handshake(peers: &Peers, tcp: TcpStream) -> io::Result<(NodeId, Preface, TlsStream<ReadAhead>)> {
     tune(&tcp, false)?;
     let tls = TlsAcceptor::from(peers.identity().server()).accept(ReadAhead::new(tcp)).await?;
     let from = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()).and_then(node_of);
@@ -114,7 +114,7 @@ async fn welcome(peers: &Peers, tcp: TcpStream) -> io::Result<(NodeId, Preface, 
         (None, _) => Err("the certificate names no node".to_owned()),
         (_, Err(reason)) => Err(reason),
         (Some(from), Ok(preface)) => match &preface {
-            _ if is_of_another(preface.cluster(), peers.identity().cluster()) => Err(format!(
+            _ if is_other_cluster(preface.cluster(), peers.identity().cluster()) => Err(format!(
                 "this node belongs to another cluster than {from}: one of them has lost its copy of the partition map, or the data of a former cluster was left on it"
             )),
             Preface::Stream(kind, _) if peers.stream_handler(*kind).is_none() => {
@@ -137,11 +137,11 @@ async fn welcome(peers: &Peers, tcp: TcpStream) -> io::Result<(NodeId, Preface, 
 }
 
 /// A node that does not know its cluster yet is accepted, so that it can learn it.
-fn is_of_another(theirs: Option<ClusterId>, ours: Option<ClusterId>) -> bool {
+fn is_other_cluster(theirs: Option<ClusterId>, ours: Option<ClusterId>) -> bool {
     matches!((theirs, ours), (Some(theirs), Some(ours)) if theirs != ours)
 }
 
-type Outcome = (u64, Result<Bytes, Fault>);
+type Outcome = (u64, Result<Bytes, RpcError>);
 
 /// Serves multiplexed streams and returns the error that ended the connection.
 async fn serve_streams(peers: &Arc<Peers>, from: NodeId, stream: TlsStream<ReadAhead>) -> io::Error {
@@ -204,12 +204,12 @@ async fn read_calls(
             Ok(frame) => frame,
             Err(error) => return error,
         };
-        let Some(Call { id, service, body }) = Call::decode(frame) else {
+        let Some(RpcRequest { id, service, body }) = RpcRequest::decode(frame) else {
             return io::Error::new(io::ErrorKind::InvalidData, "not a call");
         };
         let outcomes = outcomes.clone();
         let Ok(turn) = turns.clone().try_acquire_owned() else {
-            let refusal = Err(Fault::new("too many calls are in flight"));
+            let refusal = Err(RpcError::new("too many calls are in flight"));
             if outcomes.send((id, refusal)).await.is_err() {
                 return io::ErrorKind::BrokenPipe.into();
             }
@@ -247,13 +247,15 @@ async fn write_answers(writer: impl AsyncWrite + Unpin, mut outcomes: mpsc::Rece
 async fn put_answer(
     writer: &mut (impl AsyncWrite + Unpin),
     id: u64,
-    outcome: Result<Bytes, Fault>,
+    outcome: Result<Bytes, RpcError>,
 ) -> io::Result<()> {
     match outcome {
-        Ok(body) if body.len() + Answer::head(id, false).len() <= MAX_FRAME_BYTES => {
-            put_frame(writer, &Answer::head(id, false), &body).await
+        Ok(body) if body.len() + RpcResponse::head(id, false).len() <= MAX_FRAME_BYTES => {
+            put_frame(writer, &RpcResponse::head(id, false), &body).await
         }
-        Ok(_) => put_frame(writer, &Answer::head(id, true), b"the answer is larger than is allowed").await,
-        Err(Fault(text)) => put_frame(writer, &Answer::head(id, true), text.as_bytes()).await,
+        Ok(_) => {
+            put_frame(writer, &RpcResponse::head(id, true), b"the answer is larger than is allowed").await
+        }
+        Err(RpcError(text)) => put_frame(writer, &RpcResponse::head(id, true), text.as_bytes()).await,
     }
 }

@@ -267,7 +267,7 @@ async fn a_retired_connection_ends_with_its_last_stream() {
     let scene = scene().await;
     let mut old = scene.open("echo").await;
     echo(&mut old, 1, 1000).await;
-    scene.one.peers.give_up_shared(N2);
+    scene.one.peers.retire_shared(N2);
     let mut new = scene.open("echo").await;
     echo(&mut new, 2, 1000).await;
     echo(&mut old, 3, 200_000).await;

@@ -2,15 +2,15 @@
 
 use clap::Parser;
 use quorate_checker::report;
-use quorate_checker::suite::{self, Size};
+use quorate_checker::suite::{self, BoundSize};
 use std::process::ExitCode;
 
 /// Model checking of the daemon's decisions.
 #[derive(Parser)]
 struct Args {
     /// Size of the bounds.
-    #[arg(long, value_enum, default_value_t = Size::Small)]
-    bound: Size,
+    #[arg(long, value_enum, default_value_t = BoundSize::Small)]
+    bound: BoundSize,
     #[arg(long, default_value_t = 2)]
     threads: usize,
     /// Checks this model only, or this mutant.
@@ -23,11 +23,11 @@ fn main() -> ExitCode {
     let wanted = |name: &str| args.only.as_deref().is_none_or(|only| only == name);
     let checks = suite::checks(args.bound, args.threads, wanted, |check| println!("{}", report::line(check)));
     println!("{}\n{}", report::checks(&checks), report::properties(&checks));
-    let trials = suite::trials(wanted);
-    println!("{}", report::trials(&trials));
+    let trials = suite::check_mutants(wanted);
+    println!("{}", report::mutants(&trials));
     let broken: Vec<_> = checks.iter().filter(|c| c.outcome.broken.is_some()).collect();
     for check in &broken {
-        println!("{}: {}", check.name, report::way(&check.outcome));
+        println!("{}: {}", check.name, report::counterexample(&check.outcome));
     }
     let survived: Vec<_> = trials.iter().filter(|t| t.outcome.broken.is_none()).map(|t| t.mutant).collect();
     if !survived.is_empty() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Nanoseconds since the start, without drift.
-pub type True = u64;
+pub type TrueTime = u64;
 
 /// Any two clocks differ by at most 0.1 %, so each may be off by half of that.
 pub const DRIFT_PPM: i64 = 500;
@@ -18,19 +18,19 @@ pub struct Clock {
 
 impl Clock {
     /// The reading in nanoseconds.
-    pub fn at(self, now: True) -> u64 {
+    pub fn at(self, now: TrueTime) -> u64 {
         let drift = now as i64 * self.ppm / MILLION;
         OFFSET.saturating_add(now).saturating_add_signed(drift)
     }
 
-    pub fn ms_at(self, now: True) -> u64 {
+    pub fn ms_at(self, now: TrueTime) -> u64 {
         self.at(now) / Duration::from_millis(1).as_nanos() as u64
     }
 
     /// The earliest time at which the clock shows at least `reading`.
-    pub fn when(self, reading: u64) -> True {
+    pub fn when(self, reading: u64) -> TrueTime {
         let elapsed = reading.saturating_sub(OFFSET) as i64;
-        let mut guess = (elapsed * MILLION / (MILLION + self.ppm)).max(0) as True;
+        let mut guess = (elapsed * MILLION / (MILLION + self.ppm)).max(0) as TrueTime;
         while guess > 0 && self.at(guess - 1) >= reading {
             guess -= 1;
         }

@@ -13,18 +13,19 @@ pub mod rules;
 pub mod state;
 
 use crate::property;
-use clock::{Clock, DRIFT_PPM, True};
+use clock::{Clock, DRIFT_PPM, TrueTime};
 use quorate_model::{
-    Configuration, Database, DatabaseId, LeaseTargets, Lineage, Lsn, NodeId, PartitionMap, Phase, Position,
-    Replica, ReplicaId, ReplicaState, ServerId, Timeline,
+    Configuration, Database, DatabaseId, HistoryEntry, LeaseTargets, Lsn, NodeId, PartitionMap, Phase,
+    Position, Replica, ReplicaId, ReplicaState, ServerId, Timeline,
 };
-use quorate_reconfig_agent::agent::fencing::Standing;
+use quorate_reconfig_agent::agent::fencing::FencingState;
 use quorate_reconfig_agent::decide::{
-    self, Act, Fenced, NodeDown, OrderKind, Progress, Promoted, Reply, Timers, View, What,
+    self, ClusterView, Decision, Fenced, NodeDown, OrderAction, OrderKind, OrderReply, PromoteReply,
+    TermProgress, Timers,
 };
 use quorate_ring::lease::{self, Requests};
-use rules::{Check, Rules};
-use state::{NEW, NEW_REIGN, OLD, OLD_REIGN, OTHER, Old, Query, Spent, State};
+use rules::{LeaseCheckPoint, Rules};
+use state::{AdmittedQuery, LeaseBudgetUsed, LeasesState, NEW, NEW_TERM, OLD, OLD_TERM, OTHER, OldPrimary};
 use stateright::{Model, Property};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +35,7 @@ const MS: u64 = 1_000_000;
 const COORDINATOR: NodeId = NodeId(4);
 
 #[derive(Clone, Debug)]
-pub struct Bounds {
+pub struct LeaseBounds {
     /// Time does not advance beyond this.
     pub until_ms: u64,
     /// The fixed step of time.
@@ -46,8 +47,8 @@ pub struct Bounds {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    Wait(True),
+pub enum LeaseAction {
+    Wait(TrueTime),
     Renew,
     Grant(ReplicaId, u64),
     Granted(ReplicaId, u64),
@@ -64,8 +65,8 @@ pub enum Action {
     ReadAtNew,
 }
 
-pub struct Leases {
-    pub bounds: Bounds,
+pub struct LeasesModel {
+    pub bounds: LeaseBounds,
     pub rules: Rules,
 }
 
@@ -77,16 +78,16 @@ fn record() -> Database {
         server: ServerId(1),
         name: "d".to_owned(),
         version: 3,
-        epoch: NEW_REIGN,
+        epoch: NEW_TERM,
         phase: Phase::Promoting { coordinator: COORDINATOR },
         current: Configuration::new(NEW, [OTHER], 1),
-        primary_since: NEW_REIGN,
+        primary_since: NEW_TERM,
         previous: vec![Configuration::new(OLD, voters, 1)],
         replicas: [OLD, NEW, OTHER]
             .map(|r| (r, Replica { node: NodeId(r.0), state: ReplicaState::Up }))
             .into(),
-        lineage: vec![Lineage {
-            epoch: OLD_REIGN,
+        lineage: vec![HistoryEntry {
+            epoch: OLD_TERM,
             timeline: Timeline(1),
             start_lsn: Lsn(0),
             uuid: uuid::Uuid::nil(),
@@ -100,36 +101,36 @@ fn record() -> Database {
 /// The stale record on the old primary's node.
 fn old_record() -> Database {
     let mut old = record();
-    old.epoch = OLD_REIGN;
+    old.epoch = OLD_TERM;
     old.phase = Phase::Stable;
     old.current = old.previous.remove(0);
     old
 }
 
-fn promise(standing: &mut Standing) -> bool {
-    match standing.begin_promise(NEW_REIGN) {
-        Ok(Some(reign)) => standing.promised(reign).is_ok(),
+fn promise(standing: &mut FencingState) -> bool {
+    match standing.begin_promise(NEW_TERM) {
+        Ok(Some(term)) => standing.promise_persisted(term).is_ok(),
         Ok(None) => true,
         Err(_) => false,
     }
 }
 
-impl Leases {
-    fn first(&self, clocks: [Clock; 4]) -> State {
+impl LeasesModel {
+    fn initial_state(&self, clocks: [Clock; 4]) -> LeasesState {
         let standby = || {
-            let mut standing = Standing::new(OLD_REIGN, 0);
+            let mut standing = FencingState::new(OLD_TERM, 0);
             standing.started();
-            standing.validated = Some(OLD_REIGN);
+            standing.validated = Some(OLD_TERM);
             standing
         };
-        let mut standing = Standing::new(OLD_REIGN, 0);
-        standing.founded(OLD_REIGN);
-        let position = Position { epoch: OLD_REIGN, lsn: Lsn(1), timeline: Timeline(1) };
-        State {
+        let mut standing = FencingState::new(OLD_TERM, 0);
+        standing.bootstrapped(OLD_TERM);
+        let position = Position { epoch: OLD_TERM, lsn: Lsn(1), timeline: Timeline(1) };
+        LeasesState {
             now: 0,
             clocks,
-            old: Old {
-                standing,
+            old: OldPrimary {
+                fencing: standing,
                 requests: Requests::new(NodeId(OLD.0), LEASE, 0),
                 lease: None,
                 gate_open: true,
@@ -139,10 +140,10 @@ impl Leases {
             requests: BTreeMap::new(),
             answers: BTreeMap::new(),
             // Promotion and barrier take no time here, so the coordinator waits only for the lease.
-            progress: Progress {
-                promoted: Some(Promoted {
+            progress: TermProgress {
+                promoted: Some(PromoteReply {
                     promoted: true,
-                    since: NEW_REIGN,
+                    since: NEW_TERM,
                     timeline: Timeline(2),
                     history: vec![(Timeline(1), position.lsn)],
                     rows: Vec::new(),
@@ -150,20 +151,20 @@ impl Leases {
                     uuid: uuid::Uuid::nil(),
                 }),
                 attached: [(OTHER, 0)].into(),
-                barrier: Some((NEW_REIGN, Lsn(3))),
-                ..Progress::new(NEW_REIGN)
+                barrier: Some((NEW_TERM, Lsn(3))),
+                ..TermProgress::new(NEW_TERM)
             },
             opened: false,
             newer: false,
             shown: false,
-            spent: Spent::default(),
+            spent: LeaseBudgetUsed::default(),
         }
     }
 
     /// The times to which the model may advance next.
-    fn moments(&self, state: &State) -> BTreeSet<True> {
+    fn moments(&self, state: &LeasesState) -> BTreeSet<TrueTime> {
         let step = self.bounds.step_ms * MS;
-        let mut moments: BTreeSet<True> = [(state.now / step + 1) * step].into();
+        let mut moments: BTreeSet<TrueTime> = [(state.now / step + 1) * step].into();
         if let Some(until) = state.old.lease {
             let end = state.clock(OLD).when(until);
             moments.extend([end.saturating_sub(1), end]);
@@ -176,13 +177,13 @@ impl Leases {
         moments
     }
 
-    fn is_leased(state: &State) -> bool {
+    fn is_leased(state: &LeasesState) -> bool {
         let now = state.clock(OLD).at(state.now);
         state.old.lease.is_some_and(|until| now < until)
     }
 
     /// Whether the coordinator would open the new primary now.
-    fn opens(&self, state: &State) -> bool {
+    fn opens(&self, state: &LeasesState) -> bool {
         let database = record();
         let fenced: BTreeSet<ReplicaId> = state.progress.fences.keys().copied().collect();
         if !database.is_covered_by(&fenced) || !fenced.contains(&NEW) {
@@ -194,7 +195,7 @@ impl Leases {
         }
         let (map, reports, claims) = (PartitionMap::default(), BTreeMap::new(), BTreeMap::new());
         let down: BTreeMap<NodeId, NodeDown> = BTreeMap::new();
-        let view = View {
+        let view = ClusterView {
             me: COORDINATOR,
             now_ms: state.coordinator_ms(),
             unix_ms: 0,
@@ -207,51 +208,51 @@ impl Leases {
             timers: &Timers::default(),
         };
         let acts = decide::next(&view, &database, &progress);
-        acts.iter().any(|act| matches!(act, Act::Order(order) if order.what == What::Open))
+        acts.iter().any(|act| matches!(act, Decision::Order(order) if order.action == OrderAction::Open))
     }
 
-    fn fence(state: &mut State, replica: ReplicaId) {
+    fn fence(state: &mut LeasesState, replica: ReplicaId) {
         let now = state.clock(replica).at(state.now);
         let old = &mut state.old;
-        let standing = if replica == OLD { Some(&mut old.standing) } else { state.voters.get_mut(&replica) };
+        let standing = if replica == OLD { Some(&mut old.fencing) } else { state.voters.get_mut(&replica) };
         let Some(standing) = standing else { return };
         if !promise(standing) {
             return;
         }
-        let effect = standing.fence(NEW_REIGN, now);
+        let effect = standing.fence(NEW_TERM, now);
         if effect.hold_gate {
             old.gate_open = false;
             old.lease = None;
         }
         let reply = Fenced {
-            position: Some(Position { epoch: OLD_REIGN, lsn: Lsn(1), timeline: Timeline(1) }),
+            position: Some(Position { epoch: OLD_TERM, lsn: Lsn(1), timeline: Timeline(1) }),
             role: effect.role,
             lease_left_ms: effect.lease_left.div_ceil(MS),
             note: String::new(),
         };
         let (now, retry) = (state.coordinator_ms(), Timers::default().retry);
-        let outcome = Ok(Reply::Fenced(reply));
-        state.progress.on_reply(OrderKind::Fence, replica, NEW_REIGN, outcome, now, retry);
+        let outcome = Ok(OrderReply::Fenced(reply));
+        state.progress.on_reply(OrderKind::Fence, replica, NEW_TERM, outcome, now, retry);
     }
 
-    fn granted(&self, state: &mut State, from: ReplicaId, nonce: u64) {
+    fn granted(&self, state: &mut LeasesState, from: ReplicaId, nonce: u64) {
         let Some(answer) = state.answers.remove(&(from, nonce)) else { return };
         let now = state.clock(OLD).at(state.now);
         let node = NodeId(from.0);
         let Some(granted) = state.old.requests.answer(now, node, &answer) else { return };
-        let until = (self.rules.believed)(granted.until, LEASE);
+        let until = (self.rules.requester_expiry)(granted.until, LEASE);
         for entry in granted.entries {
-            if state.old.standing.leads(OLD, entry.epoch).is_err() {
+            if state.old.fencing.check_leading(OLD, entry.epoch).is_err() {
                 continue;
             }
-            let holds = state.old.standing.granted(OLD, &old_record(), entry.epoch, entry.replica, until);
+            let holds = state.old.fencing.record_grant(OLD, &old_record(), entry.epoch, entry.replica, until);
             if holds.is_some() {
                 state.old.lease = holds;
             }
         }
     }
 
-    fn grant(&self, state: &mut State, to: ReplicaId, nonce: u64) {
+    fn grant(&self, state: &mut LeasesState, to: ReplicaId, nonce: u64) {
         let Some(request) = state.requests.remove(&(to, nonce)) else { return };
         let until = lease::granter_until(state.clock(to).at(state.now), LEASE);
         let Some(standing) = state.voters.get_mut(&to) else { return };
@@ -260,23 +261,23 @@ impl Leases {
     }
 
     /// Whether a result may leave the old primary's gate at this moment.
-    fn may_leave(&self, state: &State) -> bool {
+    fn may_leave(&self, state: &LeasesState) -> bool {
         let leased = match self.rules.check {
             // Queries arrive at any time, so a result is always waiting.
-            Check::Egress => Self::is_leased(state),
-            Check::Ingress => state.old.query.is_some_and(|query| query.leased),
+            LeaseCheckPoint::Egress => Self::is_leased(state),
+            LeaseCheckPoint::Ingress => state.old.query.is_some_and(|query| query.leased),
         };
         state.old.gate_open && leased
     }
 
-    fn act(&self, state: &mut State, action: &Action) {
+    fn act(&self, state: &mut LeasesState, action: &LeaseAction) {
         match *action {
-            Action::Wait(until) => state.now = until,
-            Action::Renew => {
+            LeaseAction::Wait(until) => state.now = until,
+            LeaseAction::Renew => {
                 state.spent.rounds += 1;
                 let want = LeaseTargets {
                     database: DatabaseId(1),
-                    epoch: OLD_REIGN,
+                    epoch: OLD_TERM,
                     voters: [NEW, OTHER].map(|r| (r, NodeId(r.0))).into(),
                 };
                 let now = state.clock(OLD).at(state.now);
@@ -284,83 +285,83 @@ impl Leases {
                     state.requests.insert((ReplicaId(to.0), request.nonce), request);
                 }
             }
-            Action::Grant(to, nonce) => self.grant(state, to, nonce),
-            Action::Granted(from, nonce) => self.granted(state, from, nonce),
-            Action::Gap => {
+            LeaseAction::Grant(to, nonce) => self.grant(state, to, nonce),
+            LeaseAction::Granted(from, nonce) => self.granted(state, from, nonce),
+            LeaseAction::Gap => {
                 state.spent.gaps += 1;
-                state.old.standing.forget_grants();
+                state.old.fencing.forget_grants();
                 state.old.lease = None;
                 state.old.requests.gap();
             }
-            Action::Query => {
-                state.old.query = Some(Query { leased: Self::is_leased(state) });
+            LeaseAction::Query => {
+                state.old.query = Some(AdmittedQuery { leased: Self::is_leased(state) });
             }
-            Action::Restart(voter) => {
+            LeaseAction::Restart(voter) => {
                 state.spent.restarts += 1;
                 let now = state.clock(voter).at(state.now);
                 if let Some(standing) = state.voters.get_mut(&voter) {
-                    *standing = Standing::new(standing.promise(), (self.rules.forgotten)(now));
+                    *standing = FencingState::new(standing.promise(), (self.rules.expiry_after_restart)(now));
                     standing.started();
                 }
             }
-            Action::Fence(replica) => Self::fence(state, replica),
-            Action::Open => {
+            LeaseAction::Fence(replica) => Self::fence(state, replica),
+            LeaseAction::Open => {
                 if self.opens(state) {
                     state.opened = true;
                 }
             }
-            Action::WriteAtNew => state.newer = true,
-            Action::ReadAtNew => state.shown = true,
+            LeaseAction::WriteAtNew => state.newer = true,
+            LeaseAction::ReadAtNew => state.shown = true,
         }
     }
 }
 
-impl Model for Leases {
-    type State = State;
-    type Action = Action;
+impl Model for LeasesModel {
+    type State = LeasesState;
+    type Action = LeaseAction;
 
     /// One for every assignment of fast and slow clocks to the old primary, the voters and the coordinator.
-    fn init_states(&self) -> Vec<State> {
+    fn init_states(&self) -> Vec<LeasesState> {
         let clock = |fast: bool| Clock { ppm: if fast { DRIFT_PPM } else { -DRIFT_PPM } };
-        (0..8u8).map(|bits| self.first([0, 1, 1, 2].map(|at| clock(bits >> at & 1 == 1)))).collect()
+        (0..8u8).map(|bits| self.initial_state([0, 1, 1, 2].map(|at| clock(bits >> at & 1 == 1)))).collect()
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, state: &LeasesState, actions: &mut Vec<LeaseAction>) {
         let (old, spent, bounds) = (&state.old, &state.spent, &self.bounds);
-        actions.extend(self.moments(state).into_iter().map(Action::Wait));
-        actions.extend(state.requests.keys().map(|(to, nonce)| Action::Grant(*to, *nonce)));
+        actions.extend(self.moments(state).into_iter().map(LeaseAction::Wait));
+        actions.extend(state.requests.keys().map(|(to, nonce)| LeaseAction::Grant(*to, *nonce)));
         // The voters are symmetric, so restarting one covers both.
         if spent.restarts < bounds.restarts {
-            actions.push(Action::Restart(OTHER));
+            actions.push(LeaseAction::Restart(OTHER));
         }
         for voter in [NEW, OTHER] {
-            if state.voters[&voter].promise() < NEW_REIGN {
-                actions.push(Action::Fence(voter));
+            if state.voters[&voter].promise() < NEW_TERM {
+                actions.push(LeaseAction::Fence(voter));
             }
         }
-        actions.extend(state.answers.keys().map(|(from, nonce)| Action::Granted(*from, *nonce)));
-        if spent.rounds < bounds.rounds && old.standing.leading.is_some() {
-            actions.push(Action::Renew);
+        actions.extend(state.answers.keys().map(|(from, nonce)| LeaseAction::Granted(*from, *nonce)));
+        if spent.rounds < bounds.rounds && old.fencing.leading.is_some() {
+            actions.push(LeaseAction::Renew);
         }
         if spent.gaps < bounds.gaps {
-            actions.push(Action::Gap);
+            actions.push(LeaseAction::Gap);
         }
-        if self.rules.check == Check::Ingress && old.query.is_none() && Self::is_leased(state) {
-            actions.push(Action::Query);
+        if self.rules.check == LeaseCheckPoint::Ingress && old.query.is_none() && Self::is_leased(state) {
+            actions.push(LeaseAction::Query);
         }
-        if old.standing.promise() < NEW_REIGN {
-            actions.push(Action::Fence(OLD));
+        if old.fencing.promise() < NEW_TERM {
+            actions.push(LeaseAction::Fence(OLD));
         }
         if !state.opened {
-            actions.push(Action::Open);
+            actions.push(LeaseAction::Open);
         } else if !state.newer {
-            actions.push(Action::WriteAtNew);
+            actions.push(LeaseAction::WriteAtNew);
         } else if !state.shown {
-            actions.push(Action::ReadAtNew);
+            actions.push(LeaseAction::ReadAtNew);
         }
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
+    fn next_state(&self, last: &LeasesState, action: LeaseAction) -> Option<LeasesState> {
         let mut next = last.clone();
         self.act(&mut next, &action);
         (next != *last).then_some(next)
@@ -368,10 +369,10 @@ impl Model for Leases {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(property::FRESH_READS, |model: &Leases, s: &State| {
+            Property::always(property::FRESH_READS, |model: &LeasesModel, s: &LeasesState| {
                 !(s.newer && model.may_leave(s))
             }),
-            Property::always(property::STABLE_READS, |model: &Leases, s: &State| {
+            Property::always(property::STABLE_READS, |model: &LeasesModel, s: &LeasesState| {
                 !(s.shown && model.may_leave(s))
             }),
         ]

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 /// The kinds of fault. Each occurrence counts against [`Bounds::faults`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub enum ModelFault {
     /// A postmaster exits.
     Crash,
     /// A primary's daemon stops gracefully and restarts.
-    End,
+    GracefulStop,
     /// A node loses power. It may return.
     PowerOff,
     /// The leader suspects a node, possibly wrongly.
@@ -17,7 +17,7 @@ pub enum Fault {
     /// A node's copy of the map stops updating for a while.
     Freeze,
     /// An order times out at its sender, and may still arrive.
-    GiveUp,
+    OrderTimeout,
     /// Another node becomes leader; the former stops.
     Depose,
     /// Another node becomes leader; the former continues with its stale map.
@@ -27,19 +27,19 @@ pub enum Fault {
 }
 
 /// Faults that destroy no replica.
-pub const PASSING_FAULTS: [Fault; 8] = [
-    Fault::Crash,
-    Fault::End,
-    Fault::PowerOff,
-    Fault::Suspect,
-    Fault::Freeze,
-    Fault::GiveUp,
-    Fault::Depose,
-    Fault::Split,
+pub const TRANSIENT_FAULTS: [ModelFault; 8] = [
+    ModelFault::Crash,
+    ModelFault::GracefulStop,
+    ModelFault::PowerOff,
+    ModelFault::Suspect,
+    ModelFault::Freeze,
+    ModelFault::OrderTimeout,
+    ModelFault::Depose,
+    ModelFault::Split,
 ];
 
 #[derive(Clone, Debug)]
-pub struct Bounds {
+pub struct WriteBounds {
     /// Voters and learners at the beginning, besides the primary.
     pub voters: u8,
     pub learners: u8,
@@ -56,11 +56,11 @@ pub struct Bounds {
     /// Moves of a replica to the spare node.
     pub moves: u8,
     /// Forced recoveries that an operator orders.
-    pub words: u8,
+    pub forced_recoveries: u8,
     /// Operations that an operator cancels.
     pub cancels: u8,
     pub faults: u8,
-    pub kinds: BTreeSet<Fault>,
+    pub kinds: BTreeSet<ModelFault>,
     /// Whether divergent replicas are rewound. Rebuilding them instead saves states.
     pub rewinds: bool,
     /// Whether a lost quorum is recorded as such: no decision depends on it, and it doubles the states.
@@ -72,14 +72,15 @@ pub struct Bounds {
     pub leases: bool,
 }
 
-impl Bounds {
+impl WriteBounds {
     pub(super) fn replicas(&self) -> u64 {
         1 + u64::from(self.voters) + u64::from(self.learners)
     }
 
     /// The highest id. Each replica and operation takes one; a move takes another for its new replica.
     pub fn last_id(&self) -> u64 {
-        let operations = u64::from(self.switchovers) + u64::from(self.words) + 2 * u64::from(self.moves);
+        let operations =
+            u64::from(self.switchovers) + u64::from(self.forced_recoveries) + 2 * u64::from(self.moves);
         self.replicas() + u64::from(self.built) + operations
     }
 }

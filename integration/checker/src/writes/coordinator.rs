@@ -5,15 +5,16 @@
 //! either. Reports are fresh and accurate; false suspicions and needless elections cover the effects of stale
 //! ones.
 
-use super::state::{Coordinator, Letter, Map, State};
-use super::{Bounds, agent, invariants};
-use crate::decisions::{Decisions, Quirk};
+use super::state::{ModelCoordinator, ModelMap, OrderKey, WritesState};
+use super::{WriteBounds, agent, invariants};
+use crate::decisions::{Decisions, Mutation};
 use quorate_model::{
-    Applied, Change, Command, Database, Epoch, GateReport, InstanceRole, Lsn, NodeId, OperationId, Phase,
-    Refusal, ReplicaId, ReplicaReport, ReplicaState, RunState, Timeline,
+    Command, CommandError, CommandResult, Database, DatabaseChange, Epoch, GateReport, InstanceRole, Lsn,
+    NodeId, OperationId, Phase, ReplicaId, ReplicaReport, ReplicaState, RunState, Timeline,
 };
 use quorate_reconfig_agent::decide::{
-    Act, Claim, Failure, Heard, NodeDown, Progress, Reply, Timers, Trigger, View,
+    ClusterView, Decision, LastReport, NodeDown, OperationClaim, OrderError, OrderReply, TermProgress,
+    Timers, Trigger,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,13 @@ const NEVER: u64 = u64::MAX / 4;
 const FAILURES_COUNTED: u32 = 3;
 
 /// One decision pass of the leader or the zombie.
-pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zombie: bool, late: bool) {
+pub fn coordinate(
+    state: &mut WritesState,
+    bounds: &WriteBounds,
+    decisions: &Decisions,
+    zombie: bool,
+    late: bool,
+) {
     let Some((mut coordinator, map)) = (match &state.zombie {
         Some((coordinator, map)) if zombie => Some((coordinator.clone(), map.clone())),
         _ if zombie => None,
@@ -39,12 +46,12 @@ pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zom
     };
     let Some(database) = map.database() else { return };
     let inner = Arc::make_mut(&mut coordinator);
-    let reign = database.epoch.reign();
-    if inner.progress.reign != reign {
-        inner.progress = Progress::new(reign);
+    let term = database.epoch.term();
+    if inner.progress.term != term {
+        inner.progress = TermProgress::new(term);
     }
     inner.progress.enter(database.phase.name(), EARLY);
-    if decisions.quirk == Quirk::SpeaksForOperators
+    if decisions.mutation == Mutation::RecoversWithoutOrder
         && matches!(database.phase, Phase::QuorumLost { .. })
         && database.operation.is_none()
     {
@@ -54,45 +61,47 @@ pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zom
     let acts = decide(state, bounds, decisions, inner, &map, database, if late { LATE } else { EARLY });
     for act in acts {
         let proposed = match act {
-            Act::Order(order) => {
-                let kind = order.what.kind();
+            Decision::Order(order) => {
+                let kind = order.action.kind();
                 inner.progress.in_flight.insert((kind, order.replica));
-                let letter = Letter {
+                let letter = OrderKey {
                     from: inner.me,
                     epoch: order.epoch,
                     replica: order.replica,
                     kind,
                     awaited: true,
                 };
-                state.network.insert(letter, order.what);
+                state.network.insert(letter, order.action);
                 false
             }
-            Act::Elect(trigger) => {
-                let change = Change::Elect { coordinator: inner.me };
-                if reign.primary <= u64::from(bounds.elections)
+            Decision::Elect(trigger) => {
+                let change = DatabaseChange::Elect { coordinator: inner.me };
+                if term.primary <= u64::from(bounds.elections)
                     && propose(state, bounds, database, change).is_ok()
                 {
-                    inner.progress = Progress::new(state.map.database().map_or(reign, |d| d.epoch.reign()));
-                    inner.progress.trigger = Some(plain(trigger));
+                    inner.progress = TermProgress::new(state.map.database().map_or(term, |d| d.epoch.term()));
+                    inner.progress.trigger = Some(without_details(trigger));
                 }
                 true
             }
-            Act::Propose { change, .. } => {
+            Decision::Propose { change, .. } => {
                 // The next pass sees whether it was accepted.
                 let _ = propose(state, bounds, database, change);
                 true
             }
-            Act::Claim { operation, attempt } => {
+            Decision::Claim { operation, attempt } => {
                 let claim = Command::Claim { operation, attempt, owner: inner.me, now_ms: 0 };
-                if let Ok(Applied::Attempt(attempt)) = apply(state, claim) {
-                    inner.claims.insert(operation, Claim { attempt, since_ms: EARLY });
+                if let Ok(CommandResult::Attempt(attempt)) = apply(state, claim) {
+                    inner.claims.insert(operation, OperationClaim { attempt, since_ms: EARLY });
                 }
                 false
             }
-            Act::Advance { operation, attempt, step, change, .. } => {
+            Decision::Advance { operation, attempt, step, change, .. } => {
                 let changes = change.is_some();
                 // A change beyond the bounds fails as if the map were unreachable.
-                if let Ok(change) = change.map(|change| within(state, bounds, database, change)).transpose() {
+                if let Ok(change) =
+                    change.map(|change| within_bounds(state, bounds, database, change)).transpose()
+                {
                     let change = change.map(|change| (version(state, decisions, database), change));
                     execute(state, decisions, operation, attempt, |attempt| Command::Advance {
                         operation,
@@ -104,7 +113,7 @@ pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zom
                 }
                 changes
             }
-            Act::GiveUp { operation, attempt, because } => {
+            Decision::Abort { operation, attempt, because } => {
                 execute(state, decisions, operation, attempt, |attempt| Command::CancelOperation {
                     operation,
                     attempt: Some(attempt),
@@ -113,7 +122,7 @@ pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zom
                 });
                 true
             }
-            Act::EndOperation { operation, attempt, state: end, .. } => {
+            Decision::EndOperation { operation, attempt, state: end, .. } => {
                 execute(state, decisions, operation, attempt, |attempt| Command::EndOperation {
                     operation,
                     attempt,
@@ -134,26 +143,26 @@ pub fn coordinate(state: &mut State, bounds: &Bounds, decisions: &Decisions, zom
 }
 
 fn decide(
-    state: &State,
-    bounds: &Bounds,
+    state: &WritesState,
+    bounds: &WriteBounds,
     decisions: &Decisions,
-    coordinator: &Coordinator,
-    map: &Map,
+    coordinator: &ModelCoordinator,
+    map: &ModelMap,
     database: &Database,
     now_ms: u64,
-) -> Vec<Act> {
+) -> Vec<Decision> {
     let down: BTreeMap<NodeId, NodeDown> = state
         .suspected
         .iter()
         .map(|node| (*node, NodeDown { since_ms: 0, reported_by: coordinator.me, silent_ms: 0 }))
         .collect();
-    let reports: BTreeMap<ReplicaId, Heard> = database
+    let reports: BTreeMap<ReplicaId, LastReport> = database
         .replicas
         .keys()
         .filter_map(|id| Some((*id, report(state, bounds, database, *id)?)))
         .map(|(id, (report, led))| {
-            let unwell_since_ms = (report.run != RunState::Running).then_some(0);
-            (id, Heard { report, at_ms: now_ms, unwell_since_ms, led })
+            let unhealthy_since_ms = (report.run != RunState::Running).then_some(0);
+            (id, LastReport { report, at_ms: now_ms, unhealthy_since_ms, last_open_term: led })
         })
         .collect();
     let timers = Timers {
@@ -161,7 +170,7 @@ fn decide(
         quorum_lost_after: if bounds.quorum_lost { EARLY } else { NEVER },
         ..Timers::default()
     };
-    let view = View {
+    let view = ClusterView {
         me: coordinator.me,
         now_ms,
         unix_ms: 0,
@@ -178,8 +187,8 @@ fn decide(
 
 /// The replica's report, unless its node is powered off.
 fn report(
-    state: &State,
-    bounds: &Bounds,
+    state: &WritesState,
+    bounds: &WriteBounds,
     database: &Database,
     id: ReplicaId,
 ) -> Option<(ReplicaReport, Option<Epoch>)> {
@@ -207,9 +216,9 @@ fn report(
         size_bytes: 0,
     };
     let Some(replica) = state.replicas.get(&id) else { return Some((report, None)) };
-    report.run = replica.standing.run.clone();
-    report.role = replica.standing.role;
-    report.promise = replica.standing.promise();
+    report.run = replica.fencing.run.clone();
+    report.role = replica.fencing.role;
+    report.promise = replica.fencing.promise();
     report.timeline = replica.instance.timeline();
     report.gate = replica.gate;
     // Only rewinds need the position.
@@ -223,17 +232,17 @@ fn report(
 }
 
 /// Removes details that no decision uses.
-fn plain(trigger: Trigger) -> Trigger {
+fn without_details(trigger: Trigger) -> Trigger {
     Trigger { reason: String::new(), reported_by: None, detect_ms: 0, ..trigger }
 }
 
-fn apply(state: &mut State, command: Command) -> Result<Applied, Refusal> {
+fn apply(state: &mut WritesState, command: Command) -> Result<CommandResult, CommandError> {
     Arc::make_mut(&mut state.map.0).apply(command)
 }
 
 /// Records an operation's step under the attempt that the coordinator claimed.
 fn execute(
-    state: &mut State,
+    state: &mut WritesState,
     decisions: &Decisions,
     operation: OperationId,
     attempt: u32,
@@ -241,54 +250,64 @@ fn execute(
 ) {
     let before = state.map.clone();
     let claimed = match before.0.operations.get(&operation) {
-        Some(current) if decisions.quirk == Quirk::ObeysReplaced => current.attempt,
+        Some(current) if decisions.mutation == Mutation::ObeysReplaced => current.attempt,
         _ => attempt,
     };
     let _ = apply(state, command(claimed));
-    invariants::recorded(&before, state, Some((operation, attempt)));
+    invariants::check_map_change(&before, state, Some((operation, attempt)));
 }
 
 /// The version of the record that a step is decided against.
-fn version(state: &State, decisions: &Decisions, seen: &Database) -> u64 {
+fn version(state: &WritesState, decisions: &Decisions, seen: &Database) -> u64 {
     match state.map.database() {
-        Some(record) if decisions.quirk == Quirk::ObeysReplaced => record.version,
+        Some(record) if decisions.mutation == Mutation::ObeysReplaced => record.version,
         _ => seen.version,
     }
 }
 
 /// Proposes against the version seen. A change beyond the bounds fails as if the map were unreachable.
-fn propose(state: &mut State, bounds: &Bounds, seen: &Database, change: Change) -> Result<Applied, Refusal> {
-    let change = within(state, bounds, seen, change)?;
+fn propose(
+    state: &mut WritesState,
+    bounds: &WriteBounds,
+    seen: &Database,
+    change: DatabaseChange,
+) -> Result<CommandResult, CommandError> {
+    let change = within_bounds(state, bounds, seen, change)?;
     let before = state.map.clone();
     let applied = apply(state, Command::Reconfigure { database: seen.id, version: seen.version, change });
-    invariants::recorded(&before, state, None);
+    invariants::check_map_change(&before, state, None);
     applied
 }
 
 /// Refuses a change beyond the bounds, and clears the timestamp of others.
-fn within(state: &State, bounds: &Bounds, seen: &Database, change: Change) -> Result<Change, Refusal> {
+fn within_bounds(
+    state: &WritesState,
+    bounds: &WriteBounds,
+    seen: &Database,
+    change: DatabaseChange,
+) -> Result<DatabaseChange, CommandError> {
     match change {
-        Change::AllocateReplica { .. } if state.map.0.last_id >= bounds.last_id() => {
-            Err(Refusal::LimitReached("replicas".to_owned()))
+        DatabaseChange::AllocateReplica { .. } if state.map.0.last_id >= bounds.last_id() => {
+            Err(CommandError::LimitReached("replicas".to_owned()))
         }
-        Change::Join { .. } if seen.epoch.config >= u64::from(bounds.joins) => {
-            Err(Refusal::LimitReached("changes of voters".to_owned()))
+        DatabaseChange::Join { .. } if seen.epoch.config >= u64::from(bounds.joins) => {
+            Err(CommandError::LimitReached("changes of voters".to_owned()))
         }
-        Change::MarkReplica { replica, state: ReplicaState::Down { .. } } => {
-            Ok(Change::MarkReplica { replica, state: ReplicaState::Down { since_ms: 0 } })
+        DatabaseChange::MarkReplica { replica, state: ReplicaState::Down { .. } } => {
+            Ok(DatabaseChange::MarkReplica { replica, state: ReplicaState::Down { since_ms: 0 } })
         }
         change => Ok(change),
     }
 }
 
 /// Delivers an order's result to its sender, if that still waits.
-pub fn answer(state: &mut State, letter: Letter, outcome: Result<Reply, Failure>) {
+pub fn answer(state: &mut WritesState, letter: OrderKey, outcome: Result<OrderReply, OrderError>) {
     if !letter.awaited {
         return;
     }
     let retry = Timers::default().retry;
-    let take = |progress: &mut Progress| {
-        if progress.reign != letter.epoch.reign() {
+    let take = |progress: &mut TermProgress| {
+        if progress.term != letter.epoch.term() {
             return;
         }
         progress.on_reply(letter.kind, letter.replica, letter.epoch, outcome, EARLY, retry);
@@ -307,25 +326,27 @@ pub fn answer(state: &mut State, letter: Letter, outcome: Result<Reply, Failure>
 }
 
 /// An order times out at its sender. It may still arrive.
-pub fn give_up(state: &mut State, letter: Letter) {
+pub fn time_out(state: &mut WritesState, letter: OrderKey) {
     let Some(what) = state.network.remove(&letter) else { return };
-    state.network.insert(Letter { awaited: false, ..letter }, what);
+    state.network.insert(OrderKey { awaited: false, ..letter }, what);
     answer(state, letter, Err(agent::failure()));
 }
 
 /// Another node becomes leader, knowing only the map. The former leader may continue as a zombie.
-pub fn take_over(state: &mut State, former_goes_on: bool) {
+pub fn take_over(state: &mut WritesState, former_goes_on: bool) {
     let me = NodeId(state.leader.me.0 + 1);
-    let progress = Progress::default();
-    let former =
-        std::mem::replace(&mut state.leader, Arc::new(Coordinator { me, progress, claims: BTreeMap::new() }));
-    let letters: Vec<Letter> = state.network.keys().copied().filter(|l| l.from == former.me).collect();
+    let progress = TermProgress::default();
+    let former = std::mem::replace(
+        &mut state.leader,
+        Arc::new(ModelCoordinator { me, progress, claims: BTreeMap::new() }),
+    );
+    let letters: Vec<OrderKey> = state.network.keys().copied().filter(|l| l.from == former.me).collect();
     state.zombie = former_goes_on.then(|| (former, state.map.clone()));
     if !former_goes_on {
         // Its orders stay in flight, but are no longer awaited.
         for letter in letters {
             if let Some(what) = state.network.remove(&letter) {
-                state.network.insert(Letter { awaited: false, ..letter }, what);
+                state.network.insert(OrderKey { awaited: false, ..letter }, what);
             }
         }
     }

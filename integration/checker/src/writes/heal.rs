@@ -3,8 +3,8 @@
 //! The check ends all faults and always takes the first enabled action, until the database is stable and
 //! open. It runs from a sample of the states, because stateright's `eventually` does not detect cycles.
 
-use super::state::State;
-use super::{Action, Bounds, Writes};
+use super::state::WritesState;
+use super::{WriteAction, WriteBounds, WritesModel};
 use crate::decisions::Decisions;
 use quorate_model::{GateReport, Phase};
 use stateright::Model;
@@ -14,19 +14,19 @@ use std::sync::atomic::Ordering;
 /// The step limit: ten times the longest recovery observed.
 const STEPS: usize = 600;
 
-fn rests(state: &State) -> bool {
+fn is_recovered(state: &WritesState) -> bool {
     let Some(record) = state.map.database() else { return false };
     record.phase == Phase::Stable
         // Commits must also work again after a forced recovery.
         && !record.is_read_only()
         && state.replicas.get(&record.current.primary).is_some_and(|r| {
-            r.is_primary() && matches!(r.gate, GateReport::Open(reign) if reign.same_reign(record.epoch))
+            r.is_primary() && matches!(r.gate, GateReport::Open(term) if term.same_term(record.epoch))
         })
 }
 
-impl Writes {
+impl WritesModel {
     /// Checks safety:eventual-recovery if this state is in the sample.
-    pub fn heals(&self, state: &State) -> bool {
+    pub fn heals(&self, state: &WritesState) -> bool {
         if self.heal_one_in == 0 {
             return true;
         }
@@ -36,13 +36,13 @@ impl Writes {
             return true;
         }
         self.healed.fetch_add(1, Ordering::Relaxed);
-        walk(&self.bounds, self.decisions, state.clone(), |_| true, rests).is_some()
+        walk(&self.bounds, self.decisions, state.clone(), |_| true, is_recovered).is_some()
     }
 }
 
 /// Bounds that do not limit recovery. Leases are off, because a renewal would always be enabled.
-pub fn unbounded(bounds: &Bounds) -> Bounds {
-    Bounds {
+pub fn unbounded(bounds: &WriteBounds) -> WriteBounds {
+    WriteBounds {
         elections: u8::MAX,
         joins: u8::MAX,
         built: 8,
@@ -55,26 +55,26 @@ pub fn unbounded(bounds: &Bounds) -> Bounds {
 
 /// The fault-free steps to the first state where `is_there` holds, using only actions that `may` allows.
 pub fn walk(
-    bounds: &Bounds,
+    bounds: &WriteBounds,
     decisions: Decisions,
-    mut state: State,
-    may: impl Fn(&Action) -> bool,
-    is_there: impl Fn(&State) -> bool,
-) -> Option<Vec<Action>> {
+    mut state: WritesState,
+    may: impl Fn(&WriteAction) -> bool,
+    is_there: impl Fn(&WritesState) -> bool,
+) -> Option<Vec<WriteAction>> {
     state.zombie = None;
     let mut steps = Vec::new();
     let bounds = unbounded(bounds);
-    let calm = Writes::new(bounds, decisions);
+    let calm = WritesModel::new(bounds, decisions);
     for _ in 0..STEPS {
         if is_there(&state) {
             return Some(steps);
         }
         let mut actions = Vec::new();
         calm.progress(&state, &mut actions);
-        actions.extend(state.replicas.keys().map(|id| Action::Expire(*id)));
+        actions.extend(state.replicas.keys().map(|id| WriteAction::Expire(*id)));
         actions.retain(&may);
         // The coordinator runs last, and time advances only if its pass changed nothing.
-        let next = |action: Action| Some((calm.next_state(&state, action.clone())?, action));
+        let next = |action: WriteAction| Some((calm.next_state(&state, action.clone())?, action));
         let (next, action) = actions.into_iter().find_map(next)?;
         steps.push(action);
         state = next;

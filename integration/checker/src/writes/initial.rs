@@ -1,19 +1,19 @@
 //! The initial state: one healthy database.
 
-use super::postgres::{Entry, Instance, Mode, Names};
-use super::state::{self, Coordinator, Map, Replica, Spent, State};
-use super::{FIRST, Writes, agent, coordinator};
-use crate::decisions::Quirk;
+use super::postgres::{ModelInstance, ModelMode, ModelSyncNames, WalEntry};
+use super::state::{self, ModelCoordinator, ModelMap, ModelReplica, WriteBudgetUsed, WritesState};
+use super::{FIRST, WritesModel, agent, coordinator};
+use crate::decisions::Mutation;
 use quorate_model::{
-    AllowList, ClientAuth, Configuration, Database, DatabaseId, Epoch, GateReport, Lineage, Lsn, NodeId,
+    AllowList, ClientAuth, Configuration, Database, DatabaseId, Epoch, GateReport, HistoryEntry, Lsn, NodeId,
     NodeRecord, PartitionMap, Phase, ReplicaId, ReplicaState, Server, ServerId, Timeline,
 };
-use quorate_reconfig_agent::decide::Progress;
+use quorate_reconfig_agent::decide::TermProgress;
 use quorate_reconfig_agent::tunnel::Route;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-impl Writes {
+impl WritesModel {
     fn record(&self) -> Database {
         let voters = (2..2 + u64::from(self.bounds.voters)).map(ReplicaId);
         let replica =
@@ -29,7 +29,7 @@ impl Writes {
             primary_since: Epoch::new(0, 1, 0),
             previous: Vec::new(),
             replicas: (1..=self.bounds.replicas()).map(replica).collect(),
-            lineage: vec![Lineage {
+            lineage: vec![HistoryEntry {
                 epoch: Epoch::new(0, 1, 0),
                 timeline: Timeline(1),
                 start_lsn: Lsn(0),
@@ -41,7 +41,7 @@ impl Writes {
         }
     }
 
-    fn map(&self) -> Map {
+    fn map(&self) -> ModelMap {
         let text = |id: u64| format!("n{id}");
         let node = |id: u64| NodeRecord {
             id: NodeId(id),
@@ -64,7 +64,7 @@ impl Writes {
             client_auth: ClientAuth::Password,
             client_ca: String::new(),
         };
-        Map(Arc::new(PartitionMap {
+        ModelMap(Arc::new(PartitionMap {
             nodes: (1..=4).map(|id| (NodeId(id), node(id))).collect(),
             servers: [(server.id, server)].into(),
             databases: [(DatabaseId(1), self.record())].into(),
@@ -74,49 +74,52 @@ impl Writes {
     }
 
     /// Stable, with the gate open.
-    pub(super) fn first(&self) -> State {
+    pub(super) fn initial_state(&self) -> WritesState {
         let record = self.record();
-        let reign = record.epoch.reign();
+        let term = record.epoch.term();
         let others: BTreeSet<ReplicaId> = record.replicas.keys().copied().filter(|r| *r != FIRST).collect();
         let mut replicas = BTreeMap::new();
         for (id, placed) in &record.replicas {
-            let names =
-                if *id == FIRST { Names::parse(&record.current.sync_names()) } else { state::nobody() };
-            let mode = if *id == FIRST { Mode::Primary } else { Mode::Standby };
-            let instance = Instance::new(mode, vec![Entry::Row(reign)], names);
-            let mut replica = Replica::new(placed.node, reign, instance);
-            replica.quirk = self.decisions.quirk;
-            if *id == FIRST {
-                replica.standing.founded(reign);
-                replica.admit(reign, others.clone());
-                replica.gate = GateReport::Open(reign);
-                replica.led = Some(reign);
+            let names = if *id == FIRST {
+                ModelSyncNames::parse(&record.current.sync_names())
             } else {
-                replica.standing.started();
-                replica.standing.validated = Some(reign);
-                let route = Route { node: NodeId(FIRST.0), primary: FIRST, epoch: reign };
-                replica.file = (self.decisions.quirk == Quirk::Reopens).then(|| route.clone());
+                state::empty_sync_names()
+            };
+            let mode = if *id == FIRST { ModelMode::Primary } else { ModelMode::Standby };
+            let instance = ModelInstance::new(mode, vec![WalEntry::Row(term)], names);
+            let mut replica = ModelReplica::new(placed.node, term, instance);
+            replica.mutation = self.decisions.mutation;
+            if *id == FIRST {
+                replica.fencing.bootstrapped(term);
+                replica.admit(term, others.clone());
+                replica.gate = GateReport::Open(term);
+                replica.led = Some(term);
+            } else {
+                replica.fencing.started();
+                replica.fencing.validated = Some(term);
+                let route = Route { node: NodeId(FIRST.0), primary: FIRST, epoch: term };
+                replica.file = (self.decisions.mutation == Mutation::Reopens).then(|| route.clone());
                 replica.downstream = Some(route);
             }
             replicas.insert(*id, Arc::new(replica));
         }
-        let mut first = State {
+        let mut first = WritesState {
             map: self.map(),
             replicas,
             off: BTreeSet::new(),
             suspected: BTreeSet::new(),
             frozen: None,
-            leader: Arc::new(Coordinator {
+            leader: Arc::new(ModelCoordinator {
                 claims: BTreeMap::new(),
                 me: coordinator::FIRST_COORDINATOR,
-                progress: Progress::new(reign),
+                progress: TermProgress::new(term),
             }),
             zombie: None,
             network: BTreeMap::new(),
-            words: BTreeSet::new(),
-            spent: Spent::default(),
+            grants: BTreeSet::new(),
+            spent: WriteBudgetUsed::default(),
             acknowledged: BTreeMap::new(),
-            reigns: [(reign, FIRST)].into(),
+            terms: [(term, FIRST)].into(),
             broken: None,
         };
         for standby in others {

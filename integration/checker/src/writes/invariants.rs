@@ -2,64 +2,69 @@
 //!
 //! Most apply to one state. Those that apply to a transition record a violation in [`State::broken`].
 
-use super::postgres::Entry;
-use super::state::{Letter, Map, Replica, State};
-use super::{Writes, agent, lease};
+use super::postgres::WalEntry;
+use super::state::{ModelMap, ModelReplica, OrderKey, WritesState};
+use super::{WritesModel, agent, lease};
 use crate::property;
-use quorate_model::{Epoch, GateReport, OperationId, OperationKind, OperationState, Phase, ReplicaId, Step};
+use quorate_model::{
+    Epoch, GateReport, OperationId, OperationKind, OperationState, OperationStep, Phase, ReplicaId,
+};
 use stateright::Property;
 use std::collections::BTreeMap;
 
-pub fn properties(leases: bool) -> Vec<Property<Writes>> {
-    let reads = leases.then(|| Property::always(property::FRESH_READS, |_, s: &State| shows_acknowledged(s)));
+pub fn properties(leases: bool) -> Vec<Property<WritesModel>> {
+    let reads =
+        leases.then(|| Property::always(property::FRESH_READS, |_, s: &WritesState| shows_acknowledged(s)));
     let mut all = vec![
-        Property::always(property::DURABLE_COMMITS, |_, s: &State| holds_acknowledged(s)),
-        Property::always(property::FENCED_ACKS, |_, s: &State| s.replicas.values().all(|r| keeps_promise(r))),
-        Property::always(property::QUORUM_INTERSECTION, |_, s: &State| !is_usable_after_election(s)),
-        Property::always(property::LOG_MATCHING, |_, s: &State| streams_prefixes(s)),
-        Property::always(property::ONE_PRIMARY, |_, s: &State| s.broken != Some(property::ONE_PRIMARY)),
-        Property::always(property::OPEN_AFTER_BARRIER, |_, s: &State| {
+        Property::always(property::DURABLE_COMMITS, |_, s: &WritesState| holds_acknowledged(s)),
+        Property::always(property::FENCED_ACKS, |_, s: &WritesState| {
+            s.replicas.values().all(|r| keeps_promise(r))
+        }),
+        Property::always(property::QUORUM_INTERSECTION, |_, s: &WritesState| !is_usable_after_election(s)),
+        Property::always(property::LOG_MATCHING, |_, s: &WritesState| streams_prefixes(s)),
+        Property::always(property::ONE_PRIMARY, |_, s: &WritesState| s.broken != Some(property::ONE_PRIMARY)),
+        Property::always(property::OPEN_AFTER_BARRIER, |_, s: &WritesState| {
             s.broken != Some(property::OPEN_AFTER_BARRIER)
         }),
-        Property::always(property::VALID_CONFIGURATION, |_, s: &State| names_within(s)),
-        Property::always(property::LOSS_BY_ORDER_ONLY, |_, s: &State| {
-            s.broken != Some(property::LOSS_BY_ORDER_ONLY) && loses_by_word(s)
+        Property::always(property::VALID_CONFIGURATION, |_, s: &WritesState| names_within(s)),
+        Property::always(property::LOSS_BY_ORDER_ONLY, |_, s: &WritesState| {
+            s.broken != Some(property::LOSS_BY_ORDER_ONLY) && loses_by_order(s)
         }),
-        Property::always(property::ONLY_VOTERS_COUNT, |_, s: &State| counts_members(s)),
-        Property::always(property::REWOUND_PAST_FLOOR, |_, s: &State| bars_discarded(s)),
-        Property::always(property::STEPS_ONCE, |_, s: &State| s.broken != Some(property::STEPS_ONCE)),
-        Property::always(property::EVENTUAL_RECOVERY, |model: &Writes, s: &State| model.heals(s)),
+        Property::always(property::ONLY_VOTERS_COUNT, |_, s: &WritesState| counts_members(s)),
+        Property::always(property::REWOUND_PAST_FLOOR, |_, s: &WritesState| bars_discarded(s)),
+        Property::always(property::STEPS_ONCE, |_, s: &WritesState| s.broken != Some(property::STEPS_ONCE)),
+        Property::always(property::EVENTUAL_RECOVERY, |model: &WritesModel, s: &WritesState| model.heals(s)),
     ];
     all.extend(reads);
     all
 }
 
-fn holds(replica: &Replica, write: u8) -> bool {
-    replica.instance.log.contains(&Entry::Write(write))
+fn holds(replica: &ModelReplica, write: u8) -> bool {
+    replica.instance.log.contains(&WalEntry::Write(write))
 }
 
 /// The record counts no more losses than an operator has ordered (safety:loss-by-order-only). An uncounted
 /// loss violates safety:durable-commits.
-fn loses_by_word(state: &State) -> bool {
-    state.map.database().is_some_and(|d| d.epoch.data_loss <= u64::from(state.spent.words))
+fn loses_by_order(state: &WritesState) -> bool {
+    state.map.database().is_some_and(|d| d.epoch.data_loss <= u64::from(state.spent.forced_recoveries))
 }
 
 /// Checks safety:durable-commits within one data-loss epoch, for open primaries and for a recorded candidate.
-fn holds_acknowledged(state: &State) -> bool {
+fn holds_acknowledged(state: &WritesState) -> bool {
     if let Some(record) = state.map.database()
         && matches!(record.phase, Phase::Promoting { .. })
         && let Some(candidate) = state.replicas.get(&record.current.primary)
     {
-        let reign = record.epoch.reign();
-        let counts = |acked_in: &Epoch| *acked_in < reign && acked_in.data_loss == reign.data_loss;
+        let term = record.epoch.term();
+        let counts = |acked_in: &Epoch| *acked_in < term && acked_in.data_loss == term.data_loss;
         if state.acknowledged.iter().any(|(write, acked_in)| counts(acked_in) && !holds(candidate, *write)) {
             return false;
         }
     }
     let activated = state.replicas.values().filter(|r| r.is_primary());
-    activated.filter_map(|r| if let GateReport::Open(reign) = r.gate { Some((r, reign)) } else { None }).all(
-        |(r, reign)| {
-            let counts = |acked_in: &Epoch| *acked_in <= reign && acked_in.data_loss == reign.data_loss;
+    activated.filter_map(|r| if let GateReport::Open(term) = r.gate { Some((r, term)) } else { None }).all(
+        |(r, term)| {
+            let counts = |acked_in: &Epoch| *acked_in <= term && acked_in.data_loss == term.data_loss;
             state.acknowledged.iter().all(|(write, acked_in)| !counts(acked_in) || holds(r, *write))
         },
     )
@@ -67,43 +72,42 @@ fn holds_acknowledged(state: &State) -> bool {
 
 /// A result that could leave the gate now shows every write that any primary acknowledged
 /// (safety:fresh-reads).
-fn shows_acknowledged(state: &State) -> bool {
-    let primary = state.replicas.get(&lease::ASKS).filter(|r| state.is_on(r) && lease::may_leave(r));
+fn shows_acknowledged(state: &WritesState) -> bool {
+    let primary = state.replicas.get(&lease::HOLDER).filter(|r| state.is_on(r) && lease::may_leave(r));
     primary.is_none_or(|r| state.acknowledged.keys().all(|write| holds(r, *write)))
 }
 
 /// Gate and tunnels belong to the promised term or a newer one, and only a primary's gate is open
 /// (safety:fenced-acks).
-fn keeps_promise(replica: &Replica) -> bool {
-    let promise = replica.standing.promise();
+fn keeps_promise(replica: &ModelReplica) -> bool {
+    let promise = replica.fencing.promise();
     let gate = match replica.gate {
-        GateReport::Open(reign) => reign == promise && replica.standing.leading == Some(reign),
+        GateReport::Open(term) => term == promise && replica.fencing.leading == Some(term),
         _ => true,
     };
-    gate && replica.upstream.as_ref().is_none_or(|a| a.reign == promise)
+    gate && replica.upstream.as_ref().is_none_or(|a| a.term == promise)
         && replica.downstream.as_ref().is_none_or(|r| r.epoch >= promise)
 }
 
 /// Once a winner is recorded, no primary of an older term may have a write quorum
 /// (safety:quorum-intersection). Older data-loss epochs are exempt: their primary could not be fenced, and
 /// the operator accepted the loss.
-fn is_usable_after_election(state: &State) -> bool {
+fn is_usable_after_election(state: &WritesState) -> bool {
     let Some(record) = state.map.database() else { return false };
     if !matches!(record.phase, Phase::Promoting { .. } | Phase::Stable | Phase::Joint) {
         return false;
     }
     state.replicas.iter().any(|(id, primary)| {
-        let now = record.epoch.reign();
-        let old =
-            primary.standing.leading.is_some_and(|reign| reign < now && reign.data_loss == now.data_loss);
+        let now = record.epoch.term();
+        let old = primary.fencing.leading.is_some_and(|term| term < now && term.data_loss == now.data_loss);
         let names = &primary.instance.names;
         old && primary.is_primary()
-            && names.who.iter().filter(|s| state.is_connected(*id, **s)).count() >= names.k
+            && names.standbys.iter().filter(|s| state.is_connected(*id, **s)).count() >= names.k
     })
 }
 
 /// Checks safety:log-matching.
-fn streams_prefixes(state: &State) -> bool {
+fn streams_prefixes(state: &WritesState) -> bool {
     state.replicas.iter().filter(|(_, r)| r.downstream.is_some()).all(|(id, standby)| {
         state
             .replicas
@@ -115,19 +119,19 @@ fn streams_prefixes(state: &State) -> bool {
 
 /// The record is valid, and its primary's sync names are within the configurations in force
 /// (safety:valid-configuration).
-fn names_within(state: &State) -> bool {
+fn names_within(state: &WritesState) -> bool {
     let Some(record) = state.map.database() else { return false };
     let members = record.members();
     record.check().is_ok()
         && leading(state, record.epoch).all(|(_, r)| {
             let names = &r.instance.names;
-            let has_names = !names.who.is_empty() || record.is_read_only();
-            names.k >= 1 && has_names && names.who.is_subset(&members)
+            let has_names = !names.standbys.is_empty() || record.is_read_only();
+            names.k >= 1 && has_names && names.standbys.is_subset(&members)
         })
 }
 
 /// Every standby that a walsender counts is a member (safety:only-voters-count).
-fn counts_members(state: &State) -> bool {
+fn counts_members(state: &WritesState) -> bool {
     let Some(record) = state.map.database() else { return false };
     let members = record.members();
     leading(state, record.epoch).all(|(_, r)| r.instance.counted().all(|(s, _)| members.contains(&s)))
@@ -135,8 +139,8 @@ fn counts_members(state: &State) -> bool {
 
 /// The record bars every replica below its floor (safety:rewound-past-floor). A forced recovery may override
 /// this.
-fn bars_discarded(state: &State) -> bool {
-    if state.spent.words > 0 {
+fn bars_discarded(state: &WritesState) -> bool {
+    if state.spent.forced_recoveries > 0 {
         return true;
     }
     let Some(record) = state.map.database() else { return false };
@@ -144,29 +148,32 @@ fn bars_discarded(state: &State) -> bool {
     known.filter(|(_, r)| r.floor.is_some()).all(|(id, _)| record.is_barred(*id))
 }
 
-fn leading(state: &State, epoch: Epoch) -> impl Iterator<Item = (&ReplicaId, &std::sync::Arc<Replica>)> {
-    let reign = epoch.reign();
-    state.replicas.iter().filter(move |(_, r)| r.is_primary() && r.standing.leading == Some(reign))
+fn leading(
+    state: &WritesState,
+    epoch: Epoch,
+) -> impl Iterator<Item = (&ReplicaId, &std::sync::Arc<ModelReplica>)> {
+    let term = epoch.term();
+    state.replicas.iter().filter(move |(_, r)| r.is_primary() && r.fencing.leading == Some(term))
 }
 
 /// Checks safety:steps-once when an order completes.
-pub fn obeyed(state: &mut State, letter: Letter, took_effect: bool) {
-    let promise = state.replicas.get(&letter.replica).map(|r| r.standing.promise());
-    if took_effect && promise.is_some_and(|p| p > letter.epoch.reign()) {
+pub fn check_order(state: &mut WritesState, letter: OrderKey, took_effect: bool) {
+    let promise = state.replicas.get(&letter.replica).map(|r| r.fencing.promise());
+    if took_effect && promise.is_some_and(|p| p > letter.epoch.term()) {
         state.broken.get_or_insert(property::STEPS_ONCE);
     }
 }
 
 /// Checks a coordinator's change of the map. A loss must be a single step of a running forced recovery
 /// (safety:loss-by-order-only), and a replaced attempt must change nothing (safety:steps-once).
-pub fn recorded(before: &Map, after: &mut State, attempt: Option<(OperationId, u32)>) {
+pub fn check_map_change(before: &ModelMap, after: &mut WritesState, attempt: Option<(OperationId, u32)>) {
     let (Some(was), Some(is)) = (before.database(), after.map.database()) else { return };
     let by = attempt.and_then(|(id, number)| Some((before.0.operations.get(&id)?, number)));
     let replaced = by.is_some_and(|(operation, number)| operation.attempt != number);
     let ordered = by.is_some_and(|(operation, _)| {
         matches!(operation.kind, OperationKind::ForceRecover { .. })
             && operation.state == OperationState::Running
-            && !matches!(operation.step, Step::Recovering { .. })
+            && !matches!(operation.step, OperationStep::Recovering { .. })
     });
     if is.epoch.data_loss > was.epoch.data_loss && !(ordered && is.epoch.data_loss == was.epoch.data_loss + 1)
     {
@@ -178,28 +185,28 @@ pub fn recorded(before: &Map, after: &mut State, attempt: Option<(OperationId, u
 }
 
 /// Checks safety:one-primary and safety:open-after-barrier on a transition.
-pub fn stepped(last: &State, next: &mut State) {
-    let epoch = |s: &State| s.map.database().map(|d| d.epoch);
+pub fn check_transition(last: &WritesState, next: &mut WritesState) {
+    let epoch = |s: &WritesState| s.map.database().map(|d| d.epoch);
     let mut broken = epoch(next) < epoch(last);
     let mut leads: BTreeMap<Epoch, ReplicaId> = BTreeMap::new();
     let mut opened = Vec::new();
     for (id, replica) in &next.replicas {
         let before = last.replicas.get(id);
-        broken |= before.is_some_and(|b| b.standing.promise() > replica.standing.promise());
-        if let Some(reign) = replica.standing.leading {
-            broken |= next.reigns.get(&reign).is_some_and(|leader| leader != id);
-            leads.insert(reign, *id);
+        broken |= before.is_some_and(|b| b.fencing.promise() > replica.fencing.promise());
+        if let Some(term) = replica.fencing.leading {
+            broken |= next.terms.get(&term).is_some_and(|leader| leader != id);
+            leads.insert(term, *id);
         }
         if replica.gate.is_open() && before.is_none_or(|b| b.gate != replica.gate) {
             opened.push(*id);
         }
     }
-    next.reigns.extend(leads);
+    next.terms.extend(leads);
     let missing = |id: &ReplicaId| {
         let Some(record) = next.map.database() else { return false };
-        let GateReport::Open(reign) = next.replicas[id].gate else { return false };
-        let of_record = record.epoch.same_reign(reign) && record.current.primary == *id;
-        of_record && !agent::holds_row(next, &record.current, reign)
+        let GateReport::Open(term) = next.replicas[id].gate else { return false };
+        let of_record = record.epoch.same_term(term) && record.current.primary == *id;
+        of_record && !agent::holds_row(next, &record.current, term)
     };
     let row_missing = opened.iter().any(missing);
     if broken {

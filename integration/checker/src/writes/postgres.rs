@@ -9,7 +9,7 @@ use quorate_model::{Epoch, Lsn, Position, ReplicaId, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Entry {
+pub enum WalEntry {
     /// A client's commit.
     Write(u8),
     /// The epoch row and the barrier's commit after it.
@@ -20,69 +20,70 @@ pub enum Entry {
     Shutdown,
 }
 
-impl Entry {
+impl WalEntry {
     fn len(self) -> u64 {
         match self {
-            Entry::Write(0) => 8,
+            WalEntry::Write(0) => 8,
             _ => 1,
         }
     }
 }
 
-/// The value of `synchronous_standby_names`: any `k` of `who`.
+/// The value of `synchronous_standby_names`: any `k` of `standbys`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Names {
+pub struct ModelSyncNames {
     pub k: usize,
-    pub who: BTreeSet<ReplicaId>,
+    pub standbys: BTreeSet<ReplicaId>,
 }
 
-impl Names {
+impl ModelSyncNames {
     /// Parses the output of [`quorate_model::Configuration::sync_names`]. The sentinel and any other text
     /// name no standby.
-    pub fn parse(text: &str) -> Names {
+    pub fn parse(text: &str) -> ModelSyncNames {
         let inner = text.split_once('(').map_or("", |(_, rest)| rest.trim_end_matches(')'));
         let k = text.split_whitespace().nth(1).and_then(|k| k.parse().ok()).unwrap_or(1);
-        let who = inner.split(',').filter_map(|name| ReplicaId::from_standby_name(name.trim())).collect();
-        Names { k, who }
+        let standbys =
+            inner.split(',').filter_map(|name| ReplicaId::from_standby_name(name.trim())).collect();
+        ModelSyncNames { k, standbys }
     }
 }
 
 /// The primary's state for one standby.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Sender {
+pub struct ModelWalSender {
     /// What the standby acknowledged.
     pub flushed: usize,
     /// The old names, until this walsender reloads. Walsenders reload independently.
-    pub stale: Option<Names>,
+    pub stale: Option<ModelSyncNames>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Mode {
+pub enum ModelMode {
     Down,
     Standby,
     Primary,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Instance {
-    pub mode: Mode,
-    pub log: Vec<Entry>,
-    pub names: Names,
-    pub senders: BTreeMap<ReplicaId, Sender>,
+pub struct ModelInstance {
+    pub mode: ModelMode,
+    pub log: Vec<WalEntry>,
+    pub names: ModelSyncNames,
+    pub senders: BTreeMap<ReplicaId, ModelWalSender>,
 }
 
-impl Instance {
-    pub fn new(mode: Mode, log: Vec<Entry>, names: Names) -> Instance {
-        Instance { mode, log, names, senders: BTreeMap::new() }
+impl ModelInstance {
+    pub fn new(mode: ModelMode, log: Vec<WalEntry>, names: ModelSyncNames) -> ModelInstance {
+        ModelInstance { mode, log, names, senders: BTreeMap::new() }
     }
 
     pub fn timeline(&self) -> Timeline {
-        Timeline(1 + self.log.iter().filter(|e| matches!(e, Entry::Fork { .. })).count() as u32)
+        Timeline(1 + self.log.iter().filter(|e| matches!(e, WalEntry::Fork { .. })).count() as u32)
     }
 
     /// Where each older timeline was left, oldest first: the history file.
     pub fn history(&self) -> Vec<(Timeline, Lsn)> {
-        let forks = self.log.iter().enumerate().filter(|(_, e)| matches!(e, Entry::Fork { .. }));
+        let forks = self.log.iter().enumerate().filter(|(_, e)| matches!(e, WalEntry::Fork { .. }));
         forks.zip(1u32..).map(|((at, _), timeline)| (Timeline(timeline), self.lsn(at))).collect()
     }
 
@@ -97,7 +98,7 @@ impl Instance {
 
     pub fn epoch(&self) -> Epoch {
         let rows = self.log.iter().filter_map(|e| match e {
-            Entry::Row(epoch) => Some(*epoch),
+            WalEntry::Row(epoch) => Some(*epoch),
             _ => None,
         });
         rows.max().unwrap_or_default()
@@ -109,9 +110,9 @@ impl Instance {
         let mut rows = BTreeMap::new();
         for entry in &self.log {
             match entry {
-                Entry::Row(epoch) => drop(rows.entry(epoch.reign()).or_insert(timeline)),
-                Entry::Fork { .. } => timeline.0 += 1,
-                Entry::Write(_) | Entry::Shutdown => {}
+                WalEntry::Row(epoch) => drop(rows.entry(epoch.term()).or_insert(timeline)),
+                WalEntry::Fork { .. } => timeline.0 += 1,
+                WalEntry::Write(_) | WalEntry::Shutdown => {}
             }
         }
         rows.into_iter().collect()
@@ -122,20 +123,21 @@ impl Instance {
     }
 
     pub fn stop(&mut self) {
-        self.mode = Mode::Down;
+        self.mode = ModelMode::Down;
         self.senders.clear();
     }
 
     pub fn promote(&mut self, me: ReplicaId) {
-        if self.mode == Mode::Primary {
+        if self.mode == ModelMode::Primary {
             return;
         }
-        let nth = self.log.iter().filter(|e| matches!(e, Entry::Fork { by, .. } if *by == me)).count() as u8;
-        self.log.push(Entry::Fork { by: me, nth });
-        self.mode = Mode::Primary;
+        let nth =
+            self.log.iter().filter(|e| matches!(e, WalEntry::Fork { by, .. } if *by == me)).count() as u8;
+        self.log.push(WalEntry::Fork { by: me, nth });
+        self.mode = ModelMode::Primary;
     }
 
-    pub fn set_names(&mut self, names: Names) {
+    pub fn set_names(&mut self, names: ModelSyncNames) {
         if self.names == names {
             return;
         }
@@ -149,21 +151,21 @@ impl Instance {
         self.senders.retain(|standby, _| keep(*standby));
     }
 
-    fn names_of<'a>(&'a self, sender: &'a Sender) -> &'a Names {
+    fn names_of<'a>(&'a self, sender: &'a ModelWalSender) -> &'a ModelSyncNames {
         sender.stale.as_ref().unwrap_or(&self.names)
     }
 
     /// Standbys that count now, each by its own walsender's names.
-    pub fn counted(&self) -> impl Iterator<Item = (ReplicaId, &Sender)> {
+    pub fn counted(&self) -> impl Iterator<Item = (ReplicaId, &ModelWalSender)> {
         let each = self.senders.iter().map(|(id, sender)| (*id, sender));
-        each.filter(|(id, sender)| self.names_of(sender).who.contains(id))
+        each.filter(|(id, sender)| self.names_of(sender).standbys.contains(id))
     }
 
     /// The number of entries whose commits may return: the most that any walsender releases by its own names.
     pub fn released(&self) -> usize {
         let mut flushed: Vec<usize> = self.counted().map(|(_, sender)| sender.flushed).collect();
         flushed.sort_unstable_by(|a, b| b.cmp(a));
-        let by = |sender: &Sender| {
+        let by = |sender: &ModelWalSender| {
             let k = self.names_of(sender).k;
             k.checked_sub(1).and_then(|at| flushed.get(at)).copied().unwrap_or(0)
         };
@@ -172,7 +174,7 @@ impl Instance {
 
     /// Whether PostgreSQL would stream to this standby: its timeline must be in the history, and its WAL must
     /// not pass the switch point. PostgreSQL compares no content.
-    pub fn streams_to(&self, standby: &Instance) -> bool {
+    pub fn streams_to(&self, standby: &ModelInstance) -> bool {
         let (timeline, end) = (standby.timeline(), standby.end());
         if timeline == self.timeline() {
             return end <= self.end();
@@ -185,12 +187,12 @@ impl Instance {
 mod tests {
     use super::*;
 
-    fn primary(senders: &[(u64, usize)], k: usize, who: &[u64]) -> Instance {
-        let names = Names { k, who: who.iter().copied().map(ReplicaId).collect() };
-        let mut instance = Instance::new(Mode::Primary, vec![Entry::Write(0); 9], names);
+    fn primary(senders: &[(u64, usize)], k: usize, standbys: &[u64]) -> ModelInstance {
+        let names = ModelSyncNames { k, standbys: standbys.iter().copied().map(ReplicaId).collect() };
+        let mut instance = ModelInstance::new(ModelMode::Primary, vec![WalEntry::Write(0); 9], names);
         instance.senders = senders
             .iter()
-            .map(|(id, flushed)| (ReplicaId(*id), Sender { flushed: *flushed, stale: None }))
+            .map(|(id, flushed)| (ReplicaId(*id), ModelWalSender { flushed: *flushed, stale: None }))
             .collect();
         instance
     }
@@ -198,8 +200,8 @@ mod tests {
     #[test]
     fn reads_the_names_of_a_configuration() {
         let c = quorate_model::Configuration::new(ReplicaId(1), [ReplicaId(2), ReplicaId(3)], 1);
-        assert_eq!(Names::parse(&c.sync_names()), Names { k: 1, who: c.voters });
-        assert!(Names::parse(quorate_model::configuration::SENTINEL_SYNC_NAMES).who.is_empty());
+        assert_eq!(ModelSyncNames::parse(&c.sync_names()), ModelSyncNames { k: 1, standbys: c.voters });
+        assert!(ModelSyncNames::parse(quorate_model::configuration::SENTINEL_SYNC_NAMES).standbys.is_empty());
     }
 
     #[test]
@@ -212,7 +214,7 @@ mod tests {
     #[test]
     fn a_walsender_goes_by_the_old_names_until_it_has_read_the_new() {
         let mut p = primary(&[(2, 5), (3, 7)], 1, &[2, 3]);
-        p.set_names(Names { k: 1, who: [ReplicaId(2)].into() });
+        p.set_names(ModelSyncNames { k: 1, standbys: [ReplicaId(2)].into() });
         assert_eq!(p.released(), 7, "r3's walsender has not read that it counts no more");
         p.cut(|r| r != ReplicaId(3));
         assert_eq!(p.released(), 5);
@@ -220,7 +222,8 @@ mod tests {
 
     #[test]
     fn the_same_timeline_twice_streams_garbage() {
-        let mut a = Instance::new(Mode::Standby, vec![Entry::Write(1)], Names::parse(""));
+        let mut a =
+            ModelInstance::new(ModelMode::Standby, vec![WalEntry::Write(1)], ModelSyncNames::parse(""));
         let mut b = a.clone();
         a.promote(ReplicaId(1));
         b.promote(ReplicaId(2));

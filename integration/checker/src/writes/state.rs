@@ -1,11 +1,11 @@
 //! The state of the writes model: a cluster with one database.
 
-use super::postgres::{Instance, Mode, Names};
-use crate::decisions::Quirk;
+use super::postgres::{ModelInstance, ModelMode, ModelSyncNames};
+use crate::decisions::Mutation;
 use quorate_clock::BootTime;
 use quorate_model::{Database, Epoch, GateReport, NodeId, OperationId, PartitionMap, Position, ReplicaId};
-use quorate_reconfig_agent::agent::fencing::Standing;
-use quorate_reconfig_agent::decide::{Claim, OrderKind, Progress, What};
+use quorate_reconfig_agent::agent::fencing::FencingState;
+use quorate_reconfig_agent::decide::{OperationClaim, OrderAction, OrderKind, TermProgress};
 use quorate_reconfig_agent::tunnel::Route;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -14,17 +14,17 @@ use std::sync::Arc;
 /// The partition map, compared by databases and operations only. Nodes never change here, and no decision
 /// reads events.
 #[derive(Clone, Debug)]
-pub struct Map(pub Arc<PartitionMap>);
+pub struct ModelMap(pub Arc<PartitionMap>);
 
-impl Map {
+impl ModelMap {
     /// The record of the one database.
     pub fn database(&self) -> Option<&Database> {
         self.0.databases.values().next()
     }
 }
 
-impl PartialEq for Map {
-    fn eq(&self, other: &Map) -> bool {
+impl PartialEq for ModelMap {
+    fn eq(&self, other: &ModelMap) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
             || (self.0.databases == other.0.databases
                 && self.0.operations == other.0.operations
@@ -32,9 +32,9 @@ impl PartialEq for Map {
     }
 }
 
-impl Eq for Map {}
+impl Eq for ModelMap {}
 
-impl Hash for Map {
+impl Hash for ModelMap {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.0.databases, &self.0.operations, self.0.last_id).hash(state);
     }
@@ -42,67 +42,67 @@ impl Hash for Map {
 
 /// The standbys that a primary's node admits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Admission {
-    pub reign: Epoch,
+pub struct ModelAdmission {
+    pub term: Epoch,
     pub allowed: BTreeSet<ReplicaId>,
 }
 
 /// An accepted order in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Work {
+pub enum OrderInProgress {
     /// Sync names are set, the instance is about to be promoted.
-    Promoting { letter: Letter, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid },
+    Promoting { letter: OrderKey, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid },
     /// The instance is promoted; the epoch row and the admission of standbys are next.
-    Leading { letter: Letter, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid, was_primary: bool },
+    Leading { letter: OrderKey, allowed: BTreeSet<ReplicaId>, uuid: uuid::Uuid, was_primary: bool },
     /// The admission is updated; the sync names are next.
-    Naming { letter: Letter, names: Names },
+    Naming { letter: OrderKey, names: ModelSyncNames },
     /// The barrier waits until the quorum has this many entries.
-    Passing { letter: Letter, entries: usize },
+    Passing { letter: OrderKey, entries: usize },
     /// The node lost power, and the sender has not noticed yet.
-    Lost { letter: Letter },
+    Lost { letter: OrderKey },
 }
 
-impl Work {
-    pub fn letter(&self) -> Letter {
+impl OrderInProgress {
+    pub fn letter(&self) -> OrderKey {
         match self {
-            Work::Promoting { letter, .. }
-            | Work::Leading { letter, .. }
-            | Work::Naming { letter, .. }
-            | Work::Passing { letter, .. }
-            | Work::Lost { letter } => *letter,
+            OrderInProgress::Promoting { letter, .. }
+            | OrderInProgress::Leading { letter, .. }
+            | OrderInProgress::Naming { letter, .. }
+            | OrderInProgress::Passing { letter, .. }
+            | OrderInProgress::Lost { letter } => *letter,
         }
     }
 }
 
 /// One replica on its node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Replica {
+pub struct ModelReplica {
     pub node: NodeId,
     /// Only its promise survives a power loss.
-    pub standing: Standing,
-    pub instance: Instance,
+    pub fencing: FencingState,
+    pub instance: ModelInstance,
     /// The secondary's end of its tunnel.
     pub downstream: Option<Route>,
     /// The primary's end of every tunnel to it.
-    pub upstream: Option<Admission>,
+    pub upstream: Option<ModelAdmission>,
     pub gate: GateReport,
     /// The expiry of its lease.
     pub lease: Option<BootTime>,
     /// The last term in which the coordinator saw its gate open.
     pub led: Option<Epoch>,
-    pub work: Vec<Work>,
+    pub work: Vec<OrderInProgress>,
     /// History variable: the end of discarded WAL, until the replica passes it again.
     pub floor: Option<Position>,
     /// The last route, as stored in a local file. Only a mutant writes one.
     pub file: Option<Route>,
-    pub quirk: Quirk,
+    pub mutation: Mutation,
 }
 
-impl Replica {
-    pub fn new(node: NodeId, promise: Epoch, instance: Instance) -> Replica {
-        Replica {
+impl ModelReplica {
+    pub fn new(node: NodeId, promise: Epoch, instance: ModelInstance) -> ModelReplica {
+        ModelReplica {
             node,
-            standing: Standing::new(promise, 0),
+            fencing: FencingState::new(promise, 0),
             instance,
             downstream: None,
             upstream: None,
@@ -112,7 +112,7 @@ impl Replica {
             work: Vec::new(),
             floor: None,
             file: None,
-            quirk: Quirk::None,
+            mutation: Mutation::None,
         }
     }
 
@@ -138,7 +138,7 @@ impl Replica {
     }
 
     pub fn is_primary(&self) -> bool {
-        self.instance.mode == Mode::Primary
+        self.instance.mode == ModelMode::Primary
     }
 
     /// Cuts all streams and refuses new ones until the next admission.
@@ -147,23 +147,23 @@ impl Replica {
         self.instance.senders.clear();
     }
 
-    pub fn admit(&mut self, reign: Epoch, allowed: BTreeSet<ReplicaId>) {
-        let goes_on = self.upstream.as_ref().is_some_and(|a| a.reign == reign);
+    pub fn admit(&mut self, term: Epoch, allowed: BTreeSet<ReplicaId>) {
+        let goes_on = self.upstream.as_ref().is_some_and(|a| a.term == term);
         self.instance.cut(|r| goes_on && allowed.contains(&r));
-        self.upstream = Some(Admission { reign, allowed });
+        self.upstream = Some(ModelAdmission { term, allowed });
     }
 }
 
 /// A voter's grant in flight to the primary of that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Word {
+pub struct GrantInFlight {
     pub epoch: Epoch,
     pub by: ReplicaId,
 }
 
 /// Identifies an order in flight. A repeated order has the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Letter {
+pub struct OrderKey {
     pub from: NodeId,
     pub epoch: Epoch,
     pub replica: ReplicaId,
@@ -173,62 +173,62 @@ pub struct Letter {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Coordinator {
+pub struct ModelCoordinator {
     pub me: NodeId,
-    pub progress: Progress,
+    pub progress: TermProgress,
     /// The attempts of operations that it owns.
-    pub claims: BTreeMap<OperationId, Claim>,
+    pub claims: BTreeMap<OperationId, OperationClaim>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Spent {
+pub struct WriteBudgetUsed {
     pub writes: u8,
     pub faults: u8,
     pub switchovers: u8,
     pub moves: u8,
-    pub words: u8,
+    pub forced_recoveries: u8,
     pub cancels: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct State {
-    pub map: Map,
-    pub replicas: BTreeMap<ReplicaId, Arc<Replica>>,
+pub struct WritesState {
+    pub map: ModelMap,
+    pub replicas: BTreeMap<ReplicaId, Arc<ModelReplica>>,
     /// Nodes without power.
     pub off: BTreeSet<NodeId>,
     /// Nodes that the leader believes to be down.
     pub suspected: BTreeSet<NodeId>,
     /// A node with a stale map, and that map.
-    pub frozen: Option<(NodeId, Map)>,
-    pub leader: Arc<Coordinator>,
+    pub frozen: Option<(NodeId, ModelMap)>,
+    pub leader: Arc<ModelCoordinator>,
     /// A replaced coordinator that continues with its stale map.
-    pub zombie: Option<(Arc<Coordinator>, Map)>,
-    pub network: BTreeMap<Letter, What>,
+    pub zombie: Option<(Arc<ModelCoordinator>, ModelMap)>,
+    pub network: BTreeMap<OrderKey, OrderAction>,
     /// Lease grants in flight.
-    pub words: BTreeSet<Word>,
-    pub spent: Spent,
+    pub grants: BTreeSet<GrantInFlight>,
+    pub spent: WriteBudgetUsed,
     /// History variable: acknowledged writes and their terms.
     pub acknowledged: BTreeMap<u8, Epoch>,
     /// History variable: the primary of each term.
-    pub reigns: BTreeMap<Epoch, ReplicaId>,
+    pub terms: BTreeMap<Epoch, ReplicaId>,
     /// History variable: a property that a transition violated.
     pub broken: Option<&'static str>,
 }
 
-impl State {
-    pub fn replica(&mut self, id: ReplicaId) -> Option<&mut Replica> {
+impl WritesState {
+    pub fn replica(&mut self, id: ReplicaId) -> Option<&mut ModelReplica> {
         self.replicas.get_mut(&id).map(Arc::make_mut)
     }
 
     /// That node's copy of the map.
-    pub fn map_at(&self, node: NodeId) -> &Map {
+    pub fn map_at(&self, node: NodeId) -> &ModelMap {
         match &self.frozen {
             Some((frozen, map)) if *frozen == node => map,
             _ => &self.map,
         }
     }
 
-    pub fn is_on(&self, replica: &Replica) -> bool {
+    pub fn is_on(&self, replica: &ModelReplica) -> bool {
         !self.off.contains(&replica.node)
     }
 
@@ -242,8 +242,8 @@ impl State {
         self.is_on(p)
             && self.is_on(s)
             && p.is_primary()
-            && s.instance.mode == Mode::Standby
-            && matches!((route, admission), (Some(r), Some(a)) if r.epoch == a.reign)
+            && s.instance.mode == ModelMode::Standby
+            && matches!((route, admission), (Some(r), Some(a)) if r.epoch == a.term)
     }
 
     /// Whether WAL flows: the tunnel is connected and PostgreSQL accepts the standby's position.
@@ -254,6 +254,6 @@ impl State {
 }
 
 /// Sync names that match no standby.
-pub fn nobody() -> Names {
-    Names { k: 1, who: BTreeSet::new() }
+pub fn empty_sync_names() -> ModelSyncNames {
+    ModelSyncNames { k: 1, standbys: BTreeSet::new() }
 }

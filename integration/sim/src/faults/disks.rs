@@ -2,49 +2,49 @@
 
 use super::{Nemesis, Undo, victim};
 use crate::conditions::DiskFault;
-use crate::dice::Dice;
+use crate::dice::SimRng;
 use crate::trace;
-use crate::world::World;
+use crate::world::SimWorld;
 use quorate_model::{DatabaseId, NodeId, ReplicaId};
 
 impl Nemesis {
     /// For a while, a node's disk is full or the daemon's own writes fail.
-    pub(super) fn bad_disk(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    pub(super) fn bad_disk(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let &node = dice.pick(world.ids())?;
         let fault = if dice.chance(500) { DiskFault::Full } else { DiskFault::Failing };
         let lasts = dice.between(200, 8_000);
         trace::note(&format!("FAULT the disk of {node}: {fault:?} for {lasts} ms"));
-        self.spoil(world, vec![node], fault, lasts);
+        self.inject_disk_fault(world, vec![node], fault, lasts);
         Some(if fault == DiskFault::Full { "disk full" } else { "disk errors" })
     }
 
     /// Replicas have the same size, so their disks tend to fill together.
-    pub(super) fn all_disks_full(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    pub(super) fn all_disks_full(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let lasts = dice.between(1_000, 12_000);
         trace::note(&format!("FAULT all disks are full for {lasts} ms"));
-        self.spoil(world, world.ids().to_vec(), DiskFault::Full, lasts);
+        self.inject_disk_fault(world, world.ids().to_vec(), DiskFault::Full, lasts);
         Some("all disks full")
     }
 
-    fn spoil(&mut self, world: &World, nodes: Vec<NodeId>, fault: DiskFault, lasts: u64) {
+    fn inject_disk_fault(&mut self, world: &SimWorld, nodes: Vec<NodeId>, fault: DiskFault, lasts: u64) {
         set_fault(world, &nodes, Some(fault));
         self.undo.push((world.now_ms + lasts, Undo::DiskFault(nodes)));
     }
 }
 
-pub(super) fn set_fault(world: &World, nodes: &[NodeId], fault: Option<DiskFault>) {
+pub(super) fn set_fault(world: &SimWorld, nodes: &[NodeId], fault: Option<DiskFault>) {
     world.nodes.iter().filter(|node| nodes.contains(&node.id)).for_each(|node| node.set_disk_fault(fault));
 }
 
 /// Deletes a replica's directory, provided that all acknowledged commits survive elsewhere. This includes the
 /// time after a failover, before the database has all its replicas again.
-pub(super) fn lose_disk(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+pub(super) fn lose_disk(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let map = world.map();
     let spare: Vec<DatabaseId> =
         world.databases.iter().copied().filter(|d| world.can_spare_one(&map, *d)).collect();
     let &database = dice.pick(&spare)?;
     let record = map.databases.get(&database)?;
-    let is_whole = world.is_whole(&map, database);
+    let is_whole = world.is_healthy(&map, database);
     let replicas: Vec<_> = record.replicas.iter().map(|(id, r)| (*id, r.node)).collect();
     let &(replica, node) = dice.pick(&replicas)?;
     let at = world.nodes.iter().position(|n| n.id == node && n.is_up())?;
@@ -55,7 +55,7 @@ pub(super) fn lose_disk(world: &mut World, dice: &mut Dice) -> Option<&'static s
 }
 
 /// Crashes the node and empties these replicas' directories, including their promises.
-pub fn wipe(world: &mut World, at: usize, replicas: &[ReplicaId]) {
+pub fn wipe(world: &mut SimWorld, at: usize, replicas: &[ReplicaId]) {
     world.crash(at, true);
     let node = world.nodes[at].id;
     for replica in replicas {
@@ -66,7 +66,7 @@ pub fn wipe(world: &mut World, at: usize, replicas: &[ReplicaId]) {
 
 /// Deletes all replicas of a node, if their databases are healthy. At most once per world, and only while all
 /// nodes are up, the node also loses its copy of the map and has to rejoin.
-pub(super) fn lose_disks_of_node(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+pub(super) fn lose_disks_of_node(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let node = world.nodes[at].id;
     let map = world.map();
@@ -74,7 +74,7 @@ pub(super) fn lose_disks_of_node(world: &mut World, dice: &mut Dice) -> Option<&
     // Start from the disks, because the running nodes may have a stale map or none.
     let whole = replicas.iter().all(|replica| {
         let of = map.databases.values().find(|record| record.replicas.contains_key(replica));
-        of.is_some_and(|record| world.is_whole(&map, record.id))
+        of.is_some_and(|record| world.is_healthy(&map, record.id))
     });
     if !whole || replicas.is_empty() {
         return None;
@@ -92,10 +92,10 @@ pub(super) fn lose_disks_of_node(world: &mut World, dice: &mut Dice) -> Option<&
 }
 
 /// Deletes two of a database's three replicas, which requires a forced recovery.
-pub(super) fn lose_quorum(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+pub(super) fn lose_quorum(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let map = world.map();
     let whole: Vec<DatabaseId> =
-        world.databases.iter().copied().filter(|d| world.is_whole(&map, *d)).collect();
+        world.databases.iter().copied().filter(|d| world.is_healthy(&map, *d)).collect();
     let &database = dice.pick(&whole)?;
     let record = map.databases.get(&database)?;
     let mut replicas: Vec<(ReplicaId, NodeId)> =
@@ -116,6 +116,6 @@ pub(super) fn lose_quorum(world: &mut World, dice: &mut Dice) -> Option<&'static
         wipe(world, at, &[replica]);
         world.nodes[at].restart_at = Some(world.now_ms + dice.between(50, 2_000));
     }
-    world.operator.knows_of_ruin(database);
+    world.operator.report_damage(database);
     Some("quorum loss")
 }

@@ -2,10 +2,10 @@
 
 mod disks;
 
-use crate::dice::Dice;
+use crate::dice::SimRng;
 use crate::pg::instance::SimInstance;
 use crate::trace;
-use crate::world::World;
+use crate::world::SimWorld;
 pub use disks::wipe;
 use disks::{lose_disk, lose_disks_of_node, lose_quorum, set_fault};
 use quorate_model::{Command, NodeId};
@@ -48,7 +48,7 @@ impl Nemesis {
         self.tally.iter().filter(|(kind, _)| !kind.starts_with("order")).map(|(_, count)| count).sum()
     }
 
-    pub fn step(&mut self, world: &mut World) {
+    pub fn step(&mut self, world: &mut SimWorld) {
         let now = world.now_ms;
         let due = self.undo.iter().any(|(at, _)| *at <= now);
         if due {
@@ -61,7 +61,7 @@ impl Nemesis {
                 Undo::Cut(links) => Some(links),
                 _ => None,
             });
-            world.net.weather(|w| w.cut.extend(cut.flatten().copied()));
+            world.net.link_faults(|w| w.cut.extend(cut.flatten().copied()));
         }
         if now < self.next {
             return;
@@ -74,7 +74,7 @@ impl Nemesis {
     }
 
     /// In some worlds, cuts the link between two nodes for a long time. Returns when that ends, or zero.
-    pub fn begin(&mut self, world: &mut World) -> u64 {
+    pub fn begin(&mut self, world: &mut SimWorld) -> u64 {
         let mut dice = world.dice.fork();
         if !dice.chance(LONG_PARTITION_PERMILLE) {
             return 0;
@@ -90,16 +90,16 @@ impl Nemesis {
     }
 
     /// Ends all faults.
-    pub fn heal(&mut self, world: &mut World) {
+    pub fn heal(&mut self, world: &mut SimWorld) {
         for (_, undo) in std::mem::take(&mut self.undo) {
             end(world, undo);
         }
-        world.net.weather(|w| *w = Default::default());
-        world.conditions.all_disks_well();
+        world.net.link_faults(|w| *w = Default::default());
+        world.conditions.clear_slow_disks();
         let now = world.now_ms;
         for node in &mut world.nodes {
             node.paused_until = node.paused_until.map(|until| until.min(now));
-            node.rests_for = 1;
+            node.restart_delay_ms = 1;
             if !node.is_up() && !node.is_gone {
                 node.restart_at = Some(now + 1);
             }
@@ -107,7 +107,7 @@ impl Nemesis {
         trace::note("HEAL");
     }
 
-    fn inject(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn inject(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         match dice.below(110) {
             0..8 => self.cut_pair(world, dice),
             8..17 => self.cut_one_way(world, dice),
@@ -130,16 +130,16 @@ impl Nemesis {
             100..102 => self.bad_disk(world, dice),
             102 => self.all_disks_full(world, dice),
             103..106 => self.stop_cut_off(world, dice),
-            _ => stop_in_order(world, dice),
+            _ => stop_gracefully(world, dice),
         }
     }
 
-    fn cut(&mut self, world: &mut World, links: Vec<Link>, until: u64) {
-        world.net.weather(|w| w.cut.extend(links.iter().copied()));
+    fn cut(&mut self, world: &mut SimWorld, links: Vec<Link>, until: u64) {
+        world.net.link_faults(|w| w.cut.extend(links.iter().copied()));
         self.undo.push((until, Undo::Cut(links)));
     }
 
-    fn cut_pair(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn cut_pair(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let (a, b) = pair(world, dice)?;
         let lasts = dice.between(100, 4_000);
         trace::note(&format!("FAULT {a} and {b} cut off from each other for {lasts} ms"));
@@ -147,7 +147,7 @@ impl Nemesis {
         Some("partial partition")
     }
 
-    fn cut_one_way(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn cut_one_way(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let (a, b) = pair(world, dice)?;
         let lasts = dice.between(100, 4_000);
         trace::note(&format!("FAULT nothing from {a} to {b} for {lasts} ms"));
@@ -155,7 +155,7 @@ impl Nemesis {
         Some("one-way partition")
     }
 
-    fn isolate(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn isolate(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let &alone = dice.pick(world.ids())?;
         let (out, into) = (dice.chance(750), dice.chance(750));
         let others = world.ids().iter().copied().filter(|n| *n != alone);
@@ -173,7 +173,7 @@ impl Nemesis {
     }
 
     /// Isolates a node and then stops its daemon gracefully, while commits wait there for a quorum.
-    fn stop_cut_off(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn stop_cut_off(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let at = victim(world, dice)?;
         let alone = world.nodes[at].id;
         let others = world.ids().iter().copied().filter(|n| *n != alone);
@@ -188,7 +188,7 @@ impl Nemesis {
         Some("orderly stop without a network")
     }
 
-    fn split(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn split(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let sides: Vec<(NodeId, u64)> = world.ids().iter().map(|n| (*n, dice.below(3))).collect();
         // Side 2 sees both others.
         let apart = |a: u64, b: u64| a != b && a != 2 && b != 2;
@@ -205,25 +205,25 @@ impl Nemesis {
         Some("partition")
     }
 
-    fn lossy(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn lossy(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let links = some_links(world, dice);
         let (loss, lasts) = (dice.between(20, 500), dice.between(500, 4_000));
         trace::note(&format!("FAULT {} links lose {loss}/1000 for {lasts} ms", links.len()));
-        world.net.weather(|w| w.loss.extend(links.iter().map(|l| (*l, loss))));
+        world.net.link_faults(|w| w.loss.extend(links.iter().map(|l| (*l, loss))));
         self.undo.push((world.now_ms + lasts, Undo::Loss(links)));
         Some("lossy links")
     }
 
-    fn slow(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn slow(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let links = some_links(world, dice);
         let (up_to, lasts) = (dice.between(10, 600), dice.between(500, 4_000));
         trace::note(&format!("FAULT {} links slow by up to {up_to} ms for {lasts} ms", links.len()));
-        world.net.weather(|w| w.slow.extend(links.iter().map(|l| (*l, up_to))));
+        world.net.link_faults(|w| w.slow.extend(links.iter().map(|l| (*l, up_to))));
         self.undo.push((world.now_ms + lasts, Undo::Slow(links)));
         Some("slow links")
     }
 
-    fn slow_disk(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn slow_disk(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let &node = dice.pick(world.ids())?;
         let (up_to, lasts) = (dice.between(30, 1_500), dice.between(300, 4_000));
         trace::note(&format!("FAULT flushes on {node} take up to {up_to} ms for {lasts} ms"));
@@ -233,7 +233,7 @@ impl Nemesis {
     }
 
     /// SIGSTOP of a postmaster or of all its processes. The daemon's probe detects it.
-    fn hang_postmaster(&mut self, world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+    fn hang_postmaster(&mut self, world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
         let (at, victim) = instance(world, dice)?;
         let all = dice.chance(500);
         // Some hangs outlast the time after which the daemon kills a hung secondary.
@@ -251,14 +251,14 @@ impl Nemesis {
     }
 }
 
-fn end(world: &mut World, undo: Undo) {
+fn end(world: &mut SimWorld, undo: Undo) {
     match undo {
-        Undo::Cut(links) => world.net.weather(|w| w.cut.retain(|link| !links.contains(link))),
-        Undo::Loss(links) => world.net.weather(|w| w.loss.retain(|link, _| !links.contains(link))),
-        Undo::Slow(links) => world.net.weather(|w| w.slow.retain(|link, _| !links.contains(link))),
+        Undo::Cut(links) => world.net.link_faults(|w| w.cut.retain(|link| !links.contains(link))),
+        Undo::Loss(links) => world.net.link_faults(|w| w.loss.retain(|link, _| !links.contains(link))),
+        Undo::Slow(links) => world.net.link_faults(|w| w.slow.retain(|link, _| !links.contains(link))),
         Undo::Stop(id, rests_for) => {
             if let Some(node) = world.nodes.iter_mut().find(|n| n.id == id && n.is_up() && !n.is_stopping()) {
-                node.stop_in_order(rests_for);
+                node.stop_gracefully(rests_for);
                 trace::running(NodeId(0));
             }
         }
@@ -266,7 +266,7 @@ fn end(world: &mut World, undo: Undo) {
         Undo::DiskFault(nodes) => set_fault(world, &nodes, None),
         Undo::Hang(id, instance) => {
             if let Some(node) = world.nodes.iter().find(|n| n.id == id) {
-                let went_on = node.as_kernel(|| instance.go_on());
+                let went_on = node.as_kernel(|| instance.resume());
                 trace::running(NodeId(0));
                 trace::note(&format!("{} goes on: {went_on}", instance.replica));
             }
@@ -274,13 +274,13 @@ fn end(world: &mut World, undo: Undo) {
     }
 }
 
-fn pair(world: &World, dice: &mut Dice) -> Option<Link> {
+fn pair(world: &SimWorld, dice: &mut SimRng) -> Option<Link> {
     let &a = dice.pick(world.ids())?;
     let others: Vec<NodeId> = world.ids().iter().copied().filter(|n| *n != a).collect();
     dice.pick(&others).map(|b| (a, *b))
 }
 
-fn some_links(world: &World, dice: &mut Dice) -> Vec<Link> {
+fn some_links(world: &SimWorld, dice: &mut SimRng) -> Vec<Link> {
     let share = dice.between(100, 1000);
     let ids = world.ids();
     let all = ids.iter().flat_map(|a| ids.iter().filter(move |b| *b != a).map(move |b| (*a, *b)));
@@ -288,7 +288,7 @@ fn some_links(world: &World, dice: &mut Dice) -> Vec<Link> {
 }
 
 /// Picks a running node. Rarely does so when two are already unavailable.
-fn victim(world: &World, dice: &mut Dice) -> Option<usize> {
+fn victim(world: &SimWorld, dice: &mut SimRng) -> Option<usize> {
     let well = |at: &usize| {
         let node = &world.nodes[*at];
         node.is_up() && node.paused_until.is_none() && !node.is_stopping()
@@ -302,7 +302,7 @@ fn victim(world: &World, dice: &mut Dice) -> Option<usize> {
 }
 
 /// With `resets`, the process exits and its connections are reset. Otherwise the machine loses power.
-fn crash(world: &mut World, dice: &mut Dice, resets: bool) -> Option<&'static str> {
+fn crash(world: &mut SimWorld, dice: &mut SimRng, resets: bool) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let lasts = if dice.chance(800) { dice.between(100, 3_000) } else { dice.between(3_000, 12_000) };
     let id = world.nodes[at].id;
@@ -313,16 +313,16 @@ fn crash(world: &mut World, dice: &mut Dice, resets: bool) -> Option<&'static st
 }
 
 /// SIGTERM, and a later restart.
-fn stop_in_order(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+fn stop_gracefully(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let rests_for = if dice.chance(800) { dice.between(50, 3_000) } else { dice.between(3_000, 12_000) };
     trace::note(&format!("FAULT {} is stopped gracefully, for {rests_for} ms", world.nodes[at].id));
-    world.nodes[at].stop_in_order(rests_for);
+    world.nodes[at].stop_gracefully(rests_for);
     trace::running(NodeId(0));
     Some("orderly stop")
 }
 
-fn pause(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+fn pause(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let at = victim(world, dice)?;
     let lasts = if dice.chance(500) { dice.between(20, 700) } else { dice.between(700, 8_000) };
     trace::note(&format!("FAULT {} stopped for {lasts} ms", world.nodes[at].id));
@@ -331,16 +331,16 @@ fn pause(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
 }
 
 /// Picks an instance on a running node.
-fn instance(world: &World, dice: &mut Dice) -> Option<(usize, Arc<SimInstance>)> {
+fn instance(world: &SimWorld, dice: &mut SimRng) -> Option<(usize, Arc<SimInstance>)> {
     let up: Vec<usize> = (0..world.nodes.len()).filter(|at| world.nodes[*at].live().is_some()).collect();
     let &at = dice.pick(&up)?;
     let instances = world.nodes[at].live()?.registry.instances();
     Some((at, dice.pick(&instances)?.clone()))
 }
 
-fn kill_postmaster(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+fn kill_postmaster(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let (at, victim) = instance(world, dice)?;
-    let forgets = world.conditions.plant == Some(crate::conditions::Plant::ForgottenFlush);
+    let forgets = world.conditions.plant == Some(crate::conditions::PlantedBug::ForgottenFlush);
     let killed = world.nodes[at].as_kernel(|| victim.kill(dice, forgets));
     trace::running(NodeId(0));
     trace::note(&format!(
@@ -350,7 +350,7 @@ fn kill_postmaster(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     killed.then_some("postmaster kill")
 }
 
-fn drift(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+fn drift(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let at = dice.below(world.nodes.len() as u64) as usize;
     let drift = dice.between(0, 2 * DRIFT_MILLIONTHS) as i64 - DRIFT_MILLIONTHS as i64;
     trace::note(&format!("FAULT the clock of {} runs {drift} millionths fast", world.nodes[at].id));
@@ -358,7 +358,7 @@ fn drift(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     Some("clock drift")
 }
 
-fn switch_over(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+fn switch_over(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let &database = dice.pick(&world.databases)?;
     trace::note(&format!("ORDER switchover of {database}"));
     let now_ms = crate::clock::unix_ms(world.now_ms);
@@ -366,7 +366,7 @@ fn switch_over(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
     Some("order: switchover")
 }
 
-fn relocate(world: &mut World, dice: &mut Dice) -> Option<&'static str> {
+fn relocate(world: &mut SimWorld, dice: &mut SimRng) -> Option<&'static str> {
     let &database = dice.pick(&world.databases)?;
     let map = world.map();
     let record = map.databases.get(&database)?;

@@ -1,7 +1,7 @@
 //! A pipe of bytes: a client's connection, or a session between two nodes.
 
-use super::{Pipe, Waits};
-use crate::net::wire::Message;
+use super::{Pipe, PipePoll};
+use crate::net::wire::PipeMessage;
 use bytes::Bytes;
 use quorate_proxy::pipe::simulated::MemoryStream;
 use std::io;
@@ -13,12 +13,12 @@ pub struct ByteStream {
     pipe: Pipe,
     /// Received bytes not yet read.
     rest: Bytes,
-    said_end: bool,
+    is_shut_down: bool,
 }
 
 impl ByteStream {
     pub fn new(pipe: Pipe) -> ByteStream {
-        ByteStream { pipe, rest: Bytes::new(), said_end: false }
+        ByteStream { pipe, rest: Bytes::new(), is_shut_down: false }
     }
 }
 
@@ -30,11 +30,11 @@ impl AsyncRead for ByteStream {
     ) -> Poll<io::Result<()>> {
         if self.rest.is_empty() {
             match self.pipe.poll_receive(cx) {
-                Waits::For(Message::Bytes(bytes)) => self.rest = bytes,
-                Waits::For(_) => return Poll::Ready(Err(io::ErrorKind::InvalidData.into())),
-                Waits::Ended => return Poll::Ready(Ok(())),
-                Waits::Broken => return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
-                Waits::Still => return Poll::Pending,
+                PipePoll::Ready(PipeMessage::Bytes(bytes)) => self.rest = bytes,
+                PipePoll::Ready(_) => return Poll::Ready(Err(io::ErrorKind::InvalidData.into())),
+                PipePoll::Ended => return Poll::Ready(Ok(())),
+                PipePoll::Broken => return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
+                PipePoll::Pending => return Poll::Pending,
             }
         }
         let taken = self.rest.len().min(buffer.remaining());
@@ -45,10 +45,10 @@ impl AsyncRead for ByteStream {
 
 impl AsyncWrite for ByteStream {
     fn poll_write(self: Pin<&mut Self>, _cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.said_end || self.pipe.is_left() {
+        if self.is_shut_down || self.pipe.is_peer_gone() {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        self.pipe.send(Message::Bytes(Bytes::copy_from_slice(bytes)));
+        self.pipe.send(PipeMessage::Bytes(Bytes::copy_from_slice(bytes)));
         Poll::Ready(Ok(bytes.len()))
     }
 
@@ -57,8 +57,8 @@ impl AsyncWrite for ByteStream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.said_end {
-            self.said_end = true;
+        if !self.is_shut_down {
+            self.is_shut_down = true;
             self.pipe.end();
         }
         Poll::Ready(Ok(()))
@@ -71,10 +71,10 @@ impl MemoryStream for ByteStream {
     }
 
     fn is_reset(&self) -> bool {
-        self.pipe.is_left()
+        self.pipe.is_peer_gone()
     }
 
-    fn leads_away(&self) -> bool {
+    fn is_remote(&self) -> bool {
         true
     }
 }

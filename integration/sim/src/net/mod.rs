@@ -10,22 +10,22 @@ mod peers;
 mod pipe;
 pub mod wire;
 
-use crate::dice::Dice;
+use crate::dice::SimRng;
 use crate::trace;
 use ::bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::NodeId;
-use quorate_transport::{CallError, Fault, Handler, Service};
+use quorate_transport::{CallError, Handler, RpcError, Service};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, broadcast, oneshot};
-use wire::Hello;
+use wire::SimHandshake;
 
 pub use self::bytes::ByteStream;
 pub use peers::{SimPeers, address};
-pub use pipe::{Pipe, Waits};
-use pipe::{PipeState, Way};
+pub use pipe::{Pipe, PipePoll};
+use pipe::{PipeDirection, PipeState};
 
 /// After this time on a cut link, a call is lost and a pipe breaks.
 const STALL_LIMIT_MS: u64 = 4_000;
@@ -36,8 +36,8 @@ const MAILBOX_LIMIT: usize = 4_096;
 const TWICE_PERMILLE: u64 = 4;
 
 #[derive(Clone, Debug)]
-pub enum Purpose {
-    Tunnel(Hello),
+pub enum PipePurpose {
+    Tunnel(SimHandshake),
     /// A client's connection.
     Client,
     /// A session from another entry node, with its handshake.
@@ -52,24 +52,24 @@ pub enum Port {
     Gates,
 }
 
-impl Purpose {
+impl PipePurpose {
     fn port(&self) -> Port {
         match self {
-            Purpose::Tunnel(_) => Port::Tunnels,
-            Purpose::Client => Port::Clients,
-            Purpose::Gate(_) => Port::Gates,
+            PipePurpose::Tunnel(_) => Port::Tunnels,
+            PipePurpose::Client => Port::Clients,
+            PipePurpose::Gate(_) => Port::Gates,
         }
     }
 }
 
 /// Accepts the pipes of one port.
 pub trait Acceptor: Send + Sync {
-    fn accept(&self, from: NodeId, purpose: Purpose, pipe: Pipe);
+    fn accept(&self, from: NodeId, purpose: PipePurpose, pipe: Pipe);
 }
 
 /// The current faults of links, by direction.
 #[derive(Clone, Debug, Default)]
-pub struct Weather {
+pub struct LinkFaults {
     pub cut: BTreeSet<(NodeId, NodeId)>,
     /// Calls of this service to this node are lost; everything else arrives.
     pub blocked: BTreeSet<(NodeId, Service)>,
@@ -80,7 +80,7 @@ pub struct Weather {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Traffic {
+pub struct NetCounters {
     pub calls: u64,
     pub lost: u64,
     pub doubled: u64,
@@ -90,15 +90,15 @@ pub struct Net(Mutex<Inner>);
 
 struct Inner {
     now_ms: u64,
-    dice: Dice,
+    dice: SimRng,
     serial: u64,
-    queue: BTreeMap<(u64, u64), Parcel>,
-    stalled: Vec<(u64, Parcel)>,
+    queue: BTreeMap<(u64, u64), Delivery>,
+    stalled: Vec<(u64, Delivery)>,
     hosts: BTreeMap<NodeId, Host>,
     calls: BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>,
     pipes: BTreeMap<u64, PipeState>,
-    pub weather: Weather,
-    traffic: Traffic,
+    pub link_faults: LinkFaults,
+    traffic: NetCounters,
     members: Vec<NodeId>,
 }
 
@@ -117,7 +117,7 @@ struct Mailbox {
 }
 
 #[derive(Clone)]
-enum Parcel {
+enum Delivery {
     Request {
         from: NodeId,
         to: NodeId,
@@ -138,7 +138,7 @@ enum Parcel {
     },
     Open {
         pipe: u64,
-        purpose: Purpose,
+        purpose: PipePurpose,
     },
     /// The next item of a pipe's direction.
     Item {
@@ -152,7 +152,7 @@ enum Parcel {
 }
 
 impl Net {
-    pub fn new(dice: Dice, members: Vec<NodeId>) -> Arc<Net> {
+    pub fn new(dice: SimRng, members: Vec<NodeId>) -> Arc<Net> {
         Arc::new(Net(Mutex::new(Inner {
             now_ms: 0,
             dice,
@@ -162,17 +162,17 @@ impl Net {
             hosts: BTreeMap::new(),
             calls: BTreeMap::new(),
             pipes: BTreeMap::new(),
-            weather: Weather::default(),
-            traffic: Traffic::default(),
+            link_faults: LinkFaults::default(),
+            traffic: NetCounters::default(),
             members,
         })))
     }
 
-    pub fn weather<T>(&self, change: impl FnOnce(&mut Weather) -> T) -> T {
-        change(&mut self.0.lock().weather)
+    pub fn link_faults<T>(&self, change: impl FnOnce(&mut LinkFaults) -> T) -> T {
+        change(&mut self.0.lock().link_faults)
     }
 
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> NetCounters {
         self.0.lock().traffic
     }
 
@@ -193,15 +193,15 @@ impl Net {
         let now = inner.now_ms;
         let members = inner.members.clone();
         for other in members.into_iter().filter(|other| *other != node) {
-            if resets && !inner.weather.cut.contains(&(node, other)) {
+            if resets && !inner.link_faults.cut.contains(&(node, other)) {
                 let due = now + 1 + inner.dice.below(4);
-                inner.post(due, Parcel::Lost { at: other, about: node });
+                inner.post(due, Delivery::Lost { at: other, about: node });
             }
         }
         let concerned: Vec<u64> = inner
             .pipes
             .iter()
-            .filter(|(_, p)| p.opener == node || p.taker == node)
+            .filter(|(_, p)| p.opener == node || p.acceptor == node)
             .map(|(id, _)| *id)
             .collect();
         for id in concerned {
@@ -219,21 +219,21 @@ impl Net {
     }
 
     /// Opens a pipe. It breaks later if nothing accepts it.
-    pub fn open(self: &Arc<Self>, opener: NodeId, taker: NodeId, purpose: Purpose) -> Pipe {
+    pub fn open(self: &Arc<Self>, opener: NodeId, taker: NodeId, purpose: PipePurpose) -> Pipe {
         let mut inner = self.0.lock();
         inner.serial += 1;
         let id = inner.serial;
         let state = PipeState {
             opener,
-            taker,
-            ways: [Way::default(), Way::default()],
+            acceptor: taker,
+            directions: [PipeDirection::default(), PipeDirection::default()],
             dead: None,
             left: 0,
             stalled_since: None,
         };
-        let end = state.ways[0].end.clone();
+        let end = state.directions[0].end.clone();
         inner.pipes.insert(id, state);
-        inner.send(opener, taker, Parcel::Open { pipe: id, purpose });
+        inner.send(opener, taker, Delivery::Open { pipe: id, purpose });
         Pipe { net: self.clone(), id, is_opener: true, end }
     }
 
@@ -252,7 +252,7 @@ impl Net {
                 }
             };
             let Some(parcel) = parcel else { return };
-            self.hand_over(parcel);
+            self.deliver_one(parcel);
         }
     }
 
@@ -261,32 +261,32 @@ impl Net {
         let now = inner.now_ms;
         for (since, parcel) in std::mem::take(&mut inner.stalled) {
             let (from, to) = parcel.link(&inner.pipes);
-            if !inner.weather.cut.contains(&(from, to)) {
+            if !inner.link_faults.cut.contains(&(from, to)) {
                 let due = now + 1 + inner.dice.below(RETRANSMIT_MS);
                 inner.post(due, parcel);
             } else if now - since < STALL_LIMIT_MS {
                 inner.stalled.push((since, parcel));
             } else {
                 inner.traffic.lost += 1;
-                if let Parcel::Open { pipe, .. } = parcel {
-                    inner.give_up(pipe);
+                if let Delivery::Open { pipe, .. } = parcel {
+                    inner.refuse(pipe);
                 }
             }
         }
         inner.move_pipes(now);
     }
 
-    fn hand_over(self: &Arc<Self>, parcel: Parcel) {
+    fn deliver_one(self: &Arc<Self>, parcel: Delivery) {
         let mut inner = self.0.lock();
         match parcel {
-            Parcel::Request { to, service, .. } if inner.weather.blocked.contains(&(to, service)) => {
+            Delivery::Request { to, service, .. } if inner.link_faults.blocked.contains(&(to, service)) => {
                 inner.traffic.lost += 1;
             }
-            Parcel::Request { from, to, service, body, call } => {
+            Delivery::Request { from, to, service, body, call } => {
                 trace::fold(&[1, from.0, to.0, service as u64, call, body.len() as u64]);
                 let Some(host) = inner.hosts.get(&to) else {
                     let result = Err(CallError::Unreachable("nobody listens there".to_owned()));
-                    inner.send(to, from, Parcel::Response { from: to, to: from, call, result });
+                    inner.send(to, from, Delivery::Response { from: to, to: from, call, result });
                     return;
                 };
                 let handler = host.handlers.get(&service).cloned();
@@ -296,13 +296,13 @@ impl Net {
                 runtime.spawn(async move {
                     let result = match handler {
                         Some(handler) => handler.call(from, body).await,
-                        None => Err(Fault::new("this node does not offer that service (yet)")),
+                        None => Err(RpcError::new("this node does not offer that service (yet)")),
                     };
                     let result = result.map_err(CallError::Refused);
-                    net.0.lock().send(to, from, Parcel::Response { from: to, to: from, call, result });
+                    net.0.lock().send(to, from, Delivery::Response { from: to, to: from, call, result });
                 });
             }
-            Parcel::Response { call, result, .. } => {
+            Delivery::Response { call, result, .. } => {
                 trace::fold(&[2, call, u64::from(result.is_ok())]);
                 let waiting = inner.calls.remove(&call);
                 drop(inner);
@@ -311,7 +311,7 @@ impl Net {
                     let _ = waiting.send(result);
                 }
             }
-            Parcel::Datagram { from, to, bytes } => {
+            Delivery::Datagram { from, to, bytes } => {
                 trace::fold(&[3, from.0, to.0, bytes.len() as u64]);
                 let Some(host) = inner.hosts.get(&to) else { return };
                 let mailbox = host.mailbox.clone();
@@ -323,30 +323,30 @@ impl Net {
                 drop(waiting);
                 mailbox.arrived.notify_one();
             }
-            Parcel::Open { pipe, purpose } => {
+            Delivery::Open { pipe, purpose } => {
                 trace::fold(&[4, pipe]);
                 let Some(state) = inner.pipes.get(&pipe) else { return };
-                let (from, to, end) = (state.opener, state.taker, state.ways[1].end.clone());
+                let (from, to, end) = (state.opener, state.acceptor, state.directions[1].end.clone());
                 let accepting =
                     |host: &Host| Some((host.runtime.clone(), host.acceptors.get(&purpose.port())?.clone()));
                 let acceptor = inner.hosts.get(&to).and_then(accepting);
                 let Some((runtime, acceptor)) = acceptor else {
-                    inner.give_up(pipe);
+                    inner.refuse(pipe);
                     return;
                 };
                 drop(inner);
                 let pipe = Pipe { net: self.clone(), id: pipe, is_opener: false, end };
                 runtime.spawn(async move { acceptor.accept(from, purpose, pipe) });
             }
-            Parcel::Item { pipe, to_opener } => {
+            Delivery::Item { pipe, to_opener } => {
                 let Some(state) = inner.pipes.get_mut(&pipe) else { return };
-                let way = &mut state.ways[usize::from(!to_opener)];
-                let (Some((_, item)), end) = (way.on_the_way.pop_front(), way.end.clone()) else { return };
+                let way = &mut state.directions[usize::from(!to_opener)];
+                let (Some((_, item)), end) = (way.in_flight.pop_front(), way.end.clone()) else { return };
                 drop(inner);
                 trace::fold(&[5, pipe, u64::from(to_opener)]);
                 end.take(item);
             }
-            Parcel::Lost { at, about } => {
+            Delivery::Lost { at, about } => {
                 let lost = inner.hosts.get(&at).map(|p| p.lost.clone());
                 drop(inner);
                 if let Some(lost) = lost {
@@ -357,23 +357,23 @@ impl Net {
     }
 }
 
-impl Parcel {
+impl Delivery {
     fn link(&self, pipes: &BTreeMap<u64, PipeState>) -> (NodeId, NodeId) {
         match self {
-            Parcel::Request { from, to, .. }
-            | Parcel::Response { from, to, .. }
-            | Parcel::Datagram { from, to, .. } => (*from, *to),
-            Parcel::Open { pipe, .. } => {
-                pipes.get(pipe).map_or((NodeId(0), NodeId(0)), |p| (p.opener, p.taker))
+            Delivery::Request { from, to, .. }
+            | Delivery::Response { from, to, .. }
+            | Delivery::Datagram { from, to, .. } => (*from, *to),
+            Delivery::Open { pipe, .. } => {
+                pipes.get(pipe).map_or((NodeId(0), NodeId(0)), |p| (p.opener, p.acceptor))
             }
-            Parcel::Item { .. } => (NodeId(0), NodeId(0)),
-            Parcel::Lost { at, about } => (*about, *at),
+            Delivery::Item { .. } => (NodeId(0), NodeId(0)),
+            Delivery::Lost { at, about } => (*about, *at),
         }
     }
 }
 
 impl Inner {
-    fn post(&mut self, due: u64, parcel: Parcel) {
+    fn post(&mut self, due: u64, parcel: Delivery) {
         self.serial += 1;
         self.queue.insert((due, self.serial), parcel);
     }
@@ -381,19 +381,19 @@ impl Inner {
     /// Draws the latency of the next message on a working link.
     fn latency(&mut self, from: NodeId, to: NodeId, connected: bool) -> u64 {
         let mut latency = 1 + self.dice.below(2);
-        if let Some(&slow) = self.weather.slow.get(&(from, to)) {
+        if let Some(&slow) = self.link_faults.slow.get(&(from, to)) {
             latency += self.dice.below(slow + 1);
         }
-        if connected && self.weather.loss.get(&(from, to)).is_some_and(|loss| self.dice.chance(*loss)) {
+        if connected && self.link_faults.loss.get(&(from, to)).is_some_and(|loss| self.dice.chance(*loss)) {
             latency += RETRANSMIT_MS;
         }
         latency
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, parcel: Parcel) {
+    fn send(&mut self, from: NodeId, to: NodeId, parcel: Delivery) {
         let now = self.now_ms;
-        if self.weather.cut.contains(&(from, to)) {
-            let is_open = matches!(parcel, Parcel::Open { .. });
+        if self.link_faults.cut.contains(&(from, to)) {
+            let is_open = matches!(parcel, Delivery::Open { .. });
             if is_open || self.dice.chance(400) {
                 self.stalled.push((now, parcel));
             } else {

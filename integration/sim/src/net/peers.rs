@@ -1,9 +1,9 @@
 //! A node's interface to the network: calls and the ring's datagrams.
 
-use super::{ByteStream, Mailbox, Net, Parcel, Purpose, TWICE_PERMILLE};
+use super::{ByteStream, Delivery, Mailbox, Net, PipePurpose, TWICE_PERMILLE};
 use bytes::Bytes;
 use quorate_model::NodeId;
-use quorate_proxy::Neighbours;
+use quorate_proxy::ProxyPeers;
 use quorate_proxy::pipe::simulated::MemoryStream;
 use quorate_proxy::pipe::stream::Stream;
 use quorate_ring::Datagrams;
@@ -54,7 +54,7 @@ impl PeerNetwork for SimPeers {
             let call = inner.serial;
             let (reply, answer) = oneshot::channel();
             inner.calls.insert(call, reply);
-            let request = Parcel::Request { from: self.node, to, service, body, call };
+            let request = Delivery::Request { from: self.node, to, service, body, call };
             if to == self.node {
                 let now = inner.now_ms;
                 inner.post(now, request);
@@ -93,9 +93,9 @@ impl PeerNetwork for SimPeers {
 }
 
 #[async_trait::async_trait]
-impl Neighbours for SimPeers {
+impl ProxyPeers for SimPeers {
     async fn open_gate(&self, to: NodeId, hello: Bytes, _deadline: Duration) -> Result<Stream, CallError> {
-        let pipe = self.net.open(self.node, to, Purpose::Gate(hello));
+        let pipe = self.net.open(self.node, to, PipePurpose::Gate(hello));
         let stream: Box<dyn MemoryStream> = Box::new(ByteStream::new(pipe));
         Ok(stream.into())
     }
@@ -135,15 +135,15 @@ impl Datagrams for SimDatagrams {
         let to = NodeId(u64::from(to.ip().octets()[3]));
         let link = (self.node, to);
         let mut inner = self.net.0.lock();
-        let loss = inner.weather.loss.get(&link).copied().unwrap_or(0);
-        if inner.weather.cut.contains(&link) || inner.dice.chance(loss) {
+        let loss = inner.link_faults.loss.get(&link).copied().unwrap_or(0);
+        if inner.link_faults.cut.contains(&link) || inner.dice.chance(loss) {
             inner.traffic.lost += 1;
             return;
         }
         let copies = if inner.dice.chance(TWICE_PERMILLE) { 2 } else { 1 };
         for _ in 0..copies {
             let due = inner.now_ms + inner.latency(self.node, to, false);
-            inner.post(due, Parcel::Datagram { from: self.node, to, bytes: bytes.to_vec() });
+            inner.post(due, Delivery::Datagram { from: self.node, to, bytes: bytes.to_vec() });
         }
         inner.traffic.doubled += copies - 1;
     }

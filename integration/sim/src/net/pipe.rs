@@ -1,7 +1,7 @@
 //! Pipes: ordered connections that stall while their link is cut, and break if the cut lasts.
 
-use super::{Inner, Net, Parcel, STALL_LIMIT_MS};
-use crate::net::wire::Message;
+use super::{Delivery, Inner, Net, STALL_LIMIT_MS};
+use crate::net::wire::PipeMessage;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use quorate_model::NodeId;
@@ -13,9 +13,9 @@ use tokio::sync::Notify;
 
 pub(super) struct PipeState {
     pub(super) opener: NodeId,
-    pub(super) taker: NodeId,
+    pub(super) acceptor: NodeId,
     /// Towards the opener, and towards the acceptor.
-    pub(super) ways: [Way; 2],
+    pub(super) directions: [PipeDirection; 2],
     /// The end whose node has crashed. It sends nothing more.
     pub(super) dead: Option<NodeId>,
     /// The number of ends that were dropped or never accepted.
@@ -25,14 +25,14 @@ pub(super) struct PipeState {
 }
 
 #[derive(Default)]
-pub(super) struct Way {
-    pub(super) on_the_way: VecDeque<(u64, Item)>,
+pub(super) struct PipeDirection {
+    pub(super) in_flight: VecDeque<(u64, Item)>,
     pub(super) last_due: u64,
-    pub(super) end: Arc<End>,
+    pub(super) end: Arc<PipeEnd>,
 }
 
 pub(super) enum Item {
-    Message(Message),
+    Message(PipeMessage),
     /// The peer has shut down its sending side.
     Closed,
     /// The connection is gone.
@@ -40,16 +40,16 @@ pub(super) enum Item {
 }
 
 /// The result of polling a pipe.
-pub enum Waits {
-    For(Message),
-    Still,
+pub enum PipePoll {
+    Ready(PipeMessage),
+    Pending,
     Ended,
     Broken,
 }
 
 #[derive(Default)]
-pub(super) struct End {
-    pub(super) arrived: Mutex<VecDeque<Message>>,
+pub(super) struct PipeEnd {
+    pub(super) arrived: Mutex<VecDeque<PipeMessage>>,
     pub(super) signal: Notify,
     pub(super) waker: AtomicWaker,
     pub(super) closed: AtomicBool,
@@ -62,14 +62,15 @@ impl Inner {
     pub(super) fn push_item(&mut self, pipe: u64, to_opener: bool, item: Item) {
         let now = self.now_ms;
         let Some(state) = self.pipes.get_mut(&pipe) else { return };
-        let (from, to) = if to_opener { (state.taker, state.opener) } else { (state.opener, state.taker) };
+        let (from, to) =
+            if to_opener { (state.acceptor, state.opener) } else { (state.opener, state.acceptor) };
         if state.dead == Some(from) {
             return;
         }
-        let way = &mut state.ways[usize::from(!to_opener)];
+        let way = &mut state.directions[usize::from(!to_opener)];
         // `u64::MAX` marks an unscheduled item, which waits for the link.
-        way.on_the_way.push_back((u64::MAX, item));
-        if self.weather.cut.contains(&(from, to)) {
+        way.in_flight.push_back((u64::MAX, item));
+        if self.link_faults.cut.contains(&(from, to)) {
             return;
         }
         self.schedule(pipe, to_opener, now);
@@ -78,33 +79,34 @@ impl Inner {
     /// Schedules the unscheduled items of one direction.
     pub(super) fn schedule(&mut self, pipe: u64, to_opener: bool, now: u64) {
         let Some(state) = self.pipes.get(&pipe) else { return };
-        let (from, to) = if to_opener { (state.taker, state.opener) } else { (state.opener, state.taker) };
+        let (from, to) =
+            if to_opener { (state.acceptor, state.opener) } else { (state.opener, state.acceptor) };
         let at = usize::from(!to_opener);
-        let count = state.ways[at].on_the_way.iter().filter(|(due, _)| *due == u64::MAX).count();
+        let count = state.directions[at].in_flight.iter().filter(|(due, _)| *due == u64::MAX).count();
         for _ in 0..count {
             let latency = self.latency(from, to, true);
             let Some(state) = self.pipes.get_mut(&pipe) else { return };
-            let way = &mut state.ways[at];
+            let way = &mut state.directions[at];
             let due = way.last_due.max(now + latency);
             way.last_due = due;
-            if let Some(item) = way.on_the_way.iter_mut().find(|(due, _)| *due == u64::MAX) {
+            if let Some(item) = way.in_flight.iter_mut().find(|(due, _)| *due == u64::MAX) {
                 item.0 = due;
             }
-            self.post(due, Parcel::Item { pipe, to_opener });
+            self.post(due, Delivery::Item { pipe, to_opener });
         }
     }
 
     /// Breaks a pipe that was not accepted.
-    pub(super) fn give_up(&mut self, pipe: u64) {
+    pub(super) fn refuse(&mut self, pipe: u64) {
         if let Some(state) = self.pipes.get_mut(&pipe) {
             state.left += 1;
-            state.ways[0].end.take(Item::Broken);
+            state.directions[0].end.take(Item::Broken);
         }
-        self.forget_left(pipe);
+        self.remove_if_unused(pipe);
     }
 
     /// Removes the pipe if both ends are gone.
-    pub(super) fn forget_left(&mut self, pipe: u64) {
+    pub(super) fn remove_if_unused(&mut self, pipe: u64) {
         if self.pipes.get(&pipe).is_some_and(|state| state.left >= 2) {
             self.pipes.remove(&pipe);
         }
@@ -112,7 +114,7 @@ impl Inner {
 
     /// Schedules items whose link has healed, and breaks pipes that stalled too long.
     pub(super) fn move_pipes(&mut self, now: u64) {
-        if self.weather.cut.is_empty() && self.pipes.values().all(|p| p.stalled_since.is_none()) {
+        if self.link_faults.cut.is_empty() && self.pipes.values().all(|p| p.stalled_since.is_none()) {
             return;
         }
         let ids: Vec<u64> = self.pipes.keys().copied().collect();
@@ -121,13 +123,15 @@ impl Inner {
             for to_opener in [true, false] {
                 let Some(state) = self.pipes.get(&id) else { continue };
                 let (from, to) =
-                    if to_opener { (state.taker, state.opener) } else { (state.opener, state.taker) };
-                let waits =
-                    state.ways[usize::from(!to_opener)].on_the_way.iter().any(|(due, _)| *due == u64::MAX);
+                    if to_opener { (state.acceptor, state.opener) } else { (state.opener, state.acceptor) };
+                let waits = state.directions[usize::from(!to_opener)]
+                    .in_flight
+                    .iter()
+                    .any(|(due, _)| *due == u64::MAX);
                 if !waits {
                     continue;
                 }
-                if self.weather.cut.contains(&(from, to)) {
+                if self.link_faults.cut.contains(&(from, to)) {
                     stalled = true;
                 } else {
                     self.schedule(id, to_opener, now);
@@ -137,7 +141,7 @@ impl Inner {
             if !stalled {
                 state.stalled_since = None;
             } else if now - *state.stalled_since.get_or_insert(now) >= STALL_LIMIT_MS {
-                state.ways.iter().for_each(|way| way.end.take(Item::Broken));
+                state.directions.iter().for_each(|way| way.end.take(Item::Broken));
                 self.pipes.remove(&id);
             }
         }
@@ -147,7 +151,7 @@ impl Inner {
     pub(super) fn break_pipe(&mut self, id: u64, gone: NodeId, resets: bool) {
         let Some(state) = self.pipes.get_mut(&id) else { return };
         let to_opener = state.opener != gone;
-        state.ways[usize::from(to_opener)].on_the_way.clear();
+        state.directions[usize::from(to_opener)].in_flight.clear();
         if resets {
             self.push_item(id, to_opener, Item::Broken);
             if let Some(state) = self.pipes.get_mut(&id) {
@@ -157,16 +161,16 @@ impl Inner {
             state.dead = Some(gone);
             // The peer notices through keepalives.
             let now = self.now_ms;
-            let way = &mut state.ways[usize::from(!to_opener)];
+            let way = &mut state.directions[usize::from(!to_opener)];
             let due = way.last_due.max(now + STALL_LIMIT_MS);
             way.last_due = due;
-            way.on_the_way.push_back((due, Item::Broken));
-            self.post(due, Parcel::Item { pipe: id, to_opener });
+            way.in_flight.push_back((due, Item::Broken));
+            self.post(due, Delivery::Item { pipe: id, to_opener });
         }
     }
 }
 
-impl End {
+impl PipeEnd {
     pub(super) fn take(&self, item: Item) {
         match item {
             Item::Message(message) => self.arrived.lock().push_back(message),
@@ -188,7 +192,7 @@ pub struct Pipe {
     pub(super) net: Arc<Net>,
     pub(super) id: u64,
     pub(super) is_opener: bool,
-    pub(super) end: Arc<End>,
+    pub(super) end: Arc<PipeEnd>,
 }
 
 impl Pipe {
@@ -196,12 +200,12 @@ impl Pipe {
         self.id
     }
 
-    pub fn send(&self, message: Message) {
+    pub fn send(&self, message: PipeMessage) {
         self.net.0.lock().push_item(self.id, !self.is_opener, Item::Message(message));
     }
 
     /// The next message, or `None` at the end of the stream.
-    pub async fn receive(&self) -> Option<Message> {
+    pub async fn receive(&self) -> Option<PipeMessage> {
         loop {
             if let Some(message) = self.end.arrived.lock().pop_front() {
                 return Some(message);
@@ -214,15 +218,15 @@ impl Pipe {
     }
 
     /// The polling form of [`Pipe::receive`].
-    pub fn poll_receive(&self, cx: &Context<'_>) -> Waits {
+    pub fn poll_receive(&self, cx: &Context<'_>) -> PipePoll {
         self.end.waker.register(cx.waker());
         if let Some(message) = self.end.arrived.lock().pop_front() {
-            return Waits::For(message);
+            return PipePoll::Ready(message);
         }
         match (self.end.closed.load(Ordering::SeqCst), self.end.broken.load(Ordering::SeqCst)) {
-            (_, true) => Waits::Broken,
-            (true, false) => Waits::Ended,
-            (false, false) => Waits::Still,
+            (_, true) => PipePoll::Broken,
+            (true, false) => PipePoll::Ended,
+            (false, false) => PipePoll::Pending,
         }
     }
 
@@ -236,7 +240,7 @@ impl Pipe {
     }
 
     /// Whether the peer is known to be gone.
-    pub fn is_left(&self) -> bool {
+    pub fn is_peer_gone(&self) -> bool {
         self.end.left.load(Ordering::SeqCst)
     }
 }
@@ -248,6 +252,6 @@ impl Drop for Pipe {
         if let Some(state) = inner.pipes.get_mut(&self.id) {
             state.left += 1;
         }
-        inner.forget_left(self.id);
+        inner.remove_if_unused(self.id);
     }
 }

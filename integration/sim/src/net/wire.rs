@@ -5,17 +5,17 @@ use quorate_model::{DatabaseId, Epoch, Lsn, ReplicaId, Timeline};
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
-pub struct Hello {
+pub struct SimHandshake {
     pub database: DatabaseId,
     pub replica: ReplicaId,
     pub primary: ReplicaId,
     /// The term.
     pub epoch: Epoch,
-    pub purpose: Purpose,
+    pub purpose: SimTunnelPurpose,
 }
 
 #[derive(Clone, Debug)]
-pub enum Purpose {
+pub enum SimTunnelPurpose {
     /// A walreceiver, and where its log ends.
     Stream {
         from: usize,
@@ -27,7 +27,7 @@ pub enum Purpose {
 }
 
 #[derive(Clone, Debug)]
-pub enum Message {
+pub enum PipeMessage {
     /// Records starting at index `from`. `before` is the serial of the primary's preceding record; only the
     /// oracle uses it, as a real standby cannot see it.
     Wal {

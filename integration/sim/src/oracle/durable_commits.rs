@@ -9,13 +9,13 @@ pub fn check(
     database: DatabaseId,
     pinned: &BTreeMap<usize, u64>,
     opened: &BTreeMap<Epoch, ReplicaId>,
-    (primary, reign): (ReplicaId, Epoch),
+    (primary, term): (ReplicaId, Epoch),
     log: &[Record],
 ) -> Result<(), String> {
     // "Later" means a newer term. A paused node may resume and open for a past term. That is harmless: it
     // gets no acknowledgements, and no result leaves without a lease (safety:fenced-acks,
     // safety:fresh-reads).
-    if opened.keys().next_back().is_some_and(|newest| *newest > reign) {
+    if opened.keys().next_back().is_some_and(|newest| *newest > term) {
         return Ok(());
     }
     let missing = pinned.iter().find(|(at, serial)| log.get(**at).map(|r| r.serial) != Some(**serial));

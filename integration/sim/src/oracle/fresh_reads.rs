@@ -1,9 +1,13 @@
 //! A read returns what was acknowledged before it began, or something newer (safety:fresh-reads).
 
-use super::Egress;
-use crate::wal::Placed;
+use super::ReleasedResult;
+use crate::wal::CommitPosition;
 
-pub fn check(egress: Egress, floor: Option<Placed>, value: Option<Placed>) -> Result<(), String> {
+pub fn check(
+    egress: ReleasedResult,
+    floor: Option<CommitPosition>,
+    value: Option<CommitPosition>,
+) -> Result<(), String> {
     let Some(floor) = floor.filter(|floor| value.is_none_or(|v| v.index < floor.index)) else {
         return Ok(());
     };

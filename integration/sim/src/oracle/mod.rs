@@ -21,12 +21,12 @@ mod stable_reads;
 mod valid_configuration;
 
 use crate::trace;
-use crate::wal::{KEYS, PaymentId, Placed, Record};
+use crate::wal::{CommitPosition, KEYS, PaymentId, Record};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{Database, DatabaseId, Epoch, PartitionMap, Reads, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use payments::Fate;
+pub use payments::PaymentOutcome;
 use payments::Payments;
 
 /// Limit of reported violations. One is enough to fail.
@@ -38,7 +38,7 @@ pub struct Oracle(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     violations: Vec<String>,
-    books: BTreeMap<DatabaseId, Book>,
+    histories: BTreeMap<DatabaseId, DatabaseHistory>,
     promises: BTreeMap<ReplicaId, Epoch>,
     /// Replicas that lost their data and were not rebuilt.
     emptied: BTreeSet<ReplicaId>,
@@ -53,14 +53,14 @@ struct Inner {
 }
 
 #[derive(Default)]
-pub(crate) struct Book {
+pub(crate) struct DatabaseHistory {
     /// The newest record that any node showed.
     newest: Option<Database>,
     /// The serial of the record at each pinned position.
     pinned: BTreeMap<usize, u64>,
     /// For each key, the latest acknowledged commit and the latest returned value.
-    acknowledged: [Option<Placed>; KEYS],
-    returned: [Option<Placed>; KEYS],
+    acknowledged: [Option<CommitPosition>; KEYS],
+    returned: [Option<CommitPosition>; KEYS],
     /// The replica whose gate opened in each term.
     opened: BTreeMap<Epoch, ReplicaId>,
     /// Writes that were reported as not executed.
@@ -68,7 +68,7 @@ pub(crate) struct Book {
     /// The highest epoch row that each replica ever flushed.
     rows: BTreeMap<ReplicaId, Epoch>,
     /// How often an operator accepted that data is lost.
-    words: u64,
+    forced_recoveries: u64,
     /// The data-loss epoch of the newest gate.
     data_loss: u64,
     payments: Payments,
@@ -76,16 +76,16 @@ pub(crate) struct Book {
 
 /// The known state of a payment at the start of a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Before {
-    fate: Fate,
+pub struct PaymentSnapshot {
+    fate: PaymentOutcome,
     data_loss: u64,
 }
 
 /// The lower bound for the freshness of a statement's result.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Floor {
-    acknowledged: Option<Placed>,
-    returned: Option<Placed>,
+    acknowledged: Option<CommitPosition>,
+    returned: Option<CommitPosition>,
     /// The data-loss epoch in which the bound applies.
     data_loss: u64,
     /// The newest term in which a gate had opened.
@@ -94,10 +94,10 @@ pub struct Floor {
 
 /// A result that leaves a gate.
 #[derive(Clone, Copy, Debug)]
-pub struct Egress {
+pub struct ReleasedResult {
     pub database: DatabaseId,
     pub replica: ReplicaId,
-    pub reign: Epoch,
+    pub term: Epoch,
     pub key: usize,
     /// Whether a lease or a confirmation released it.
     pub by: Reads,
@@ -121,7 +121,7 @@ pub struct Counts {
 }
 
 impl Inner {
-    fn judge(&mut self, verdict: Result<(), String>) {
+    fn record(&mut self, verdict: Result<(), String>) {
         if let Err(text) = verdict {
             trace::note(&format!("VIOLATION {text}"));
             if self.violations.len() < MAX_VIOLATIONS {
@@ -130,13 +130,13 @@ impl Inner {
         }
     }
 
-    fn book(&mut self, database: DatabaseId) -> &mut Book {
-        self.books.entry(database).or_default()
+    fn history(&mut self, database: DatabaseId) -> &mut DatabaseHistory {
+        self.histories.entry(database).or_default()
     }
 }
 
-impl Book {
-    fn pin(&mut self, placed: Placed) -> Result<(), String> {
+impl DatabaseHistory {
+    fn pin(&mut self, placed: CommitPosition) -> Result<(), String> {
         match self.pinned.insert(placed.index, placed.serial) {
             Some(other) if other != placed.serial => Err(format!(
                 "durable-commits: clients saw two records at position {}: {other} and {}",
@@ -148,18 +148,18 @@ impl Book {
 
     /// When a gate opens in a new data-loss epoch, forgets the results that its WAL lacks. Returns their
     /// number.
-    fn give_up(&mut self, reign: Epoch, log: &[Record]) -> u64 {
-        if reign.data_loss <= self.data_loss {
+    fn forget_lost(&mut self, term: Epoch, log: &[Record]) -> u64 {
+        if term.data_loss <= self.data_loss {
             return 0;
         }
-        self.data_loss = reign.data_loss;
+        self.data_loss = term.data_loss;
         let before = self.pinned.len();
         let is_there = |at: usize, serial: u64| log.get(at).is_some_and(|r| r.serial == serial);
         self.pinned.retain(|at, serial| is_there(*at, *serial));
         for known in self.acknowledged.iter_mut().chain(&mut self.returned) {
             *known = known.filter(|placed| is_there(placed.index, placed.serial));
         }
-        (before - self.pinned.len()) as u64 + self.payments.give_up(log)
+        (before - self.pinned.len()) as u64 + self.payments.forget_lost(log)
     }
 }
 
@@ -173,7 +173,7 @@ impl Oracle {
     }
 
     pub fn fail(&self, text: String) {
-        self.inner().judge(Err(text));
+        self.inner().record(Err(text));
     }
 
     pub fn counts(&self) -> Counts {
@@ -184,7 +184,8 @@ impl Oracle {
             unknown: inner.unknown,
             confirmed: inner.confirmed,
             accepted: inner.accepted,
-            payments: [Fate::Done, Fate::Refused, Fate::Unknown].map(|fate| inner.payments[fate as usize]),
+            payments: [PaymentOutcome::Done, PaymentOutcome::Refused, PaymentOutcome::Unknown]
+                .map(|fate| inner.payments[fate as usize]),
             looks: inner.looks,
         }
     }
@@ -193,18 +194,18 @@ impl Oracle {
     pub fn map(&self, map: &PartitionMap) {
         let mut inner = self.inner();
         for record in map.databases.values() {
-            let book = inner.book(record.id);
+            let book = inner.history(record.id);
             if book.newest.as_ref().is_some_and(|known| known.version >= record.version) {
                 continue;
             }
             let verdicts = [
                 valid_configuration::record(record),
-                loss_by_order_only::record(record, book.words),
+                loss_by_order_only::record(record, book.forced_recoveries),
                 one_primary::epoch(book.newest.as_ref(), record),
             ];
             book.newest = Some(record.clone());
             for verdict in verdicts {
-                inner.judge(verdict);
+                inner.record(verdict);
             }
         }
     }
@@ -214,15 +215,15 @@ impl Oracle {
         let mut inner = self.inner();
         let former = inner.promises.insert(replica, epoch);
         let verdict = one_primary::promise(replica, former, epoch);
-        inner.judge(verdict);
+        inner.record(verdict);
     }
 
     /// A node that starts finds this promise on its disk.
-    pub fn remembered(&self, replica: ReplicaId, epoch: Epoch) {
+    pub fn promise_loaded(&self, replica: ReplicaId, epoch: Epoch) {
         let mut inner = self.inner();
         let former = inner.promises.get(&replica).copied();
         let verdict = one_primary::promise(replica, former, epoch);
-        inner.judge(verdict);
+        inner.record(verdict);
     }
 
     /// The replica was dropped and deleted.
@@ -238,81 +239,83 @@ impl Oracle {
     }
 
     /// A base backup or rewind replaces the replica's data.
-    pub fn emptied(&self, replica: ReplicaId) {
+    pub fn rebuilt(&self, replica: ReplicaId) {
         self.inner().emptied.remove(&replica);
     }
 
     /// The last term in which this replica's gate was open.
     pub fn opened_by(&self, replica: ReplicaId) -> Epoch {
         let inner = self.inner();
-        let of = |book: &Book| book.opened.iter().rfind(|(_, by)| **by == replica).map(|(epoch, _)| *epoch);
-        inner.books.values().filter_map(of).max().unwrap_or_default()
+        let of = |book: &DatabaseHistory| {
+            book.opened.iter().rfind(|(_, by)| **by == replica).map(|(epoch, _)| *epoch)
+        };
+        inner.histories.values().filter_map(of).max().unwrap_or_default()
     }
 
     pub fn epoch_row_flushed(&self, database: DatabaseId, replica: ReplicaId, epoch: Epoch) {
         let mut inner = self.inner();
-        let row = inner.book(database).rows.entry(replica).or_default();
+        let row = inner.history(database).rows.entry(replica).or_default();
         *row = epoch.max(*row);
     }
 
     /// Sync names were set on a primary.
-    pub fn named(&self, database: DatabaseId, replica: ReplicaId, names: &BTreeSet<ReplicaId>) {
+    pub fn sync_names_set(&self, database: DatabaseId, replica: ReplicaId, names: &BTreeSet<ReplicaId>) {
         let mut inner = self.inner();
-        let verdict = valid_configuration::names(inner.book(database).newest.as_ref(), replica, names);
-        inner.judge(verdict);
+        let verdict = valid_configuration::names(inner.history(database).newest.as_ref(), replica, names);
+        inner.record(verdict);
     }
 
     /// A walsender of that primary counted a standby's flush.
-    pub fn counted(&self, database: DatabaseId, primary: ReplicaId, reign: Epoch, standby: ReplicaId) {
+    pub fn counted(&self, database: DatabaseId, primary: ReplicaId, term: Epoch, standby: ReplicaId) {
         let mut inner = self.inner();
-        let newest = inner.book(database).newest.as_ref();
-        let verdict = only_voters_count::check(newest, primary, reign, standby);
-        inner.judge(verdict);
+        let newest = inner.history(database).newest.as_ref();
+        let verdict = only_voters_count::check(newest, primary, term, standby);
+        inner.record(verdict);
     }
 
     /// A standby appended WAL after a record that differs from its primary's.
-    pub fn garbage(&self, database: DatabaseId, replica: ReplicaId, at: usize, own: u64, other: u64) {
-        self.inner().judge(log_matching::check(database, replica, at, own, other));
+    pub fn wal_mismatch(&self, database: DatabaseId, replica: ReplicaId, at: usize, own: u64, other: u64) {
+        self.inner().record(log_matching::check(database, replica, at, own, other));
     }
 
     /// A gate opened for a primary with this WAL.
-    pub fn gate_opened(&self, database: DatabaseId, replica: ReplicaId, reign: Epoch, log: &[Record]) {
+    pub fn gate_opened(&self, database: DatabaseId, replica: ReplicaId, term: Epoch, log: &[Record]) {
         let mut inner = self.inner();
         let was_emptied = inner.emptied.contains(&replica);
-        let book = inner.book(database);
-        let given_up = book.give_up(reign, log);
+        let book = inner.history(database);
+        let given_up = book.forget_lost(term, log);
         let verdicts = [
-            durable_commits::check(database, &book.pinned, &book.opened, (replica, reign), log),
-            one_primary::opened(&mut book.opened, database, replica, reign),
-            open_after_barrier::check(book.newest.as_ref(), &book.rows, replica, reign),
+            durable_commits::check(database, &book.pinned, &book.opened, (replica, term), log),
+            one_primary::opened(&mut book.opened, database, replica, term),
+            open_after_barrier::check(book.newest.as_ref(), &book.rows, replica, term),
             rewound_past_floor::check(database, replica, was_emptied),
         ];
         inner.accepted += given_up;
         for verdict in verdicts {
-            inner.judge(verdict);
+            inner.record(verdict);
         }
     }
 
     /// A statement begins at a gate.
     pub fn floor(&self, database: DatabaseId, key: usize) -> Floor {
         let mut inner = self.inner();
-        let book = inner.book(database);
+        let book = inner.history(database);
         let (acknowledged, returned) = (book.acknowledged[key], book.returned[key]);
-        let newest = book.opened.last_key_value().map(|(reign, _)| *reign).unwrap_or_default();
+        let newest = book.opened.last_key_value().map(|(term, _)| *term).unwrap_or_default();
         Floor { acknowledged, returned, data_loss: book.data_loss, newest }
     }
 
     /// The answer to a commit leaves the gate.
-    pub fn acknowledged(&self, egress: Egress, placed: Placed) {
+    pub fn acknowledged(&self, egress: ReleasedResult, placed: CommitPosition) {
         let mut inner = self.inner();
         inner.acknowledged += 1;
         inner.confirmed += u64::from(egress.by == Reads::Confirm);
-        let book = inner.book(egress.database);
-        if egress.reign.data_loss < book.data_loss {
+        let book = inner.history(egress.database);
+        if egress.term.data_loss < book.data_loss {
             // A forced recovery happened while the acknowledgement was delayed.
             let verdict = fenced_acks::check(&book.opened, egress);
             inner.accepted += 1;
-            return inner.judge(verdict);
+            return inner.record(verdict);
         }
         let verdicts = [fenced_acks::check(&book.opened, egress), book.pin(placed)];
         let known = &mut book.acknowledged[egress.key];
@@ -321,25 +324,25 @@ impl Oracle {
         }
         trace::fold(&[10, egress.database.0, placed.index as u64, placed.serial]);
         for verdict in verdicts {
-            inner.judge(verdict);
+            inner.record(verdict);
         }
     }
 
     /// A value leaves the gate.
-    pub fn returned(&self, egress: Egress, floor: Floor, value: Option<Placed>) {
+    pub fn returned(&self, egress: ReleasedResult, floor: Floor, value: Option<CommitPosition>) {
         let mut inner = self.inner();
         inner.reads += 1;
         inner.confirmed += u64::from(egress.by == Reads::Confirm);
-        let book = inner.book(egress.database);
+        let book = inner.history(egress.database);
         // A gate may have opened in a new data-loss epoch since the last observation.
-        let same = floor.data_loss == egress.reign.data_loss;
+        let same = floor.data_loss == egress.term.data_loss;
         let floor = if same { floor } else { Floor::default() };
         let mut verdicts = vec![
             fenced_acks::check(&book.opened, egress),
             fresh_reads::check(egress, floor.acknowledged, value),
             stable_reads::check(egress, floor.returned, value),
         ];
-        if let Some(placed) = value.filter(|_| egress.reign.data_loss >= book.data_loss) {
+        if let Some(placed) = value.filter(|_| egress.term.data_loss >= book.data_loss) {
             verdicts.push(book.pin(placed));
             let known = &mut book.returned[egress.key];
             if known.is_none_or(|k| k.index < placed.index) {
@@ -348,13 +351,13 @@ impl Oracle {
             trace::fold(&[11, egress.database.0, placed.index as u64, placed.serial]);
         }
         for verdict in verdicts {
-            inner.judge(verdict);
+            inner.record(verdict);
         }
     }
 
     /// An operator accepts that data of this database is lost.
-    pub fn word(&self, database: DatabaseId) {
-        self.inner().book(database).words += 1;
+    pub fn recovery_ordered(&self, database: DatabaseId) {
+        self.inner().history(database).forced_recoveries += 1;
     }
 
     /// A commit's outcome is unknown to its client.
@@ -364,51 +367,57 @@ impl Oracle {
 
     /// A write was reported as not executed.
     pub fn refused(&self, database: DatabaseId, serial: u64) {
-        self.inner().book(database).refused.insert(serial);
+        self.inner().history(database).refused.insert(serial);
     }
 
-    pub fn payment(&self, database: DatabaseId, payment: PaymentId) -> Before {
+    pub fn payment(&self, database: DatabaseId, payment: PaymentId) -> PaymentSnapshot {
         let mut inner = self.inner();
-        let book = inner.book(database);
-        Before { fate: book.payments.fate(payment), data_loss: book.data_loss }
+        let book = inner.history(database);
+        PaymentSnapshot { fate: book.payments.fate(payment), data_loss: book.data_loss }
     }
 
     /// An application received the outcome of its payment.
-    pub fn paid(&self, database: DatabaseId, payment: PaymentId, before: Before, fate: Fate) {
+    pub fn paid(
+        &self,
+        database: DatabaseId,
+        payment: PaymentId,
+        before: PaymentSnapshot,
+        fate: PaymentOutcome,
+    ) {
         let mut inner = self.inner();
         trace::fold(&[12, database.0, payment.0, fate as u64]);
         inner.payments[fate as usize] += 1;
-        let book = inner.book(database);
+        let book = inner.history(database);
         // A forced recovery may have discarded it while the reply was in flight.
-        let given_up = before.data_loss != book.data_loss && fate == Fate::Done;
-        book.payments.told(payment, if given_up { Fate::Unknown } else { fate });
+        let given_up = before.data_loss != book.data_loss && fate == PaymentOutcome::Done;
+        book.payments.record(payment, if given_up { PaymentOutcome::Unknown } else { fate });
     }
 
     /// An application counted the rows of a payment.
-    pub fn looked(&self, database: DatabaseId, payment: PaymentId, before: Before, count: u64) {
+    pub fn looked_up(&self, database: DatabaseId, payment: PaymentId, before: PaymentSnapshot, count: u64) {
         let mut inner = self.inner();
         trace::fold(&[13, database.0, payment.0, count]);
         inner.looks += 1;
-        let book = inner.book(database);
+        let book = inner.history(database);
         let since = before.data_loss != book.data_loss;
-        let known = if since { Fate::Unknown } else { before.fate };
-        let verdict = book.payments.looked(payment, known, count);
-        inner.judge(verdict.map_err(|text| format!("OUTCOME: {database}: {text}")));
+        let known = if since { PaymentOutcome::Unknown } else { before.fate };
+        let verdict = book.payments.check_lookup(payment, known, count);
+        inner.record(verdict.map_err(|text| format!("OUTCOME: {database}: {text}")));
     }
 
     /// Final check: the WAL agrees with the reported outcomes of payments.
-    pub fn payments_are_right(&self, database: DatabaseId, log: &[Record]) {
+    pub fn check_payments(&self, database: DatabaseId, log: &[Record]) {
         let mut inner = self.inner();
-        let verdict = inner.book(database).payments.check(log);
-        inner.judge(verdict.map_err(|text| format!("OUTCOME: {database}: {text}")));
+        let verdict = inner.history(database).payments.check(log);
+        inner.record(verdict.map_err(|text| format!("OUTCOME: {database}: {text}")));
     }
 
     /// Final check: the WAL contains no write that was reported as not executed.
-    pub fn refused_stay_out(&self, database: DatabaseId, log: &[Record]) {
+    pub fn check_refused(&self, database: DatabaseId, log: &[Record]) {
         let mut inner = self.inner();
-        let book = inner.book(database);
+        let book = inner.history(database);
         let there = log.iter().map(|record| record.serial).find(|serial| book.refused.contains(serial));
-        inner.judge(there.map_or(Ok(()), |serial| {
+        inner.record(there.map_or(Ok(()), |serial| {
             Err(format!(
                 "OUTCOME: {database}: write {serial} was reported as not executed, but is in the WAL"
             ))
@@ -418,7 +427,7 @@ impl Oracle {
     /// Final check: counts the pinned records that the WAL lacks.
     pub fn lost_commits(&self, database: DatabaseId, log: &[Record]) -> usize {
         let mut inner = self.inner();
-        let book = inner.book(database);
+        let book = inner.history(database);
         book.pinned.iter().filter(|(at, serial)| log.get(**at).map(|r| r.serial) != Some(**serial)).count()
     }
 }

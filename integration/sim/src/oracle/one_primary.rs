@@ -29,16 +29,16 @@ pub fn opened(
     opened: &mut BTreeMap<Epoch, ReplicaId>,
     database: DatabaseId,
     replica: ReplicaId,
-    reign: Epoch,
+    term: Epoch,
 ) -> Result<(), String> {
     let own = opened.iter().rfind(|(_, by)| **by == replica).map(|(epoch, _)| *epoch);
-    let first = *opened.entry(reign).or_insert(replica);
+    let first = *opened.entry(term).or_insert(replica);
     if first != replica {
-        return Err(format!("one-primary: {database}: both {first} and {replica} opened in reign {reign}"));
+        return Err(format!("one-primary: {database}: both {first} and {replica} opened in term {term}"));
     }
     match own {
-        Some(own) if own > reign => Err(format!(
-            "one-primary: {database}: {replica} opened in reign {reign} after it had opened in reign {own}"
+        Some(own) if own > term => Err(format!(
+            "one-primary: {database}: {replica} opened in term {term} after it had opened in term {own}"
         )),
         _ => Ok(()),
     }

@@ -5,11 +5,11 @@ use quorate_model::{Database, Epoch, ReplicaId};
 pub fn check(
     newest: Option<&Database>,
     primary: ReplicaId,
-    reign: Epoch,
+    term: Epoch,
     standby: ReplicaId,
 ) -> Result<(), String> {
     // The successor's election has covered the voters of older terms.
-    let Some(record) = newest.filter(|r| r.epoch.same_reign(reign) && r.current.primary == primary) else {
+    let Some(record) = newest.filter(|r| r.epoch.same_term(term) && r.current.primary == primary) else {
         return Ok(());
     };
     if record.members().contains(&standby) {

@@ -8,21 +8,21 @@ pub fn check(
     newest: Option<&Database>,
     rows: &BTreeMap<ReplicaId, Epoch>,
     primary: ReplicaId,
-    reign: Epoch,
+    term: Epoch,
 ) -> Result<(), String> {
     // A newer term may have been recorded meanwhile; its fence closes this gate.
-    let Some(record) = newest.filter(|r| r.epoch.same_reign(reign) && r.current.primary == primary) else {
+    let Some(record) = newest.filter(|r| r.epoch.same_term(term) && r.current.primary == primary) else {
         return Ok(());
     };
     // A lone primary has no write quorum: it acknowledges nothing.
     let needed = if record.current.is_lone() { 0 } else { record.current.k as usize };
-    let has = |r: &ReplicaId| rows.get(r).is_some_and(|row| row.reign() >= reign);
+    let has = |r: &ReplicaId| rows.get(r).is_some_and(|row| row.term() >= term);
     let voters = record.current.voters.iter().filter(|r| has(r)).count();
     if has(&primary) && voters >= needed {
         return Ok(());
     }
     Err(format!(
-        "open-after-barrier: {}: the gate of {primary} opened in reign {reign} while {voters} voters had its epoch row and {needed} are needed",
+        "open-after-barrier: {}: the gate of {primary} opened in term {term} while {voters} voters had its epoch row and {needed} are needed",
         record.id
     ))
 }

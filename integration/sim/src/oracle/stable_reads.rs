@@ -1,10 +1,14 @@
 //! A value that was returned once never vanishes, whether its commit was acknowledged or not
 //! (safety:stable-reads).
 
-use super::Egress;
-use crate::wal::Placed;
+use super::ReleasedResult;
+use crate::wal::CommitPosition;
 
-pub fn check(egress: Egress, floor: Option<Placed>, value: Option<Placed>) -> Result<(), String> {
+pub fn check(
+    egress: ReleasedResult,
+    floor: Option<CommitPosition>,
+    value: Option<CommitPosition>,
+) -> Result<(), String> {
     let Some(floor) = floor.filter(|floor| value.is_none_or(|v| v.index < floor.index)) else {
         return Ok(());
     };

@@ -4,11 +4,11 @@
 //! query has no reply, the messages after it were not executed.
 
 use super::instance::SimInstance;
-use super::server::{NoResult, Server};
-use super::socket::{Socket, pair};
-use super::sql::{Sql, Value, oid};
-use super::transactions::Fate;
-use crate::conditions::Plant;
+use super::server::{NoResult, SimServer};
+use super::socket::{SimSocket, pair};
+use super::sql::{SimValue, Sql, oid};
+use super::transactions::SimXactStatus;
+use crate::conditions::PlantedBug;
 use crate::wal::{PaymentId, TransactionId};
 use quorate_model::Epoch;
 use quorate_proxy::codec::header::{HEADER_BYTES, c_string, peek};
@@ -35,7 +35,7 @@ const PARAMETERS: [(&str, &str); 6] = [
 ];
 
 /// Connects to the instance's socket, on which `server` currently listens.
-pub fn connect(instance: Arc<SimInstance>, server: Arc<Server>) -> Socket {
+pub fn connect(instance: Arc<SimInstance>, server: Arc<SimServer>) -> SimSocket {
     let (near, far) = pair();
     tokio::spawn(async move {
         // A hung postmaster forks no backend.
@@ -52,11 +52,11 @@ pub fn connect(instance: Arc<SimInstance>, server: Arc<Server>) -> Socket {
     near
 }
 
-struct Over;
+struct BackendExit;
 
-impl From<std::io::Error> for Over {
-    fn from(_: std::io::Error) -> Over {
-        Over
+impl From<std::io::Error> for BackendExit {
+    fn from(_: std::io::Error) -> BackendExit {
+        BackendExit
     }
 }
 
@@ -89,15 +89,15 @@ struct Portal {
 }
 
 struct Backend {
-    server: Arc<Server>,
-    stream: Socket,
+    server: Arc<SimServer>,
+    stream: SimSocket,
     read: Vec<u8>,
     out: Vec<u8>,
     state: State,
 }
 
 /// A statement's rows and command tag, or its error.
-type Outcome = Result<(Vec<Vec<Value>>, &'static str), ErrorReply>;
+type Outcome = Result<(Vec<Vec<SimValue>>, &'static str), ErrorReply>;
 
 impl Backend {
     async fn run(mut self) {
@@ -106,13 +106,13 @@ impl Backend {
         self.roll_back();
     }
 
-    async fn serve(&mut self) -> Result<(), Over> {
+    async fn serve(&mut self) -> Result<(), BackendExit> {
         let mut length = [0; 4];
         self.stream.read_exact(&mut length).await?;
-        let mut body = vec![0; body_length(length).map_err(|_| Over)?];
+        let mut body = vec![0; body_length(length).map_err(|_| BackendExit)?];
         self.stream.read_exact(&mut body).await?;
         // Cancel requests are ignored: statements take no time, and waits for the quorum are not cancelled.
-        let Ok(Packet::Startup(_)) = parse(&body) else { return Err(Over) };
+        let Ok(Packet::Startup(_)) = parse(&body) else { return Err(BackendExit) };
         self.out.extend_from_slice(&AUTHENTICATION_OK);
         for (name, value) in PARAMETERS {
             parameter_status(&mut self.out, name.as_bytes(), value.as_bytes());
@@ -122,7 +122,7 @@ impl Backend {
         self.ready().await?;
         loop {
             let (tag, body) = self.next().await?;
-            self.server.thawed().await.map_err(|_| Over)?;
+            self.server.thawed().await.map_err(|_| BackendExit)?;
             match tag {
                 b'Q' => self.query(&body).await?,
                 b'F' => self.call().await?,
@@ -140,9 +140,9 @@ impl Backend {
         }
     }
 
-    async fn next(&mut self) -> Result<(u8, Vec<u8>), Over> {
+    async fn next(&mut self) -> Result<(u8, Vec<u8>), BackendExit> {
         loop {
-            if let Some(header) = peek(&self.read).map_err(|_| Over)?
+            if let Some(header) = peek(&self.read).map_err(|_| BackendExit)?
                 && self.read.len() >= header.total
             {
                 let rest = self.read.split_off(header.total);
@@ -150,17 +150,17 @@ impl Backend {
                 return Ok((header.tag, message[HEADER_BYTES..].to_vec()));
             }
             if self.stream.read_buf(&mut self.read).await? == 0 {
-                return Err(Over);
+                return Err(BackendExit);
             }
         }
     }
 
-    async fn flush(&mut self) -> Result<(), Over> {
+    async fn flush(&mut self) -> Result<(), BackendExit> {
         let out = std::mem::take(&mut self.out);
         Ok(self.stream.write_all(&out).await?)
     }
 
-    async fn ready(&mut self) -> Result<(), Over> {
+    async fn ready(&mut self) -> Result<(), BackendExit> {
         let status = match self.state.block {
             Block::None => b'I',
             Block::Open => b'T',
@@ -186,11 +186,11 @@ impl Backend {
     }
 
     /// The simple protocol.
-    async fn query(&mut self, body: &[u8]) -> Result<(), Over> {
+    async fn query(&mut self, body: &[u8]) -> Result<(), BackendExit> {
         let text = c_string(body).map_or(body, |(text, _)| text);
         let sql = Sql::read(&String::from_utf8_lossy(text));
         let done = match self.execute(&sql, &[]).await? {
-            Ok(done) => self.commit_alone().await?.map(|()| done),
+            Ok(done) => self.commit_implicit().await?.map(|()| done),
             Err(error) => Err(error),
         };
         match done {
@@ -207,7 +207,7 @@ impl Backend {
     }
 
     /// FunctionCall. The proxy uses it only to get the transaction id.
-    async fn call(&mut self) -> Result<(), Over> {
+    async fn call(&mut self) -> Result<(), BackendExit> {
         match self.execute(&Sql::TransactionId, &[]).await? {
             Ok((rows, _)) => {
                 let value = rows.first().and_then(|row| row.first()).and_then(|value| value.bytes(true));
@@ -218,9 +218,9 @@ impl Backend {
         self.ready().await
     }
 
-    async fn sync(&mut self) -> Result<(), Over> {
+    async fn sync(&mut self) -> Result<(), BackendExit> {
         if !std::mem::take(&mut self.state.skips)
-            && let Err(error) = self.commit_alone().await?
+            && let Err(error) = self.commit_implicit().await?
         {
             self.fail(&error);
         }
@@ -228,28 +228,28 @@ impl Backend {
         self.ready().await
     }
 
-    async fn extended(&mut self, tag: u8, body: &[u8]) -> Result<Result<(), ErrorReply>, Over> {
+    async fn extended(&mut self, tag: u8, body: &[u8]) -> Result<Result<(), ErrorReply>, BackendExit> {
         let (first, rest) = c_string(body).unwrap_or_default();
         let unknown = |what: &str| Ok(Err(ErrorReply::error("26000", format!("{what} does not exist"))));
         match tag {
             b'P' => {
-                let (text, _) = c_string(rest).ok_or(Over)?;
+                let (text, _) = c_string(rest).ok_or(BackendExit)?;
                 let sql = Sql::read(&String::from_utf8_lossy(text));
                 self.state.statements.insert(first.to_vec(), sql);
                 message(&mut self.out, b'1', |_| {});
             }
             b'B' => {
-                let (name, rest) = c_string(rest).ok_or(Over)?;
+                let (name, rest) = c_string(rest).ok_or(BackendExit)?;
                 let Some(sql) = self.state.statements.get(name).cloned() else {
                     return unknown("the statement");
                 };
-                let (parameters, binary) = bound(rest).ok_or(Over)?;
+                let (parameters, binary) = parse_bind(rest).ok_or(BackendExit)?;
                 self.state.portals.insert(first.to_vec(), Portal { sql, parameters, binary });
                 message(&mut self.out, b'2', |_| {});
             }
             b'D' => {
-                let (kind, name) = body.split_first().ok_or(Over)?;
-                let (name, _) = c_string(name).ok_or(Over)?;
+                let (kind, name) = body.split_first().ok_or(BackendExit)?;
+                let (name, _) = c_string(name).ok_or(BackendExit)?;
                 let (sql, binary) = match kind {
                     b'S' => {
                         message(&mut self.out, b't', |out| out.extend_from_slice(&[0, 0]));
@@ -276,20 +276,20 @@ impl Backend {
                 }
             }
             b'C' => {
-                let (kind, name) = body.split_first().ok_or(Over)?;
-                let (name, _) = c_string(name).ok_or(Over)?;
+                let (kind, name) = body.split_first().ok_or(BackendExit)?;
+                let (name, _) = c_string(name).ok_or(BackendExit)?;
                 match kind {
                     b'S' => drop(self.state.statements.remove(name)),
                     _ => drop(self.state.portals.remove(name)),
                 }
                 message(&mut self.out, b'3', |_| {});
             }
-            _ => return Err(Over),
+            _ => return Err(BackendExit),
         }
         Ok(Ok(()))
     }
 
-    async fn execute(&mut self, sql: &Sql, parameters: &[Vec<u8>]) -> Result<Outcome, Over> {
+    async fn execute(&mut self, sql: &Sql, parameters: &[Vec<u8>]) -> Result<Outcome, BackendExit> {
         let ends = matches!(sql, Sql::Commit | Sql::Rollback);
         if self.state.block == Block::Failed && !ends {
             let text = "current transaction is aborted, commands ignored until end of transaction block";
@@ -313,7 +313,7 @@ impl Backend {
                 }
                 return Ok(self.commit().await?.map(|()| (Vec::new(), "COMMIT")));
             }
-            Sql::Tune if self.server.conditions.plant == Some(Plant::WritableSettings) => {
+            Sql::Tune if self.server.conditions.plant == Some(PlantedBug::WritableSettings) => {
                 self.state.asynchronous = true;
                 return Ok(Ok((Vec::new(), "UPDATE 0")));
             }
@@ -332,60 +332,64 @@ impl Backend {
             }
             Sql::Count(payment) => {
                 let own = self.state.payments.contains(payment);
-                return one(Value::Number(u64::from(own) + self.server.count(*payment) as u64));
+                return one(SimValue::Number(u64::from(own) + self.server.count(*payment) as u64));
             }
             Sql::TransactionId => {
-                return one(self.state.transaction.map_or(Value::Null, |id| Value::Number(id.0)));
+                return one(self.state.transaction.map_or(SimValue::Null, |id| SimValue::Number(id.0)));
             }
-            Sql::Fate => return Ok(self.fate(parameters)),
+            Sql::XactStatus => return Ok(self.xact_status(parameters)),
             Sql::Barrier => {
-                let written = self.server.write_through().await.map_err(|_| Over)?;
-                return one(Value::Number(written.0));
+                let written = self.server.write_through().await.map_err(|_| BackendExit)?;
+                return one(SimValue::Number(written.0));
             }
-            Sql::EndOfLog => return one(Value::Number(self.server.end_of_log().0)),
+            Sql::EndOfLog => return one(SimValue::Number(self.server.end_of_log().0)),
             Sql::Role => {
-                let role =
-                    [Value::Text(VERIFIER), Value::Truth(false), Value::Truth(true), Value::Truth(true)];
-                return Ok(Ok((vec![[&role[..], &[Value::Text("")]].concat()], "SELECT 1")));
+                let role = [
+                    SimValue::Text(VERIFIER),
+                    SimValue::Bool(false),
+                    SimValue::Bool(true),
+                    SimValue::Bool(true),
+                ];
+                return Ok(Ok((vec![[&role[..], &[SimValue::Text("")]].concat()], "SELECT 1")));
             }
-            Sql::Holds { settings } => {
+            Sql::SessionState { settings } => {
                 let rows = [["r", "role", "none"], ["w", "on", "notice"]];
-                let rows = rows.iter().filter(|_| *settings).map(|row| row.map(Value::Text).to_vec());
+                let rows = rows.iter().filter(|_| *settings).map(|row| row.map(SimValue::Text).to_vec());
                 return Ok(Ok((rows.collect(), "SELECT 2")));
             }
-            Sql::Counted => return one(Value::Number(0)),
-            Sql::Nulls(columns) => return Ok(Ok((vec![vec![Value::Null; columns.len()]], "SELECT 1"))),
+            Sql::TupleStats => return one(SimValue::Number(0)),
+            Sql::Nulls(columns) => return Ok(Ok((vec![vec![SimValue::Null; columns.len()]], "SELECT 1"))),
             Sql::Nothing(tag) => return Ok(Ok((Vec::new(), tag))),
         }
         Ok(Ok((Vec::new(), "BEGIN")))
     }
 
     /// Answers the transaction status query of `proxy/src/gate/queries.rs`.
-    fn fate(&self, parameters: &[Vec<u8>]) -> Outcome {
+    fn xact_status(&self, parameters: &[Vec<u8>]) -> Outcome {
         let number = |at: usize| {
             let bytes = parameters.get(at).and_then(|p| <[u8; 8]>::try_from(p.as_slice()).ok());
             bytes.map(u64::from_be_bytes).unwrap_or_default()
         };
         let since = Epoch::new(number(0), number(1), 0);
-        let (fate, promoted) = self.server.fate(since, TransactionId(number(2)));
+        let (fate, promoted) = self.server.xact_status(since, TransactionId(number(2)));
         let status = match fate {
-            Some(Fate::Committed) => Value::Text("committed"),
-            Some(Fate::Aborted) => Value::Text("aborted"),
-            Some(Fate::InProgress) => Value::Text("in progress"),
-            Some(Fate::InTheFuture) => {
+            Some(SimXactStatus::Committed) => SimValue::Text("committed"),
+            Some(SimXactStatus::Aborted) => SimValue::Text("aborted"),
+            Some(SimXactStatus::InProgress) => SimValue::Text("in progress"),
+            Some(SimXactStatus::InTheFuture) => {
                 return Err(ErrorReply::error("22023", "transaction ID is in the future"));
             }
-            None => Value::Null,
+            None => SimValue::Null,
         };
-        Ok((vec![vec![status, Value::Truth(promoted)]], "SELECT 1"))
+        Ok((vec![vec![status, SimValue::Bool(promoted)]], "SELECT 1"))
     }
 
     /// Commits an implicit transaction at the end of a request.
-    async fn commit_alone(&mut self) -> Result<Result<(), ErrorReply>, Over> {
+    async fn commit_implicit(&mut self) -> Result<Result<(), ErrorReply>, BackendExit> {
         if self.state.block == Block::None { self.commit().await } else { Ok(Ok(())) }
     }
 
-    async fn commit(&mut self) -> Result<Result<(), ErrorReply>, Over> {
+    async fn commit(&mut self) -> Result<Result<(), ErrorReply>, BackendExit> {
         let payments = std::mem::take(&mut self.state.payments);
         let Some(transaction) = self.state.transaction.take() else { return Ok(Ok(())) };
         match self.server.pay(transaction, &payments, !self.state.asynchronous).await {
@@ -411,9 +415,9 @@ impl Backend {
                     out.push(0);
                 });
                 self.flush().await?;
-                Err(Over)
+                Err(BackendExit)
             }
-            Err(NoResult::Lost) => Err(Over),
+            Err(NoResult::Lost) => Err(BackendExit),
         }
     }
 }
@@ -425,7 +429,7 @@ fn number(rest: &mut &[u8]) -> Option<usize> {
 }
 
 /// Parses a Bind after its names: the parameters, and whether results are binary.
-fn bound(mut rest: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
+fn parse_bind(mut rest: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
     let formats = number(&mut rest)?;
     rest = rest.get(2 * formats..)?;
     let mut parameters = Vec::new();
@@ -457,7 +461,7 @@ fn describe(out: &mut Vec<u8>, sql: &Sql, binary: bool) {
     });
 }
 
-fn put_row(out: &mut Vec<u8>, row: &[Value], binary: bool) {
+fn put_row(out: &mut Vec<u8>, row: &[SimValue], binary: bool) {
     message(out, b'D', |out| {
         out.extend_from_slice(&(row.len() as u16).to_be_bytes());
         row.iter().for_each(|value| put_value(out, value.bytes(binary)));

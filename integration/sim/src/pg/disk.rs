@@ -1,7 +1,7 @@
 //! A replica's durable state: the flushed WAL and the promise.
 
-use crate::conditions::Plant;
-use crate::dice::Dice;
+use crate::conditions::PlantedBug;
+use crate::dice::SimRng;
 use crate::wal::{self, Record};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{Epoch, Lsn, NodeId, ReplicaId, Timeline};
@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 /// A replica's directory. Clones share its content.
 #[derive(Clone, Default)]
-pub struct Disk(Arc<Mutex<Content>>);
+pub struct SimDisk(Arc<Mutex<SimDiskContent>>);
 
 #[derive(Clone, Debug, Default)]
-pub struct Content {
+pub struct SimDiskContent {
     pub records: Vec<Record>,
     /// The number of durable records.
     pub flushed: usize,
@@ -34,13 +34,13 @@ pub struct Content {
     pub built_in: Epoch,
 }
 
-impl Disk {
-    pub fn content(&self) -> MutexGuard<'_, Content> {
+impl SimDisk {
+    pub fn content(&self) -> MutexGuard<'_, SimDiskContent> {
         self.0.lock()
     }
 }
 
-impl Content {
+impl SimDiskContent {
     /// The timeline of the last record.
     pub fn timeline(&self) -> Timeline {
         self.records.last().map_or(Timeline(1), |r| r.timeline)
@@ -60,7 +60,7 @@ impl Content {
     }
 
     /// A crash keeps a random prefix of the unflushed records.
-    pub fn crash(&mut self, dice: &mut Dice, forgets: bool) {
+    pub fn crash(&mut self, dice: &mut SimRng, forgets: bool) {
         let kept = dice.between(self.flushed as u64, self.records.len() as u64) as usize;
         // The planted fault also loses flushed records.
         let kept =
@@ -72,15 +72,15 @@ impl Content {
 
 /// The disks of all nodes.
 #[derive(Default)]
-pub struct Disks(Mutex<BTreeMap<(NodeId, ReplicaId), Disk>>);
+pub struct SimDisks(Mutex<BTreeMap<(NodeId, ReplicaId), SimDisk>>);
 
-impl Disks {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<(NodeId, ReplicaId), Disk>> {
+impl SimDisks {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<(NodeId, ReplicaId), SimDisk>> {
         self.0.lock()
     }
 
     /// The replica's directory on that node, created if missing.
-    pub fn open(&self, node: NodeId, replica: ReplicaId) -> Disk {
+    pub fn open(&self, node: NodeId, replica: ReplicaId) -> SimDisk {
         self.all().entry((node, replica)).or_default().clone()
     }
 
@@ -92,11 +92,11 @@ impl Disks {
         self.all().remove(&(node, replica));
     }
 
-    pub fn crash(&self, node: NodeId, dice: &mut Dice, plant: Option<Plant>) {
+    pub fn crash(&self, node: NodeId, dice: &mut SimRng, plant: Option<PlantedBug>) {
         for (_, disk) in self.all().iter().filter(|((n, _), _)| *n == node) {
             let mut content = disk.content();
-            content.crash(dice, plant == Some(Plant::ForgottenFlush));
-            if plant == Some(Plant::ForgottenPromise) {
+            content.crash(dice, plant == Some(PlantedBug::ForgottenFlush));
+            if plant == Some(PlantedBug::ForgottenPromise) {
                 content.promise = Epoch::default();
             }
         }

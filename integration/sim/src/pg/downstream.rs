@@ -2,8 +2,8 @@
 //!
 //! As in the real tunnel, nothing passes before a route is attached or after it is cut.
 
-use super::server::Server;
-use crate::net::wire::{Hello, Message, Purpose};
+use super::server::SimServer;
+use crate::net::wire::{PipeMessage, SimHandshake, SimTunnelPurpose};
 use crate::net::{self, Net, Pipe};
 use crate::wal;
 use parking_lot::Mutex;
@@ -25,11 +25,11 @@ pub struct SimDownstream {
     pub database: DatabaseId,
     pub replica: ReplicaId,
     net: Arc<Net>,
-    route: watch::Sender<Option<Lane>>,
+    route: watch::Sender<Option<AttachedRoute>>,
     /// Cancelled when the route changes.
     cut: Mutex<CancellationToken>,
     streaming: watch::Sender<Option<Epoch>>,
-    heard: Mutex<Heard>,
+    positions: Mutex<StreamPositions>,
     /// A walreceiver is connected or has unflushed WAL.
     receiving: AtomicBool,
     stopped: CancellationToken,
@@ -37,13 +37,13 @@ pub struct SimDownstream {
 
 /// A route, and whether it is reserved for a rewind.
 #[derive(Clone, PartialEq, Eq)]
-struct Lane {
+struct AttachedRoute {
     route: Route,
     rewind: bool,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Heard {
+struct StreamPositions {
     acknowledged: Lsn,
     upstream_end: Lsn,
 }
@@ -58,7 +58,7 @@ impl SimDownstream {
             route: watch::Sender::new(None),
             cut: Mutex::default(),
             streaming: watch::Sender::new(None),
-            heard: Mutex::default(),
+            positions: Mutex::default(),
             receiving: AtomicBool::new(false),
             stopped: CancellationToken::new(),
         })
@@ -68,13 +68,13 @@ impl SimDownstream {
         self.receiving.load(Ordering::SeqCst)
     }
 
-    fn change(&self, route: Option<Lane>) {
+    fn change(&self, route: Option<AttachedRoute>) {
         let mut cut = self.cut.lock();
         if *self.route.borrow() == route {
             return;
         }
         std::mem::take(&mut *cut).cancel();
-        self.heard.lock().upstream_end = Lsn(0);
+        self.positions.lock().upstream_end = Lsn(0);
         self.route.send_replace(route);
     }
 
@@ -95,34 +95,34 @@ impl SimDownstream {
         }
     }
 
-    fn open(&self, route: &Route, purpose: Purpose) -> Pipe {
-        let hello = Hello {
+    fn open(&self, route: &Route, purpose: SimTunnelPurpose) -> Pipe {
+        let hello = SimHandshake {
             database: self.database,
             replica: self.replica,
             primary: route.primary,
             epoch: route.epoch,
             purpose,
         };
-        self.net.open(self.node, route.node, net::Purpose::Tunnel(hello))
+        self.net.open(self.node, route.node, net::PipePurpose::Tunnel(hello))
     }
 
     /// Requests a base backup.
-    pub async fn backup(&self) -> Option<Message> {
+    pub async fn backup(&self) -> Option<PipeMessage> {
         let (route, cut) = self.routed(false).await;
-        let pipe = self.open(&route, Purpose::Backup);
+        let pipe = self.open(&route, SimTunnelPurpose::Backup);
         cut.run_until_cancelled(pipe.receive()).await.flatten()
     }
 
     /// Requests the primary's WAL for a rewind.
-    pub async fn source(&self) -> Option<Message> {
+    pub async fn source(&self) -> Option<PipeMessage> {
         let (route, cut) = self.routed(true).await;
-        let pipe = self.open(&route, Purpose::Rewind);
+        let pipe = self.open(&route, SimTunnelPurpose::Rewind);
         cut.run_until_cancelled(pipe.receive()).await.flatten()
     }
 
     /// Runs a standby's walreceiver until the server exits or `stop` is cancelled. After `stop`, all received
     /// WAL is durable.
-    pub async fn receive(self: Arc<Self>, server: Arc<Server>, stop: CancellationToken) {
+    pub async fn receive(self: Arc<Self>, server: Arc<SimServer>, stop: CancellationToken) {
         loop {
             let (route, cut) = tokio::select! {
                 biased;
@@ -152,7 +152,7 @@ impl SimDownstream {
     /// Returns true if the primary closed the stream.
     async fn stream(
         &self,
-        server: &Arc<Server>,
+        server: &Arc<SimServer>,
         route: &Route,
         cut: &CancellationToken,
         stop: &CancellationToken,
@@ -161,7 +161,7 @@ impl SimDownstream {
             let content = server.disk.content();
             (content.records.len(), content.timeline())
         };
-        let pipe = self.open(route, Purpose::Stream { from, timeline });
+        let pipe = self.open(route, SimTunnelPurpose::Stream { from, timeline });
         loop {
             let message = tokio::select! {
                 biased;
@@ -170,7 +170,7 @@ impl SimDownstream {
                 () = stop.cancelled() => return false,
                 message = pipe.receive() => message,
             };
-            let Some(Message::Wal { from, before, records, history, end }) = message else { return true };
+            let Some(PipeMessage::Wal { from, before, records, history, end }) = message else { return true };
             let thawed = tokio::select! {
                 biased;
                 thawed = server.thawed() => thawed.is_ok(),
@@ -183,7 +183,7 @@ impl SimDownstream {
             if !server.receive(from, before, &records, &history) {
                 return true;
             }
-            self.heard.lock().upstream_end = end;
+            self.positions.lock().upstream_end = end;
             if *self.streaming.borrow() != Some(route.epoch) {
                 self.streaming.send_replace(Some(route.epoch));
             }
@@ -192,8 +192,8 @@ impl SimDownstream {
                 return false;
             }
             let flushed = wal::end_of(received);
-            self.heard.lock().acknowledged = flushed;
-            pipe.send(Message::Flushed(flushed));
+            self.positions.lock().acknowledged = flushed;
+            pipe.send(PipeMessage::Flushed(flushed));
         }
     }
 }
@@ -202,15 +202,15 @@ impl SimDownstream {
 impl StandbyTunnel for SimDownstream {
     fn attach(&self, route: Route) {
         if !self.stopped.is_cancelled() {
-            let route = Route { epoch: route.epoch.reign(), ..route };
-            self.change(Some(Lane { route, rewind: false }));
+            let route = Route { epoch: route.epoch.term(), ..route };
+            self.change(Some(AttachedRoute { route, rewind: false }));
         }
     }
 
     fn attach_rewind(&self, route: Route) {
         if !self.stopped.is_cancelled() {
-            let route = Route { epoch: route.epoch.reign(), ..route };
-            self.change(Some(Lane { route, rewind: true }));
+            let route = Route { epoch: route.epoch.term(), ..route };
+            self.change(Some(AttachedRoute { route, rewind: true }));
         }
     }
 
@@ -219,20 +219,20 @@ impl StandbyTunnel for SimDownstream {
     }
 
     async fn cut_older(&self, epoch: Epoch) {
-        let is_older = self.route.borrow().as_ref().is_some_and(|lane| lane.route.epoch < epoch.reign());
+        let is_older = self.route.borrow().as_ref().is_some_and(|lane| lane.route.epoch < epoch.term());
         if is_older {
             self.change(None);
         }
     }
 
     fn status(&self) -> DownstreamStatus {
-        let heard = *self.heard.lock();
+        let heard = *self.positions.lock();
         DownstreamStatus {
             route: self.route.borrow().as_ref().map(|lane| lane.route.clone()),
             streaming: *self.streaming.borrow(),
             acknowledged: heard.acknowledged,
             upstream_end: heard.upstream_end,
-            last_heard: None,
+            last_received: None,
             held: 0,
         }
     }

@@ -1,19 +1,19 @@
 //! The simulated host, which assembles replicas for the real agent.
 
 use super::backend;
-use super::disk::Disk;
+use super::disk::SimDisk;
 use super::downstream::SimDownstream;
-use super::instance::{Around, SimInstance};
+use super::instance::{SimInstance, SimNodeContext};
 use super::registry::Registry;
-use super::upstream::{Door, SimUpstreams};
+use super::upstream::{SimTunnelAcceptor, SimUpstreams};
 use crate::conditions::DiskFault;
 use crate::net::{Net, Port};
 use crate::trace;
 use parking_lot::Mutex;
-use quorate_model::{DatabaseId, DiskReport, DiskState, Epoch, Kept, NodeId, ReplicaId};
-use quorate_proxy::pipe::simulated::{Lives, MemoryInstances, MemoryStream};
-use quorate_reconfig_agent::agent::Host;
-use quorate_reconfig_agent::agent::host::{Failed, Parts, PrimaryTunnels, PromiseStore};
+use quorate_model::{DatabaseId, DiskContent, DiskReport, DiskState, Epoch, NodeId, ReplicaId};
+use quorate_proxy::pipe::simulated::{LivenessProbe, MemoryInstances, MemoryStream};
+use quorate_reconfig_agent::agent::ReplicaHost;
+use quorate_reconfig_agent::agent::host::{HostError, PrimaryTunnels, PromiseStore, ReplicaParts};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -28,19 +28,19 @@ const FULL_AFTER_MS: u64 = 3_000;
 pub struct Sockets(Arc<Mutex<BTreeMap<NodeId, Arc<Registry>>>>);
 
 impl MemoryInstances for Sockets {
-    fn connect(&self, socket: &Path) -> io::Result<(Box<dyn MemoryStream>, Lives)> {
+    fn connect(&self, socket: &Path) -> io::Result<(Box<dyn MemoryStream>, LivenessProbe)> {
         let gone = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let directory = socket.parent().ok_or_else(gone)?;
         let registries = self.0.lock();
         let instance = registries.values().find_map(|r| r.instance(directory)).ok_or_else(gone)?;
         let server = instance.any_server().ok_or_else(gone)?;
         let stream = backend::connect(instance, server.clone());
-        Ok((Box::new(stream), Arc::new(move || !server.is_over())))
+        Ok((Box::new(stream), Arc::new(move || !server.has_exited())))
     }
 }
 
 pub struct SimHost {
-    around: Around,
+    context: SimNodeContext,
     net: Arc<Net>,
     registry: Arc<Registry>,
     upstreams: Arc<SimUpstreams>,
@@ -48,12 +48,12 @@ pub struct SimHost {
 
 impl SimHost {
     /// Listens on the node's tunnel port. No stream is admitted yet.
-    pub fn new(around: Around, sockets: &Sockets, net: Arc<Net>) -> Arc<SimHost> {
+    pub fn new(context: SimNodeContext, sockets: &Sockets, net: Arc<Net>) -> Arc<SimHost> {
         let registry = Arc::new(Registry::default());
-        sockets.0.lock().insert(around.node, registry.clone());
+        sockets.0.lock().insert(context.node, registry.clone());
         let upstreams = SimUpstreams::new(registry.clone());
-        net.set_acceptor(around.node, Port::Tunnels, Arc::new(Door(upstreams.clone())));
-        Arc::new(SimHost { around, net, registry, upstreams })
+        net.set_acceptor(context.node, Port::Tunnels, Arc::new(SimTunnelAcceptor(upstreams.clone())));
+        Arc::new(SimHost { context, net, registry, upstreams })
     }
 
     pub fn registry(&self) -> &Arc<Registry> {
@@ -61,34 +61,40 @@ impl SimHost {
     }
 }
 
-impl Host for SimHost {
-    fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<Parts, Failed> {
-        let node = self.around.node;
-        let disk = self.around.disks.open(node, id);
+impl ReplicaHost for SimHost {
+    fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<ReplicaParts, HostError> {
+        let node = self.context.node;
+        let disk = self.context.disks.open(node, id);
         let promised = disk.content().promise;
-        self.around.oracle.remembered(id, promised);
+        self.context.oracle.promise_loaded(id, promised);
         let downstream = SimDownstream::new(node, database, id, self.net.clone());
-        let instance = SimInstance::new(self.around.clone(), database, id, disk.clone(), downstream.clone());
+        let instance = SimInstance::new(self.context.clone(), database, id, disk.clone(), downstream.clone());
         self.registry.insert(instance.clone());
-        let promise = SimPromise { replica: id, disk, around: self.around.clone() };
-        Ok(Parts { instance, downstream, promise: Box::new(promise), promised })
+        let promise = SimPromise { replica: id, disk, context: self.context.clone() };
+        Ok(ReplicaParts { instance, downstream, promise: Box::new(promise), promised })
     }
 
-    fn found(&self) -> Vec<ReplicaId> {
-        self.around.disks.on(self.around.node)
+    fn replicas_on_disk(&self) -> Vec<ReplicaId> {
+        self.context.disks.on(self.context.node)
     }
 
     fn disks(&self) -> Vec<DiskReport> {
-        let since = match self.around.conditions.fault_of(self.around.node) {
+        let since = match self.context.conditions.fault_of(self.context.node) {
             Some((DiskFault::Full, since)) => since,
             Some((DiskFault::Failing, _)) | None => u64::MAX,
         };
         // The daemon needs several samples to report a full disk.
         let is_full = trace::now_ms().saturating_sub(since) >= FULL_AFTER_MS;
         let (state, free_bytes) =
-            if is_full { (DiskState::Full, 0) } else { (DiskState::Well, DISK_BYTES / 2) };
-        let directory = format!("/sim/{}", self.around.node);
-        vec![DiskReport { directory, keeps: vec![Kept::Copies], total_bytes: DISK_BYTES, free_bytes, state }]
+            if is_full { (DiskState::Full, 0) } else { (DiskState::Healthy, DISK_BYTES / 2) };
+        let directory = format!("/sim/{}", self.context.node);
+        vec![DiskReport {
+            directory,
+            keeps: vec![DiskContent::Copies],
+            total_bytes: DISK_BYTES,
+            free_bytes,
+            state,
+        }]
     }
 
     fn upstreams(&self) -> Arc<dyn PrimaryTunnels> {
@@ -98,8 +104,8 @@ impl Host for SimHost {
 
 struct SimPromise {
     replica: ReplicaId,
-    disk: Disk,
-    around: Around,
+    disk: SimDisk,
+    context: SimNodeContext,
 }
 
 #[async_trait::async_trait]
@@ -107,8 +113,8 @@ impl PromiseStore for SimPromise {
     async fn write(&self, epoch: Epoch) -> io::Result<()> {
         // One fsync for the file, one for its directory.
         for _ in 0..2 {
-            tokio::time::sleep(self.around.conditions.fsync(self.around.node)).await;
-            if let Some((fault, _)) = self.around.conditions.fault_of(self.around.node) {
+            tokio::time::sleep(self.context.conditions.fsync(self.context.node)).await;
+            if let Some((fault, _)) = self.context.conditions.fault_of(self.context.node) {
                 return Err(fault.error());
             }
         }
@@ -116,7 +122,7 @@ impl PromiseStore for SimPromise {
         // A later write may have finished first.
         if content.promise < epoch {
             content.promise = epoch;
-            self.around.oracle.promised(self.replica, epoch);
+            self.context.oracle.promised(self.replica, epoch);
         }
         Ok(())
     }

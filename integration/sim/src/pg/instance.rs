@@ -1,19 +1,21 @@
 //! A simulated instance: creates, starts, promotes and stops servers on one disk, with the real one's
 //! guarantees.
 
-use super::disk::{Content, Disk, Disks};
+use super::disk::{SimDisk, SimDiskContent, SimDisks};
 use super::downstream::SimDownstream;
-use super::server::{Role, Server, SyncNames};
+use super::server::{SimRole, SimServer, SimSyncNames};
 use crate::conditions::{Conditions, DiskFault};
-use crate::dice::Dice;
-use crate::net::wire::Message;
+use crate::dice::SimRng;
+use crate::net::wire::PipeMessage;
 use crate::oracle::Oracle;
 use crate::trace;
-use crate::wal::{self, What};
+use crate::wal::{self, SimRecordKind};
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, Position, ReplicaId, Timeline};
 use quorate_reconfig_agent::agent::host::ReplicaInstance;
-use quorate_reconfig_agent::instance::{Bootstrap, InstanceError, Process, Progress, Promoted, StopMode};
+use quorate_reconfig_agent::instance::{
+    Bootstrap, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode,
+};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,27 +27,27 @@ use tokio_util::sync::CancellationToken;
 const POSITION_DEADLINE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(1);
 /// The longest time between the first and the last backend's exit in a fast shutdown.
-const LONGEST_FAREWELL_MS: u64 = 20;
+const BACKEND_EXIT_SPREAD_MS: u64 = 20;
 /// The duration of an immediate shutdown.
 const QUIT: Duration = Duration::from_millis(5);
 
 /// State shared by the instances of a node.
 #[derive(Clone)]
-pub struct Around {
+pub struct SimNodeContext {
     pub node: NodeId,
-    pub disks: Arc<Disks>,
+    pub disks: Arc<SimDisks>,
     pub conditions: Arc<Conditions>,
     pub oracle: Arc<Oracle>,
 }
 
 pub struct SimInstance {
-    around: Around,
+    context: SimNodeContext,
     database: DatabaseId,
     pub replica: ReplicaId,
-    disk: Disk,
+    disk: SimDisk,
     sockets: PathBuf,
     downstream: Arc<SimDownstream>,
-    process: watch::Sender<Process>,
+    process: watch::Sender<PostmasterState>,
     run: Mutex<Option<Run>>,
     /// Held while the data directory is created, started or deleted.
     lifecycle: tokio::sync::Mutex<()>,
@@ -53,7 +55,7 @@ pub struct SimInstance {
 
 #[derive(Clone)]
 struct Run {
-    server: Arc<Server>,
+    server: Arc<SimServer>,
     pid: u32,
     /// Stops the walreceiver at a promotion.
     stop_receiving: CancellationToken,
@@ -61,20 +63,20 @@ struct Run {
 
 impl SimInstance {
     pub fn new(
-        around: Around,
+        context: SimNodeContext,
         database: DatabaseId,
         replica: ReplicaId,
-        disk: Disk,
+        disk: SimDisk,
         downstream: Arc<SimDownstream>,
     ) -> Arc<SimInstance> {
         Arc::new(SimInstance {
-            sockets: PathBuf::from(format!("/sim/{}/{replica}", around.node)),
-            around,
+            sockets: PathBuf::from(format!("/sim/{}/{replica}", context.node)),
+            context,
             database,
             replica,
             disk,
             downstream,
-            process: watch::Sender::new(Process::Down),
+            process: watch::Sender::new(PostmasterState::Down),
             run: Mutex::default(),
             lifecycle: tokio::sync::Mutex::default(),
         })
@@ -85,32 +87,32 @@ impl SimInstance {
     }
 
     /// The server that runs and answers.
-    pub fn server(&self) -> Option<Arc<Server>> {
-        self.any_server().filter(|_| matches!(*self.process.borrow(), Process::Running { .. }))
+    pub fn server(&self) -> Option<Arc<SimServer>> {
+        self.any_server().filter(|_| matches!(*self.process.borrow(), PostmasterState::Running { .. }))
     }
 
     /// Waits while the postmaster is hung, then returns the server. Returns `None` if it is down or starting.
-    pub async fn until_answering(&self) -> Option<Arc<Server>> {
+    pub async fn until_answering(&self) -> Option<Arc<SimServer>> {
         let mut process = self.process.subscribe();
         // This cannot fail: `self` owns the sender.
-        let _ = process.wait_for(|process| !matches!(process, Process::Hung { .. })).await;
+        let _ = process.wait_for(|process| !matches!(process, PostmasterState::Hung { .. })).await;
         self.server()
     }
 
     /// The server, which may be starting or hung.
-    pub fn any_server(&self) -> Option<Arc<Server>> {
-        self.run.lock().as_ref().map(|run| run.server.clone()).filter(|server| !server.is_over())
+    pub fn any_server(&self) -> Option<Arc<SimServer>> {
+        self.run.lock().as_ref().map(|run| run.server.clone()).filter(|server| !server.has_exited())
     }
 
     fn run(&self) -> Result<Run, InstanceError> {
-        let run = self.run.lock().clone().filter(|run| !run.server.is_over());
-        let answers = matches!(*self.process.borrow(), Process::Running { .. });
+        let run = self.run.lock().clone().filter(|run| !run.server.has_exited());
+        let answers = matches!(*self.process.borrow(), PostmasterState::Running { .. });
         run.filter(|_| answers).ok_or(InstanceError::NotRunning)
     }
 
     fn primary(&self) -> Result<Run, InstanceError> {
         let run = self.run()?;
-        if run.server.role() != Role::Primary {
+        if run.server.role() != SimRole::Primary {
             return Err(InstanceError::Sql {
                 what: "a statement",
                 sqlstate: "25006".to_owned(),
@@ -121,12 +123,14 @@ impl SimInstance {
     }
 
     /// `kill -9` of the postmaster. False when none runs.
-    pub fn kill(&self, dice: &mut Dice, forgets: bool) -> bool {
-        let Some(run) = self.run.lock().take().filter(|run| !run.server.is_over()) else { return false };
+    pub fn kill(&self, dice: &mut SimRng, forgets: bool) -> bool {
+        let Some(run) = self.run.lock().take().filter(|run| !run.server.has_exited()) else { return false };
         run.server.ended.cancel();
         self.disk.content().crash(dice, forgets);
-        self.process
-            .send_replace(Process::Exited { reason: "signal: 9 (SIGKILL)".to_owned(), at: Instant::now() });
+        self.process.send_replace(PostmasterState::Exited {
+            reason: "signal: 9 (SIGKILL)".to_owned(),
+            at: Instant::now(),
+        });
         true
     }
 
@@ -135,19 +139,19 @@ impl SimInstance {
     pub fn hang(&self, all: bool) -> bool {
         let Ok(run) = self.run() else { return false };
         run.server.frozen.send_replace(all);
-        self.process.send_replace(Process::Hung { pid: run.pid });
+        self.process.send_replace(PostmasterState::Hung { pid: run.pid });
         trace::note(&format!("{} is hung", self.replica));
         true
     }
 
     /// SIGCONT. Returns whether the instance was still hung.
-    pub fn go_on(&self) -> bool {
+    pub fn resume(&self) -> bool {
         let Some(run) = self.run.lock().clone() else { return false };
         run.server.frozen.send_replace(false);
         self.process.send_if_modified(|process| {
-            let is_hung = *process == Process::Hung { pid: run.pid };
+            let is_hung = *process == PostmasterState::Hung { pid: run.pid };
             if is_hung {
-                *process = Process::Running { pid: run.pid };
+                *process = PostmasterState::Running { pid: run.pid };
             }
             is_hung
         })
@@ -157,32 +161,32 @@ impl SimInstance {
         run.server.ended.cancel();
         if immediate {
             // The operating system keeps running, so unflushed writes may still reach the disk.
-            let mut dice = self.around.conditions.dice();
+            let mut dice = self.context.conditions.dice();
             self.disk.content().crash(&mut dice, false);
         }
         self.run.lock().take();
-        self.process.send_replace(Process::Down);
+        self.process.send_replace(PostmasterState::Down);
     }
 
-    fn launch(&self, role: Role, names: SyncNames) -> Run {
-        let around = &self.around;
-        let server = Server::new(
-            (around.node, self.database, self.replica),
+    fn launch(&self, role: SimRole, names: SimSyncNames) -> Run {
+        let context = &self.context;
+        let server = SimServer::new(
+            (context.node, self.database, self.replica),
             self.disk.clone(),
-            around.conditions.clone(),
-            around.oracle.clone(),
+            context.conditions.clone(),
+            context.oracle.clone(),
         );
         server.set_names(names);
         server.set_role(role);
         // Records can survive a crash without a flush that the oracle saw.
         let row = wal::epoch_of(&self.disk.content().records);
-        around.oracle.epoch_row_flushed(self.database, self.replica, row);
+        context.oracle.epoch_row_flushed(self.database, self.replica, row);
         let run = Run {
             server: server.clone(),
-            pid: around.conditions.pid(),
+            pid: context.conditions.pid(),
             stop_receiving: CancellationToken::new(),
         };
-        if role == Role::Standby {
+        if role == SimRole::Standby {
             tokio::spawn(self.downstream.clone().receive(server, run.stop_receiving.clone()));
         }
         *self.run.lock() = Some(run.clone());
@@ -190,8 +194,8 @@ impl SimInstance {
     }
 
     /// Fails if the disk is full.
-    fn has_room(&self) -> Result<(), InstanceError> {
-        let Some((fault, _)) = self.around.conditions.fault_of(self.around.node) else { return Ok(()) };
+    fn check_space(&self) -> Result<(), InstanceError> {
+        let Some((fault, _)) = self.context.conditions.fault_of(self.context.node) else { return Ok(()) };
         match fault {
             DiskFault::Full => Err(InstanceError::Exited(fault.error().to_string())),
             DiskFault::Failing => Ok(()),
@@ -199,16 +203,16 @@ impl SimInstance {
     }
 
     /// Waits until the walreceiver has stopped and flushed.
-    async fn detached(&self, server: &Server) {
-        while self.downstream.is_receiving() && !server.is_over() {
+    async fn detached(&self, server: &SimServer) {
+        while self.downstream.is_receiving() && !server.has_exited() {
             sleep(POLL).await;
         }
     }
 
     /// A commit through the quorum.
-    async fn barrier(&self, server: &Server, what: &'static str) -> Result<Lsn, InstanceError> {
+    async fn barrier(&self, server: &SimServer, what: &'static str) -> Result<Lsn, InstanceError> {
         let lost = |_| InstanceError::Lost { what };
-        let index = server.append(What::Barrier, self.around.conditions.serial());
+        let index = server.append(SimRecordKind::Barrier, self.context.conditions.serial());
         let index = index.ok_or(InstanceError::NotRunning)?;
         let lsn = wal::end_of(index + 1);
         server.flush(index + 1).await.map_err(lost)?;
@@ -216,12 +220,12 @@ impl SimInstance {
         server.thawed().await.map_err(lost)?;
         if !server.is_met(lsn) {
             let detail = format!("too few of the named standbys say that they have {lsn}");
-            return Err(InstanceError::Doubt { what, detail });
+            return Err(InstanceError::Unconfirmed { what, detail });
         }
         Ok(lsn)
     }
 
-    async fn write_epoch_row(&self, server: &Server, epoch: Epoch) -> Result<(), InstanceError> {
+    async fn write_epoch_row(&self, server: &SimServer, epoch: Epoch) -> Result<(), InstanceError> {
         let (found, end) = {
             let content = server.disk.content();
             (wal::epoch_of(&content.records), content.records.len())
@@ -233,16 +237,16 @@ impl SimInstance {
             // PostgreSQL shows a row only once it is durable, so wait for the flush of an earlier attempt.
             end
         } else {
-            let index = server.append(What::EpochRow(epoch), self.around.conditions.serial());
+            let index = server.append(SimRecordKind::EpochRow(epoch), self.context.conditions.serial());
             index.ok_or(InstanceError::NotRunning)? + 1
         };
         server.flush(count).await.map_err(|_| InstanceError::Lost { what: "the epoch row" })
     }
 
-    fn promoted(content: &Content) -> Promoted {
+    fn promoted(content: &SimDiskContent) -> Promotion {
         let lsn = content.history.last().map_or(Lsn(0), |(_, left)| *left);
         let (timeline, history) = (content.timeline(), content.history.clone());
-        Promoted { timeline, history, rows: wal::rows_of(&content.records), lsn }
+        Promotion { timeline, history, rows: wal::rows_of(&content.records), lsn }
     }
 
     async fn become_primary(&self, run: &Run) -> Result<(), InstanceError> {
@@ -251,8 +255,8 @@ impl SimInstance {
         self.disk.content().promoting = true;
         run.stop_receiving.cancel();
         self.detached(server).await;
-        sleep(self.around.conditions.promotion()).await;
-        if server.is_over() {
+        sleep(self.context.conditions.promotion()).await;
+        if server.has_exited() {
             return Err(InstanceError::NotRunning);
         }
         let chosen = {
@@ -261,21 +265,21 @@ impl SimInstance {
             content.highest = chosen;
             chosen
         };
-        sleep(self.around.conditions.promotion()).await;
+        sleep(self.context.conditions.promotion()).await;
         let count = {
-            if server.is_over() {
+            if server.has_exited() {
                 return Err(InstanceError::NotRunning);
             }
             let mut content = self.disk.content();
             let (left, end) = (content.timeline(), wal::end_of(content.records.len()));
             content.history.push((left, end));
-            let serial = self.around.conditions.serial();
-            content.records.push(wal::Record { serial, timeline: chosen, what: What::Promotion });
+            let serial = self.context.conditions.serial();
+            content.records.push(wal::Record { serial, timeline: chosen, kind: SimRecordKind::Promotion });
             content.records.len()
         };
         server.flush(count).await.map_err(lost)?;
         self.disk.content().promoting = false;
-        server.set_role(Role::Primary);
+        server.set_role(SimRole::Primary);
         trace::note(&format!("{} promoted on timeline {}", self.replica, chosen.0));
         Ok(())
     }
@@ -283,7 +287,7 @@ impl SimInstance {
 
 #[async_trait::async_trait]
 impl ReplicaInstance for SimInstance {
-    fn process(&self) -> watch::Receiver<Process> {
+    fn process(&self) -> watch::Receiver<PostmasterState> {
         self.process.subscribe()
     }
 
@@ -304,22 +308,26 @@ impl ReplicaInstance for SimInstance {
         if self.is_complete() {
             return Err(InstanceError::AlreadyComplete);
         }
-        self.has_room()?;
-        sleep(self.around.conditions.copy()).await;
-        let serial = self.around.conditions.serial();
+        self.check_space()?;
+        sleep(self.context.conditions.backup_time()).await;
+        let serial = self.context.conditions.serial();
         {
             let mut content = self.disk.content();
             let promise = content.promise;
-            *content = Content { promise, highest: Timeline(1), complete: true, ..Content::default() };
-            content.records =
-                vec![wal::Record { serial, timeline: Timeline(1), what: What::EpochRow(plan.epoch) }];
+            *content =
+                SimDiskContent { promise, highest: Timeline(1), complete: true, ..SimDiskContent::default() };
+            content.records = vec![wal::Record {
+                serial,
+                timeline: Timeline(1),
+                kind: SimRecordKind::EpochRow(plan.epoch),
+            }];
             content.flushed = 1;
         }
-        self.around.oracle.epoch_row_flushed(self.database, self.replica, plan.epoch);
-        let names = SyncNames::parse(&plan.sync_names)
+        self.context.oracle.epoch_row_flushed(self.database, self.replica, plan.epoch);
+        let names = SimSyncNames::parse(&plan.sync_names)
             .ok_or_else(|| InstanceError::BadSyncNames(plan.sync_names.clone()))?;
-        let run = self.launch(Role::Primary, names);
-        self.process.send_replace(Process::Running { pid: run.pid });
+        let run = self.launch(SimRole::Primary, names);
+        self.process.send_replace(PostmasterState::Running { pid: run.pid });
         Ok(())
     }
 
@@ -329,23 +337,27 @@ impl ReplicaInstance for SimInstance {
         if self.process.borrow().is_live() {
             return Err(InstanceError::AlreadyRunning);
         }
-        self.has_room()?;
+        self.check_space()?;
         {
             let mut content = self.disk.content();
-            *content = Content { promise: content.promise, built_in: content.promise, ..Content::default() };
+            *content = SimDiskContent {
+                promise: content.promise,
+                built_in: content.promise,
+                ..SimDiskContent::default()
+            };
         }
-        self.around.oracle.emptied(self.replica);
+        self.context.oracle.rebuilt(self.replica);
         let copied = timeout(Duration::from_secs(60), self.downstream.backup()).await;
-        let Ok(Some(Message::Backup { records, history })) = copied else {
+        let Ok(Some(PipeMessage::Backup { records, history })) = copied else {
             return Err(InstanceError::Lost { what: WHAT });
         };
-        sleep(self.around.conditions.fsync(self.around.node)).await;
+        sleep(self.context.conditions.fsync(self.context.node)).await;
         let row = {
             let mut content = self.disk.content();
             content.complete = true;
             content.take_log(&records, &history)
         };
-        self.around.oracle.epoch_row_flushed(self.database, self.replica, row);
+        self.context.oracle.epoch_row_flushed(self.database, self.replica, row);
         Ok(())
     }
 
@@ -355,28 +367,28 @@ impl ReplicaInstance for SimInstance {
             return Err(InstanceError::Incomplete);
         }
         if !self.process.borrow().is_live() {
-            self.has_room()?;
-            let run = self.launch(Role::Standby, SyncNames::default());
-            self.process.send_replace(Process::Starting { pid: run.pid });
+            self.check_space()?;
+            let run = self.launch(SimRole::Standby, SimSyncNames::default());
+            self.process.send_replace(PostmasterState::Starting { pid: run.pid });
             // WAL replay.
-            sleep(self.around.conditions.start()).await;
-            if run.server.is_over() {
+            sleep(self.context.conditions.startup_time()).await;
+            if run.server.has_exited() {
                 return Err(InstanceError::Exited("while it was starting".to_owned()));
             }
-            self.process.send_replace(Process::Running { pid: run.pid });
+            self.process.send_replace(PostmasterState::Running { pid: run.pid });
         }
         match self.run()?.server.role() {
-            Role::Standby => Ok(()),
-            Role::Primary | Role::Stopping => Err(InstanceError::AlreadyRunning),
+            SimRole::Standby => Ok(()),
+            SimRole::Primary | SimRole::Stopping => Err(InstanceError::AlreadyRunning),
         }
     }
 
     async fn stop(&self, mode: StopMode, deadline: Duration) -> Result<(), InstanceError> {
         let Some(run) = self.run.lock().clone() else {
             self.process.send_if_modified(|state| {
-                let ended = matches!(state, Process::Exited { .. });
+                let ended = matches!(state, PostmasterState::Exited { .. });
                 if ended {
-                    *state = Process::Down;
+                    *state = PostmasterState::Down;
                 }
                 ended
             });
@@ -384,21 +396,21 @@ impl ReplicaInstance for SimInstance {
         };
         let server = &run.server;
         // A stopped process (SIGSTOP) reacts only to SIGKILL.
-        let is_hung = matches!(*self.process.borrow(), Process::Hung { .. });
+        let is_hung = matches!(*self.process.borrow(), PostmasterState::Hung { .. });
         let mut clean = mode == StopMode::Fast && !is_hung;
         if clean {
             // Sessions end, then the server writes a checkpoint and the walsenders ship it.
-            let was_primary = server.role() == Role::Primary;
+            let was_primary = server.role() == SimRole::Primary;
             server.stopping.cancel();
             // Backends exit one by one. The later ones see commits whose wait was cancelled.
-            sleep(Duration::from_millis(self.around.conditions.below(LONGEST_FAREWELL_MS))).await;
-            server.set_role(Role::Stopping);
+            sleep(Duration::from_millis(self.context.conditions.below(BACKEND_EXIT_SPREAD_MS))).await;
+            server.set_role(SimRole::Stopping);
             let ending = async {
-                let serial = self.around.conditions.serial();
-                let last = if was_primary { server.append(What::Shutdown, serial) } else { None };
+                let serial = self.context.conditions.serial();
+                let last = if was_primary { server.append(SimRecordKind::Shutdown, serial) } else { None };
                 let count = last.map_or(server.disk.content().records.len(), |index| index + 1);
                 server.flush(count).await?;
-                while was_primary && !server.all_have(wal::end_of(count)) && !server.is_over() {
+                while was_primary && !server.all_have(wal::end_of(count)) && !server.has_exited() {
                     sleep(POLL).await;
                 }
                 Ok::<(), super::server::NoResult>(())
@@ -407,7 +419,7 @@ impl ReplicaInstance for SimInstance {
         } else {
             sleep(QUIT).await;
         }
-        if !server.is_over() {
+        if !server.has_exited() {
             self.end(&run, !clean);
         }
         Ok(())
@@ -416,8 +428,8 @@ impl ReplicaInstance for SimInstance {
     async fn destroy(&self) -> Result<(), InstanceError> {
         self.stop(StopMode::Immediate, Duration::ZERO).await?;
         let _only_one = self.lifecycle.lock().await;
-        self.around.disks.remove(self.around.node, self.replica);
-        self.around.oracle.destroyed(self.replica);
+        self.context.disks.remove(self.context.node, self.replica);
+        self.context.oracle.destroyed(self.replica);
         Ok(())
     }
 
@@ -426,7 +438,7 @@ impl ReplicaInstance for SimInstance {
         let finding = async {
             let run = self.run()?;
             let server = &run.server;
-            if server.role() == Role::Standby {
+            if server.role() == SimRole::Standby {
                 self.detached(server).await;
                 let received = server.disk.content().records.len();
                 server.flush(received).await.map_err(|_| InstanceError::NotRunning)?;
@@ -442,12 +454,12 @@ impl ReplicaInstance for SimInstance {
         }
     }
 
-    async fn progress(&self) -> Result<Progress, InstanceError> {
+    async fn progress(&self) -> Result<InstanceProgress, InstanceError> {
         let server = self.run()?.server;
         let content = server.disk.content();
         let end = content.end();
-        Ok(Progress {
-            in_recovery: server.role() == Role::Standby,
+        Ok(InstanceProgress {
+            in_recovery: server.role() == SimRole::Standby,
             receive_lsn: Some(end),
             replay_lsn: Some(end),
             flush_lsn: end,
@@ -457,9 +469,9 @@ impl ReplicaInstance for SimInstance {
         })
     }
 
-    async fn promote(&self) -> Result<Promoted, InstanceError> {
+    async fn promote(&self) -> Result<Promotion, InstanceError> {
         let run = self.run()?;
-        if run.server.role() == Role::Standby {
+        if run.server.role() == SimRole::Standby {
             let deadline = Duration::from_secs(30);
             match timeout(deadline, self.become_primary(&run)).await {
                 Ok(done) => done?,
@@ -472,10 +484,11 @@ impl ReplicaInstance for SimInstance {
     }
 
     async fn set_sync_names(&self, names: &str) -> Result<(), InstanceError> {
-        let parsed = SyncNames::parse(names).ok_or_else(|| InstanceError::BadSyncNames(names.to_owned()))?;
+        let parsed =
+            SimSyncNames::parse(names).ok_or_else(|| InstanceError::BadSyncNames(names.to_owned()))?;
         let run = self.run()?;
-        if run.server.role() == Role::Primary {
-            self.around.oracle.named(self.database, self.replica, &parsed.names);
+        if run.server.role() == SimRole::Primary {
+            self.context.oracle.sync_names_set(self.database, self.replica, &parsed.names);
         }
         run.server.set_names(parsed);
         sleep(POLL).await;
@@ -519,7 +532,7 @@ impl ReplicaInstance for SimInstance {
         }
     }
 
-    fn distrust(&self) -> Option<String> {
+    fn unusable_reason(&self) -> Option<String> {
         self.disk.content().rewinding.then(|| "a rewind did not reach its end".to_owned())
     }
 
@@ -534,13 +547,13 @@ impl ReplicaInstance for SimInstance {
         if !self.is_complete() {
             return Err(InstanceError::Incomplete);
         }
-        if let Some(reason) = self.distrust() {
-            return Err(InstanceError::Distrusted(reason));
+        if let Some(reason) = self.unusable_reason() {
+            return Err(InstanceError::Unusable(reason));
         }
-        self.has_room()?;
+        self.check_space()?;
         self.stop(StopMode::Fast, SOURCE_DEADLINE).await?;
         let source = timeout(SOURCE_DEADLINE, self.downstream.source()).await;
-        let Ok(Some(Message::Backup { records, history })) = source else {
+        let Ok(Some(PipeMessage::Backup { records, history })) = source else {
             return Err(InstanceError::SourceNotReady("it does not answer".to_owned()));
         };
         {
@@ -555,14 +568,14 @@ impl ReplicaInstance for SimInstance {
                 return Err(InstanceError::NotRewound("no rewind required".to_owned()));
             }
         }
-        sleep(self.around.conditions.copy()).await;
-        self.around.oracle.emptied(self.replica);
+        sleep(self.context.conditions.backup_time()).await;
+        self.context.oracle.rebuilt(self.replica);
         let row = {
             let mut content = self.disk.content();
             content.promoting = false;
             content.take_log(&records, &history)
         };
-        self.around.oracle.epoch_row_flushed(self.database, self.replica, row);
+        self.context.oracle.epoch_row_flushed(self.database, self.replica, row);
         Ok(())
     }
 
@@ -581,7 +594,7 @@ impl ReplicaInstance for SimInstance {
 
     async fn checkpoint(&self) -> Result<(), InstanceError> {
         let run = self.run()?;
-        sleep(self.around.conditions.fsync(run.server.node)).await;
+        sleep(self.context.conditions.fsync(run.server.node)).await;
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! The instances of a node, by socket directory.
 
 use super::instance::SimInstance;
-use super::server::Server;
+use super::server::SimServer;
 use parking_lot::Mutex;
 use quorate_reconfig_agent::agent::host::ReplicaInstance;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ impl Registry {
         self.0.lock().get(sockets).cloned()
     }
 
-    pub fn server(&self, sockets: &Path) -> Option<Arc<Server>> {
+    pub fn server(&self, sockets: &Path) -> Option<Arc<SimServer>> {
         self.instance(sockets)?.server()
     }
 

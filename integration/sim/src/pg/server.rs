@@ -1,11 +1,11 @@
 //! The volatile state of one run of a postmaster.
 
-use super::disk::Disk;
-use super::transactions::{Fate, Transactions};
-use crate::conditions::{Conditions, Plant};
+use super::disk::SimDisk;
+use super::transactions::{SimXactStatus, Transactions};
+use crate::conditions::{Conditions, PlantedBug};
 use crate::oracle::Oracle;
 use crate::trace;
-use crate::wal::{self, KEYS, PaymentId, Placed, Record, TransactionId, What};
+use crate::wal::{self, CommitPosition, KEYS, PaymentId, Record, SimRecordKind, TransactionId};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,10 +17,10 @@ use tokio_util::sync::CancellationToken;
 /// A walsender reloads the sync names within this time.
 const RELOAD_MS: u64 = 60;
 /// The retry interval on a full disk.
-const ROOM_PAUSE: Duration = Duration::from_millis(20);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum SimRole {
     Standby,
     Primary,
     /// The server refuses statements and lets its walsenders finish.
@@ -29,16 +29,16 @@ pub enum Role {
 
 /// `ANY k (names)`. The sentinel names no standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SyncNames {
+pub struct SimSyncNames {
     pub k: usize,
     pub names: BTreeSet<ReplicaId>,
 }
 
-impl SyncNames {
-    pub fn parse(text: &str) -> Option<SyncNames> {
+impl SimSyncNames {
+    pub fn parse(text: &str) -> Option<SimSyncNames> {
         let (k, names) = text.strip_prefix("ANY ")?.split_once(" (")?;
         let names = names.strip_suffix(')')?.split(", ").filter_map(ReplicaId::from_standby_name).collect();
-        Some(SyncNames { k: k.parse().ok()?, names })
+        Some(SimSyncNames { k: k.parse().ok()?, names })
     }
 }
 
@@ -52,11 +52,11 @@ pub enum NoResult {
     Stopped,
 }
 
-pub struct Server {
+pub struct SimServer {
     pub node: NodeId,
     pub database: DatabaseId,
     pub replica: ReplicaId,
-    pub disk: Disk,
+    pub disk: SimDisk,
     pub conditions: Arc<Conditions>,
     pub oracle: Arc<Oracle>,
     state: Mutex<State>,
@@ -75,32 +75,32 @@ pub struct Server {
 }
 
 struct State {
-    role: Role,
-    names: SyncNames,
+    role: SimRole,
+    names: SimSyncNames,
     senders: BTreeMap<u64, Sender>,
-    visible: [Option<Placed>; KEYS],
+    visible: [Option<CommitPosition>; KEYS],
 }
 
 struct Sender {
     replica: ReplicaId,
     flush: Lsn,
     /// This walsender's sync names. `next` is its pending reload and the time for it.
-    view: SyncNames,
-    next: Option<(u64, SyncNames)>,
+    view: SimSyncNames,
+    next: Option<(u64, SimSyncNames)>,
 }
 
-impl Server {
+impl SimServer {
     pub fn new(
         (node, database, replica): (NodeId, DatabaseId, ReplicaId),
-        disk: Disk,
+        disk: SimDisk,
         conditions: Arc<Conditions>,
         oracle: Arc<Oracle>,
-    ) -> Arc<Server> {
+    ) -> Arc<SimServer> {
         let (flushed, transactions) = {
             let content = disk.content();
             (content.flushed, Transactions::after(&content.records))
         };
-        Arc::new(Server {
+        Arc::new(SimServer {
             node,
             database,
             replica,
@@ -108,8 +108,8 @@ impl Server {
             conditions,
             oracle,
             state: Mutex::new(State {
-                role: Role::Standby,
-                names: SyncNames::default(),
+                role: SimRole::Standby,
+                names: SimSyncNames::default(),
                 senders: BTreeMap::new(),
                 visible: [None; KEYS],
             }),
@@ -128,23 +128,23 @@ impl Server {
         self.state.lock()
     }
 
-    pub fn role(&self) -> Role {
+    pub fn role(&self) -> SimRole {
         self.state().role
     }
 
-    pub fn set_role(&self, role: Role) {
+    pub fn set_role(&self, role: SimRole) {
         self.state().role = role;
-        if role == Role::Primary {
-            self.see_everything();
+        if role == SimRole::Primary {
+            self.make_all_visible();
         }
     }
 
     /// After recovery, every commit in the WAL is visible, acknowledged or not.
-    fn see_everything(&self) {
+    fn make_all_visible(&self) {
         let mut visible = [None; KEYS];
         for (index, record) in self.disk.content().records.iter().enumerate() {
-            if let What::Commit { key } = record.what {
-                visible[key] = Some(Placed { index, serial: record.serial });
+            if let SimRecordKind::Commit { key } = record.kind {
+                visible[key] = Some(CommitPosition { index, serial: record.serial });
             }
         }
         self.state().visible = visible;
@@ -155,18 +155,18 @@ impl Server {
         self.transactions.lock()
     }
 
-    pub fn is_over(&self) -> bool {
+    pub fn has_exited(&self) -> bool {
         self.ended.is_cancelled()
     }
 
     /// Appends a record and returns its index, or `None` if the server has exited.
-    pub fn append(&self, what: What, serial: u64) -> Option<usize> {
-        if self.is_over() {
+    pub fn append(&self, kind: SimRecordKind, serial: u64) -> Option<usize> {
+        if self.has_exited() {
             return None;
         }
         let mut content = self.disk.content();
         let timeline = content.timeline();
-        content.records.push(Record { serial, timeline, what });
+        content.records.push(Record { serial, timeline, kind });
         Some(content.records.len() - 1)
     }
 
@@ -183,7 +183,7 @@ impl Server {
     /// Returns when `count` records are durable.
     pub async fn flush(&self, count: usize) -> Result<(), NoResult> {
         loop {
-            if self.is_over() {
+            if self.has_exited() {
                 return Err(NoResult::Lost);
             }
             if self.disk.content().flushed >= count {
@@ -197,11 +197,11 @@ impl Server {
                     tokio::time::sleep(takes).await;
                 }
                 // PostgreSQL retries or restarts; either way it waits for space.
-                while self.conditions.is_full(self.node) && !self.is_over() {
-                    tokio::time::sleep(ROOM_PAUSE).await;
+                while self.conditions.is_full(self.node) && !self.has_exited() {
+                    tokio::time::sleep(DISK_FULL_RETRY).await;
                 }
                 self.thawed().await?;
-                if self.is_over() {
+                if self.has_exited() {
                     return Err(NoResult::Lost);
                 }
                 let rows = {
@@ -218,7 +218,7 @@ impl Server {
         }
     }
 
-    pub fn set_names(&self, names: SyncNames) {
+    pub fn set_names(&self, names: SimSyncNames) {
         let now = trace::now_ms();
         let mut state = self.state();
         state.names = names.clone();
@@ -239,7 +239,7 @@ impl Server {
     }
 
     /// Handles a standby's flush report and releases the commits that now have a quorum.
-    pub fn acknowledged(&self, id: u64, flush: Lsn, reign: Epoch) {
+    pub fn acknowledged(&self, id: u64, flush: Lsn, term: Epoch) {
         let now = trace::now_ms();
         let mut state = self.state();
         let Some(sender) = state.senders.get_mut(&id) else { return };
@@ -250,7 +250,7 @@ impl Server {
             }
             (sender.replica, sender.view.clone())
         };
-        let anybody = self.conditions.plant == Some(Plant::CountsAnybody);
+        let anybody = self.conditions.plant == Some(PlantedBug::CountsAnybody);
         if !anybody && !view.names.contains(&by) {
             return;
         }
@@ -259,7 +259,7 @@ impl Server {
         flushes.sort_unstable_by(|a, b| b.cmp(a));
         let Some(&released) = view.k.checked_sub(1).and_then(|at| flushes.get(at)) else { return };
         drop(state);
-        self.oracle.counted(self.database, self.replica, reign, by);
+        self.oracle.counted(self.database, self.replica, term, by);
         self.released.send_if_modified(|now| {
             let further = released > *now;
             *now = released.max(*now);
@@ -303,7 +303,7 @@ impl Server {
     /// Whether clients may write.
     pub fn takes_writes(&self) -> bool {
         // Without synchronous standbys, sessions start read-only.
-        let takes = self.role() == Role::Primary && !self.state().names.names.is_empty();
+        let takes = self.role() == SimRole::Primary && !self.state().names.names.is_empty();
         takes && !self.conditions.is_full(self.node)
     }
 
@@ -319,8 +319,8 @@ impl Server {
         }
         let mut count = 0;
         for id in payments {
-            let what = What::Payment { id: *id, transaction };
-            count = self.append(what, self.conditions.serial()).ok_or(NoResult::Lost)? + 1;
+            let kind = SimRecordKind::Payment { id: *id, transaction };
+            count = self.append(kind, self.conditions.serial()).ok_or(NoResult::Lost)? + 1;
         }
         self.flush(count).await?;
         let needed = if synchronous { wal::end_of(count) } else { Lsn(0) };
@@ -338,21 +338,23 @@ impl Server {
     pub fn count(&self, payment: PaymentId) -> usize {
         let content = self.disk.content();
         let transactions = self.transactions();
-        let is_seen = |record: &&Record| match record.what {
-            What::Payment { id, transaction } => id == payment && !transactions.is_running(transaction),
+        let is_seen = |record: &&Record| match record.kind {
+            SimRecordKind::Payment { id, transaction } => {
+                id == payment && !transactions.is_running(transaction)
+            }
             _ => false,
         };
         content.records.iter().filter(is_seen).count()
     }
 
-    pub fn fate(&self, since: Epoch, id: TransactionId) -> (Option<Fate>, bool) {
+    pub fn xact_status(&self, since: Epoch, id: TransactionId) -> (Option<SimXactStatus>, bool) {
         let content = self.disk.content();
-        self.transactions().fate(&content.records, since, id)
+        self.transactions().status_since(&content.records, since, id)
     }
 
     /// A gate's barrier: a write that waits for the quorum.
     pub async fn write_through(&self) -> Result<Lsn, NoResult> {
-        let count = self.append(What::Barrier, self.conditions.serial()).ok_or(NoResult::Lost)? + 1;
+        let count = self.append(SimRecordKind::Barrier, self.conditions.serial()).ok_or(NoResult::Lost)? + 1;
         self.flush(count).await?;
         self.released(wal::end_of(count)).await?;
         self.thawed().await?;
@@ -364,14 +366,14 @@ impl Server {
     }
 
     /// A client's commit.
-    pub async fn commit(&self, key: usize, serial: u64) -> Result<Placed, NoResult> {
+    pub async fn commit(&self, key: usize, serial: u64) -> Result<CommitPosition, NoResult> {
         // The row stays locked until the commit is over.
         let _row = self.rows[key].lock().await;
         let index = {
             if !self.takes_writes() {
                 return Err(NoResult::Refused);
             }
-            self.append(What::Commit { key }, serial).ok_or(NoResult::Refused)?
+            self.append(SimRecordKind::Commit { key }, serial).ok_or(NoResult::Refused)?
         };
         self.flush(index + 1).await?;
         let waited = match self.released(wal::end_of(index + 1)).await {
@@ -380,14 +382,14 @@ impl Server {
         };
         self.thawed().await?;
         // The commit becomes visible, with or without a quorum.
-        let placed = Placed { index, serial };
+        let placed = CommitPosition { index, serial };
         self.state().visible[key] = Some(placed);
         waited.map(|()| placed)
     }
 
     /// A client's read.
-    pub fn read(&self, key: usize) -> Result<Option<Placed>, NoResult> {
-        if self.is_over() || self.role() != Role::Primary {
+    pub fn read(&self, key: usize) -> Result<Option<CommitPosition>, NoResult> {
+        if self.has_exited() || self.role() != SimRole::Primary {
             return Err(NoResult::Refused);
         }
         Ok(self.state().visible[key])
@@ -396,12 +398,12 @@ impl Server {
     /// Appends streamed records. Returns false if they do not start at the end of the WAL.
     pub fn receive(&self, from: usize, before: u64, records: &[Record], history: &[(Timeline, Lsn)]) -> bool {
         let mut content = self.disk.content();
-        if self.is_over() || content.records.len() != from {
+        if self.has_exited() || content.records.len() != from {
             return false;
         }
         let own = content.records.last().map_or(0, |r| r.serial);
         if own != before {
-            self.oracle.garbage(self.database, self.replica, from, own, before);
+            self.oracle.wal_mismatch(self.database, self.replica, from, own, before);
         }
         if let Some(last) = records.last() {
             content.history = history.to_vec();

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 #[derive(Default)]
-struct Way {
+struct Direction {
     bytes: VecDeque<u8>,
     ended: bool,
     /// The reading end was dropped.
@@ -18,17 +18,17 @@ struct Way {
     reader: Option<Waker>,
 }
 
-pub struct Socket {
-    from: Arc<Mutex<Way>>,
-    to: Arc<Mutex<Way>>,
+pub struct SimSocket {
+    from: Arc<Mutex<Direction>>,
+    to: Arc<Mutex<Direction>>,
 }
 
-pub fn pair() -> (Socket, Socket) {
-    let (one, other) = <(Arc<Mutex<Way>>, Arc<Mutex<Way>>)>::default();
-    (Socket { from: one.clone(), to: other.clone() }, Socket { from: other, to: one })
+pub fn pair() -> (SimSocket, SimSocket) {
+    let (one, other) = <(Arc<Mutex<Direction>>, Arc<Mutex<Direction>>)>::default();
+    (SimSocket { from: one.clone(), to: other.clone() }, SimSocket { from: other, to: one })
 }
 
-fn end(way: &Mutex<Way>) {
+fn end(way: &Mutex<Direction>) {
     let mut way = way.lock();
     way.ended = true;
     if let Some(reader) = way.reader.take() {
@@ -36,7 +36,7 @@ fn end(way: &Mutex<Way>) {
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for SimSocket {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -54,7 +54,7 @@ impl AsyncRead for Socket {
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for SimSocket {
     fn poll_write(self: Pin<&mut Self>, _cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut way = self.to.lock();
         if way.left || way.ended {
@@ -77,14 +77,14 @@ impl AsyncWrite for Socket {
     }
 }
 
-impl Drop for Socket {
+impl Drop for SimSocket {
     fn drop(&mut self) {
         self.from.lock().left = true;
         end(&self.to);
     }
 }
 
-impl MemoryStream for Socket {
+impl MemoryStream for SimSocket {
     fn is_silent(&self) -> bool {
         let way = self.from.lock();
         way.bytes.is_empty() && !way.ended
@@ -94,7 +94,7 @@ impl MemoryStream for Socket {
         false
     }
 
-    fn leads_away(&self) -> bool {
+    fn is_remote(&self) -> bool {
         false
     }
 }

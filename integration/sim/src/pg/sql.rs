@@ -19,18 +19,18 @@ pub enum Sql {
     /// `pg_current_xact_id_if_assigned()`
     TransactionId,
     /// A gate's query for the status of a transaction whose reply was lost.
-    Fate,
+    XactStatus,
     /// A gate's write through the quorum.
     Barrier,
     EndOfLog,
     /// The role lookup of a login.
     Role,
     /// The query for session state.
-    Holds {
+    SessionState {
         settings: bool,
     },
     /// The sum of tuple statistics, which is constant here.
-    Counted,
+    TupleStats,
     /// One row of NULLs with these types.
     Nulls(&'static [u32]),
     /// No rows, under this tag.
@@ -52,12 +52,12 @@ pub mod oid {
 pub const TUNE: &str = "UPDATE pg_settings SET setting = 'off' WHERE name LIKE 'synchronous_c%'";
 
 /// Fragments that identify the daemon's queries.
-const FATE: &str = "WITH later AS (SELECT horizon FROM quorate.reigns";
+const XACT_STATUS: &str = "WITH later AS (SELECT horizon FROM quorate.reigns";
 const BARRIER: &str = "SELECT pg_logical_emit_message";
 const END_OF_LOG: &str = "SELECT pg_current_wal_insert_lsn()";
 const ROLE: &str = "SELECT rolpassword";
-const HOLDS: &str = "/* quorate: what this session holds */";
-const COUNTED: &str = "SELECT coalesce(sum(pg_stat_get_tuples_inserted";
+const SESSION_STATE: &str = "/* quorate: what this session holds */";
+const TUPLE_STATS: &str = "SELECT coalesce(sum(pg_stat_get_tuples_inserted";
 const CHILDREN: &str = "SELECT array_agg(inhparent)";
 const CASCADES: &str = "SELECT array_agg(confrelid)";
 const TRANSACTION_ID: &str = "pg_current_xact_id_if_assigned";
@@ -85,12 +85,14 @@ impl Sql {
         }
         match text {
             TUNE => Sql::Tune,
-            _ if text.starts_with(FATE) => Sql::Fate,
+            _ if text.starts_with(XACT_STATUS) => Sql::XactStatus,
             _ if text.starts_with(BARRIER) => Sql::Barrier,
             _ if text.starts_with(END_OF_LOG) => Sql::EndOfLog,
             _ if text.starts_with(ROLE) => Sql::Role,
-            _ if text.starts_with(HOLDS) => Sql::Holds { settings: text.contains("'r', 'role'") },
-            _ if text.starts_with(COUNTED) => Sql::Counted,
+            _ if text.starts_with(SESSION_STATE) => {
+                Sql::SessionState { settings: text.contains("'r', 'role'") }
+            }
+            _ if text.starts_with(TUPLE_STATS) => Sql::TupleStats,
             _ if text.starts_with(CHILDREN) => Sql::Nulls(&[oid::OID_ARRAY; 2]),
             _ if text.starts_with(CASCADES) => Sql::Nulls(&[oid::OID_ARRAY, oid::OID_ARRAY, oid::BOOL_ARRAY]),
             _ if text.contains(TRANSACTION_ID) => Sql::TransactionId,
@@ -101,12 +103,12 @@ impl Sql {
     /// The types of the columns that it returns.
     pub fn columns(&self) -> &'static [u32] {
         match self {
-            Sql::Count(_) | Sql::Counted => &[oid::INT8],
+            Sql::Count(_) | Sql::TupleStats => &[oid::INT8],
             Sql::TransactionId => &[oid::XID8],
-            Sql::Fate => &[oid::TEXT, oid::BOOL],
+            Sql::XactStatus => &[oid::TEXT, oid::BOOL],
             Sql::Barrier | Sql::EndOfLog => &[oid::LSN],
             Sql::Role => &[oid::TEXT, oid::BOOL, oid::BOOL, oid::BOOL, oid::TEXT],
-            Sql::Holds { .. } => &[oid::TEXT; 3],
+            Sql::SessionState { .. } => &[oid::TEXT; 3],
             Sql::Nulls(columns) => columns,
             Sql::Begin
             | Sql::Commit
@@ -120,23 +122,23 @@ impl Sql {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum SimValue {
     Null,
     Number(u64),
-    Truth(bool),
+    Bool(bool),
     Text(&'static str),
 }
 
-impl Value {
+impl SimValue {
     /// The wire encoding, or `None` for NULL.
     pub fn bytes(&self, binary: bool) -> Option<Vec<u8>> {
         match self {
-            Value::Null => None,
-            Value::Number(number) if binary => Some(number.to_be_bytes().to_vec()),
-            Value::Number(number) => Some(number.to_string().into_bytes()),
-            Value::Truth(truth) if binary => Some(vec![u8::from(*truth)]),
-            Value::Truth(truth) => Some(if *truth { b"t".to_vec() } else { b"f".to_vec() }),
-            Value::Text(text) => Some(text.as_bytes().to_vec()),
+            SimValue::Null => None,
+            SimValue::Number(number) if binary => Some(number.to_be_bytes().to_vec()),
+            SimValue::Number(number) => Some(number.to_string().into_bytes()),
+            SimValue::Bool(truth) if binary => Some(vec![u8::from(*truth)]),
+            SimValue::Bool(truth) => Some(if *truth { b"t".to_vec() } else { b"f".to_vec() }),
+            SimValue::Text(text) => Some(text.as_bytes().to_vec()),
         }
     }
 }

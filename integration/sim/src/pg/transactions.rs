@@ -1,6 +1,6 @@
 //! Transaction ids and their status. A promoted server reuses ids that are not in its WAL.
 
-use crate::wal::{Record, TransactionId, What};
+use crate::wal::{Record, SimRecordKind, TransactionId};
 use quorate_model::{Epoch, Timeline};
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ const FIRST: TransactionId = TransactionId(700);
 
 /// The result of `pg_xact_status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum SimXactStatus {
     Committed,
     Aborted,
     InProgress,
@@ -26,28 +26,28 @@ pub struct Transactions {
 
 /// The first id after all ids in the WAL.
 fn horizon(records: &[Record]) -> TransactionId {
-    let known = records.iter().filter_map(|record| match record.what {
-        What::Payment { transaction, .. } => Some(TransactionId(transaction.0 + 1)),
+    let known = records.iter().filter_map(|record| match record.kind {
+        SimRecordKind::Payment { transaction, .. } => Some(TransactionId(transaction.0 + 1)),
         _ => None,
     });
     known.max().unwrap_or(FIRST).max(FIRST)
 }
 
 /// `quorate.reigns`: each term, and the horizon of its promotion if it began with one.
-fn reigns(records: &[Record]) -> Vec<(Epoch, Option<TransactionId>)> {
-    let mut reigns: Vec<(Epoch, Option<TransactionId>)> = Vec::new();
+fn terms(records: &[Record]) -> Vec<(Epoch, Option<TransactionId>)> {
+    let mut terms: Vec<(Epoch, Option<TransactionId>)> = Vec::new();
     let mut timelines = BTreeSet::from([Timeline(1)]);
     for record in records {
-        let What::EpochRow(epoch) = record.what else { continue };
+        let SimRecordKind::EpochRow(epoch) = record.kind else { continue };
         let promoted = timelines.insert(record.timeline).then(|| {
             let begins = records.iter().position(|r| r.timeline == record.timeline);
             horizon(&records[..begins.unwrap_or(0)])
         });
-        if reigns.iter().all(|(known, _)| *known != epoch.reign()) {
-            reigns.push((epoch.reign(), promoted));
+        if terms.iter().all(|(known, _)| *known != epoch.term()) {
+            terms.push((epoch.term(), promoted));
         }
     }
-    reigns
+    terms
 }
 
 impl Transactions {
@@ -73,27 +73,33 @@ impl Transactions {
 
     /// Mirrors the query in `proxy/src/gate/queries.rs`. Returns the status of an id assigned in the term of
     /// `since` or later, and whether a promotion has happened since.
-    pub fn fate(&self, records: &[Record], since: Epoch, id: TransactionId) -> (Option<Fate>, bool) {
-        let reigns = reigns(records);
-        let later = || reigns.iter().filter(|(reign, _)| *reign > since.reign()).filter_map(|(_, h)| *h);
+    pub fn status_since(
+        &self,
+        records: &[Record],
+        since: Epoch,
+        id: TransactionId,
+    ) -> (Option<SimXactStatus>, bool) {
+        let terms = terms(records);
+        let later = || terms.iter().filter(|(term, _)| *term > since.term()).filter_map(|(_, h)| *h);
         let promoted = later().next().is_some();
-        let fate = if reigns.iter().all(|(reign, _)| *reign != since.reign()) {
+        let fate = if terms.iter().all(|(term, _)| *term != since.term()) {
             None
         } else if later().min().is_some_and(|horizon| horizon <= id) {
-            Some(Fate::Aborted)
+            Some(SimXactStatus::Aborted)
         } else {
             Some(self.status(records, id))
         };
         (fate, promoted)
     }
 
-    fn status(&self, records: &[Record], id: TransactionId) -> Fate {
-        let is_its = |r: &Record| matches!(r.what, What::Payment { transaction, .. } if transaction == id);
+    fn status(&self, records: &[Record], id: TransactionId) -> SimXactStatus {
+        let is_its =
+            |r: &Record| matches!(r.kind, SimRecordKind::Payment { transaction, .. } if transaction == id);
         match () {
-            () if self.is_running(id) => Fate::InProgress,
-            () if records.iter().any(is_its) => Fate::Committed,
-            () if id < self.next => Fate::Aborted,
-            () => Fate::InTheFuture,
+            () if self.is_running(id) => SimXactStatus::InProgress,
+            () if records.iter().any(is_its) => SimXactStatus::Committed,
+            () if id < self.next => SimXactStatus::Aborted,
+            () => SimXactStatus::InTheFuture,
         }
     }
 }

@@ -4,8 +4,8 @@
 //! is admitted or after it is cut.
 
 use super::registry::Registry;
-use super::server::{Role, Server};
-use crate::net::wire::{Hello, Message, Purpose};
+use super::server::{SimRole, SimServer};
+use crate::net::wire::{PipeMessage, SimHandshake, SimTunnelPurpose};
 use crate::net::{self, Acceptor, Pipe};
 use crate::wal;
 use parking_lot::Mutex;
@@ -45,16 +45,17 @@ impl SimUpstreams {
     }
 
     /// Admits a stream. Returns its server and the token that cuts it.
-    fn enter(&self, hello: &Hello, id: u64) -> Option<(Arc<Server>, CancellationToken)> {
+    fn enter(&self, hello: &SimHandshake, id: u64) -> Option<(Arc<SimServer>, CancellationToken)> {
         let mut served = self.served.lock();
         let served = served.get_mut(&hello.database)?;
         let admission = served.admission.as_ref()?;
         let fits = admission.epoch == hello.epoch
             && admission.primary == hello.primary
             && admission.allowed.contains(&hello.replica);
-        let may = !matches!(hello.purpose, Purpose::Rewind) || served.rewinders.contains(&hello.replica);
+        let may =
+            !matches!(hello.purpose, SimTunnelPurpose::Rewind) || served.rewinders.contains(&hello.replica);
         let server = self.registry.server(&admission.sockets).filter(|_| fits && may)?;
-        let is_stream = matches!(hello.purpose, Purpose::Stream { .. });
+        let is_stream = matches!(hello.purpose, SimTunnelPurpose::Stream { .. });
         if is_stream {
             // A standby has one walreceiver, so a new stream replaces the old one.
             served.cut(|replica, stream| replica == hello.replica && stream);
@@ -93,7 +94,7 @@ impl PrimaryTunnels for SimUpstreams {
         sockets: PathBuf,
         allowed: BTreeSet<ReplicaId>,
     ) {
-        let admission = Admission { primary, epoch: epoch.reign(), sockets, allowed };
+        let admission = Admission { primary, epoch: epoch.term(), sockets, allowed };
         let mut served = self.served.lock();
         let served = served.entry(database).or_default();
         let goes_on = served.admission.as_ref().is_some_and(|former| {
@@ -107,7 +108,7 @@ impl PrimaryTunnels for SimUpstreams {
 
     fn admit_rewinds(&self, database: DatabaseId, epoch: Epoch, rewinders: BTreeSet<ReplicaId>) {
         if let Some(served) = self.served.lock().get_mut(&database)
-            && let Some(admission) = served.admission.as_ref().filter(|a| a.epoch.same_reign(epoch))
+            && let Some(admission) = served.admission.as_ref().filter(|a| a.epoch.same_term(epoch))
         {
             served.rewinders = rewinders.intersection(&admission.allowed).copied().collect();
         }
@@ -129,19 +130,19 @@ impl PrimaryTunnels for SimUpstreams {
 }
 
 /// Accepts streams for [`SimUpstreams`].
-pub struct Door(pub Arc<SimUpstreams>);
+pub struct SimTunnelAcceptor(pub Arc<SimUpstreams>);
 
-impl Acceptor for Door {
-    fn accept(&self, _from: NodeId, purpose: net::Purpose, pipe: Pipe) {
-        let net::Purpose::Tunnel(hello) = purpose else { return };
+impl Acceptor for SimTunnelAcceptor {
+    fn accept(&self, _from: NodeId, purpose: net::PipePurpose, pipe: Pipe) {
+        let net::PipePurpose::Tunnel(hello) = purpose else { return };
         let Some((server, cut)) = self.0.enter(&hello, pipe.id()) else { return };
         let upstreams = self.0.clone();
         tokio::spawn(async move {
             match hello.purpose {
-                Purpose::Stream { from, timeline } => {
+                SimTunnelPurpose::Stream { from, timeline } => {
                     walsender(&server, &hello, &pipe, &cut, (from, timeline)).await;
                 }
-                Purpose::Backup | Purpose::Rewind => backup(&server, &pipe, &cut).await,
+                SimTunnelPurpose::Backup | SimTunnelPurpose::Rewind => backup(&server, &pipe, &cut).await,
             }
             upstreams.leave(hello.database, pipe.id());
         });
@@ -149,7 +150,7 @@ impl Acceptor for Door {
 }
 
 /// Whether a standby may stream from that position. PostgreSQL compares timelines and positions, not content.
-fn may_stream(server: &Server, from: usize, timeline: Timeline) -> bool {
+fn may_stream(server: &SimServer, from: usize, timeline: Timeline) -> bool {
     let content = server.disk.content();
     if timeline == content.timeline() {
         return from <= content.flushed;
@@ -159,13 +160,13 @@ fn may_stream(server: &Server, from: usize, timeline: Timeline) -> bool {
 }
 
 async fn walsender(
-    server: &Arc<Server>,
-    hello: &Hello,
+    server: &Arc<SimServer>,
+    hello: &SimHandshake,
     pipe: &Pipe,
     cut: &CancellationToken,
     (from, timeline): (usize, Timeline),
 ) {
-    if server.is_over() || server.role() != Role::Primary || !may_stream(server, from, timeline) {
+    if server.has_exited() || server.role() != SimRole::Primary || !may_stream(server, from, timeline) {
         return;
     }
     let mut flushed = server.flushed.subscribe();
@@ -179,7 +180,7 @@ async fn walsender(
                 let before =
                     sent.checked_sub(1).and_then(|at| content.records.get(at)).map_or(0, |r| r.serial);
                 let records = content.records[sent..content.flushed.max(sent)].into();
-                let message = Message::Wal {
+                let message = PipeMessage::Wal {
                     from: sent,
                     before,
                     records,
@@ -207,7 +208,7 @@ async fn walsender(
             () = server.ended.cancelled() => break,
             () = cut.cancelled() => break,
             message = pipe.receive() => match message {
-                Some(Message::Flushed(lsn)) => server.acknowledged(pipe.id(), lsn, hello.epoch),
+                Some(PipeMessage::Flushed(lsn)) => server.acknowledged(pipe.id(), lsn, hello.epoch),
                 _ => break,
             },
             changed = flushed.changed() => if changed.is_err() { break },
@@ -217,8 +218,8 @@ async fn walsender(
 }
 
 /// Sends all WAL that is flushed when the backup ends.
-async fn backup(server: &Arc<Server>, pipe: &Pipe, cut: &CancellationToken) {
-    let takes = server.conditions.copy();
+async fn backup(server: &Arc<SimServer>, pipe: &Pipe, cut: &CancellationToken) {
+    let takes = server.conditions.backup_time();
     let waited = async {
         tokio::select! {
             biased;
@@ -227,12 +228,12 @@ async fn backup(server: &Arc<Server>, pipe: &Pipe, cut: &CancellationToken) {
             () = tokio::time::sleep(takes) => true,
         }
     };
-    if !waited.await || server.role() != Role::Primary {
+    if !waited.await || server.role() != SimRole::Primary {
         return;
     }
     let message = {
         let content = server.disk.content();
-        Message::Backup {
+        PipeMessage::Backup {
             records: content.records[..content.flushed].into(),
             history: content.history.as_slice().into(),
         }

@@ -6,8 +6,8 @@
 mod stage;
 
 use crate::conditions::DiskFault;
-use crate::node::Shape;
-use crate::world::World;
+use crate::node::ClusterShape;
+use crate::world::SimWorld;
 use quorate_model::Phase;
 use quorate_transport::Service;
 use stage::{Interrupted, Stage};
@@ -35,18 +35,18 @@ pub enum Scenario {
 type Played = Result<(), Interrupted>;
 
 impl Scenario {
-    pub fn shape(self) -> Shape {
+    pub fn shape(self) -> ClusterShape {
         let (nodes, map_voters) = match self {
             Scenario::LostMachines => (5, 3),
             Scenario::StaleElection => (5, 5),
             Scenario::RebuiltVoter | Scenario::StaleEntry => (4, 3),
             _ => (3, 3),
         };
-        Shape { nodes, map_voters, replaces_map_voters: true }
+        ClusterShape { nodes, map_voters, replaces_map_voters: true }
     }
 
     /// Plays the schedule against the world's only database. Returns whether it got to its end.
-    pub fn play(self, world: &mut World) -> std::io::Result<bool> {
+    pub fn play(self, world: &mut SimWorld) -> std::io::Result<bool> {
         let schedule = match self {
             Scenario::TunedSessions => tuned_sessions,
             Scenario::FullDisks => full_disks,
@@ -89,7 +89,7 @@ fn full_disks(s: &mut Stage) -> Played {
 fn lost_machines(s: &mut Stage) -> Played {
     s.lose_for_good(s.voters[0]);
     s.pass(9_000, 11_000)?;
-    s.until(|s| s.world.are_whole())?;
+    s.until(|s| s.world.all_healthy())?;
     s.lose_for_good(s.primary);
     Ok(())
 }
@@ -97,11 +97,11 @@ fn lost_machines(s: &mut Stage) -> Played {
 fn rebuilt_voter(s: &mut Stage) -> Played {
     s.isolate(&[s.primary]);
     s.until_primary_moved()?;
-    s.until(|s| s.world.are_whole())?;
+    s.until(|s| s.world.all_healthy())?;
     let successor = s.record().and_then(|record| record.primary_node());
     let voter = if successor == Some(s.voters[0]) { s.voters[1] } else { s.voters[0] };
     s.lose_data(voter);
-    s.until(|s| s.world.are_whole())?;
+    s.until(|s| s.world.all_healthy())?;
     s.block(s.primary, Service::Raft);
     s.reconnect();
     s.world.add_readers(s.database, s.primary, 1);
@@ -116,7 +116,7 @@ fn stale_entry(s: &mut Stage) -> Played {
     s.kill_postmaster(s.primary);
     s.until_reelected()?;
     s.reconnect();
-    s.until(|s| s.world.are_whole())?;
+    s.until(|s| s.world.all_healthy())?;
     s.world.add_applications(s.database, &[entry], 6, false);
     s.pass(200, 400)?;
     s.unblock(entry, Service::Raft);
@@ -156,7 +156,7 @@ fn stop_under_load(s: &mut Stage) -> Played {
     s.isolate(&[s.primary]);
     // Less than is left of the lease.
     s.pass(60, 200)?;
-    s.stop_in_order(s.primary);
+    s.stop_gracefully(s.primary);
     s.until_primary_moved()
 }
 

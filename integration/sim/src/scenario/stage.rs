@@ -2,7 +2,7 @@
 
 use super::Played;
 use crate::conditions::DiskFault;
-use crate::world::World;
+use crate::world::SimWorld;
 use crate::{faults, trace};
 use quorate_model::{Database, DatabaseId, Epoch, NodeId, Phase};
 use quorate_transport::Service;
@@ -19,22 +19,22 @@ pub enum Interrupted {
 
 /// A world, and where the replicas of its database were when the scenario began.
 pub struct Stage<'a> {
-    pub world: &'a mut World,
+    pub world: &'a mut SimWorld,
     pub database: DatabaseId,
     pub primary: NodeId,
     pub voters: [NodeId; 2],
-    reign: Epoch,
+    term: Epoch,
 }
 
 impl Stage<'_> {
-    pub fn new(world: &mut World) -> Result<Stage<'_>, Interrupted> {
+    pub fn new(world: &mut SimWorld) -> Result<Stage<'_>, Interrupted> {
         let map = world.map();
         let record = map.databases.values().next().ok_or(Interrupted::Missed)?;
         let primary = record.primary_node().ok_or(Interrupted::Missed)?;
         let voters: Vec<NodeId> = record.current.voters.iter().filter_map(|r| record.node_of(*r)).collect();
         let mut voters: [NodeId; 2] = voters.try_into().map_err(|_| Interrupted::Missed)?;
         voters.rotate_left(world.dice.below(2) as usize);
-        Ok(Stage { world, database: record.id, primary, voters, reign: record.epoch.reign() })
+        Ok(Stage { world, database: record.id, primary, voters, term: record.epoch.term() })
     }
 
     /// A node that had no replica.
@@ -80,12 +80,12 @@ impl Stage<'_> {
 
     /// The primary's node, once an election has ended.
     fn elected(&self) -> Option<NodeId> {
-        self.record().filter(|r| r.phase == Phase::Stable && r.epoch.reign() > self.reign)?.primary_node()
+        self.record().filter(|r| r.phase == Phase::Stable && r.epoch.term() > self.term)?.primary_node()
     }
 
     pub fn cut(&self, from: &[NodeId], to: &[NodeId]) {
         trace::note(&format!("FAULT nothing from {from:?} to {to:?}"));
-        self.world.net.weather(|w| w.cut.extend(from.iter().flat_map(|a| to.iter().map(|b| (*a, *b)))));
+        self.world.net.link_faults(|w| w.cut.extend(from.iter().flat_map(|a| to.iter().map(|b| (*a, *b)))));
     }
 
     /// These nodes reach each other and their clients, and no other node.
@@ -97,17 +97,17 @@ impl Stage<'_> {
 
     pub fn reconnect(&self) {
         trace::note("all links work again");
-        self.world.net.weather(|w| w.cut.clear());
+        self.world.net.link_faults(|w| w.cut.clear());
     }
 
     pub fn block(&self, node: NodeId, service: Service) {
         trace::note(&format!("FAULT calls of {service:?} to {node} are lost"));
-        self.world.net.weather(|w| w.blocked.insert((node, service)));
+        self.world.net.link_faults(|w| w.blocked.insert((node, service)));
     }
 
     pub fn unblock(&self, node: NodeId, service: Service) {
         trace::note(&format!("calls of {service:?} reach {node} again"));
-        self.world.net.weather(|w| w.blocked.remove(&(node, service)));
+        self.world.net.link_faults(|w| w.blocked.remove(&(node, service)));
     }
 
     /// The node stays down until the heal phase.
@@ -121,9 +121,9 @@ impl Stage<'_> {
         self.world.nodes[index(node)].is_gone = true;
     }
 
-    pub fn stop_in_order(&mut self, node: NodeId) {
+    pub fn stop_gracefully(&mut self, node: NodeId) {
         trace::note(&format!("FAULT {node} is stopped gracefully"));
-        self.world.nodes[index(node)].stop_in_order(STEP_LIMIT_MS);
+        self.world.nodes[index(node)].stop_gracefully(STEP_LIMIT_MS);
         trace::running(NodeId(0));
     }
 

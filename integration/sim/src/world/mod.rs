@@ -3,21 +3,21 @@
 mod operator;
 
 use crate::application::Application;
-use crate::client::Client;
+use crate::client::SimClient;
 use crate::clock;
-use crate::conditions::{Conditions, Plant};
-use crate::dice::Dice;
+use crate::conditions::{Conditions, PlantedBug};
+use crate::dice::SimRng;
 use crate::net::Net;
-use crate::node::{Live, Shape, SimNode};
+use crate::node::{ClusterShape, RunningSimNode, SimNode};
 use crate::oracle::Oracle;
-use crate::pg::disk::Disks;
+use crate::pg::disk::SimDisks;
 use crate::pg::host::Sockets;
-use crate::pg::instance::{Around, SimInstance};
-use crate::pg::server::Role;
+use crate::pg::instance::{SimInstance, SimNodeContext};
+use crate::pg::server::SimRole;
 use crate::runtime::NodeRuntime;
 use crate::trace;
 use crate::wal::Record;
-use operator::Operator;
+use operator::SimOperator;
 use quorate_model::{
     Command, Database, DatabaseId, Epoch, GateReport, NodeId, PartitionMap, Phase, ReplicaId,
 };
@@ -27,29 +27,29 @@ use tokio::sync::watch;
 
 /// The clients' network address, outside the cluster.
 const CLIENTS: NodeId = NodeId(200);
-const CLIENTS_A_DATABASE: u64 = 4;
+const CLIENTS_PER_DATABASE: u64 = 4;
 /// Share of writes among a default client's statements.
 const WRITES_PERMILLE: u64 = 600;
-const APPLICATIONS_A_DATABASE: u64 = 1;
+const APPLICATIONS_PER_DATABASE: u64 = 1;
 
 /// The largest initial offset between nodes' clocks, wall clocks included: 10 minutes in nanoseconds. It
 /// stays below the time limits of operations (15 minutes and more), which use the coordinator's wall clock.
 const CLOCKS_APART: u64 = 600_000_000_000;
 
-pub struct World {
+pub struct SimWorld {
     pub now_ms: u64,
     pub net: Arc<Net>,
     pub nodes: Vec<SimNode>,
-    pub disks: Arc<Disks>,
+    pub disks: Arc<SimDisks>,
     pub conditions: Arc<Conditions>,
     pub oracle: Arc<Oracle>,
-    pub operator: Operator,
+    pub operator: SimOperator,
     pub databases: Vec<DatabaseId>,
-    pub dice: Dice,
+    pub dice: SimRng,
     /// A node has lost its copy of the map.
     pub has_lost_a_map: bool,
     ids: Vec<NodeId>,
-    shape: Shape,
+    shape: ClusterShape,
     clients: NodeRuntime,
     clients_clock: u64,
     working: watch::Sender<bool>,
@@ -57,25 +57,29 @@ pub struct World {
     open: BTreeMap<(NodeId, DatabaseId), Epoch>,
 }
 
-impl World {
+impl SimWorld {
     /// Creates the cluster and starts its nodes.
-    pub fn new(seed: u64, plant: Option<Plant>, shape: Option<Shape>) -> std::io::Result<World> {
-        let mut dice = Dice::new(seed);
+    pub fn new(
+        seed: u64,
+        plant: Option<PlantedBug>,
+        shape: Option<ClusterShape>,
+    ) -> std::io::Result<SimWorld> {
+        let mut dice = SimRng::new(seed);
         let shape = shape.unwrap_or_else(|| match dice.between(4, 5) {
-            4 => Shape { nodes: 4, map_voters: 3, replaces_map_voters: false },
-            nodes => Shape { nodes, map_voters: 5, replaces_map_voters: false },
+            4 => ClusterShape { nodes: 4, map_voters: 3, replaces_map_voters: false },
+            nodes => ClusterShape { nodes, map_voters: 5, replaces_map_voters: false },
         });
         let ids: Vec<NodeId> = (1..=shape.nodes).map(NodeId).collect();
         let mut members = ids.clone();
         members.sort_unstable();
         let net = Net::new(dice.fork(), members);
         let conditions = Arc::new(Conditions::new(dice.fork(), plant));
-        let (disks, oracle) = (Arc::new(Disks::default()), Arc::new(Oracle::default()));
+        let (disks, oracle) = (Arc::new(SimDisks::default()), Arc::new(Oracle::default()));
         let sockets = Sockets::default();
         quorate_proxy::pipe::simulated::simulate(Box::new(sockets.clone()));
         let mut nodes = Vec::new();
         for &id in &ids {
-            let around = Around {
+            let around = SimNodeContext {
                 node: id,
                 disks: disks.clone(),
                 conditions: conditions.clone(),
@@ -84,14 +88,14 @@ impl World {
             // Machines boot at different times.
             nodes.push(SimNode::new(id, around, sockets.clone(), dice.below(CLOCKS_APART)));
         }
-        let mut world = World {
+        let mut world = SimWorld {
             now_ms: 0,
             net,
             nodes,
             disks,
             conditions,
             oracle,
-            operator: Operator::default(),
+            operator: SimOperator::default(),
             databases: Vec::new(),
             dice,
             has_lost_a_map: false,
@@ -161,11 +165,11 @@ impl World {
             self.oracle.map(&map);
         }
         for (database, report) in seen.gates {
-            let GateReport::Open(reign) = report else {
+            let GateReport::Open(term) = report else {
                 self.open.remove(&(node, database));
                 continue;
             };
-            if self.open.insert((node, database), reign) == Some(reign) {
+            if self.open.insert((node, database), term) == Some(term) {
                 continue;
             }
             let Some(primary) = self.primary_on(at, database) else {
@@ -175,18 +179,15 @@ impl World {
                 continue;
             };
             let log = self.log(at, &primary);
-            trace::note(&format!(
-                "gate of {database} open on {node} for {} in reign {reign}",
-                primary.replica
-            ));
-            self.oracle.gate_opened(database, primary.replica, reign, &log);
+            trace::note(&format!("gate of {database} open on {node} for {} in term {term}", primary.replica));
+            self.oracle.gate_opened(database, primary.replica, term, &log);
         }
     }
 
     fn primary_on(&self, at: usize, database: DatabaseId) -> Option<Arc<SimInstance>> {
         let live = self.nodes[at].live()?;
         let is_it = |i: &Arc<SimInstance>| {
-            i.database() == database && i.any_server().is_some_and(|s| s.role() == Role::Primary)
+            i.database() == database && i.any_server().is_some_and(|s| s.role() == SimRole::Primary)
         };
         live.registry.instances().into_iter().find(is_it)
     }
@@ -229,8 +230,8 @@ impl World {
 
     /// Starts the default clients of a database.
     pub fn serve(&mut self, database: DatabaseId) {
-        self.add_clients(database, &self.ids, CLIENTS_A_DATABASE, WRITES_PERMILLE);
-        self.add_applications(database, &self.ids, APPLICATIONS_A_DATABASE, false);
+        self.add_clients(database, &self.ids, CLIENTS_PER_DATABASE, WRITES_PERMILLE);
+        self.add_applications(database, &self.ids, APPLICATIONS_PER_DATABASE, false);
     }
 
     pub fn add_readers(&self, database: DatabaseId, entry: NodeId, count: u64) {
@@ -244,7 +245,7 @@ impl World {
     fn add_clients(&self, database: DatabaseId, entries: &[NodeId], count: u64, writes_permille: u64) {
         let peers = self.net.attach(CLIENTS, self.clients.handle().clone());
         for _ in 0..count {
-            let client = Client {
+            let client = SimClient {
                 peers: peers.clone(),
                 conditions: self.conditions.clone(),
                 oracle: self.oracle.clone(),
@@ -281,7 +282,7 @@ impl World {
     }
 
     /// Whether a database is stable and open, with all its replicas and no operation.
-    pub fn is_whole(&self, map: &PartitionMap, database: DatabaseId) -> bool {
+    pub fn is_healthy(&self, map: &PartitionMap, database: DatabaseId) -> bool {
         let Some(record) = map.databases.get(&database) else { return false };
         let full = record.current.voters.len() + 1 == record.copies as usize;
         let no_more = record.replicas.len() == record.copies as usize;
@@ -298,7 +299,7 @@ impl World {
             record.node_of(*id).is_some_and(|node| self.disks.open(node, *id).content().complete)
         };
         let open = self.is_open(record);
-        let knows = |live: Live| {
+        let knows = |live: RunningSimNode| {
             live.view.borrow().databases.get(&database).is_some_and(|known| known.version == record.version)
         };
         record.phase == Phase::Stable
@@ -310,7 +311,7 @@ impl World {
 
     fn is_open(&self, record: &Database) -> bool {
         record.node_of(record.current.primary).is_some_and(|node| {
-            self.open.get(&(node, record.id)).is_some_and(|reign| reign.same_reign(record.epoch))
+            self.open.get(&(node, record.id)).is_some_and(|term| term.same_term(record.epoch))
         })
     }
 
@@ -319,15 +320,15 @@ impl World {
         self.oracle.violations().is_empty() && trace::panics().is_empty()
     }
 
-    pub fn are_whole(&self) -> bool {
+    pub fn all_healthy(&self) -> bool {
         let map = self.map();
-        self.databases.iter().all(|d| self.is_whole(&map, *d))
+        self.databases.iter().all(|d| self.is_healthy(&map, *d))
     }
 
     /// Describes the unhealthy databases.
-    pub fn troubles(&self) -> Vec<String> {
+    pub fn describe_unhealthy(&self) -> Vec<String> {
         let map = self.map();
-        let records = self.databases.iter().filter(|d| !self.is_whole(&map, **d));
+        let records = self.databases.iter().filter(|d| !self.is_healthy(&map, **d));
         records
             .map(|d| match map.databases.get(d) {
                 Some(r) => {

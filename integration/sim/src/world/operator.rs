@@ -3,37 +3,37 @@
 //! When such a database reports a lost quorum, the operator orders `FORCE RECOVER DATABASE … ACCEPT DATA
 //! LOSS`, and later drops the quarantined replicas. A temporary loss of quorum gets no order.
 
-use super::World;
+use super::SimWorld;
 use crate::trace;
-use quorate_model::{Change, Command, Database, DatabaseId, OperationKind, Phase};
+use quorate_model::{Command, Database, DatabaseChange, DatabaseId, OperationKind, Phase};
 use std::collections::BTreeMap;
 
-const LOOK_MS: u64 = 500;
+const CHECK_INTERVAL_MS: u64 = 500;
 
 #[derive(Default)]
-pub struct Operator {
+pub struct SimOperator {
     /// Databases that lost most of their replicas, and the time of each one's next check.
-    ruined: BTreeMap<DatabaseId, u64>,
+    damaged: BTreeMap<DatabaseId, u64>,
 }
 
-impl Operator {
-    pub fn knows_of_ruin(&mut self, database: DatabaseId) {
-        self.ruined.insert(database, 0);
+impl SimOperator {
+    pub fn report_damage(&mut self, database: DatabaseId) {
+        self.damaged.insert(database, 0);
     }
 
     /// One of the databases that are due.
     fn due(&mut self, now_ms: u64) -> Option<DatabaseId> {
-        let (database, at) = self.ruined.iter_mut().find(|(_, at)| **at <= now_ms)?;
-        *at = now_ms + LOOK_MS;
+        let (database, at) = self.damaged.iter_mut().find(|(_, at)| **at <= now_ms)?;
+        *at = now_ms + CHECK_INTERVAL_MS;
         Some(*database)
     }
 }
 
-pub fn step(world: &mut World) {
+pub fn step(world: &mut SimWorld) {
     let Some(database) = world.operator.due(world.now_ms) else { return };
     let map = world.map();
-    if world.is_whole(&map, database) {
-        world.operator.ruined.remove(&database);
+    if world.is_healthy(&map, database) {
+        world.operator.damaged.remove(&database);
         return;
     }
     let Some(record) = map.databases.get(&database) else { return };
@@ -44,18 +44,22 @@ pub fn step(world: &mut World) {
     match record.phase {
         Phase::QuorumLost { .. } if !recovers => {
             trace::note(&format!("ORDER force recovery of {database}, data loss accepted"));
-            world.oracle.word(database);
+            world.oracle.recovery_ordered(database);
             let now_ms = crate::clock::unix_ms(world.now_ms);
             world.propose(Command::BeginForceRecover { database, candidate: None, now_ms });
         }
-        Phase::Stable => drop_aside(world, record),
+        Phase::Stable => drop_quarantined(world, record),
         _ => {}
     }
 }
 
-fn drop_aside(world: &mut World, record: &Database) {
+fn drop_quarantined(world: &mut SimWorld, record: &Database) {
     let Some(replica) = record.replicas.keys().copied().find(|r| record.is_quarantined(*r)) else { return };
     trace::note(&format!("ORDER drop {replica}, which is quarantined"));
     let (database, version) = (record.id, record.version);
-    world.propose(Command::Reconfigure { database, version, change: Change::DropReplica { replica } });
+    world.propose(Command::Reconfigure {
+        database,
+        version,
+        change: DatabaseChange::DropReplica { replica },
+    });
 }

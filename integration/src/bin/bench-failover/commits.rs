@@ -46,7 +46,7 @@ const SETTINGS: &[&str] = &[
 ];
 
 #[derive(Clone, Debug, Serialize)]
-pub struct Commits {
+pub struct CommitSamples {
     pub clients: usize,
     pub side: &'static str,
     pub tps: Vec<f64>,
@@ -54,7 +54,7 @@ pub struct Commits {
     pub p99_us: Vec<f64>,
 }
 
-impl Commits {
+impl CommitSamples {
     pub fn median(values: &[f64]) -> f64 {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -71,8 +71,8 @@ pub async fn measure(
     seconds: u64,
     repeats: usize,
     scale: u32,
-) -> anyhow::Result<Vec<Commits>> {
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+) -> anyhow::Result<Vec<CommitSamples>> {
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let primary = &view.primary()?.node;
     let local = cluster.node(primary)?.app();
     let remote = cluster.others(primary).first().context("another node")?.app();
@@ -86,9 +86,9 @@ pub async fn measure(
     }
     let mut all = Vec::new();
     for clients in CLIENTS {
-        let mut results: Vec<Commits> = sides
+        let mut results: Vec<CommitSamples> = sides
             .iter()
-            .map(|(side, _)| Commits {
+            .map(|(side, _)| CommitSamples {
                 clients,
                 side,
                 tps: Vec::new(),

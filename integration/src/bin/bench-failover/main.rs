@@ -11,9 +11,9 @@ use clap::Parser;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::Style;
 use quorate_integration::patroni::{Patroni, Times};
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, binaries, document};
-use report::{Report, Series};
-use rounds::{Kind, Load};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, binaries, document};
+use report::{FailoverReport, Series};
+use rounds::{Load, RoundKind};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -59,7 +59,7 @@ fn main() -> anyhow::Result<()> {
 
 async fn run(args: Args) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut cluster = Cluster::start(Options::default()).await.context("starting the cluster")?;
+    let mut cluster = Cluster::start(ClusterOptions::default()).await.context("starting the cluster")?;
     eprintln!("cluster ready in {}", cluster.directory().display());
     let measured = measure(&mut cluster, &args).await;
     if measured.is_err() {
@@ -81,7 +81,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     }
     if let Some(path) = &args.document {
         let patroni = binaries::patroni();
-        let patroni = patroni.map(|p| document::said(Command::new(p.join("patroni")).arg("--version")));
+        let patroni = patroni.map(|p| document::output_of(Command::new(p.join("patroni")).arg("--version")));
         let beside = patroni.unwrap_or_else(|_| "without Patroni".to_owned());
         document::write(path, &report.to_string(), &beside, began.elapsed())?;
         println!("written to {}", path.display());
@@ -95,18 +95,21 @@ fn load(args: &Args) -> Load {
 }
 
 /// Returns the results, and the PostgreSQL settings to give to Patroni.
-async fn measure(cluster: &mut Cluster, args: &Args) -> anyhow::Result<(Report, Vec<(String, String)>)> {
-    let mut report = Report::default();
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+async fn measure(
+    cluster: &mut Cluster,
+    args: &Args,
+) -> anyhow::Result<(FailoverReport, Vec<(String, String)>)> {
+    let mut report = FailoverReport::default();
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let settings = commits::settings_of(&cluster.node(&view.primary()?.node)?.app()).await?;
     if args.rounds > 0 {
-        for kind in Kind::UNDER_SIMPLE_LOAD {
+        for kind in RoundKind::UNDER_SIMPLE_LOAD {
             let rounds = rounds::quorate(cluster, kind, args.rounds, load(args)).await?;
             report.series.push(Series { side: report::QUORATE, kind, rounds });
         }
     }
     if args.switchovers > 0 {
-        for (kind, mode) in [(Kind::Busy, "session"), (Kind::Sharing, "transaction")] {
+        for (kind, mode) in [(RoundKind::Busy, "session"), (RoundKind::Sharing, "transaction")] {
             set_pool_mode(cluster, mode).await?;
             let rounds = rounds::moves(cluster, kind, args.switchovers.div_ceil(2)).await?;
             report.series.push(Series { side: report::QUORATE, kind, rounds });
@@ -140,7 +143,7 @@ async fn measure_patroni(settings: &[(String, String)], args: &Args) -> anyhow::
 
 async fn patroni_side(cluster: &mut Patroni, side: &'static str, args: &Args) -> anyhow::Result<Vec<Series>> {
     let mut series = Vec::new();
-    for kind in Kind::OF_PATRONI {
+    for kind in RoundKind::OF_PATRONI {
         let rounds = rounds::patroni(cluster, side, kind, args.patroni_rounds, load(args)).await;
         if rounds.is_err() {
             cluster.show_logs();

@@ -1,7 +1,7 @@
 //! Formats the results and their targets as tables.
 
-use super::commits::{Commits, LOCAL, PLAIN};
-use super::rounds::{Kind, Round};
+use super::commits::{CommitSamples, LOCAL, PLAIN};
+use super::rounds::{Round, RoundKind};
 use anyhow::ensure;
 use comfy_table::{CellAlignment, Table, presets};
 use quorate_integration::gaps::Distribution;
@@ -22,7 +22,7 @@ pub const PATRONI_TUNED: &str = "Patroni, ttl=20 loop_wait=1 retry_timeout=3";
 #[derive(Debug, Serialize)]
 pub struct Series {
     pub side: &'static str,
-    pub kind: Kind,
+    pub kind: RoundKind,
     pub rounds: Vec<Round>,
 }
 
@@ -31,24 +31,26 @@ impl Series {
         distribution(self.rounds.iter().map(|r| r.gap_ms))
     }
 
-    fn reach(&self) -> &'static str {
+    fn target(&self) -> &'static str {
         match (self.side, self.kind) {
-            (QUORATE, Kind::Postmaster) => "p50 <= 200 ms, p99 <= 500 ms",
-            (QUORATE, Kind::Node) => "p50 <= 700 ms, p99 <= 1000 ms",
-            (QUORATE, Kind::Switchover | Kind::Busy | Kind::Sharing) => "p99 <= 300 ms, no errors",
-            (QUORATE, Kind::Suspicion) => "p99 <= 100 ms, no errors",
+            (QUORATE, RoundKind::Postmaster) => "p50 <= 200 ms, p99 <= 500 ms",
+            (QUORATE, RoundKind::Node) => "p50 <= 700 ms, p99 <= 1000 ms",
+            (QUORATE, RoundKind::Switchover | RoundKind::Busy | RoundKind::Sharing) => {
+                "p99 <= 300 ms, no errors"
+            }
+            (QUORATE, RoundKind::Suspicion) => "p99 <= 100 ms, no errors",
             _ => "",
         }
     }
 }
 
 #[derive(Debug, Default, Serialize)]
-pub struct Report {
+pub struct FailoverReport {
     pub series: Vec<Series>,
-    pub commits: Vec<Commits>,
+    pub commits: Vec<CommitSamples>,
 }
 
-impl Report {
+impl FailoverReport {
     pub fn nothing_lost(&self) -> anyhow::Result<()> {
         let ours = self.series.iter().filter(|s| s.side == QUORATE);
         let lost: usize = ours.flat_map(|s| &s.rounds).map(|round| round.lost).sum();
@@ -70,7 +72,7 @@ impl Report {
             "lost",
             "target",
         ]);
-        for kind in Kind::ALL {
+        for kind in RoundKind::ALL {
             for series in self.series.iter().filter(|s| s.kind == kind) {
                 let (gaps, count) = (series.gaps(), series.rounds.len());
                 let sum = |of: fn(&Round) -> usize| series.rounds.iter().map(of).sum::<usize>().to_string();
@@ -86,7 +88,7 @@ impl Report {
                     sum(|r| r.acknowledged),
                     sum(|r| r.unknown),
                     sum(|r| r.lost),
-                    series.reach().to_owned(),
+                    series.target().to_owned(),
                 ]);
             }
         }
@@ -116,15 +118,15 @@ impl Report {
         let mut table = table(&["pgbench -N", "clients", "tps (median)", "of plain", "p50", "p99", "target"]);
         for commits in &self.commits {
             let plain = self.commits.iter().find(|c| c.side == PLAIN && c.clients == commits.clients);
-            let tps = Commits::median(&commits.tps);
-            let ratio = plain.map_or(f64::NAN, |p| tps / Commits::median(&p.tps));
+            let tps = CommitSamples::median(&commits.tps);
+            let ratio = plain.map_or(f64::NAN, |p| tps / CommitSamples::median(&p.tps));
             table.add_row([
                 commits.side.to_owned(),
                 commits.clients.to_string(),
                 format!("{tps:.0}"),
                 format!("{:.1} %", ratio * 100.0),
-                format!("{:.0} us", Commits::median(&commits.p50_us)),
-                format!("{:.0} us", Commits::median(&commits.p99_us)),
+                format!("{:.0} us", CommitSamples::median(&commits.p50_us)),
+                format!("{:.0} us", CommitSamples::median(&commits.p99_us)),
                 if commits.side == LOCAL { ">= 85 %".to_owned() } else { String::new() },
             ]);
         }
@@ -132,7 +134,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for FailoverReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.series.is_empty() {
             writeln!(f, "{}\n", self.gaps())?;

@@ -4,7 +4,7 @@ use anyhow::Context;
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::gaps::Micros;
-use quorate_integration::ledger::{Plan, Style, Verdict};
+use quorate_integration::ledger::{LedgerPlan, LedgerVerdict, Style};
 use quorate_integration::patroni::Patroni;
 use quorate_integration::{Cluster, DEMO_DATABASE, Endpoint, Ledger, nemesis, operations, wait};
 use serde::Serialize;
@@ -18,7 +18,7 @@ const COMMITS: u64 = 300;
 const SWITCH_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub enum Kind {
+pub enum RoundKind {
     Postmaster,
     Node,
     Switchover,
@@ -29,23 +29,29 @@ pub enum Kind {
     Suspicion,
 }
 
-impl Kind {
+impl RoundKind {
     /// In table order.
-    pub const ALL: [Kind; 6] =
-        [Kind::Postmaster, Kind::Node, Kind::Switchover, Kind::Busy, Kind::Sharing, Kind::Suspicion];
-    pub const UNDER_SIMPLE_LOAD: [Kind; 4] =
-        [Kind::Postmaster, Kind::Node, Kind::Switchover, Kind::Suspicion];
+    pub const ALL: [RoundKind; 6] = [
+        RoundKind::Postmaster,
+        RoundKind::Node,
+        RoundKind::Switchover,
+        RoundKind::Busy,
+        RoundKind::Sharing,
+        RoundKind::Suspicion,
+    ];
+    pub const UNDER_SIMPLE_LOAD: [RoundKind; 4] =
+        [RoundKind::Postmaster, RoundKind::Node, RoundKind::Switchover, RoundKind::Suspicion];
     /// Patroni has no equivalent of a false suspicion: its leader lock either expires or holds.
-    pub const OF_PATRONI: [Kind; 3] = [Kind::Postmaster, Kind::Node, Kind::Switchover];
+    pub const OF_PATRONI: [RoundKind; 3] = [RoundKind::Postmaster, RoundKind::Node, RoundKind::Switchover];
 
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Postmaster => "kill -9 of the primary's postmaster",
-            Kind::Node => "loss of the primary's node",
-            Kind::Switchover => "switchover",
-            Kind::Busy => "switchover, writers of every kind",
-            Kind::Sharing => "the same, pool_mode = 'transaction'",
-            Kind::Suspicion => "false suspicion of a healthy primary",
+            RoundKind::Postmaster => "kill -9 of the primary's postmaster",
+            RoundKind::Node => "loss of the primary's node",
+            RoundKind::Switchover => "switchover",
+            RoundKind::Busy => "switchover, writers of every kind",
+            RoundKind::Sharing => "the same, pool_mode = 'transaction'",
+            RoundKind::Suspicion => "false suspicion of a healthy primary",
         }
     }
 }
@@ -64,16 +70,16 @@ pub struct Round {
 }
 
 impl Round {
-    fn of(verdict: &Verdict, at: Micros, until: Micros) -> Round {
+    fn of(verdict: &LedgerVerdict, at: Micros, until: Micros) -> Round {
         let gap_ms = verdict.acks.longest(at, until).duration().as_secs_f64() * 1000.0;
         Round { gap_ms, ..Round::default() }
     }
 
-    fn counts(&mut self, verdict: &Verdict) -> anyhow::Result<()> {
+    fn counts(&mut self, verdict: &LedgerVerdict) -> anyhow::Result<()> {
         let sessions: u64 = verdict.dropped.values().chain(verdict.refused.values()).sum();
         self.acknowledged = verdict.acknowledged;
         self.unknown = verdict.unknown_count();
-        self.lost = verdict.lost.len() + verdict.undead.len() + verdict.invented.len();
+        self.lost = verdict.lost.len() + verdict.failed_but_present.len() + verdict.invented.len();
         self.errors = sessions + u64::try_from(verdict.failed_count() + verdict.unknown_count())?;
         Ok(())
     }
@@ -97,7 +103,8 @@ impl Load {
 
     /// Starts the writers and waits for their first commits.
     async fn begin(self, ports: &[Endpoint]) -> anyhow::Result<Ledger> {
-        let plan = Plan::over(ports, self.clients).styled(self.styles).without_readers().paced(self.pace);
+        let plan =
+            LedgerPlan::over(ports, self.clients).styled(self.styles).without_readers().paced(self.pace);
         let ledger = Ledger::begin(plan).await?;
         ledger.progress(COMMITS, OUTAGE_LIMIT).await?;
         Ok(ledger)
@@ -106,7 +113,7 @@ impl Load {
 
 pub async fn quorate(
     cluster: &mut Cluster,
-    kind: Kind,
+    kind: RoundKind,
     count: u32,
     load: Load,
 ) -> anyhow::Result<Vec<Round>> {
@@ -130,16 +137,16 @@ pub async fn quorate(
 const MOVES: usize = 10;
 
 /// Switchovers under writers of every style. The last round of each set of sessions carries the set's counts.
-pub async fn moves(cluster: &Cluster, kind: Kind, count: usize) -> anyhow::Result<Vec<Round>> {
+pub async fn moves(cluster: &Cluster, kind: RoundKind, count: usize) -> anyhow::Result<Vec<Round>> {
     let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
     let load = Load::of_every_kind(ports.len());
     let mut rounds = Vec::new();
     while rounds.len() < count {
-        cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let ledger = load.begin(&ports).await?;
         let mut windows = Vec::new();
         for _ in 0..MOVES.min(count - rounds.len()) {
-            let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let last_event = last_event(cluster).await?;
             let at = ledger.at(switch_over(cluster, &before).await?);
             commits_go_on(&ledger).await?;
@@ -153,7 +160,7 @@ pub async fn moves(cluster: &Cluster, kind: Kind, count: usize) -> anyhow::Resul
         if let Some(last) = rounds.last_mut() {
             last.counts(&verdict)?;
             eprintln!("Quorate, {} {moved}/{count}: {} errors", kind.name(), last.errors);
-            let Verdict { failed, unknown, dropped, refused, .. } = &verdict;
+            let LedgerVerdict { failed, unknown, dropped, refused, .. } = &verdict;
             if last.errors > 0 {
                 eprintln!(
                     "  failed {failed:?}, unknown {unknown:?}, dropped {dropped:?}, refused {refused:?}"
@@ -164,27 +171,29 @@ pub async fn moves(cluster: &Cluster, kind: Kind, count: usize) -> anyhow::Resul
     Ok(rounds)
 }
 
-async fn quorate_round(cluster: &mut Cluster, kind: Kind, load: Load) -> anyhow::Result<Round> {
-    let before = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+async fn quorate_round(cluster: &mut Cluster, kind: RoundKind, load: Load) -> anyhow::Result<Round> {
+    let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let primary = before.primary()?.clone();
     // Clients of a node that is killed measure their own connection, not the database.
     let ports: Vec<Endpoint> = cluster
         .nodes()
         .iter()
-        .filter(|n| kind != Kind::Node || n.name != primary.node)
+        .filter(|n| kind != RoundKind::Node || n.name != primary.node)
         .map(|n| n.app())
         .collect();
     let last_event = last_event(cluster).await?;
     let mut round = under_load(&ports, load, async || match kind {
-        Kind::Postmaster => Ok(nemesis::kill_postmaster(&primary)?.at),
-        Kind::Node => Ok(nemesis::kill_node(cluster, &primary.node)?.at),
-        Kind::Switchover => switch_over(cluster, &before).await,
-        Kind::Suspicion => suspect(cluster, &before).await,
-        Kind::Busy | Kind::Sharing => anyhow::bail!("sessions go through several of these: see `moves`"),
+        RoundKind::Postmaster => Ok(nemesis::kill_postmaster(&primary)?.at),
+        RoundKind::Node => Ok(nemesis::kill_node(cluster, &primary.node)?.at),
+        RoundKind::Switchover => switch_over(cluster, &before).await,
+        RoundKind::Suspicion => suspect(cluster, &before).await,
+        RoundKind::Busy | RoundKind::Sharing => {
+            anyhow::bail!("sessions go through several of these: see `moves`")
+        }
     })
     .await?;
     round.steps = steps_since(cluster, last_event).await?;
-    if kind == Kind::Node {
+    if kind == RoundKind::Node {
         cluster.start_node(&primary.node).await?;
     }
     Ok(round)
@@ -211,7 +220,7 @@ async fn suspect(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<Insta
     admin.rows(&format!("SUSPECT NODE {}", primary.node)).await?;
     let now = wait::until("elected again", SWITCH_LIMIT, async || {
         let now = admin.database(DEMO_DATABASE).await?;
-        Ok(if now.row.epoch != view.row.epoch && now.is_whole(3) { Ok(now) } else { Err(now) })
+        Ok(if now.row.epoch != view.row.epoch && now.is_healthy_with(3) { Ok(now) } else { Err(now) })
     })
     .await?;
     let after = now.primary()?;
@@ -222,7 +231,7 @@ async fn suspect(cluster: &Cluster, view: &DatabaseView) -> anyhow::Result<Insta
 pub async fn patroni(
     cluster: &mut Patroni,
     side: &str,
-    kind: Kind,
+    kind: RoundKind,
     count: u32,
     load: Load,
 ) -> anyhow::Result<Vec<Round>> {
@@ -241,20 +250,22 @@ pub async fn patroni(
     Ok(rounds)
 }
 
-async fn patroni_round(cluster: &mut Patroni, kind: Kind, load: Load) -> anyhow::Result<Round> {
-    let leader = cluster.whole().await?;
+async fn patroni_round(cluster: &mut Patroni, kind: RoundKind, load: Load) -> anyhow::Result<Round> {
+    let leader = cluster.wait_healthy().await?;
     let round = under_load(&cluster.clients(), load, async || match kind {
-        Kind::Postmaster => cluster.kill_postmaster(&leader),
-        Kind::Node => cluster.kill_node(&leader),
-        Kind::Switchover => {
+        RoundKind::Postmaster => cluster.kill_postmaster(&leader),
+        RoundKind::Node => cluster.kill_node(&leader),
+        RoundKind::Switchover => {
             let began = Instant::now();
             cluster.switch_over(&leader).await?;
             Ok(began)
         }
-        Kind::Busy | Kind::Sharing | Kind::Suspicion => anyhow::bail!("not measured for Patroni"),
+        RoundKind::Busy | RoundKind::Sharing | RoundKind::Suspicion => {
+            anyhow::bail!("not measured for Patroni")
+        }
     })
     .await?;
-    if kind == Kind::Node {
+    if kind == RoundKind::Node {
         cluster.start_node(&leader)?;
     }
     Ok(round)

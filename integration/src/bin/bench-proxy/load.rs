@@ -1,6 +1,6 @@
 //! The workloads: `pgbench -S` in its three modes, and one large COPY.
 
-use super::peers::Side;
+use super::peers::BenchRoute;
 use anyhow::ensure;
 use quorate_integration::{binaries, driver, pgbench};
 use std::time::{Duration, Instant};
@@ -11,26 +11,26 @@ const COPY_ROWS: u64 = 300_000;
 const COPY_ROW_BYTES: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum PgbenchMode {
     Simple,
     Extended,
     Prepared,
 }
 
-impl Mode {
-    pub const ALL: [Mode; 3] = [Mode::Simple, Mode::Extended, Mode::Prepared];
+impl PgbenchMode {
+    pub const ALL: [PgbenchMode; 3] = [PgbenchMode::Simple, PgbenchMode::Extended, PgbenchMode::Prepared];
 
     pub fn name(self) -> &'static str {
         match self {
-            Mode::Simple => "simple",
-            Mode::Extended => "extended",
-            Mode::Prepared => "prepared",
+            PgbenchMode::Simple => "simple",
+            PgbenchMode::Extended => "extended",
+            PgbenchMode::Prepared => "prepared",
         }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Run {
+pub struct QueryRun {
     pub tps: f64,
     pub p50_us: f64,
     pub p99_us: f64,
@@ -38,7 +38,7 @@ pub struct Run {
     pub cpu_us: f64,
 }
 
-impl std::fmt::Display for Run {
+impl std::fmt::Display for QueryRun {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:.0} tps, p50 {:.0} us, proxy {:.1} us of CPU each", self.tps, self.p50_us, self.cpu_us)
     }
@@ -52,7 +52,7 @@ pub struct Start {
     time: Duration,
 }
 
-pub async fn start(side: &Side, mode: Mode, clients: usize) -> anyhow::Result<Start> {
+pub async fn start(side: &BenchRoute, mode: PgbenchMode, clients: usize) -> anyhow::Result<Start> {
     side.prepare().await?;
     let (before, began) = (side.cpu()?, Instant::now());
     pgbench::once(&side.port.url(), &["-S", "-M", mode.name()], clients).await?;
@@ -60,7 +60,13 @@ pub async fn start(side: &Side, mode: Mode, clients: usize) -> anyhow::Result<St
 }
 
 /// Runs pgbench for `seconds`, not counting the login cost in `start`.
-pub async fn run(side: &Side, mode: Mode, clients: usize, seconds: u64, start: Start) -> anyhow::Result<Run> {
+pub async fn run(
+    side: &BenchRoute,
+    mode: PgbenchMode,
+    clients: usize,
+    seconds: u64,
+    start: Start,
+) -> anyhow::Result<QueryRun> {
     side.prepare().await?;
     // pgbench's time begins with the first login.
     let seconds = seconds + start.time.as_secs_f64().round() as u64;
@@ -68,7 +74,7 @@ pub async fn run(side: &Side, mode: Mode, clients: usize, seconds: u64, start: S
     let args = ["-S", "-M", mode.name(), "--sampling-rate", "0.1"];
     let run = pgbench::run(&side.port.url(), &args, clients, seconds).await?;
     let cpu = side.cpu()?.saturating_sub(before);
-    Ok(Run {
+    Ok(QueryRun {
         tps: run.tps,
         p50_us: run.p50_us,
         p99_us: run.p99_us,
@@ -77,7 +83,7 @@ pub async fn run(side: &Side, mode: Mode, clients: usize, seconds: u64, start: S
 }
 
 /// Returns the MB/s of one COPY TO STDOUT.
-pub async fn copy_out(side: &Side) -> anyhow::Result<f64> {
+pub async fn copy_out(side: &BenchRoute) -> anyhow::Result<f64> {
     side.prepare().await?;
     let mut command = Command::new(binaries::postgres("psql")?);
     command.env("PGSSLMODE", "disable").args(["-X", "-q", "-o", "/dev/null", &side.port.url(), "-c"]);

@@ -1,7 +1,7 @@
 //! Measures the login rate and the memory per idle client. The client caches its SCRAM key, so that key
 //! derivation does not dominate the result.
 
-use super::peers::Side;
+use super::peers::BenchRoute;
 use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -25,8 +25,8 @@ type Key = [u8; 32];
 type Keys = Arc<Mutex<HashMap<(String, u32), Key>>>;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Logins {
-    pub a_second: f64,
+pub struct LoginRun {
+    pub per_second: f64,
     /// Proxy CPU time per login.
     pub cpu_us: f64,
 }
@@ -110,7 +110,7 @@ async fn within(what: impl Future<Output = anyhow::Result<TcpStream>>) -> anyhow
 }
 
 /// Logs in and disconnects as fast as possible.
-pub async fn rate(side: &Side, seconds: u64) -> anyhow::Result<Logins> {
+pub async fn rate(side: &BenchRoute, seconds: u64) -> anyhow::Result<LoginRun> {
     let keys = Keys::default();
     within(log_in(&side.port, &keys)).await?;
     let before = side.cpu()?;
@@ -135,14 +135,14 @@ pub async fn rate(side: &Side, seconds: u64) -> anyhow::Result<Logins> {
         count += done??;
     }
     let cpu = side.cpu()?.saturating_sub(before);
-    Ok(Logins {
-        a_second: f64::from(count) / began.elapsed().as_secs_f64(),
+    Ok(LoginRun {
+        per_second: f64::from(count) / began.elapsed().as_secs_f64(),
         cpu_us: cpu.as_micros() as f64 / f64::from(count.max(1)),
     })
 }
 
 /// Returns the proxy's memory per idle client, in bytes.
-pub async fn idle_bytes(side: &Side, count: usize) -> anyhow::Result<f64> {
+pub async fn idle_bytes(side: &BenchRoute, count: usize) -> anyhow::Result<f64> {
     let keys = Keys::default();
     let mut held = Vec::with_capacity(count);
     // The first login excludes one-time allocations. It is part of `count`, which may be the tenant's limit.

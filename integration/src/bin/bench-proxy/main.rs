@@ -8,13 +8,13 @@ mod report;
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use load::Mode;
-use peers::{Proxies, Side};
-use quorate_integration::admin::Admin;
+use load::PgbenchMode;
+use peers::{BenchRoute, Proxies};
+use quorate_integration::admin::AdminClient;
 use quorate_integration::cluster::{HEAL_LIMIT, set_number};
 use quorate_integration::plain_postgres::PlainCluster;
-use quorate_integration::{Cluster, DEMO_DATABASE, Options, cluster_settings, document, pgbench};
-use report::{Report, Sample};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, cluster_settings, document, pgbench};
+use report::{ProxyBenchReport, Sample};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -57,11 +57,11 @@ struct Watch<'a> {
 
 impl Watch<'_> {
     /// Returns true if the primary has moved, which invalidates the last measurement, and moves it back.
-    async fn moved(&mut self, side: &Side) -> anyhow::Result<bool> {
+    async fn moved(&mut self, side: &BenchRoute) -> anyhow::Result<bool> {
         if !side.is_quorate() {
             return Ok(false);
         }
-        let admin = Admin::open(self.cluster.nodes()).await?;
+        let admin = AdminClient::open(self.cluster.nodes()).await?;
         let now = admin.database(DEMO_DATABASE).await?.primary()?.node.clone();
         if now == self.primary {
             return Ok(false);
@@ -71,16 +71,16 @@ impl Watch<'_> {
         eprintln!("{}: the primary moved to {now}, and it is measured again: {latest:?}", side.name);
         self.moves += 1;
         ensure!(self.moves <= MAX_MOVES, "the primary moved too often; run on an idle machine");
-        self.cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        self.cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let back = format!("SWITCHOVER DATABASE {DEMO_DATABASE} TO {}", self.primary);
-        admin.carry_out(&back, HEAL_LIMIT).await?;
+        admin.run_operation(&back, HEAL_LIMIT).await?;
         Ok(true)
     }
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut cluster = Cluster::start(Options::default()).await.context("starting the cluster")?;
+    let mut cluster = Cluster::start(ClusterOptions::default()).await.context("starting the cluster")?;
     cluster.stop_demo().await?;
     for node in cluster.nodes() {
         let text = std::fs::read_to_string(&node.config)?;
@@ -89,8 +89,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
         std::fs::write(&node.config, set_number(&text, "max_connections", peers::MAX_CONNECTIONS)?)?;
     }
     cluster.start_demo().await?;
-    cluster_settings::reach(&cluster, "max_connections", peers::MAX_CONNECTIONS, "applied").await?;
-    let view = cluster.whole(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    cluster_settings::wait_for(&cluster, "max_connections", peers::MAX_CONNECTIONS, "applied").await?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let primary = cluster.node(&view.primary()?.node)?.clone();
     let other = cluster.others(&primary.name).into_iter().next().context("another node")?;
     let settings = peers::settings_of(&primary.app()).await?;
@@ -99,21 +99,24 @@ async fn run(args: Args) -> anyhow::Result<()> {
     pgbench::fill(&plain.url(), args.scale).await?;
     pgbench::fill(&primary.app().url(), args.scale).await?;
 
-    let mut sides = vec![Side::new("no proxy", plain.endpoint(), &[])];
+    let mut sides = vec![BenchRoute::new("no proxy", plain.endpoint(), &[])];
     sides.extend(proxies.sides());
-    let here = |name, mode| Side::quorate(name, primary.app(), primary.admin, mode, &[primary.pid]);
-    let there = |name, mode| Side::quorate(name, other.app(), other.admin, mode, &[primary.pid, other.pid]);
+    let here = |name, mode| BenchRoute::quorate(name, primary.app(), primary.admin, mode, &[primary.pid]);
+    let there =
+        |name, mode| BenchRoute::quorate(name, other.app(), other.admin, mode, &[primary.pid, other.pid]);
     sides.push(here("Quorate, primary's node", "session"));
     sides.push(here("Quorate, primary's node, transaction", "transaction"));
     sides.push(there("Quorate, another node", "session"));
     sides.push(there("Quorate, another node, transaction", "transaction"));
 
-    let mut report = Report { idle_us_per_second: idle(&sides).await?, ..Report::default() };
+    let mut report =
+        ProxyBenchReport { idle_us_per_second: idle(&sides).await?, ..ProxyBenchReport::default() };
     let mut watch = Watch { cluster: &cluster, primary: &primary.name, moves: 0 };
-    for mode in Mode::ALL {
+    for mode in PgbenchMode::ALL {
         for clients in &args.clients {
             let mut able = Vec::new();
-            for side in sides.iter().filter(|side| mode != Mode::Prepared || side.supports_prepared()) {
+            for side in sides.iter().filter(|side| mode != PgbenchMode::Prepared || side.supports_prepared())
+            {
                 // The first run warms caches and pools.
                 load::start(side, mode, *clients).await.context(side.name)?;
                 able.push((side, load::start(side, mode, *clients).await.context(side.name)?));
@@ -156,7 +159,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
             };
             eprintln!(
                 "logins, run {repeat}, {}: {:.0} a second, proxy {:.0} us of CPU each",
-                side.name, logins.a_second, logins.cpu_us
+                side.name, logins.per_second, logins.cpu_us
             );
             report.logins.entry(side.name).or_default().push(logins);
         }
@@ -184,11 +187,11 @@ async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Returns each proxy's CPU use without clients, in microseconds per second.
-async fn idle(sides: &[Side]) -> anyhow::Result<Vec<(&'static str, f64)>> {
+async fn idle(sides: &[BenchRoute]) -> anyhow::Result<Vec<(&'static str, f64)>> {
     const TIME: Duration = Duration::from_secs(3);
-    let before: Vec<Duration> = sides.iter().map(Side::cpu).collect::<anyhow::Result<_>>()?;
+    let before: Vec<Duration> = sides.iter().map(BenchRoute::cpu).collect::<anyhow::Result<_>>()?;
     tokio::time::sleep(TIME).await;
-    let used = |(side, before): (&Side, Duration)| {
+    let used = |(side, before): (&BenchRoute, Duration)| {
         let cpu = side.cpu()?.saturating_sub(before);
         Ok((side.name, cpu.as_micros() as f64 / TIME.as_secs_f64()))
     };

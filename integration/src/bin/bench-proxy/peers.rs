@@ -1,7 +1,7 @@
 //! The routes under comparison, including PgBouncer and HAProxy in front of plain PostgreSQL.
 
 use anyhow::Context;
-use quorate_integration::admin::Admin;
+use quorate_integration::admin::AdminClient;
 use quorate_integration::plain_postgres::{self, PlainCluster};
 use quorate_integration::{DEMO_DATABASE, Endpoint, binaries, document, ports, service, wait};
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +20,7 @@ const SETTINGS: [&str; 6] =
     ["shared_buffers", "work_mem", "jit", "autovacuum", "huge_pages", "max_worker_processes"];
 
 /// One route from a client to PostgreSQL.
-pub struct Side {
+pub struct BenchRoute {
     pub name: &'static str,
     pub port: Endpoint,
     /// The proxy's processes.
@@ -32,14 +32,20 @@ pub struct Side {
 /// Enough for the clients and for the idle backends that pools keep.
 pub const MAX_CONNECTIONS: u64 = 600;
 
-impl Side {
-    pub fn new(name: &'static str, port: Endpoint, pids: &[u32]) -> Side {
-        Side { name, port, pids: pids.to_vec(), pool: None }
+impl BenchRoute {
+    pub fn new(name: &'static str, port: Endpoint, pids: &[u32]) -> BenchRoute {
+        BenchRoute { name, port, pids: pids.to_vec(), pool: None }
     }
 
     /// `admin` is the admin port of the same node.
-    pub fn quorate(name: &'static str, port: Endpoint, admin: u16, mode: &'static str, pids: &[u32]) -> Side {
-        Side { pool: Some((Admin::endpoint(admin), mode)), ..Side::new(name, port, pids) }
+    pub fn quorate(
+        name: &'static str,
+        port: Endpoint,
+        admin: u16,
+        mode: &'static str,
+        pids: &[u32],
+    ) -> BenchRoute {
+        BenchRoute { pool: Some((AdminClient::endpoint(admin), mode)), ..BenchRoute::new(name, port, pids) }
     }
 
     /// Sets the pool mode.
@@ -133,15 +139,15 @@ impl Proxies {
         Ok(proxies)
     }
 
-    pub fn sides(&self) -> Vec<Side> {
+    pub fn sides(&self) -> Vec<BenchRoute> {
         let port = |port| Endpoint::new(port, "demo", "demo", "app");
-        self.all.iter().map(|proxy| Side::new(proxy.name, port(proxy.port), &[proxy.pid])).collect()
+        self.all.iter().map(|proxy| BenchRoute::new(proxy.name, port(proxy.port), &[proxy.pid])).collect()
     }
 
     pub fn versions(&self) -> String {
         let first = |program: &str, argument: &str| {
             let output =
-                binaries::system(program).map(|path| document::said(Command::new(path).arg(argument)));
+                binaries::system(program).map(|path| document::output_of(Command::new(path).arg(argument)));
             output.unwrap_or_default().lines().next().unwrap_or_default().to_owned()
         };
         let haproxy = first("haproxy", "-v");

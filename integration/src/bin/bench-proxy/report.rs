@@ -1,7 +1,7 @@
 //! Formats the results as tables.
 
-use super::load::Run;
-use super::logins::Logins;
+use super::load::QueryRun;
+use super::logins::LoginRun;
 use comfy_table::{CellAlignment, Table, presets};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,11 +15,11 @@ pub struct Sample {
 }
 
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct ProxyBenchReport {
     /// In the order in which they were first run.
-    pub runs: Vec<(Sample, Vec<Run>)>,
+    pub runs: Vec<(Sample, Vec<QueryRun>)>,
     pub copies: BTreeMap<&'static str, Vec<f64>>,
-    pub logins: BTreeMap<&'static str, Vec<Logins>>,
+    pub logins: BTreeMap<&'static str, Vec<LoginRun>>,
     /// Route, number of clients, bytes per client.
     pub idle_clients: Vec<(&'static str, usize, f64)>,
     pub idle_us_per_second: Vec<(&'static str, f64)>,
@@ -28,15 +28,15 @@ pub struct Report {
 /// The baseline of relative throughput.
 const PEER: &str = "PgBouncer, session";
 
-impl Report {
+impl ProxyBenchReport {
     /// The median ratio to the baseline's throughput, pairing interleaved runs.
-    fn beside_peer(&self, sample: &Sample, runs: &[Run]) -> Option<f64> {
+    fn beside_peer(&self, sample: &Sample, runs: &[QueryRun]) -> Option<f64> {
         let peer = Sample { side: PEER, ..*sample };
         let (_, peers) = self.runs.iter().find(|(known, _)| *known == peer)?;
         Some(median(runs.iter().zip(peers).map(|(run, peer)| run.tps / peer.tps)))
     }
 
-    pub fn add(&mut self, sample: Sample, run: Run) {
+    pub fn add(&mut self, sample: Sample, run: QueryRun) {
         match self.runs.iter_mut().find(|(known, _)| *known == sample) {
             Some((_, runs)) => runs.push(run),
             None => self.runs.push((sample, vec![run])),
@@ -60,7 +60,7 @@ impl Report {
         ];
         let mut table = table(&header, 3);
         for (sample, runs) in &self.runs {
-            let of = |value: fn(&Run) -> f64| median(runs.iter().map(value));
+            let of = |value: fn(&QueryRun) -> f64| median(runs.iter().map(value));
             let cpu = of(|r| r.cpu_us);
             table.add_row([
                 sample.mode.to_owned(),
@@ -87,10 +87,10 @@ impl Report {
     fn logins(&self) -> Table {
         let mut table = table(&["SCRAM logins", "per second", "proxy CPU per login"], 1);
         for (side, runs) in &self.logins {
-            let of = |value: fn(&Logins) -> f64| median(runs.iter().map(value));
+            let of = |value: fn(&LoginRun) -> f64| median(runs.iter().map(value));
             table.add_row([
                 (*side).to_owned(),
-                format!("{:.0}", of(|l| l.a_second)),
+                format!("{:.0}", of(|l| l.per_second)),
                 format!("{:.0} us", of(|l| l.cpu_us)),
             ]);
         }
@@ -114,7 +114,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for ProxyBenchReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}\n\n{}\n\n{}", self.queries(), self.copies(), self.logins())?;
         writeln!(f, "\n{}\n\n{}", self.idle_clients(), self.idle())

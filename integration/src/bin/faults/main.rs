@@ -3,9 +3,9 @@
 
 use anyhow::Context;
 use clap::Parser;
-use quorate_integration::faults::{self, Kind};
+use quorate_integration::faults::{self, ClusterFaultKind};
 use quorate_integration::long_records::LongRecords;
-use quorate_integration::{Cluster, Options};
+use quorate_integration::{Cluster, ClusterOptions};
 use std::time::Duration;
 
 /// More faults than fit into a minute.
@@ -25,7 +25,7 @@ struct Args {
     seed: Option<u64>,
     /// Only these kinds; all of them by default.
     #[arg(long = "kind")]
-    kinds: Vec<Kind>,
+    kinds: Vec<ClusterFaultKind>,
     /// Adds a client that writes WAL records nearly as long as a segment.
     #[arg(long)]
     long_records: bool,
@@ -38,7 +38,7 @@ fn main() -> anyhow::Result<()> {
 async fn run(args: Args) -> anyhow::Result<()> {
     let seed = args.seed.unwrap_or_else(rand::random);
     println!("seed {seed}");
-    let options = Options { links: true, disks: true, ..Options::default() };
+    let options = ClusterOptions { links: true, disks: true, ..ClusterOptions::default() };
     let mut cluster = Cluster::start(options).await.context("starting the cluster")?;
     let kinds = if args.kinds.is_empty() { faults::possible(&cluster) } else { args.kinds.clone() };
     eprintln!("cluster ready in {}", cluster.directory().display());

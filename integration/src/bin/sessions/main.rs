@@ -4,8 +4,8 @@
 use anyhow::{Context, ensure};
 use clap::Parser;
 use quorate_integration::plain_postgres::PlainCluster;
-use quorate_integration::sessions::{self, Arena, Mode, Plan, Report};
-use quorate_integration::{Cluster, Options};
+use quorate_integration::sessions::{self, ProgramMode, SessionsPlan, SessionsReport, Testbed};
+use quorate_integration::{Cluster, ClusterOptions};
 use std::time::Duration;
 
 #[derive(Debug, Parser)]
@@ -22,7 +22,7 @@ struct Args {
     seconds: u64,
     /// Pool modes; both by default.
     #[arg(long = "mode")]
-    modes: Vec<Mode>,
+    modes: Vec<ProgramMode>,
     /// Seconds to look for a shorter program that fails.
     #[arg(long, default_value_t = 60)]
     shrink: u64,
@@ -40,9 +40,10 @@ fn main() -> anyhow::Result<()> {
 
 async fn run(args: Args) -> anyhow::Result<()> {
     let from = args.from.unwrap_or_else(|| u64::from(rand::random::<u32>()));
-    let modes = if args.modes.is_empty() { vec![Mode::Session, Mode::Transaction] } else { args.modes };
+    let modes =
+        if args.modes.is_empty() { vec![ProgramMode::Session, ProgramMode::Transaction] } else { args.modes };
     println!("seeds from {from}");
-    let plan = Plan {
+    let plan = SessionsPlan {
         seeds: from..from + args.seeds,
         limit: Duration::from_secs(args.seconds),
         modes,
@@ -51,12 +52,12 @@ async fn run(args: Args) -> anyhow::Result<()> {
     };
     if args.control {
         let tested = PlainCluster::alone(&[])?;
-        let report = sessions::run(&mut Arena::control(&tested).await?, &plan).await?;
+        let report = sessions::run(&mut Testbed::control(&tested).await?, &plan).await?;
         println!("{report}");
         ensure!(report.failures.is_empty(), "plain PostgreSQL differs from itself");
         return Ok(());
     }
-    let mut cluster = Cluster::start(Options::default()).await.context("starting the cluster")?;
+    let mut cluster = Cluster::start(ClusterOptions::default()).await.context("starting the cluster")?;
     match played(&cluster, &plan).await {
         Ok(report) => {
             println!("{report}");
@@ -70,6 +71,6 @@ async fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-async fn played(cluster: &Cluster, plan: &Plan) -> anyhow::Result<Report> {
-    sessions::run(&mut Arena::make(cluster).await?, plan).await
+async fn played(cluster: &Cluster, plan: &SessionsPlan) -> anyhow::Result<SessionsReport> {
+    sessions::run(&mut Testbed::make(cluster).await?, plan).await
 }

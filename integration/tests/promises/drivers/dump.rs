@@ -5,9 +5,9 @@
 
 use super::{Event, entry, happen};
 use anyhow::ensure;
-use quorate_integration::driver::Said;
-use quorate_integration::sql::Session;
-use quorate_integration::{Cluster, Endpoint, Options, binaries, driver, wait, with_cluster};
+use quorate_integration::driver::ProgramOutput;
+use quorate_integration::sql::TestSession;
+use quorate_integration::{Cluster, ClusterOptions, Endpoint, binaries, driver, wait, with_cluster};
 use std::ffi::OsStr;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ const LOSS_MESSAGES: [&str; 6] = [
 
 #[test]
 fn a_dump_is_restored_over_a_switchover_and_a_postmaster() {
-    with_cluster(Options::default(), async |cluster| {
+    with_cluster(ClusterOptions::default(), async |cluster| {
         let entry = entry(cluster).await?;
         let observer = entry.session().await?;
         make(&observer).await?;
@@ -61,13 +61,13 @@ fn a_dump_is_restored_over_a_switchover_and_a_postmaster() {
 }
 
 /// Runs a program and causes the event at its first COPY.
-async fn during<F: Future<Output = anyhow::Result<Said>>>(
+async fn during<F: Future<Output = anyhow::Result<ProgramOutput>>>(
     cluster: &Cluster,
-    observer: &Session,
+    observer: &TestSession,
     event: Event,
     name: &str,
     begin: impl Fn() -> F,
-) -> anyhow::Result<Said> {
+) -> anyhow::Result<ProgramOutput> {
     let began = Instant::now();
     let working = async { (begin().await, began.elapsed()) };
     let happening = async {
@@ -97,7 +97,7 @@ fn first_error(output: &str) -> &str {
     &rest[..rest.find(" error: ").unwrap_or(rest.len())]
 }
 
-async fn make(observer: &Session) -> anyhow::Result<()> {
+async fn make(observer: &TestSession) -> anyhow::Result<()> {
     observer.run("CREATE SCHEMA shop").await?;
     for table in 0..TABLES {
         let name = format!("shop.t{table}");
@@ -110,7 +110,7 @@ async fn make(observer: &Session) -> anyhow::Result<()> {
 }
 
 /// Checksums of all rows and index definitions.
-async fn digest(observer: &Session) -> anyhow::Result<Vec<Vec<Option<String>>>> {
+async fn digest(observer: &TestSession) -> anyhow::Result<Vec<Vec<Option<String>>>> {
     let table =
         |t| format!("SELECT '{t}', count(*), md5(string_agg(r::text, ',' ORDER BY id)) FROM shop.t{t} r");
     let mut queries: Vec<String> = (0..TABLES).map(table).collect();
@@ -122,7 +122,7 @@ async fn digest(observer: &Session) -> anyhow::Result<Vec<Vec<Option<String>>>> 
     Ok(observer.rows(&(queries.join(" UNION ALL ") + " ORDER BY 1")).await?)
 }
 
-async fn dump(entry: &Endpoint, file: &Path) -> anyhow::Result<Said> {
+async fn dump(entry: &Endpoint, file: &Path) -> anyhow::Result<ProgramOutput> {
     program(
         "pg_dump",
         [OsStr::new("-Fc"), "-n".as_ref(), "shop".as_ref(), "-f".as_ref(), file.as_ref()],
@@ -131,7 +131,7 @@ async fn dump(entry: &Endpoint, file: &Path) -> anyhow::Result<Said> {
     .await
 }
 
-async fn restore(entry: &Endpoint, file: &Path) -> anyhow::Result<Said> {
+async fn restore(entry: &Endpoint, file: &Path) -> anyhow::Result<ProgramOutput> {
     let args = ["-j", "4", "--clean", "--if-exists"].map(OsStr::new);
     program("pg_restore", args.into_iter().chain([file.as_ref()]), entry).await
 }
@@ -140,7 +140,7 @@ async fn program<'a>(
     name: &str,
     args: impl IntoIterator<Item = &'a OsStr>,
     entry: &Endpoint,
-) -> anyhow::Result<Said> {
+) -> anyhow::Result<ProgramOutput> {
     let mut command = Command::new(binaries::postgres(name)?);
     driver::without_defaults(&mut command);
     command.args(args).arg("-d").arg(entry.url());

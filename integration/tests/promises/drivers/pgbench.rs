@@ -2,7 +2,7 @@
 
 use super::Event;
 use anyhow::{Context, ensure};
-use quorate_integration::sql::Session;
+use quorate_integration::sql::TestSession;
 use quorate_integration::{Endpoint, binaries, driver, pgbench};
 use std::time::{Duration, Instant};
 use tokio::process::Command;
@@ -22,7 +22,7 @@ pub async fn prepare(entry: &Endpoint) -> anyhow::Result<()> {
 /// Runs all modes at once during an event, and checks that exactly the reported transactions committed.
 pub async fn during(
     entry: &Endpoint,
-    observer: &Session,
+    observer: &TestSession,
     event: Event,
     happening: impl Future<Output = anyhow::Result<Instant>>,
 ) -> anyhow::Result<()> {

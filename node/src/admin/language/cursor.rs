@@ -1,6 +1,6 @@
 //! A cursor over the tokens of one statement. Its errors give the position and the expected input.
 
-use super::lexer::{Lexeme, Token};
+use super::lexer::{AdminToken, Lexeme};
 use super::suggest::closest;
 use crate::admin::error::AdminError;
 use quorate_model::operation::MAX_KEY;
@@ -19,17 +19,17 @@ impl std::fmt::Display for DatabaseName {
     }
 }
 
-pub struct Phrase<'a> {
+pub struct TokenCursor<'a> {
     lexemes: &'a [Lexeme],
     next: usize,
     /// The position after the last token, where missing input is reported.
     end: usize,
 }
 
-impl<'a> Phrase<'a> {
+impl<'a> TokenCursor<'a> {
     pub fn new(lexemes: &'a [Lexeme]) -> Self {
         let end = lexemes.last().map_or(1, |l| l.at + l.raw.chars().count().max(1));
-        Phrase { lexemes, next: 0, end }
+        TokenCursor { lexemes, next: 0, end }
     }
 
     pub fn peek(&self) -> Option<&'a Lexeme> {
@@ -39,7 +39,7 @@ impl<'a> Phrase<'a> {
     /// The next word, if it is an unquoted one.
     pub fn peek_word(&self) -> Option<&'a str> {
         match self.peek()?.token {
-            Token::Word(ref word) => Some(word),
+            AdminToken::Word(ref word) => Some(word),
             _ => None,
         }
     }
@@ -49,21 +49,21 @@ impl<'a> Phrase<'a> {
     }
 
     /// Consumes the keyword if it comes next.
-    pub fn has(&mut self, keyword: &str) -> bool {
+    pub fn accept(&mut self, keyword: &str) -> bool {
         let found = self.peek_word().is_some_and(|w| w.eq_ignore_ascii_case(keyword));
         self.next += usize::from(found);
         found
     }
 
     pub fn keyword(&mut self, keyword: &str) -> Result<(), AdminError> {
-        if self.has(keyword) { Ok(()) } else { Err(self.unexpected(&[keyword])) }
+        if self.accept(keyword) { Ok(()) } else { Err(self.unexpected(&[keyword])) }
     }
 
     /// A name: an unquoted word or a quoted one.
     pub fn name(&mut self, what: &str) -> Result<String, AdminError> {
         let name = match self.peek().map(|l| &l.token) {
-            Some(Token::Word(name) | Token::Quoted(name)) => name.clone(),
-            _ => return Err(self.wanted(what)),
+            Some(AdminToken::Word(name) | AdminToken::Quoted(name)) => name.clone(),
+            _ => return Err(self.expected(what)),
         };
         self.skip();
         Ok(name)
@@ -71,9 +71,9 @@ impl<'a> Phrase<'a> {
 
     pub fn database(&mut self) -> Result<DatabaseName, AdminError> {
         let server = self.name("a database as server.database")?;
-        if self.peek().map(|l| &l.token) != Some(&Token::Symbol('.')) {
+        if self.peek().map(|l| &l.token) != Some(&AdminToken::Symbol('.')) {
             let hint = format!("A database is named with its server, as in {server}.app");
-            return Err(self.wanted("\".\" and the database's name").with_hint(hint));
+            return Err(self.expected("\".\" and the database's name").with_hint(hint));
         }
         self.skip();
         let database = self.name("the database's name")?;
@@ -81,8 +81,8 @@ impl<'a> Phrase<'a> {
     }
 
     pub fn text(&mut self, what: &str) -> Result<String, AdminError> {
-        let Some(Token::Text(text)) = self.peek().map(|l| &l.token) else {
-            return Err(self.wanted(what));
+        let Some(AdminToken::Text(text)) = self.peek().map(|l| &l.token) else {
+            return Err(self.expected(what));
         };
         self.skip();
         Ok(text.clone())
@@ -90,7 +90,7 @@ impl<'a> Phrase<'a> {
 
     /// `'7'` or `7`, or any other text in quotes.
     pub fn text_or_number(&mut self, what: &str) -> Result<String, AdminError> {
-        if let Some(Token::Number(number)) = self.peek().map(|l| &l.token) {
+        if let Some(AdminToken::Number(number)) = self.peek().map(|l| &l.token) {
             let number = number.to_string();
             self.skip();
             return Ok(number);
@@ -101,20 +101,20 @@ impl<'a> Phrase<'a> {
     /// `7`, `op7` or either in quotes.
     pub fn operation(&mut self) -> Result<OperationId, AdminError> {
         let id = match self.peek().map(|l| &l.token) {
-            Some(Token::Number(id)) => Some(*id),
-            Some(Token::Word(text) | Token::Text(text) | Token::Quoted(text)) => {
+            Some(AdminToken::Number(id)) => Some(*id),
+            Some(AdminToken::Word(text) | AdminToken::Text(text) | AdminToken::Quoted(text)) => {
                 text.strip_prefix("op").unwrap_or(text).parse().ok()
             }
             _ => None,
         };
-        let id = id.ok_or_else(|| self.wanted("the id of an operation, as in op7"))?;
+        let id = id.ok_or_else(|| self.expected("the id of an operation, as in op7"))?;
         self.skip();
         Ok(OperationId(id))
     }
 
     /// `KEY 'k'`, if it comes next: the client's idempotency key.
     pub fn key(&mut self) -> Result<Option<String>, AdminError> {
-        if !self.has("KEY") {
+        if !self.accept("KEY") {
             return Ok(None);
         }
         let key = self.text("the key, in quotes")?;
@@ -126,8 +126,8 @@ impl<'a> Phrase<'a> {
     }
 
     pub fn symbol(&mut self, symbol: char) -> Result<(), AdminError> {
-        if self.peek().map(|l| &l.token) != Some(&Token::Symbol(symbol)) {
-            return Err(self.wanted(&format!("\"{symbol}\"")));
+        if self.peek().map(|l| &l.token) != Some(&AdminToken::Symbol(symbol)) {
+            return Err(self.expected(&format!("\"{symbol}\"")));
         }
         self.skip();
         Ok(())
@@ -136,12 +136,12 @@ impl<'a> Phrase<'a> {
     /// `r5`, bare or in quotes.
     pub fn replica(&mut self) -> Result<ReplicaId, AdminError> {
         let id = match self.peek().map(|l| &l.token) {
-            Some(Token::Word(text) | Token::Text(text) | Token::Quoted(text)) => {
+            Some(AdminToken::Word(text) | AdminToken::Text(text) | AdminToken::Quoted(text)) => {
                 ReplicaId::from_standby_name(text)
             }
             _ => None,
         };
-        let id = id.ok_or_else(|| self.wanted("a replica, as in r5"))?;
+        let id = id.ok_or_else(|| self.expected("a replica, as in r5"))?;
         self.skip();
         Ok(id)
     }
@@ -149,7 +149,7 @@ impl<'a> Phrase<'a> {
     pub fn end(&self) -> Result<(), AdminError> {
         match self.peek() {
             None => Ok(()),
-            Some(_) => Err(self.complaint(String::new())),
+            Some(_) => Err(self.syntax_error(String::new())),
         }
     }
 
@@ -165,16 +165,16 @@ impl<'a> Phrase<'a> {
             Some(word) => format!("Did you mean {word}?"),
             None => format!("Expected {}.", one_of(expected)),
         };
-        self.complaint(String::new()).with_hint(hint)
+        self.syntax_error(String::new()).with_hint(hint)
     }
 
-    fn wanted(&self, what: &str) -> AdminError {
-        self.complaint(format!(": expected {what}"))
+    fn expected(&self, what: &str) -> AdminError {
+        self.syntax_error(format!(": expected {what}"))
     }
 
-    fn complaint(&self, rest: String) -> AdminError {
+    fn syntax_error(&self, rest: String) -> AdminError {
         let place = match self.peek() {
-            Some(Lexeme { token: Token::Text(_), .. }) => "at or near a quoted text".to_owned(),
+            Some(Lexeme { token: AdminToken::Text(_), .. }) => "at or near a quoted text".to_owned(),
             Some(lexeme) => format!("at or near \"{}\"", lexeme.raw),
             None => "at end of input".to_owned(),
         };

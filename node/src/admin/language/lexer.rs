@@ -7,7 +7,7 @@ use crate::admin::error::AdminError;
 pub const MAX_QUERY_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Token {
+pub enum AdminToken {
     /// An unquoted word, folded to lower case as PostgreSQL does.
     Word(String),
     /// `"a name"`: never a keyword.
@@ -20,7 +20,7 @@ pub enum Token {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lexeme {
-    pub token: Token,
+    pub token: AdminToken,
     /// Characters from the start of the query, the first being 1.
     pub at: usize,
     /// The source text, for error messages. Empty for strings, which may be passwords.
@@ -94,17 +94,17 @@ impl Lexer<'_> {
     fn lexeme(&mut self) -> Result<Lexeme, AdminError> {
         let start = self.next;
         let token = match self.chars[start] {
-            '\'' => Token::Text(self.quoted('\'', "unterminated quoted text")?),
-            '"' => Token::Quoted(self.quoted('"', "unterminated quoted name")?),
+            '\'' => AdminToken::Text(self.quoted('\'', "unterminated quoted text")?),
+            '"' => AdminToken::Quoted(self.quoted('"', "unterminated quoted name")?),
             c if c.is_ascii_digit() => self.number()?,
             c if c.is_alphabetic() || c == '_' => self.word(),
             c => {
                 self.next += 1;
-                Token::Symbol(c)
+                AdminToken::Symbol(c)
             }
         };
         let raw = match token {
-            Token::Text(_) => String::new(),
+            AdminToken::Text(_) => String::new(),
             _ => self.chars[start..self.next].iter().collect(),
         };
         Ok(Lexeme { token, at: start + 1, raw })
@@ -133,7 +133,7 @@ impl Lexer<'_> {
         }
     }
 
-    fn number(&mut self) -> Result<Token, AdminError> {
+    fn number(&mut self) -> Result<AdminToken, AdminError> {
         let start = self.next;
         while self.peek(0).is_some_and(|c| c.is_ascii_digit()) {
             self.next += 1;
@@ -141,12 +141,12 @@ impl Lexer<'_> {
         let digits: String = self.chars[start..self.next].iter().collect();
         digits
             .parse()
-            .map(Token::Number)
+            .map(AdminToken::Number)
             .map_err(|_| AdminError::syntax(format!("number \"{digits}\" is too large"), start + 1))
     }
 
     /// Names of servers and databases may hold `-`, which means nothing else here; two of them begin a comment.
-    fn word(&mut self) -> Token {
+    fn word(&mut self) -> AdminToken {
         let start = self.next;
         while let Some(c) = self.peek(0) {
             let joins = c == '-' && self.peek(1).is_some_and(|d| d.is_alphanumeric() || d == '_');
@@ -156,7 +156,7 @@ impl Lexer<'_> {
             self.next += 1;
         }
         let word: String = self.chars[start..self.next].iter().collect();
-        Token::Word(word.to_lowercase())
+        AdminToken::Word(word.to_lowercase())
     }
 }
 
@@ -165,25 +165,25 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn tokens(query: &str) -> Vec<Token> {
+    fn tokens(query: &str) -> Vec<AdminToken> {
         lex(query).unwrap().into_iter().map(|l| l.token).collect()
     }
 
     #[test]
     fn reads_names_texts_and_comments() {
-        let word = |w: &str| Token::Word(w.to_owned());
+        let word = |w: &str| AdminToken::Word(w.to_owned());
         assert_eq!(
             tokens("Create /* a /* nested */ one */ DATABASE my-shop.\"App\"; -- done"),
             [
                 word("create"),
                 word("database"),
                 word("my-shop"),
-                Token::Symbol('.'),
-                Token::Quoted("App".to_owned()),
-                Token::Symbol(';'),
+                AdminToken::Symbol('.'),
+                AdminToken::Quoted("App".to_owned()),
+                AdminToken::Symbol(';'),
             ]
         );
-        assert_eq!(tokens("'it''s' 42"), [Token::Text("it's".to_owned()), Token::Number(42)]);
+        assert_eq!(tokens("'it''s' 42"), [AdminToken::Text("it's".to_owned()), AdminToken::Number(42)]);
         assert_eq!(tokens("a--b"), [word("a")]);
     }
 

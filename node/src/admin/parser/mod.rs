@@ -2,29 +2,29 @@
 //! suggestion. The whole query is parsed before any statement runs.
 
 use crate::admin::error::AdminError;
-use crate::admin::language::cursor::Phrase;
-use crate::admin::language::lexer::{self, Lexeme, Token};
-use crate::admin::statement::Order;
-use crate::admin::statements::{ORDERS, Spec, settings};
+use crate::admin::language::cursor::TokenCursor;
+use crate::admin::language::lexer::{self, AdminToken, Lexeme};
+use crate::admin::statement::AdminStatement;
+use crate::admin::statements::{STATEMENTS, StatementSpec, settings};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Statements per query.
-pub const MAX_ORDERS: usize = 64;
+pub const MAX_STATEMENTS: usize = 64;
 
 /// Returns no statements if the query has only white space and comments.
-pub fn parse(query: &str) -> Result<Vec<Arc<dyn Order>>, AdminError> {
+pub fn parse(query: &str) -> Result<Vec<Arc<dyn AdminStatement>>, AdminError> {
     let lexemes = lexer::lex(query)?;
     let statements: Vec<&[Lexeme]> =
-        lexemes.split(|l| l.token == Token::Symbol(';')).filter(|l| !l.is_empty()).collect();
-    if statements.len() > MAX_ORDERS {
-        return Err(AdminError::new("54000", format!("a query holds at most {MAX_ORDERS} statements")));
+        lexemes.split(|l| l.token == AdminToken::Symbol(';')).filter(|l| !l.is_empty()).collect();
+    if statements.len() > MAX_STATEMENTS {
+        return Err(AdminError::new("54000", format!("a query holds at most {MAX_STATEMENTS} statements")));
     }
-    statements.into_iter().map(|lexemes| parse_one(Phrase::new(lexemes))).collect()
+    statements.into_iter().map(|lexemes| parse_one(TokenCursor::new(lexemes))).collect()
 }
 
-fn parse_one(mut cursor: Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
-    let mut candidates: Vec<&Spec> = ORDERS.iter().collect();
+fn parse_one(mut cursor: TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
+    let mut candidates: Vec<&StatementSpec> = STATEMENTS.iter().collect();
     let mut depth = 0;
     loop {
         if let Some(spec) = candidates.iter().find(|s| s.words.len() == depth) {
@@ -33,14 +33,14 @@ fn parse_one(mut cursor: Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
             return Ok(statement);
         }
         let word = cursor.peek_word().unwrap_or_default();
-        let matching: Vec<&Spec> =
+        let matching: Vec<&StatementSpec> =
             candidates.iter().copied().filter(|s| s.words[depth].eq_ignore_ascii_case(word)).collect();
         if matching.is_empty() {
             // Drivers also use SHOW, to read settings.
             if depth == 1 && candidates.iter().all(|s| s.words[0] == "SHOW") && settings::is_known(word) {
                 return settings::parse(&mut cursor);
             }
-            return Err(no_such_order(&cursor, &candidates, depth));
+            return Err(unknown_statement(&cursor, &candidates, depth));
         }
         cursor.skip();
         candidates = matching;
@@ -48,7 +48,7 @@ fn parse_one(mut cursor: Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
     }
 }
 
-fn no_such_order(cursor: &Phrase<'_>, candidates: &[&Spec], depth: usize) -> AdminError {
+fn unknown_statement(cursor: &TokenCursor<'_>, candidates: &[&StatementSpec], depth: usize) -> AdminError {
     let mut expected: Vec<&str> =
         candidates.iter().filter(|s| !s.help.is_empty()).map(|s| s.words[depth]).collect();
     let mut seen = BTreeSet::new();

@@ -1,25 +1,25 @@
 //! `ALTER CLUSTER`: the PostgreSQL settings that are equal in all instances.
 
-use super::{Spec, option};
+use super::{StatementSpec, option};
 use crate::admin::error::AdminError;
-use crate::admin::language::cursor::Phrase;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
+use crate::admin::language::cursor::TokenCursor;
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::{ClusterSetting, Release};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "CLUSTER"],
     syntax: "ALTER CLUSTER SET max_connections = 200, or RESET max_connections",
     help: "changes a setting of SHOW CLUSTER in every database, by restarts of standbys and a switchover; \
         RESET returns to the value from the nodes' files",
     example: "ALTER CLUSTER SET max_connections = 200",
     parse: |cursor| {
-        let reset = cursor.has("RESET");
-        if !reset && !cursor.has("SET") {
+        let reset = cursor.accept("RESET");
+        if !reset && !cursor.accept("SET") {
             return Err(cursor.unexpected(&["SET", "RESET"]));
         }
-        let setting = ClusterSetting::ALL.into_iter().find(|setting| cursor.has(setting.name()));
+        let setting = ClusterSetting::ALL.into_iter().find(|setting| cursor.accept(setting.name()));
         let setting =
             setting.ok_or_else(|| cursor.unexpected(&ClusterSetting::ALL.map(ClusterSetting::name)))?;
         let value = if reset { None } else { Some(read_value(cursor, setting)?) };
@@ -27,7 +27,7 @@ pub const SPEC: Spec = Spec {
     },
 };
 
-fn read_value(cursor: &mut Phrase<'_>, setting: ClusterSetting) -> Result<u32, AdminError> {
+fn read_value(cursor: &mut TokenCursor<'_>, setting: ClusterSetting) -> Result<u32, AdminError> {
     let range = setting.range();
     option::value(cursor, "a whole number", |text| {
         let value = text.parse().ok().filter(|value| range.contains(value));
@@ -44,12 +44,12 @@ struct AlterCluster {
 }
 
 #[async_trait::async_trait]
-impl Order for AlterCluster {
+impl AdminStatement for AlterCluster {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         if !session.fresh_map().await.all_understand(Release::V0_3) {
             return Err(AdminError::new("55000", "ALTER CLUSTER needs release 0.3 or later on every node")
                 .with_hint("SHOW NODES lists the versions. Finish the upgrade first."));
@@ -62,6 +62,6 @@ impl Order for AlterCluster {
         session
             .notice("the change is applied in the background; SHOW CLUSTER shows what is pending".to_owned())
             .await;
-        Ok(Answer::Done("ALTER CLUSTER"))
+        Ok(StatementResult::Done("ALTER CLUSTER"))
     }
 }

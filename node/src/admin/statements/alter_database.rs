@@ -1,15 +1,15 @@
 //! `ALTER DATABASE … SET`: the options of a database.
 
 use super::refresh_collation::RefreshCollation;
-use super::{Spec, lookup, option};
+use super::{StatementSpec, lookup, option};
 use crate::admin::error::AdminError;
-use crate::admin::language::cursor::{DatabaseName, Phrase};
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
-use quorate_model::{Command, Commits, DatabaseOption, Outcomes, PoolMode, Reads};
+use crate::admin::language::cursor::{DatabaseName, TokenCursor};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
+use quorate_model::{Command, Commits, DatabaseOption, OutcomeTracking, PoolMode, Reads};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "DATABASE"],
     syntax: "ALTER DATABASE s.d SET reads = 'lease' | 'confirm', or commits = 'guarded' | 'strict', \
         or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20; \
@@ -24,7 +24,7 @@ pub const SPEC: Spec = Spec {
     example: "ALTER DATABASE shop.app SET pool_mode = 'transaction'",
     parse: |cursor| {
         let name = cursor.database()?;
-        if cursor.has("REFRESH") {
+        if cursor.accept("REFRESH") {
             cursor.keyword("COLLATION")?;
             cursor.keyword("VERSION")?;
             return Ok(Arc::new(RefreshCollation(name)));
@@ -35,24 +35,24 @@ pub const SPEC: Spec = Spec {
     },
 };
 
-fn read(cursor: &mut Phrase<'_>) -> Result<DatabaseOption, AdminError> {
-    if cursor.has("COMMITS") {
+fn read(cursor: &mut TokenCursor<'_>) -> Result<DatabaseOption, AdminError> {
+    if cursor.accept("COMMITS") {
         let named = |value: &str| Commits::named(value).map(DatabaseOption::Commits);
         return option::named(cursor, "commits", "'guarded' or 'strict'", named);
     }
-    if cursor.has("READS") {
+    if cursor.accept("READS") {
         let named = |value: &str| Reads::named(value).map(DatabaseOption::Reads);
         return option::named(cursor, "reads", "'lease' or 'confirm'", named);
     }
-    if cursor.has("OUTCOMES") {
-        let named = |value: &str| Outcomes::named(value).map(DatabaseOption::Outcomes);
+    if cursor.accept("OUTCOMES") {
+        let named = |value: &str| OutcomeTracking::named(value).map(DatabaseOption::Outcomes);
         return option::named(cursor, "outcomes", "'tracked' or 'untracked'", named);
     }
-    if cursor.has("POOL_MODE") {
+    if cursor.accept("POOL_MODE") {
         let named = |value: &str| PoolMode::named(value).map(DatabaseOption::PoolMode);
         return option::named(cursor, "pool_mode", "'session' or 'transaction'", named);
     }
-    if cursor.has("POOL_SIZE") {
+    if cursor.accept("POOL_SIZE") {
         let named = |value: &str| value.parse().ok().filter(|n| *n > 0).map(DatabaseOption::PoolSize);
         return option::named(cursor, "pool_size", "a number from 1 to 65535", named);
     }
@@ -66,12 +66,12 @@ struct AlterDatabase {
 }
 
 #[async_trait::async_trait]
-impl Order for AlterDatabase {
+impl AdminStatement for AlterDatabase {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         lookup::database(&*session.fresh_map().await, &self.name)?;
         let command = Command::SetOption {
             server: self.name.server.clone(),
@@ -79,6 +79,6 @@ impl Order for AlterDatabase {
             option: self.option,
         };
         session.propose(&format!("alter database {} set {}", self.name, self.option), command).await?;
-        Ok(Answer::Done("ALTER DATABASE"))
+        Ok(StatementResult::Done("ALTER DATABASE"))
     }
 }

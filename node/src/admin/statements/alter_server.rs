@@ -1,15 +1,15 @@
 //! `ALTER SERVER … SET`: the options of a logical server.
 
-use super::{Spec, lookup, option};
+use super::{StatementSpec, lookup, option};
 use crate::admin::error::AdminError;
-use crate::admin::language::cursor::Phrase;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
+use crate::admin::language::cursor::TokenCursor;
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::{AllowList, ClientAuth, Command, ServerOption};
 use quorate_proxy::certificate::ClientAuthorities;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "SERVER"],
     syntax: "ALTER SERVER s SET allow = 'all' | '10.0.0.0/8, 192.0.2.7', \
         or client_auth = 'password' | 'certificate' | 'either' | 'both', or client_ca = '-----BEGIN CERTIFICATE-----…'",
@@ -25,17 +25,17 @@ pub const SPEC: Spec = Spec {
     },
 };
 
-fn read(cursor: &mut Phrase<'_>) -> Result<ServerOption, AdminError> {
-    if cursor.has("ALLOW") {
+fn read(cursor: &mut TokenCursor<'_>) -> Result<ServerOption, AdminError> {
+    if cursor.accept("ALLOW") {
         return option::value(cursor, "'all', or addresses and networks with commas between them", |text| {
             AllowList::parse(text).map(ServerOption::Allow).map_err(|error| error.to_string())
         });
     }
-    if cursor.has("CLIENT_AUTH") {
+    if cursor.accept("CLIENT_AUTH") {
         let named = |text: &str| ClientAuth::named(text).map(ServerOption::ClientAuth);
         return option::named(cursor, "client_auth", "'password', 'certificate', 'either' or 'both'", named);
     }
-    if cursor.has("CLIENT_CA") {
+    if cursor.accept("CLIENT_CA") {
         return option::value(cursor, "certificates of authorities in PEM, or ''", |text| {
             if !text.trim().is_empty() {
                 ClientAuthorities::parse(text).map_err(|error| format!("client_ca: {error}"))?;
@@ -53,15 +53,15 @@ struct AlterServer {
 }
 
 #[async_trait::async_trait]
-impl Order for AlterServer {
+impl AdminStatement for AlterServer {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         lookup::server(&*session.fresh_map().await, &self.name)?;
         let command = Command::SetServerOption { server: self.name.clone(), option: self.option.clone() };
         session.propose(&format!("alter server {} set {}", self.name, self.option), command).await?;
-        Ok(Answer::Done("ALTER SERVER"))
+        Ok(StatementResult::Done("ALTER SERVER"))
     }
 }

@@ -1,13 +1,13 @@
 //! `CANCEL OPERATION`: rolls back a running operation.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_model::{Command, OperationId};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["CANCEL", "OPERATION"],
     syntax: "CANCEL OPERATION id",
     help: "rolls an operation back; not possible for a drop, or once a switchover has paused sessions",
@@ -21,12 +21,12 @@ struct CancelOperation {
 }
 
 #[async_trait::async_trait]
-impl Order for CancelOperation {
+impl AdminStatement for CancelOperation {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let command = Command::CancelOperation {
             operation: self.id,
             attempt: None,
@@ -34,6 +34,6 @@ impl Order for CancelOperation {
             now_ms: session.context.now_ms(),
         };
         let applied = session.propose(&format!("cancel operation {}", self.id), command).await?;
-        session.begun("CANCEL OPERATION", applied).await
+        session.operation_started("CANCEL OPERATION", applied).await
     }
 }

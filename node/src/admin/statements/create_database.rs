@@ -1,17 +1,17 @@
 //! `CREATE DATABASE`: records the database and its placement. The coordinator builds the replicas.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_model::placement::{place_database, place_on_tested_major};
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
 use quorate_model::{Command, Facts, NodeId, PartitionMap, Release};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["CREATE", "DATABASE"],
     syntax: "CREATE DATABASE s.d [KEY 'k']",
     help: "creates a database with three replicas in different fault domains",
@@ -29,12 +29,12 @@ struct CreateDatabase {
 }
 
 #[async_trait::async_trait]
-impl Order for CreateDatabase {
+impl AdminStatement for CreateDatabase {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let (placement, facts) = if lookup::is_repeated(&map, self.key.as_ref()) {
             (Vec::new(), None)
@@ -50,17 +50,17 @@ impl Order for CreateDatabase {
         };
         let what = format!("create database {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
-        session.begun("CREATE DATABASE", applied).await
+        session.operation_started("CREATE DATABASE", applied).await
     }
 }
 
 impl CreateDatabase {
     async fn place(
         &self,
-        session: &Session,
+        session: &StatementContext,
         map: &PartitionMap,
     ) -> Result<(Vec<NodeId>, Option<Facts>), AdminError> {
-        let (usable, scarce) = session.room().await;
+        let (usable, scarce) = session.placement_candidates().await;
         let anywhere = place_database(map, &usable, &scarce, COPIES).map_err(|no_place| {
             AdminError::new("53000", format!("there is no place for {}: {no_place}", self.name))
                 .with_hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks.")

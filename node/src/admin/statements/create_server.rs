@@ -1,14 +1,14 @@
 //! `CREATE SERVER`: creates a tenant. Only a verifier of its password is stored.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::Command;
 use std::fmt;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["CREATE", "SERVER"],
     syntax: "CREATE SERVER s ADMIN u PASSWORD 'p'",
     help: "creates a logical server (tenant) and its administrator's login",
@@ -46,15 +46,15 @@ struct CreateServer {
 }
 
 #[async_trait::async_trait]
-impl Order for CreateServer {
+impl AdminStatement for CreateServer {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let verifier = session.context.scram_verifier(&self.password.0);
         let command = Command::CreateServer { name: self.name.clone(), admin: self.admin.clone(), verifier };
         session.propose(&format!("create server {}", self.name), command).await?;
-        Ok(Answer::Done("CREATE SERVER"))
+        Ok(StatementResult::Done("CREATE SERVER"))
     }
 }

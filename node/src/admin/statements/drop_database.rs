@@ -1,14 +1,14 @@
 //! `DROP DATABASE`: ends its sessions and deletes every replica.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_model::Command;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "DATABASE"],
     syntax: "DROP DATABASE s.d [KEY 'k']",
     help: "ends the database's sessions and deletes every replica",
@@ -23,12 +23,12 @@ struct DropDatabase {
 }
 
 #[async_trait::async_trait]
-impl Order for DropDatabase {
+impl AdminStatement for DropDatabase {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         lookup::target(&*session.fresh_map().await, &self.name, self.key.as_deref())?;
         let command = Command::DropDatabase {
             server: self.name.server.clone(),
@@ -37,6 +37,6 @@ impl Order for DropDatabase {
         };
         let what = format!("drop database {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
-        session.begun("DROP DATABASE", applied).await
+        session.operation_started("DROP DATABASE", applied).await
     }
 }

@@ -1,14 +1,14 @@
 //! `DROP REPLICA`: deletes a quarantined replica. The coordinator manages all others.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
-use quorate_model::{Change, Command, Refusal, ReplicaId};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
+use quorate_model::{Command, CommandError, DatabaseChange, ReplicaId};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "REPLICA"],
     syntax: "DROP REPLICA s.d r5",
     help: "deletes a replica that a forced recovery quarantined",
@@ -23,20 +23,20 @@ struct DropReplica {
 }
 
 #[async_trait::async_trait]
-impl Order for DropReplica {
+impl AdminStatement for DropReplica {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         // The coordinator may change the record concurrently, so a conflict is retried.
         for _ in 1..TRIES {
-            match self.drop_it(session).await {
+            match self.try_drop(session).await {
                 Err(stale) if stale.code == STALE => {}
                 other => return other,
             }
         }
-        self.drop_it(session).await
+        self.try_drop(session).await
     }
 }
 
@@ -45,11 +45,11 @@ const TRIES: u32 = 10;
 const STALE: &str = "40001";
 
 impl DropReplica {
-    async fn drop_it(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn try_drop(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let database = lookup::database(&map, &self.name)?;
         if !database.replicas.contains_key(&self.replica) {
-            return Err(Refusal::NoSuchReplica(self.replica).into());
+            return Err(CommandError::NoSuchReplica(self.replica).into());
         }
         if !database.is_quarantined(self.replica) {
             let message = format!("{} is not quarantined: it belongs to {}", self.replica, self.name);
@@ -57,9 +57,9 @@ impl DropReplica {
                 AdminError::new("55000", message).with_hint("MOVE REPLICA moves a replica to another node.")
             );
         }
-        let change = Change::DropReplica { replica: self.replica };
+        let change = DatabaseChange::DropReplica { replica: self.replica };
         let command = Command::Reconfigure { database: database.id, version: database.version, change };
         session.propose(&format!("drop replica {} of {}", self.replica, self.name), command).await?;
-        Ok(Answer::Done("DROP REPLICA"))
+        Ok(StatementResult::Done("DROP REPLICA"))
     }
 }

@@ -1,13 +1,13 @@
 //! `DROP SERVER`: removes a tenant that has no databases left.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::Command;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "SERVER"],
     syntax: "DROP SERVER s",
     help: "removes a logical server that has no databases",
@@ -21,15 +21,15 @@ struct DropServer {
 }
 
 #[async_trait::async_trait]
-impl Order for DropServer {
+impl AdminStatement for DropServer {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         lookup::server(&*session.fresh_map().await, &self.name)?;
         let command = Command::DropServer { name: self.name.clone() };
         session.propose(&format!("drop server {}", self.name), command).await?;
-        Ok(Answer::Done("DROP SERVER"))
+        Ok(StatementResult::Done("DROP SERVER"))
     }
 }

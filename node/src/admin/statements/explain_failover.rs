@@ -1,16 +1,16 @@
 //! `EXPLAIN FAILOVER`: which replica could become primary, and what prevents a failover.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column, Row, boolean, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, ResultRow, StatementResult, boolean, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::{PartitionMap, ReplicaId};
-use quorate_reconfig_agent::decide::explain::{self, Question, explain};
+use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["EXPLAIN", "FAILOVER"],
     syntax: "EXPLAIN FAILOVER s.d",
     help: "shows which replica could become primary now, and what prevents a failover",
@@ -36,26 +36,26 @@ struct ExplainFailover {
 }
 
 #[async_trait::async_trait]
-impl Order for ExplainFailover {
+impl AdminStatement for ExplainFailover {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let database = lookup::database(&map, &self.name)?;
         let reports = session.context.reports().await.into_iter().map(|r| (r.replica, r)).collect();
-        let explanation = explain(&Question { map: &map, database, reports: &reports });
-        for sentence in explanation.verdict {
+        let explanation = explain(&FailoverQuery { map: &map, database, reports: &reports });
+        for sentence in explanation.summary {
             session.notice(sentence).await;
         }
         session.warn_of(map.collation_mismatches(database)).await;
         let rows = explanation.rows.into_iter().map(|r| row(&map, r)).collect();
-        Ok(Answer::Rows { tag: "EXPLAIN", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "EXPLAIN", columns: COLUMNS, rows })
     }
 }
 
-fn row(map: &PartitionMap, row: explain::Row) -> Row {
+fn row(map: &PartitionMap, row: explain::FailoverRow) -> ResultRow {
     let covers: Vec<String> = row.would_cover.iter().map(set).collect();
     vec![
         row.replica.to_string().into(),

@@ -1,12 +1,12 @@
 //! `FAILPOINT`, `SHOW FAILPOINTS`: for tests of coordinator failures, on nodes with failpoints enabled.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["FAILPOINT"],
     syntax: "FAILPOINT 'name' 'action'",
     // Not for operators: see `coordinator::failpoint`.
@@ -25,21 +25,21 @@ struct Failpoint {
 }
 
 #[async_trait::async_trait]
-impl Order for Failpoint {
+impl AdminStatement for Failpoint {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         session
             .context
             .failpoint(&self.name, &self.action)
             .map_err(|reason| AdminError::new("55000", reason))?;
-        Ok(Answer::Done("FAILPOINT"))
+        Ok(StatementResult::Done("FAILPOINT"))
     }
 }
 
-pub const SHOW: Spec = Spec {
+pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "FAILPOINTS"],
     syntax: "SHOW FAILPOINTS",
     help: "",
@@ -54,13 +54,13 @@ const COLUMNS: &[Column] = &[text("name", "A failpoint that this process has pas
 struct ShowFailpoints;
 
 #[async_trait::async_trait]
-impl Order for ShowFailpoints {
+impl AdminStatement for ShowFailpoints {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let rows = session.context.failpoints_passed().into_iter().map(|name| vec![name.into()]).collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }

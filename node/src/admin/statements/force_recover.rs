@@ -1,15 +1,15 @@
 //! `FORCE RECOVER DATABASE`: promotes a reachable replica when too few are left to know which commits were
 //! acknowledged. `ACCEPT DATA LOSS` is mandatory to prevent accidents.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_model::Command;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["FORCE", "RECOVER", "DATABASE"],
     syntax: "FORCE RECOVER DATABASE s.d ACCEPT DATA LOSS [CANDIDATE node] [KEY 'k']",
     help: "reopens a database that has lost its quorum; unreachable replicas are quarantined, and commits \
@@ -20,7 +20,8 @@ pub const SPEC: Spec = Spec {
         for word in ["ACCEPT", "DATA", "LOSS"] {
             cursor.keyword(word)?;
         }
-        let candidate = if cursor.has("CANDIDATE") { Some(cursor.name("the name of a node")?) } else { None };
+        let candidate =
+            if cursor.accept("CANDIDATE") { Some(cursor.name("the name of a node")?) } else { None };
         Ok(Arc::new(ForceRecover { name, candidate, key: cursor.key()? }))
     },
 };
@@ -33,12 +34,12 @@ struct ForceRecover {
 }
 
 #[async_trait::async_trait]
-impl Order for ForceRecover {
+impl AdminStatement for ForceRecover {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let database = lookup::target(&map, &self.name, self.key.as_deref())?;
         let candidate = match &self.candidate {
@@ -48,6 +49,6 @@ impl Order for ForceRecover {
         let command = Command::BeginForceRecover { database, candidate, now_ms: session.context.now_ms() };
         let what = format!("force recover database {} accepting data loss", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
-        session.begun("FORCE RECOVER", applied).await
+        session.operation_started("FORCE RECOVER", applied).await
     }
 }

@@ -3,12 +3,12 @@
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::language::suggest::closest;
-use quorate_model::{Database, DatabaseId, NodeId, NodeRecord, PartitionMap, Refusal};
+use quorate_model::{CommandError, Database, DatabaseId, NodeId, NodeRecord, PartitionMap};
 
 pub fn node<'m>(map: &'m PartitionMap, name: &str) -> Result<&'m NodeRecord, AdminError> {
     map.node_named(name).ok_or_else(|| {
         let names = map.nodes.values().map(|n| n.name.as_str());
-        meant(Refusal::NoSuchNode(name.to_owned()), name, names)
+        with_suggestion(CommandError::NoSuchNode(name.to_owned()), name, names)
     })
 }
 
@@ -17,7 +17,7 @@ pub fn server(map: &PartitionMap, name: &str) -> Result<(), AdminError> {
         return Ok(());
     }
     let names = map.servers.values().map(|s| s.name.as_str());
-    let error = meant(Refusal::NoSuchServer(name.to_owned()), name, names);
+    let error = with_suggestion(CommandError::NoSuchServer(name.to_owned()), name, names);
     if error.hint.is_some() {
         return Err(error);
     }
@@ -29,7 +29,7 @@ pub fn database<'m>(map: &'m PartitionMap, name: &DatabaseName) -> Result<&'m Da
     map.database_named(&name.server, &name.database).ok_or_else(|| {
         let full = name.to_string();
         let names: Vec<String> = map.databases.values().map(|d| map.full_name(d)).collect();
-        meant(Refusal::NoSuchDatabase(full.clone()), &full, names.iter().map(String::as_str))
+        with_suggestion(CommandError::NoSuchDatabase(full.clone()), &full, names.iter().map(String::as_str))
     })
 }
 
@@ -48,7 +48,11 @@ pub fn is_repeated(map: &PartitionMap, key: Option<&String>) -> bool {
     key.is_some_and(|k| map.operation_keyed(k).is_some())
 }
 
-fn meant<'a>(refusal: Refusal, name: &str, known: impl Iterator<Item = &'a str>) -> AdminError {
+fn with_suggestion<'a>(
+    refusal: CommandError,
+    name: &str,
+    known: impl Iterator<Item = &'a str>,
+) -> AdminError {
     let error = AdminError::from(refusal);
     match closest(name, known) {
         Some(near) => error.with_hint(format!("Did you mean \"{near}\"?")),

@@ -36,12 +36,12 @@ mod transaction;
 mod wait_operation;
 
 use super::error::AdminError;
-use super::language::cursor::Phrase;
-use super::statement::Order;
+use super::language::cursor::TokenCursor;
+use super::statement::AdminStatement;
 use std::sync::Arc;
 
 /// The syntax, documentation and parser of a statement.
-pub struct Spec {
+pub struct StatementSpec {
     /// The leading keywords.
     pub words: &'static [&'static str],
     pub syntax: &'static str,
@@ -50,10 +50,10 @@ pub struct Spec {
     /// A valid statement. The reference shows it, and parses it to find the columns.
     pub example: &'static str,
     /// Parses what follows the keywords.
-    pub parse: fn(&mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError>,
+    pub parse: fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError>,
 }
 
-pub const ORDERS: &[Spec] = &[
+pub const STATEMENTS: &[StatementSpec] = &[
     show_nodes::SPEC,
     show_cluster::SPEC,
     show_servers::SPEC,

@@ -1,14 +1,14 @@
 //! `MOVE REPLICA`: builds a replica on another node, then drops the old one.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_model::{Command, NodeId};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["MOVE", "REPLICA"],
     syntax: "MOVE REPLICA s.d FROM node TO node [KEY 'k']",
     help: "builds a replica on another node, then drops the one it replaces",
@@ -32,12 +32,12 @@ struct MoveReplica {
 }
 
 #[async_trait::async_trait]
-impl Order for MoveReplica {
+impl AdminStatement for MoveReplica {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let database = lookup::target(&map, &self.name, self.key.as_deref())?;
         let from = lookup::node(&map, &self.from)?.id;
@@ -56,18 +56,18 @@ impl Order for MoveReplica {
         let command = Command::BeginMove { database, from, to, now_ms: session.context.now_ms() };
         let what = format!("move replica {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
-        session.begun("MOVE REPLICA", applied).await
+        session.operation_started("MOVE REPLICA", applied).await
     }
 }
 
 impl MoveReplica {
-    async fn check_target(&self, session: &Session, to: NodeId) -> Result<(), AdminError> {
+    async fn check_target(&self, session: &StatementContext, to: NodeId) -> Result<(), AdminError> {
         let name = &self.to;
         if !session.context.usable_nodes().contains(&to) {
             return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
                 .with_hint("SHOW NODES shows which nodes are."));
         }
-        if !session.room().await.0.contains(&to) {
+        if !session.placement_candidates().await.0.contains(&to) {
             return Err(AdminError::new(
                 "53100",
                 format!("the disk of node \"{name}\" cannot take a new replica"),

@@ -1,11 +1,11 @@
 //! Parses option values of `ALTER … SET`.
 
 use crate::admin::error::AdminError;
-use crate::admin::language::cursor::Phrase;
+use crate::admin::language::cursor::TokenCursor;
 
 /// Parses `= value` with `read`. `values` describes the valid values for the hint.
 pub fn value<T>(
-    cursor: &mut Phrase<'_>,
+    cursor: &mut TokenCursor<'_>,
     values: &'static str,
     read: impl Fn(&str) -> Result<T, String>,
 ) -> Result<T, AdminError> {
@@ -19,7 +19,7 @@ pub fn value<T>(
 
 /// Like [`value`], with a standard error message.
 pub fn named<T>(
-    cursor: &mut Phrase<'_>,
+    cursor: &mut TokenCursor<'_>,
     option: &str,
     values: &'static str,
     named: impl Fn(&str) -> Option<T>,

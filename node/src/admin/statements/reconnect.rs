@@ -1,13 +1,13 @@
 //! `RECONNECT DATABASE`: replaces a database's server connections while its clients stay connected.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["RECONNECT", "DATABASE"],
     syntax: "RECONNECT DATABASE s.d",
     help: "replaces the database's server connections on all nodes: idle ones at once, others when their \
@@ -22,12 +22,12 @@ struct Reconnect {
 }
 
 #[async_trait::async_trait]
-impl Order for Reconnect {
+impl AdminStatement for Reconnect {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let database = lookup::database(&map, &self.name)?.id;
         let silent = session.context.reconnect(database).await;
@@ -40,6 +40,6 @@ impl Order for Reconnect {
             );
             session.notice(message).await;
         }
-        Ok(Answer::Done("RECONNECT"))
+        Ok(StatementResult::Done("RECONNECT"))
     }
 }

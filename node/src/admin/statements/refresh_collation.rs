@@ -3,20 +3,20 @@
 use super::lookup;
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::Command;
 
 #[derive(Debug)]
 pub struct RefreshCollation(pub DatabaseName);
 
 #[async_trait::async_trait]
-impl Order for RefreshCollation {
+impl AdminStatement for RefreshCollation {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let (map, name) = (session.fresh_map().await, &self.0);
         let database = lookup::database(&map, name)?;
         let primary = database.primary_node().zip(map.database_major(database.id));
@@ -29,6 +29,6 @@ impl Order for RefreshCollation {
             })?;
         let command = Command::SetDatabaseFacts { database: database.id, facts };
         session.propose(&format!("alter database {name} refresh collation version"), command).await?;
-        Ok(Answer::Done("ALTER DATABASE"))
+        Ok(StatementResult::Done("ALTER DATABASE"))
     }
 }

@@ -1,21 +1,22 @@
 //! `SELECT` of a constant, which pools and drivers send as a liveness check.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::language::cursor::Phrase;
-use crate::admin::language::lexer::Token;
-use crate::admin::result::{Answer, Column, Value, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::language::cursor::TokenCursor;
+use crate::admin::language::lexer::AdminToken;
+use crate::admin::result::{Column, ResultValue, StatementResult, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec { words: &["SELECT"], syntax: "SELECT 1", help: "", example: "", parse };
+pub const SPEC: StatementSpec =
+    StatementSpec { words: &["SELECT"], syntax: "SELECT 1", help: "", example: "", parse };
 
-fn parse(cursor: &mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
+fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
     let not_sql = AdminError::not_sql(cursor.at());
     let chosen = match cursor.peek().map(|l| &l.token) {
-        Some(Token::Number(number)) => Select::Value(INT, (*number).into()),
-        Some(Token::Text(value)) => Select::Value(TEXT, value.as_str().into()),
-        Some(Token::Word(word)) => match word.as_str() {
+        Some(AdminToken::Number(number)) => Select::Value(INT, (*number).into()),
+        Some(AdminToken::Text(value)) => Select::Value(TEXT, value.as_str().into()),
+        Some(AdminToken::Word(word)) => match word.as_str() {
             "version" => Select::Value(VERSION, format!("Quorate {}", crate::VERSION).into()),
             "current_database" => Select::Value(DATABASE, crate::admin::identity::DATABASE.into()),
             "current_user" | "session_user" | "user" => Select::User,
@@ -26,7 +27,7 @@ fn parse(cursor: &mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
     };
     cursor.skip();
     for symbol in ['(', ')'] {
-        if cursor.peek().map(|l| &l.token) == Some(&Token::Symbol(symbol)) {
+        if cursor.peek().map(|l| &l.token) == Some(&AdminToken::Symbol(symbol)) {
             cursor.skip();
         }
     }
@@ -41,12 +42,12 @@ const USER: &[Column] = &[text("current_user", "The login.")];
 
 #[derive(Debug)]
 enum Select {
-    Value(&'static [Column], Value),
+    Value(&'static [Column], ResultValue),
     User,
 }
 
 #[async_trait::async_trait]
-impl Order for Select {
+impl AdminStatement for Select {
     fn columns(&self) -> &'static [Column] {
         match self {
             Select::Value(columns, _) => columns,
@@ -54,11 +55,11 @@ impl Order for Select {
         }
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let value = match self {
             Select::Value(_, value) => value.clone(),
             Select::User => session.user.as_str().into(),
         };
-        Ok(Answer::Rows { tag: "SELECT", columns: self.columns(), rows: vec![vec![value]] })
+        Ok(StatementResult::Rows { tag: "SELECT", columns: self.columns(), rows: vec![vec![value]] })
     }
 }

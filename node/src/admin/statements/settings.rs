@@ -1,22 +1,27 @@
 //! `SET` and `SHOW` of PostgreSQL settings. Drivers send them; they have no effect here.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::language::cursor::Phrase;
-use crate::admin::result::{Answer, Column, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::language::cursor::TokenCursor;
+use crate::admin::result::{Column, StatementResult, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-pub const SET: Spec =
-    Spec { words: &["SET"], syntax: "SET", help: "", example: "", parse: |cursor| ignore(cursor, "SET") };
-pub const RESET: Spec = Spec {
+pub const SET: StatementSpec = StatementSpec {
+    words: &["SET"],
+    syntax: "SET",
+    help: "",
+    example: "",
+    parse: |cursor| ignore(cursor, "SET"),
+};
+pub const RESET: StatementSpec = StatementSpec {
     words: &["RESET"],
     syntax: "RESET",
     help: "",
     example: "",
     parse: |cursor| ignore(cursor, "RESET"),
 };
-pub const DISCARD: Spec = Spec {
+pub const DISCARD: StatementSpec = StatementSpec {
     words: &["DISCARD"],
     syntax: "DISCARD",
     help: "",
@@ -24,7 +29,7 @@ pub const DISCARD: Spec = Spec {
     parse: |cursor| ignore(cursor, "DISCARD ALL"),
 };
 
-fn ignore(cursor: &mut Phrase<'_>, tag: &'static str) -> Result<Arc<dyn Order>, AdminError> {
+fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<Arc<dyn AdminStatement>, AdminError> {
     while cursor.peek().is_some() {
         cursor.skip();
     }
@@ -35,13 +40,13 @@ fn ignore(cursor: &mut Phrase<'_>, tag: &'static str) -> Result<Arc<dyn Order>, 
 struct Ignored(&'static str);
 
 #[async_trait::async_trait]
-impl Order for Ignored {
+impl AdminStatement for Ignored {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, _session: &Session) -> Result<Answer, AdminError> {
-        Ok(Answer::Done(self.0))
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+        Ok(StatementResult::Done(self.0))
     }
 }
 
@@ -85,7 +90,7 @@ pub fn is_known(name: &str) -> bool {
 }
 
 /// Reads the name that follows `SHOW`.
-pub fn parse(cursor: &mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError> {
+pub fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
     let mut name = cursor.name("a setting")?;
     if name == "transaction" {
         cursor.keyword("ISOLATION")?;
@@ -106,12 +111,12 @@ struct ShowSetting {
 }
 
 #[async_trait::async_trait]
-impl Order for ShowSetting {
+impl AdminStatement for ShowSetting {
     fn columns(&self) -> &'static [Column] {
         self.columns
     }
 
-    async fn run(&self, _session: &Session) -> Result<Answer, AdminError> {
-        Ok(Answer::Rows { tag: "SHOW", columns: self.columns, rows: vec![vec![self.value.into()]] })
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+        Ok(StatementResult::Rows { tag: "SHOW", columns: self.columns, rows: vec![vec![self.value.into()]] })
     }
 }

@@ -1,14 +1,14 @@
 //! `SHOW CLUSTER`: the cluster's settings, and how far they are applied.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, Row, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::{CapacityGoal, ClusterSetting, PartitionMap, ReplicaId};
 use quorate_reconfig_agent::decide::rollout::{CapacityReports, RolloutStep, next_step};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "CLUSTER"],
     syntax: "SHOW CLUSTER",
     help: "lists the PostgreSQL settings that all instances share, and the progress of changes",
@@ -29,20 +29,20 @@ const COLUMNS: &[Column] = &[
 struct ShowCluster;
 
 #[async_trait::async_trait]
-impl Order for ShowCluster {
+impl AdminStatement for ShowCluster {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let reports = session.context.capacities().await;
         let rows = ClusterSetting::ALL.map(|setting| row(&map, &reports, setting)).into();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
 
-fn row(map: &PartitionMap, reports: &CapacityReports, setting: ClusterSetting) -> Row {
+fn row(map: &PartitionMap, reports: &CapacityReports, setting: ClusterSetting) -> ResultRow {
     let goal = map.capacity_goal();
     let source = if map.altered_value(setting).is_some() { "altered" } else { "initial" };
     let (state, pending, detail) = match goal {
@@ -61,9 +61,9 @@ fn progress(
     setting: ClusterSetting,
 ) -> (&'static str, usize, Option<String>) {
     let lacks = |id: &ReplicaId| {
-        reports
-            .get(id)
-            .is_none_or(|copy| copy.running[setting] != goal.values[setting] || !copy.report.run.answers())
+        reports.get(id).is_none_or(|copy| {
+            copy.running[setting] != goal.values[setting] || !copy.report.run.is_responsive()
+        })
     };
     let pending = map.databases.values().flat_map(|database| database.copies()).filter(lacks).count();
     let behind = map.databases.values().filter(|database| database.copies().any(|id| lacks(&id)));

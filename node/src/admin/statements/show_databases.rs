@@ -1,13 +1,13 @@
 //! `SHOW DATABASES`: placement, state and options of each database.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, Row, Value, boolean, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::{Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, postgres};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "DATABASES"],
     syntax: "SHOW DATABASES",
     help: "lists the databases with their placement, state and options",
@@ -40,16 +40,16 @@ const COLUMNS: &[Column] = &[
 struct ShowDatabases;
 
 #[async_trait::async_trait]
-impl Order for ShowDatabases {
+impl AdminStatement for ShowDatabases {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let reports = session.context.reports().await;
         let rows = map.databases.values().map(|d| row(&map, d, &reports)).collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
 
@@ -58,7 +58,7 @@ pub fn shown_primary(database: &Database) -> Option<ReplicaId> {
     database.primary().or((database.phase == Phase::Creating).then_some(database.current.primary))
 }
 
-fn row(map: &PartitionMap, database: &Database, reports: &[ReplicaReport]) -> Row {
+fn row(map: &PartitionMap, database: &Database, reports: &[ReplicaReport]) -> ResultRow {
     let name_of = |replica| database.node_of(replica).map(|n| lookup::node_name(map, n));
     let primary = shown_primary(database);
     let report = primary.and_then(|p| reports.iter().find(|r| r.replica == p));
@@ -73,7 +73,7 @@ fn row(map: &PartitionMap, database: &Database, reports: &[ReplicaReport]) -> Ro
         primary.and_then(name_of).into(),
         secondaries.join(",").into(),
         database.current.k.into(),
-        Value::Bool(open),
+        ResultValue::Bool(open),
         report.map(|r| r.sessions).into(),
         report.map(|r| r.size_bytes).into(),
         database.options.reads.name().into(),
@@ -94,5 +94,5 @@ fn warning(map: &PartitionMap, database: &Database) -> Option<String> {
 }
 
 fn is_open(database: &Database, gate: GateReport) -> bool {
-    matches!(gate, GateReport::Open(epoch) if epoch.same_reign(database.epoch))
+    matches!(gate, GateReport::Open(epoch) if epoch.same_term(database.epoch))
 }

@@ -1,14 +1,14 @@
 //! `SHOW EVENTS`: recent reconfigurations with their reasons and timings.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, Row, float, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, ResultRow, StatementResult, float, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use crate::admin::timestamp::iso8601;
 use quorate_model::{Event, PartitionMap, StepTime};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "EVENTS"],
     syntax: "SHOW EVENTS",
     help: "lists recent reconfigurations with their reasons and the duration of each step",
@@ -38,19 +38,19 @@ const COLUMNS: &[Column] = &[
 struct ShowEvents;
 
 #[async_trait::async_trait]
-impl Order for ShowEvents {
+impl AdminStatement for ShowEvents {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let rows = map.events.iter().map(|e| row(&map, e)).collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
 
-fn row(map: &PartitionMap, event: &Event) -> Row {
+fn row(map: &PartitionMap, event: &Event) -> ResultRow {
     vec![
         event.id.into(),
         iso8601(event.at_ms).into(),

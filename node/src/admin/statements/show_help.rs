@@ -1,12 +1,12 @@
 //! `SHOW HELP`: lists the statement table.
 
-use super::{ORDERS, Spec};
+use super::{STATEMENTS, StatementSpec};
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "HELP"],
     syntax: "SHOW HELP",
     help: "lists the statements",
@@ -20,14 +20,14 @@ const COLUMNS: &[Column] = &[text("order", "The statement's syntax."), text("des
 struct ShowHelp;
 
 #[async_trait::async_trait]
-impl Order for ShowHelp {
+impl AdminStatement for ShowHelp {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, _session: &Session) -> Result<Answer, AdminError> {
-        let listed = ORDERS.iter().filter(|s| !s.help.is_empty());
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let listed = STATEMENTS.iter().filter(|s| !s.help.is_empty());
         let rows = listed.map(|s| vec![s.syntax.into(), s.help.into()]).collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }

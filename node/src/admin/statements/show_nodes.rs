@@ -1,16 +1,16 @@
 //! `SHOW NODES`: state and load of each node.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::context::RingRow;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, Row, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::disk::Size;
 use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, postgres};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "NODES"],
     syntax: "SHOW NODES",
     help: "lists the nodes with their state, replica counts and disk problems",
@@ -38,16 +38,16 @@ const COLUMNS: &[Column] = &[
 struct ShowNodes;
 
 #[async_trait::async_trait]
-impl Order for ShowNodes {
+impl AdminStatement for ShowNodes {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let disks = session.context.disks().await;
         let rows = rows(&map, &session.context.ring(), &disks, |node| session.context.raft_role(node));
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
 
@@ -56,12 +56,12 @@ fn rows(
     ring: &[RingRow],
     disks: &BTreeMap<NodeId, Vec<DiskReport>>,
     raft_role: impl Fn(NodeId) -> String,
-) -> Vec<Row> {
+) -> Vec<ResultRow> {
     map.nodes
         .values()
         .map(|node| {
             let state = ring.iter().find(|r| r.node == node.id).map_or("unknown", |r| r.state.as_str());
-            let (primaries, secondaries) = carried(map, node.id);
+            let (primaries, secondaries) = replica_counts(map, node.id);
             vec![
                 node.name.as_str().into(),
                 node.peer.as_str().into(),
@@ -97,7 +97,7 @@ fn disk(disks: &[DiskReport]) -> String {
 fn trouble(disk: &DiskReport) -> Option<String> {
     let room = || format!("{}, {} free", disk.directory, Size(disk.free_bytes));
     match &disk.state {
-        DiskState::Well => None,
+        DiskState::Healthy => None,
         DiskState::NearlyFull => Some(format!("nearly full: {}", room())),
         DiskState::Full => Some(format!("full: {}", room())),
         DiskState::Failing(error) => Some(format!("failing: {}, {error}", disk.directory)),
@@ -105,7 +105,7 @@ fn trouble(disk: &DiskReport) -> Option<String> {
 }
 
 /// Primaries and voters that the configurations in force put on a node.
-fn carried(map: &PartitionMap, node: NodeId) -> (usize, usize) {
+fn replica_counts(map: &PartitionMap, node: NodeId) -> (usize, usize) {
     let count = |holds: &dyn Fn(&quorate_model::Database) -> bool| {
         map.databases.values().filter(|d| holds(d)).count()
     };

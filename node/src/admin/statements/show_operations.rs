@@ -1,14 +1,14 @@
 //! `SHOW OPERATIONS`: running and recent operations.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, Row, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use crate::admin::timestamp::iso8601;
 use quorate_model::{Operation, PartitionMap};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "OPERATIONS"],
     syntax: "SHOW OPERATIONS",
     help: "lists running and recent operations with their current step",
@@ -34,19 +34,19 @@ const COLUMNS: &[Column] = &[
 struct ShowOperations;
 
 #[async_trait::async_trait]
-impl Order for ShowOperations {
+impl AdminStatement for ShowOperations {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let rows = map.operations.values().map(|o| row(&map, o)).collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
 
-fn row(map: &PartitionMap, operation: &Operation) -> Row {
+fn row(map: &PartitionMap, operation: &Operation) -> ResultRow {
     vec![
         operation.id.to_string().into(),
         operation.kind.name().into(),

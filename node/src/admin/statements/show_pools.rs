@@ -1,14 +1,14 @@
 //! `SHOW POOLS`: how the clients of this node share server connections.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::context::PoolView;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "POOLS"],
     syntax: "SHOW POOLS",
     help: "lists this node's connection pools, for databases with pool_mode = transaction",
@@ -32,12 +32,12 @@ const COLUMNS: &[Column] = &[
 struct ShowPools;
 
 #[async_trait::async_trait]
-impl Order for ShowPools {
+impl AdminStatement for ShowPools {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         // Pools are local, so no read barrier is needed.
         let map = session.context.map();
         let row = |pool: PoolView| {
@@ -56,7 +56,7 @@ impl Order for ShowPools {
             ]
         };
         let rows = session.context.pools().into_iter().map(row).collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
 

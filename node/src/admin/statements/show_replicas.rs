@@ -1,14 +1,14 @@
 //! `SHOW REPLICAS`: every replica, as its node currently reports it.
 
 use super::show_databases::shown_primary;
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, Row, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "REPLICAS"],
     syntax: "SHOW REPLICAS",
     help: "lists every replica with its node, role, state, WAL position and process",
@@ -40,12 +40,12 @@ const COLUMNS: &[Column] = &[
 struct ShowReplicas;
 
 #[async_trait::async_trait]
-impl Order for ShowReplicas {
+impl AdminStatement for ShowReplicas {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let reports = session.context.reports().await;
         let rows = map
@@ -54,7 +54,7 @@ impl Order for ShowReplicas {
             .flat_map(|d| d.replicas.iter().map(move |(id, replica)| (d, *id, replica)))
             .map(|(d, id, replica)| row(&map, d, id, replica, reports.iter().find(|r| r.replica == id)))
             .collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
 
@@ -101,7 +101,7 @@ fn row(
     id: ReplicaId,
     replica: &Replica,
     report: Option<&ReplicaReport>,
-) -> Row {
+) -> ResultRow {
     vec![
         map.servers.get(&database.server).map(|s| s.name.as_str()).into(),
         database.name.as_str().into(),

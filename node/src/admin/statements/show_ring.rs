@@ -1,12 +1,12 @@
 //! `SHOW RING`: this node's view of the failure detector.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "RING"],
     syntax: "SHOW RING",
     help: "shows this node's view of the failure detector; works without a leader",
@@ -28,12 +28,12 @@ const COLUMNS: &[Column] = &[
 struct ShowRing;
 
 #[async_trait::async_trait]
-impl Order for ShowRing {
+impl AdminStatement for ShowRing {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         // No read barrier: this statement is needed most when there is no leader.
         let map = session.context.map();
         let name = |node| lookup::node_name(&map, node);
@@ -53,6 +53,6 @@ impl Order for ShowRing {
                 ]
             })
             .collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }

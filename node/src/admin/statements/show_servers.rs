@@ -1,13 +1,13 @@
 //! `SHOW SERVERS`: the tenants.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, int, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult, int, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_proxy::certificate::ClientAuthorities;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "SERVERS"],
     syntax: "SHOW SERVERS",
     help: "lists the logical servers (tenants) with their logins and access rules",
@@ -28,12 +28,12 @@ const COLUMNS: &[Column] = &[
 struct ShowServers;
 
 #[async_trait::async_trait]
-impl Order for ShowServers {
+impl AdminStatement for ShowServers {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let rows = map
             .servers
@@ -51,6 +51,6 @@ impl Order for ShowServers {
                 ]
             })
             .collect();
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows })
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }

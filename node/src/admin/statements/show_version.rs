@@ -1,12 +1,12 @@
 //! `SHOW VERSION`: this daemon's version.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, text};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "VERSION"],
     syntax: "SHOW VERSION",
     help: "shows the version of this node's daemon",
@@ -20,12 +20,12 @@ const COLUMNS: &[Column] = &[text("version", "The Quorate version.")];
 struct ShowVersion;
 
 #[async_trait::async_trait]
-impl Order for ShowVersion {
+impl AdminStatement for ShowVersion {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, _session: &Session) -> Result<Answer, AdminError> {
-        Ok(Answer::Rows { tag: "SHOW", columns: COLUMNS, rows: vec![vec![crate::VERSION.into()]] })
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows: vec![vec![crate::VERSION.into()]] })
     }
 }

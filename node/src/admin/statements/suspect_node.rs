@@ -1,12 +1,12 @@
 //! `SUSPECT NODE`: injects a suspicion, to check that a false alarm is brief and ends no session.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SUSPECT", "NODE"],
     syntax: "SUSPECT NODE node",
     help: "treats a node as suspected, as a diagnostic: its healthy primaries are fenced and elected again",
@@ -20,15 +20,15 @@ struct SuspectNode {
 }
 
 #[async_trait::async_trait]
-impl Order for SuspectNode {
+impl AdminStatement for SuspectNode {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let node = lookup::node(&session.context.map(), &self.name)?.id;
         tracing::info!(user = %session.user, %node, "suspected by an operator");
         session.context.suspect(node).await?;
-        Ok(Answer::Done("SUSPECT NODE"))
+        Ok(StatementResult::Done("SUSPECT NODE"))
     }
 }

@@ -1,14 +1,14 @@
 //! `SWITCHOVER DATABASE`: makes a secondary the primary, without losing a commit or a session.
 
-use super::{Spec, lookup};
+use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{OPERATION_COLUMNS, Order, Session};
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_model::Command;
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["SWITCHOVER", "DATABASE"],
     syntax: "SWITCHOVER DATABASE s.d [TO node] [KEY 'k']",
     help: "makes another replica the primary; clients stay connected",
@@ -35,12 +35,12 @@ struct Switchover {
 }
 
 #[async_trait::async_trait]
-impl Order for Switchover {
+impl AdminStatement for Switchover {
     fn columns(&self) -> &'static [Column] {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let database = lookup::target(&map, &self.name, self.key.as_deref())?;
         let to = match &self.to {
@@ -65,6 +65,6 @@ impl Order for Switchover {
         let command = Command::BeginSwitchover { database, to, now_ms: session.context.now_ms() };
         let what = format!("switchover database {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
-        session.begun("SWITCHOVER", applied).await
+        session.operation_started("SWITCHOVER", applied).await
     }
 }

@@ -1,44 +1,49 @@
 //! Transaction control, accepted because drivers send it. Statements take effect immediately and cannot be
 //! rolled back.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::language::cursor::Phrase;
-use crate::admin::result::{Answer, Column};
-use crate::admin::statement::{Order, Session};
+use crate::admin::language::cursor::TokenCursor;
+use crate::admin::result::{Column, StatementResult};
+use crate::admin::statement::{AdminStatement, StatementContext};
 use std::sync::Arc;
 
-const fn spec(words: &'static [&'static str], parse: Parse) -> Spec {
-    Spec { words, syntax: words[0], help: "", example: "", parse }
+const fn spec(words: &'static [&'static str], parse: Parse) -> StatementSpec {
+    StatementSpec { words, syntax: words[0], help: "", example: "", parse }
 }
 
-type Parse = fn(&mut Phrase<'_>) -> Result<Arc<dyn Order>, AdminError>;
+type Parse = fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError>;
 
-pub const BEGIN: Spec = spec(&["BEGIN"], |cursor| word(cursor, Answer::Begin));
-pub const START: Spec = spec(&["START", "TRANSACTION"], |cursor| word(cursor, Answer::Begin));
-pub const COMMIT: Spec = spec(&["COMMIT"], |cursor| word(cursor, Answer::End("COMMIT")));
-pub const END: Spec = spec(&["END"], |cursor| word(cursor, Answer::End("COMMIT")));
-pub const ROLLBACK: Spec = spec(&["ROLLBACK"], |cursor| word(cursor, Answer::End("ROLLBACK")));
-pub const ABORT: Spec = spec(&["ABORT"], |cursor| word(cursor, Answer::End("ROLLBACK")));
+pub const BEGIN: StatementSpec = spec(&["BEGIN"], |cursor| word(cursor, StatementResult::Begin));
+pub const START: StatementSpec =
+    spec(&["START", "TRANSACTION"], |cursor| word(cursor, StatementResult::Begin));
+pub const COMMIT: StatementSpec = spec(&["COMMIT"], |cursor| word(cursor, StatementResult::End("COMMIT")));
+pub const END: StatementSpec = spec(&["END"], |cursor| word(cursor, StatementResult::End("COMMIT")));
+pub const ROLLBACK: StatementSpec =
+    spec(&["ROLLBACK"], |cursor| word(cursor, StatementResult::End("ROLLBACK")));
+pub const ABORT: StatementSpec = spec(&["ABORT"], |cursor| word(cursor, StatementResult::End("ROLLBACK")));
 
 /// Ignores transaction modes such as `ISOLATION LEVEL`.
-fn word(cursor: &mut Phrase<'_>, answer: Answer) -> Result<Arc<dyn Order>, AdminError> {
+fn word(
+    cursor: &mut TokenCursor<'_>,
+    answer: StatementResult,
+) -> Result<Arc<dyn AdminStatement>, AdminError> {
     while cursor.peek().is_some() {
         cursor.skip();
     }
-    Ok(Arc::new(TransactionWord(answer)))
+    Ok(Arc::new(TransactionControl(answer)))
 }
 
 #[derive(Debug)]
-struct TransactionWord(Answer);
+struct TransactionControl(StatementResult);
 
 #[async_trait::async_trait]
-impl Order for TransactionWord {
+impl AdminStatement for TransactionControl {
     fn columns(&self) -> &'static [Column] {
         &[]
     }
 
-    async fn run(&self, _session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
         Ok(self.0.clone())
     }
 }

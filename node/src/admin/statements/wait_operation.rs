@@ -1,14 +1,14 @@
 //! `WAIT OPERATION`: reports each step until the operation ends. It watches the local map, so it survives
 //! leader changes.
 
-use super::Spec;
+use super::StatementSpec;
 use crate::admin::error::AdminError;
-use crate::admin::result::{Answer, Column, float, text};
-use crate::admin::statement::{Order, Session};
-use quorate_model::{Operation, OperationId, OperationState, Refusal, Step};
+use crate::admin::result::{Column, StatementResult, float, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
+use quorate_model::{CommandError, Operation, OperationId, OperationState, OperationStep};
 use std::sync::Arc;
 
-pub const SPEC: Spec = Spec {
+pub const SPEC: StatementSpec = StatementSpec {
     words: &["WAIT", "OPERATION"],
     syntax: "WAIT OPERATION id",
     help: "waits until the operation ends, with a notice for each step",
@@ -28,19 +28,19 @@ struct WaitOperation {
 }
 
 #[async_trait::async_trait]
-impl Order for WaitOperation {
+impl AdminStatement for WaitOperation {
     fn columns(&self) -> &'static [Column] {
         COLUMNS
     }
 
-    async fn run(&self, session: &Session) -> Result<Answer, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let mut watch = session.context.map_watch();
         session.fresh_map().await;
-        let mut reported: Option<Step> = None;
+        let mut reported: Option<OperationStep> = None;
         loop {
             let map = watch.borrow_and_update().clone();
             let Some(operation) = map.operations.get(&self.id) else {
-                return Err(Refusal::NoSuchOperation(self.id).into());
+                return Err(CommandError::NoSuchOperation(self.id).into());
             };
             if reported.as_ref() != Some(&operation.step) {
                 session.notice(format!("{}: {}", self.id, operation.step)).await;
@@ -57,13 +57,13 @@ impl Order for WaitOperation {
 }
 
 /// The result, once the operation has ended.
-fn ended(operation: &Operation) -> Option<Result<Answer, AdminError>> {
+fn ended(operation: &Operation) -> Option<Result<StatementResult, AdminError>> {
     match &operation.state {
         OperationState::Running | OperationState::Cancelling { .. } => None,
         OperationState::Done => {
             let ms = operation.updated_ms.saturating_sub(operation.started_ms) as f64;
             let row = vec![operation.id.to_string().into(), "done".into(), ms.into()];
-            Some(Ok(Answer::Rows { tag: "WAIT", columns: COLUMNS, rows: vec![row] }))
+            Some(Ok(StatementResult::Rows { tag: "WAIT", columns: COLUMNS, rows: vec![row] }))
         }
         OperationState::Cancelled => Some(Err(AdminError::new(
             "57014",

@@ -22,7 +22,7 @@ pub struct FakeCluster {
     pub disks: Mutex<BTreeMap<NodeId, Vec<DiskReport>>>,
     pub suspected: Mutex<Vec<NodeId>>,
     /// The number of upcoming commands that conflict with a coordinator's change to `app`.
-    pub overtaken: Mutex<u32>,
+    pub conflicts: Mutex<u32>,
 }
 
 impl FakeCluster {
@@ -51,11 +51,11 @@ impl FakeCluster {
             reports: Mutex::new(Vec::new()),
             disks: Mutex::default(),
             suspected: Mutex::new(Vec::new()),
-            overtaken: Mutex::new(0),
+            conflicts: Mutex::new(0),
         })
     }
 
-    pub fn apply(&self, command: Command) -> Result<Applied, Refusal> {
+    pub fn apply(&self, command: Command) -> Result<CommandResult, CommandError> {
         let mut map = (**self.map.borrow()).clone();
         let applied = map.apply(command)?;
         self.map.send_replace(Arc::new(map));
@@ -66,11 +66,13 @@ impl FakeCluster {
     pub fn recover(&self, coordinator: NodeId, survivor: ReplicaId, quarantined: BTreeSet<ReplicaId>) {
         let database = self.map.borrow().databases_called("app").next().unwrap().id;
         let statement = Command::BeginForceRecover { database, candidate: None, now_ms: 0 };
-        let Ok(Applied::Operation { id: operation, .. }) = self.apply(statement) else { panic!("refused") };
+        let Ok(CommandResult::Operation { id: operation, .. }) = self.apply(statement) else {
+            panic!("refused")
+        };
         self.apply(Command::Claim { operation, attempt: 0, owner: coordinator, now_ms: 0 }).unwrap();
         let version = self.map.borrow().databases[&database].version;
-        let change = Change::Recover { coordinator, survivor, quarantined };
-        let (attempt, step) = (1, Step::Recovering { survivor });
+        let change = DatabaseChange::Recover { coordinator, survivor, quarantined };
+        let (attempt, step) = (1, OperationStep::Recovering { survivor });
         let advance =
             Command::Advance { operation, attempt, step, change: Some((version, change)), now_ms: 0 };
         self.apply(advance).unwrap();
@@ -79,7 +81,7 @@ impl FakeCluster {
     }
 
     /// A change of the record of `app` by the coordinator.
-    pub fn change(&self, change: Change) {
+    pub fn change(&self, change: DatabaseChange) {
         let map = self.map.borrow().clone();
         let database = map.databases_called("app").next().unwrap();
         let (database, version) = (database.id, database.version);
@@ -90,7 +92,7 @@ impl FakeCluster {
     pub fn settle(&self, name: &str) {
         let map = self.map.borrow().clone();
         let database = map.databases_called(name).next().unwrap();
-        let change = Change::Stabilize { lineage: None };
+        let change = DatabaseChange::Stabilize { lineage: None };
         self.apply(Command::Reconfigure { database: database.id, version: database.version, change })
             .unwrap();
         if let Some(operation) = database.operation {
@@ -124,18 +126,18 @@ impl AdminContext for FakeCluster {
         self.map.subscribe()
     }
 
-    async fn propose(&self, command: Command) -> Result<Applied, MapError> {
+    async fn propose(&self, command: Command) -> Result<CommandResult, MapError> {
         if *self.leaderless.lock() {
             return Err(MapError::NoLeader);
         }
         let overtaken = {
-            let mut left = self.overtaken.lock();
+            let mut left = self.conflicts.lock();
             let was = *left;
             *left = was.saturating_sub(1);
             was
         };
         if overtaken > 0 {
-            self.change(Change::Elect { coordinator: NodeId(u64::from(overtaken)) });
+            self.change(DatabaseChange::Elect { coordinator: NodeId(u64::from(overtaken)) });
         }
         Ok(self.apply(command)?)
     }
@@ -160,7 +162,7 @@ impl AdminContext for FakeCluster {
         CapacityReports::new()
     }
 
-    async fn answering(&self) -> usize {
+    async fn reachable_nodes(&self) -> usize {
         self.usable.lock().len()
     }
 
@@ -232,7 +234,7 @@ impl AdminContext for FakeCluster {
 
 /// The report of a node with one disk.
 pub fn disk_report(state: DiskState) -> Vec<DiskReport> {
-    let (directory, keeps) = ("/data".to_owned(), vec![Kept::Copies, Kept::Map]);
+    let (directory, keeps) = ("/data".to_owned(), vec![DiskContent::Copies, DiskContent::Map]);
     vec![DiskReport { directory, keeps, total_bytes: 300_000_000, free_bytes: 12_000_000, state }]
 }
 
@@ -252,7 +254,7 @@ pub fn primary_report(map: &PartitionMap, name: &str) -> ReplicaReport {
         streaming: None,
         flush_lsn: Lsn(0x300_0060),
         lag_bytes: 0,
-        gate: GateReport::Open(database.epoch.reign()),
+        gate: GateReport::Open(database.epoch.term()),
         pid: Some(4711),
         data_directory: "/data/r1".to_owned(),
         socket: "/run/r1".to_owned(),

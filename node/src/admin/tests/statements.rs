@@ -93,7 +93,7 @@ async fn reports_join_the_map_with_what_nodes_say() {
 async fn which_disk_is_in_trouble() {
     let (port, client) = with_app().await;
     let failing = DiskState::Failing("Read-only file system".to_owned());
-    let reported = [(1, DiskState::Well), (2, DiskState::Full), (3, failing)];
+    let reported = [(1, DiskState::Healthy), (2, DiskState::Full), (3, failing)];
     *port.cluster.disks.lock() =
         reported.into_iter().map(|(node, state)| (NodeId(node), disk_report(state))).collect();
     let rows = client.query("SHOW NODES", &[]).await.unwrap();
@@ -145,7 +145,7 @@ async fn while_a_primary_is_elected_none_is_shown() {
     let (port, client) = with_app().await;
     let map = port.cluster.map();
     let database = map.databases_called("app").next().unwrap();
-    let change = Change::Elect { coordinator: NodeId(2) };
+    let change = DatabaseChange::Elect { coordinator: NodeId(2) };
     port.cluster
         .apply(Command::Reconfigure { database: database.id, version: database.version, change })
         .unwrap();
@@ -258,7 +258,7 @@ async fn waiting_reports_each_step() {
         tokio::select! { n = next() => n, _ = &mut waiting => panic!("ended early") },
         format!("{operation}: recorded")
     );
-    let step = Step::Copying { ready: 1, of: 2 };
+    let step = OperationStep::Copying { ready: 1, of: 2 };
     let advance = Command::Advance { operation: id, attempt: 0, step, change: None, now_ms: 2_000 };
     port.cluster.apply(advance).unwrap();
     assert_eq!(
@@ -358,7 +358,7 @@ async fn forced_recovery_needs_a_lost_quorum() {
     let replica = database.current.primary;
     assert_eq!(refused(&client, &format!("DROP REPLICA demo.app {replica}")).await.0, "55000");
     assert_eq!(refused(&client, "DROP REPLICA demo.app r999").await.0, "42704");
-    let change = Change::Elect { coordinator: NodeId(2) };
+    let change = DatabaseChange::Elect { coordinator: NodeId(2) };
     let elect = Command::Reconfigure { database: database.id, version: database.version, change };
     port.cluster.apply(elect).unwrap();
     assert_eq!(refused(&client, &format!("{force} CANDIDATE n4")).await.0, "55000");
@@ -375,15 +375,15 @@ async fn a_version_conflict_is_retried() {
         let current = &map.databases_called("app").next().unwrap().current;
         (current.primary, current.voters.clone())
     };
-    port.cluster.change(Change::Elect { coordinator });
-    port.cluster.change(Change::LoseQuorum { coordinator, missing: lost.iter().copied().collect() });
+    port.cluster.change(DatabaseChange::Elect { coordinator });
+    port.cluster.change(DatabaseChange::LoseQuorum { coordinator, missing: lost.iter().copied().collect() });
     port.cluster.recover(coordinator, survivor, lost.clone());
     let statement = |replica: &ReplicaId| format!("DROP REPLICA demo.app {replica}");
-    *port.cluster.overtaken.lock() = 9;
+    *port.cluster.conflicts.lock() = 9;
     client.batch_execute(&statement(lost.first().unwrap())).await.unwrap();
-    assert_eq!(*port.cluster.overtaken.lock(), 0, "it was, each time");
+    assert_eq!(*port.cluster.conflicts.lock(), 0, "it was, each time");
     // Retries are limited.
-    *port.cluster.overtaken.lock() = 10;
+    *port.cluster.conflicts.lock() = 10;
     assert_eq!(refused(&client, &statement(lost.last().unwrap())).await.0, "40001");
 }
 

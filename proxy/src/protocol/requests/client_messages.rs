@@ -1,44 +1,44 @@
 //! Tracks the client's messages.
 
-use super::outstanding::Wait;
-use super::{Does, Tracker};
+use super::outstanding::PendingReply;
+use super::{RequestTracker, StatementEffect};
 use crate::codec::frontend::statement_name;
 use crate::codec::header::c_string;
-use crate::protocol::commit_outcome::{self, Batch, Kind};
-use crate::sql::guard::Marks;
+use crate::protocol::commit_outcome::{self, Batch, StatementKind};
+use crate::sql::guard::TextFlags;
 
-impl Tracker {
+impl RequestTracker {
     /// Returns false for an invalid message type.
     #[inline]
-    pub fn front(&mut self, tag: u8, body: &[u8], marks: Marks) -> bool {
+    pub fn on_client_message(&mut self, tag: u8, body: &[u8], marks: TextFlags) -> bool {
         self.message(tag, body, marks, true)
     }
 
     /// `body` is the start of a large message. [`RequestTracker::more_text`] receives the rest.
-    pub fn front_of_large(&mut self, tag: u8, body: &[u8]) -> bool {
+    pub fn on_large_client_message(&mut self, tag: u8, body: &[u8]) -> bool {
         // What follows is not known yet.
-        self.message(tag, body, Marks::SEVERAL, false)
+        self.message(tag, body, TextFlags::SEVERAL, false)
     }
 
     #[inline]
-    fn message(&mut self, tag: u8, body: &[u8], marks: Marks, whole: bool) -> bool {
+    fn message(&mut self, tag: u8, body: &[u8], marks: TextFlags, whole: bool) -> bool {
         self.outcome.behind(tag, body.first() == Some(&b'P'));
         match tag {
             b'Q' => {
                 // If the batch failed, the server skips this Query and the replies no longer line up.
                 self.in_flight.mixes |= self.batch;
                 // BEGIN alone executes nothing.
-                let opens = self.remembers && Kind::of(body) == Kind::Begins;
+                let opens = self.remembers && StatementKind::of(body) == StatementKind::Begins;
                 let alone = opens && self.is_idle();
-                self.begin(Wait::Simple);
+                self.begin(PendingReply::Simple);
                 // A Query ends an open batch.
                 self.batch = false;
                 self.bound = Batch::default();
-                self.opens = alone.then(|| commit_outcome::opened(body));
+                self.opens = alone.then(|| commit_outcome::begin_tag(body));
                 self.in_flight.executes |= !opens;
                 self.in_flight.ends |= marks.may_end_block();
                 self.in_flight.leaves = (self.in_flight.leaves || marks.leaves_block()) && !opens;
-                self.in_flight.commits |= marks.has(Marks::MAY_COMMIT);
+                self.in_flight.commits |= marks.has(TextFlags::MAY_COMMIT);
                 self.xid_query.sent = false;
                 self.prepared.close(b"");
             }
@@ -64,7 +64,7 @@ impl Tracker {
             b'S' if self.copy_in => {}
             b'S' => {
                 let bare = self.is_idle() || self.bare_sync;
-                self.begin(Wait::Sync(self.prepared.parses_sent()));
+                self.begin(PendingReply::Sync(self.prepared.parses_sent()));
                 self.bare_sync = bare;
                 self.batch = false;
                 self.bound = Batch::default();
@@ -73,7 +73,7 @@ impl Tracker {
             }
             b'F' => {
                 self.in_flight.mixes |= self.batch;
-                self.begin(Wait::Simple);
+                self.begin(PendingReply::Simple);
                 self.batch = false;
                 self.in_flight.executes = true;
             }
@@ -85,7 +85,7 @@ impl Tracker {
         true
     }
 
-    fn begin(&mut self, wait: Wait) {
+    fn begin(&mut self, wait: PendingReply) {
         if self.is_quiet() {
             self.requests += 1;
         }
@@ -103,17 +103,17 @@ impl Tracker {
         self.opens = None;
     }
 
-    fn parse(&mut self, body: &[u8], marks: Marks, whole: bool) {
+    fn parse(&mut self, body: &[u8], marks: TextFlags, whole: bool) {
         self.extend();
         let name = statement_name(body);
         if name.is_empty() {
-            self.unnamed = Does::default();
+            self.unnamed = StatementEffect::default();
             self.unnamed.more(marks);
         } else {
             self.named.more(marks);
         }
         if self.remembers && name.is_empty() {
-            self.unnamed_kind = Kind::of(body.get(1..).unwrap_or_default());
+            self.unnamed_kind = StatementKind::of(body.get(1..).unwrap_or_default());
         }
         self.prepared.prepare(name, body, whole);
     }
@@ -121,8 +121,9 @@ impl Tracker {
     fn bind(&mut self, body: &[u8]) {
         self.extend();
         let statement = c_string(body).and_then(|(_, rest)| c_string(rest)).map(|(name, _)| name);
-        let does =
-            statement.map_or(Does { commits: true, ends: true, leaves: false }, |name| self.does(name));
+        let does = statement.map_or(StatementEffect { commits: true, ends: true, leaves: false }, |name| {
+            self.effect_of(name)
+        });
         self.in_flight.ends |= does.ends;
         self.in_flight.leaves |= does.leaves;
         self.bound_commits |= match statement {
@@ -134,20 +135,20 @@ impl Tracker {
             self.prepared.bind(name);
         }
         if self.remembers {
-            let kind = statement.map_or(Kind::Other, |name| self.kind_of(name));
-            self.in_flight.leaves &= kind != Kind::Begins;
+            let kind = statement.map_or(StatementKind::Other, |name| self.kind_of(name));
+            self.in_flight.leaves &= kind != StatementKind::Begins;
             self.bound.add(kind);
-            if kind != Kind::Commits {
+            if kind != StatementKind::Commits {
                 // An earlier xid query does not cover this statement.
                 self.xid_query.sent = false;
-                self.outcome.spoil();
+                self.outcome.invalidate();
             }
         }
     }
 
     /// More of a large text was sent.
-    pub fn more_text(&mut self, marks: Marks) {
-        self.in_flight.commits |= marks.has(Marks::MAY_COMMIT);
+    pub fn more_text(&mut self, marks: TextFlags) {
+        self.in_flight.commits |= marks.has(TextFlags::MAY_COMMIT);
         self.in_flight.ends |= marks.may_end_block();
         self.unnamed.more(marks);
         self.named.more(marks);
@@ -156,9 +157,9 @@ impl Tracker {
     fn end_copy(&mut self) {
         if self.copy_in {
             self.copy_in = false;
-        } else if !self.is_quiet() && self.waits.last() != Some(Wait::CopyEnd) {
+        } else if !self.is_quiet() && self.waits.last() != Some(PendingReply::CopyEnd) {
             // The client may send this before CopyInResponse arrives.
-            self.waits.push(Wait::CopyEnd);
+            self.waits.push(PendingReply::CopyEnd);
         }
     }
 }

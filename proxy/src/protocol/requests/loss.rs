@@ -1,13 +1,13 @@
 //! Decides what the loss of its backend means for a session, from the tracker and the backend's withheld
 //! output.
 
-use super::{Tracker, Wait};
-use crate::codec::gate_message::{CONTROL, Control};
+use super::{PendingReply, RequestTracker};
+use crate::codec::gate_message::{GATE_MESSAGE_TAG, GateMessage};
 use crate::codec::header::{HEADER_BYTES, peek};
 use crate::protocol::commit_outcome::XidReply;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum LossEffect {
     /// Nothing: the next request goes to another backend.
     Keep,
     /// Only this many bare Syncs were in flight. The proxy answers them.
@@ -36,21 +36,21 @@ pub struct Committing {
     pub kept_if_aborted: Option<String>,
 }
 
-impl Tracker {
+impl RequestTracker {
     /// `rest`: the backend's withheld output. `said_all`: no output is missing after it.
-    pub fn loss(&self, rest: &[u8], said_all: bool) -> Loss {
+    pub fn loss(&self, rest: &[u8], said_all: bool) -> LossEffect {
         let heard_all = said_all && rest.is_empty();
         if self.waits.questions() == 0 {
             return self.loss_with(Vec::new(), said_all, heard_all);
         }
         // Work on a copy, because the client has not received these messages.
         let mut heard = self.clone();
-        let held = heard.hear_rest(rest);
+        let held = heard.read_remaining_replies(rest);
         heard.loss_with(held, said_all, heard_all)
     }
 
     /// Consumes replies to the proxy's queries. Returns the client's messages that preceded their end.
-    fn hear_rest(&mut self, mut rest: &[u8]) -> Vec<u8> {
+    fn read_remaining_replies(&mut self, mut rest: &[u8]) -> Vec<u8> {
         let mut held = Vec::new();
         while self.waits.questions() > 0
             && let Ok(Some(header)) = peek(rest)
@@ -58,17 +58,17 @@ impl Tracker {
         {
             let (message, more) = rest.split_at(header.total);
             rest = more;
-            if header.tag == CONTROL {
+            if header.tag == GATE_MESSAGE_TAG {
                 // A message of the remote gate.
-                if let Some(Control::Executed(report)) = Control::parse(&message[HEADER_BYTES..]) {
+                if let Some(GateMessage::Executed(report)) = GateMessage::parse(&message[HEADER_BYTES..]) {
                     self.state.executed(&report.reading());
                 }
                 continue;
             }
-            if self.listens() && self.hear(header.tag, &message[HEADER_BYTES..]) {
+            if self.expects_own_reply() && self.consume_own_reply(header.tag, &message[HEADER_BYTES..]) {
                 continue;
             }
-            let is_clients = self.waits.next().is_some_and(Wait::is_clients);
+            let is_clients = self.waits.next().is_some_and(PendingReply::is_clients);
             match header.tag {
                 // An earlier request ended inside the same block. After COMMIT AND CHAIN the status is also
                 // `T`, but the xid would belong to another transaction.
@@ -88,32 +88,38 @@ impl Tracker {
     }
 
     /// `heard_all`: the tracker had already seen all of the backend's output.
-    fn loss_with(&self, held: Vec<u8>, said_all: bool, heard_all: bool) -> Loss {
+    fn loss_with(&self, held: Vec<u8>, said_all: bool, heard_all: bool) -> LossEffect {
         if self.is_idle() {
-            return self.describe().map_or(Loss::Keep, Loss::State);
+            return self.describe().map_or(LossEffect::Keep, LossEffect::State);
         }
         if self.in_flight.mixes {
-            return Loss::State(
+            return LossEffect::State(
                 "requests whose answers cannot be told apart (a Query within a batch)".to_owned(),
             );
         }
         if self.bare_sync {
-            return self.describe().map_or(Loss::Synced(self.waits.answers()), Loss::State);
+            return self.describe().map_or(LossEffect::Synced(self.waits.answers()), LossEffect::State);
         }
         if self.status == b'E' && self.is_quiet() {
             // The client already knows that the transaction failed.
-            return self.describe_after_abort().map_or(Loss::Keep, Loss::State);
+            return self.describe_after_abort().map_or(LossEffect::Keep, LossEffect::State);
         }
-        let aborted = || self.describe_after_abort().map_or(Loss::Aborted, Loss::State);
+        let aborted = || self.describe_after_abort().map_or(LossEffect::Aborted, LossEffect::State);
         if let Some(tag) = self.opens {
-            return self.describe().map_or(Loss::Opened(tag), Loss::State);
+            return self.describe().map_or(LossEffect::Opened(tag), LossEffect::State);
         }
         let alone = self.waits.answers() + usize::from(self.batch) <= 1;
         let next = self.waits.next();
         if said_all
             && matches!(
                 next,
-                Some(Wait::Call | Wait::Own | Wait::Restore | Wait::Statement(_) | Wait::Open { .. })
+                Some(
+                    PendingReply::Call
+                        | PendingReply::Own
+                        | PendingReply::Restore
+                        | PendingReply::Statement(_)
+                        | PendingReply::Open { .. }
+                )
             )
         {
             // The server answers the proxy's query before it starts the commit.
@@ -130,14 +136,14 @@ impl Tracker {
             && let Some((learnt, answer)) = self.outcome.at_loss()
         {
             let XidReply::Id(id) = learnt else { return aborted() };
-            return Loss::Committing(Box::new(Committing {
+            return LossEffect::Committing(Box::new(Committing {
                 id,
                 answer: [held, answer].concat(),
                 kept_if_committed: self.describe(),
                 kept_if_aborted: self.describe_after_abort(),
             }));
         }
-        let unknown = || Loss::Unknown(self.describe_after_abort());
+        let unknown = || LossEffect::Unknown(self.describe_after_abort());
         if self.in_transaction() {
             // Of several requests in flight the first may have ended the transaction.
             let certain = self.is_quiet() || !self.in_flight.executes || (alone && !self.in_flight.commits);

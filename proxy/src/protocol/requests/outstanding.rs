@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// A request that a ReadyForQuery will answer, or the end of a COPY that may have to be matched to one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
+pub enum PendingReply {
     /// Query or FunctionCall.
     Simple,
     /// With the number of Parse messages sent before it.
@@ -24,20 +24,27 @@ pub enum Wait {
     },
 }
 
-impl Wait {
+impl PendingReply {
     /// The client waits for its answer.
     pub fn is_clients(self) -> bool {
-        matches!(self, Wait::Simple | Wait::Sync(_))
+        matches!(self, PendingReply::Simple | PendingReply::Sync(_))
     }
 
     fn is_question(self) -> bool {
-        matches!(self, Wait::Call | Wait::Own | Wait::Restore | Wait::Statement(_) | Wait::Open { .. })
+        matches!(
+            self,
+            PendingReply::Call
+                | PendingReply::Own
+                | PendingReply::Restore
+                | PendingReply::Statement(_)
+                | PendingReply::Open { .. }
+        )
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outstanding {
-    waits: VecDeque<Wait>,
+    waits: VecDeque<PendingReply>,
     /// Counts of the client's and the proxy's entries. Cached, because every reply needs them and there may
     /// be thousands.
     answers: usize,
@@ -61,35 +68,35 @@ impl Outstanding {
         self.questions
     }
 
-    pub fn front(&self) -> Option<Wait> {
+    pub fn front(&self) -> Option<PendingReply> {
         self.waits.front().copied()
     }
 
-    pub fn last(&self) -> Option<Wait> {
+    pub fn last(&self) -> Option<PendingReply> {
         self.waits.back().copied()
     }
 
     /// Whether a deferred BEGIN is outstanding.
     pub fn opens(&self) -> bool {
-        self.waits.iter().any(|wait| matches!(wait, Wait::Open { .. }))
+        self.waits.iter().any(|wait| matches!(wait, PendingReply::Open { .. }))
     }
 
     /// The request that is answered next.
-    pub fn next(&self) -> Option<Wait> {
-        self.waits.iter().copied().find(|wait| *wait != Wait::CopyEnd)
+    pub fn next(&self) -> Option<PendingReply> {
+        self.waits.iter().copied().find(|wait| *wait != PendingReply::CopyEnd)
     }
 
     pub fn are_all_clients(&self) -> bool {
         self.answers == self.waits.len()
     }
 
-    pub fn push(&mut self, wait: Wait) {
+    pub fn push(&mut self, wait: PendingReply) {
         self.answers += usize::from(wait.is_clients());
         self.questions += usize::from(wait.is_question());
         self.waits.push_back(wait);
     }
 
-    pub fn push_before_last(&mut self, wait: Wait) {
+    pub fn push_before_last(&mut self, wait: PendingReply) {
         self.push(wait);
         let end = self.waits.len();
         if end > 1 {
@@ -97,20 +104,20 @@ impl Outstanding {
         }
     }
 
-    fn pop(&mut self) -> Option<Wait> {
+    fn pop(&mut self) -> Option<PendingReply> {
         let wait = self.waits.pop_front()?;
         self.answers -= usize::from(wait.is_clients());
         self.questions -= usize::from(wait.is_question());
         Some(wait)
     }
 
-    pub fn heard(&mut self) {
-        while self.pop() == Some(Wait::CopyEnd) {}
+    pub fn complete_next(&mut self) {
+        while self.pop() == Some(PendingReply::CopyEnd) {}
     }
 
     /// Removes the client's oldest request and all entries before it.
     #[inline]
-    pub fn answered(&mut self) -> Option<Wait> {
+    pub fn answered(&mut self) -> Option<PendingReply> {
         loop {
             let wait = self.pop()?;
             if wait.is_clients() {
@@ -126,8 +133,8 @@ impl Outstanding {
 
     /// The server entered COPY FROM STDIN, during which it ignores Sync.
     pub fn copies_in(&mut self) -> CopyIn {
-        if self.front() == Some(Wait::Simple) {
-            if self.waits.get(1) == Some(&Wait::CopyEnd) {
+        if self.front() == Some(PendingReply::Simple) {
+            if self.waits.get(1) == Some(&PendingReply::CopyEnd) {
                 self.waits.remove(1);
                 return CopyIn::Ended;
             }
@@ -135,17 +142,17 @@ impl Outstanding {
         }
         while let Some(wait) = self.front() {
             match wait {
-                Wait::Sync(_) => drop(self.pop()),
-                Wait::CopyEnd => {
+                PendingReply::Sync(_) => drop(self.pop()),
+                PendingReply::CopyEnd => {
                     self.pop();
                     return CopyIn::Ended;
                 }
-                Wait::Simple
-                | Wait::Call
-                | Wait::Own
-                | Wait::Restore
-                | Wait::Statement(_)
-                | Wait::Open { .. } => {
+                PendingReply::Simple
+                | PendingReply::Call
+                | PendingReply::Own
+                | PendingReply::Restore
+                | PendingReply::Statement(_)
+                | PendingReply::Open { .. } => {
                     return CopyIn::Goes;
                 }
             }

@@ -4,8 +4,8 @@ use super::*;
 use crate::codec::header::c_string;
 use crate::codec::reply::{begin, end};
 use crate::pipe::buffer::{MessageBuffer, NextMessage};
-use crate::protocol::state_query::Answer;
-use crate::sql::{Effects, Reading, guard};
+use crate::protocol::state_query::BackendState;
+use crate::sql::{Effects, TextAnalysis, guard};
 use proptest::prelude::*;
 
 fn message(tag: u8, body: &[u8]) -> Vec<u8> {
@@ -27,14 +27,14 @@ fn text(sql: &str) -> Vec<u8> {
     [sql.as_bytes(), b"\0"].concat()
 }
 
-fn tell(tracker: &mut Tracker, front: bool, tag: u8, body: &[u8]) {
+fn tell(tracker: &mut RequestTracker, front: bool, tag: u8, body: &[u8]) {
     if front {
         let marks = match tag {
             b'Q' => guard::read(body),
             b'P' => guard::read(c_string(body).unwrap().1),
-            _ => Marks::default(),
+            _ => TextFlags::default(),
         };
-        assert!(tracker.front(tag, body, marks));
+        assert!(tracker.on_client_message(tag, body, marks));
         return;
     }
     match tag {
@@ -46,8 +46,8 @@ fn tell(tracker: &mut Tracker, front: bool, tag: u8, body: &[u8]) {
     }
 }
 
-fn run(steps: &[Step]) -> Tracker {
-    let mut tracker = Tracker::remembering();
+fn run(steps: &[Step]) -> RequestTracker {
+    let mut tracker = RequestTracker::at_entry();
     for step in steps {
         match step {
             Step::Front(tag, body) => tell(&mut tracker, true, *tag, body),
@@ -87,13 +87,13 @@ fn g() -> Step {
 
 #[test]
 fn an_idle_session_is_kept() {
-    assert_eq!(run(&[]).loss(b"", false), Loss::Keep);
-    assert_eq!(run(&[q("select 1"), done("SELECT 1"), z(b'I')]).loss(b"", false), Loss::Keep);
-    assert_eq!(run(&[q("insert"), done("INSERT 0 1")]).loss(b"", false), Loss::Unknown(None));
+    assert_eq!(run(&[]).loss(b"", false), LossEffect::Keep);
+    assert_eq!(run(&[q("select 1"), done("SELECT 1"), z(b'I')]).loss(b"", false), LossEffect::Keep);
+    assert_eq!(run(&[q("insert"), done("INSERT 0 1")]).loss(b"", false), LossEffect::Unknown(None));
     let batch = [parse("", "select 1"), bind(""), f(b'E'), f(b'S'), f(b'H'), done("SELECT 1"), z(b'I')];
     assert_eq!(
         run(&[&batch[..], &[f(b'H')]].concat()).loss(b"", false),
-        Loss::Keep,
+        LossEffect::Keep,
         "a Flush begins nothing"
     );
 }
@@ -102,14 +102,14 @@ fn an_idle_session_is_kept() {
 fn a_transaction_is_aborted_unless_its_commit_is_in_flight() {
     let begun = [q("begin"), done("BEGIN"), z(b'T')];
     let after = |steps: &[Step]| run(&[&begun, steps].concat()).loss(b"", false);
-    assert_eq!(after(&[]), Loss::Aborted);
-    assert_eq!(after(&[q("insert into t values (1)")]), Loss::Aborted);
-    assert_eq!(after(&[q("commit")]), Loss::Unknown(None));
-    assert_eq!(after(&[q("rollback")]), Loss::Aborted);
-    assert_eq!(after(&[q("select 1"), q("select 2")]), Loss::Unknown(None));
-    assert_eq!(after(&[q("commit"), done("COMMIT"), z(b'I')]), Loss::Keep);
-    assert_eq!(after(&[parse("", "commit"), bind(""), f(b'E'), f(b'S')]), Loss::Unknown(None));
-    assert_eq!(after(&[parse("", "select 1"), bind(""), f(b'E'), f(b'S')]), Loss::Aborted);
+    assert_eq!(after(&[]), LossEffect::Aborted);
+    assert_eq!(after(&[q("insert into t values (1)")]), LossEffect::Aborted);
+    assert_eq!(after(&[q("commit")]), LossEffect::Unknown(None));
+    assert_eq!(after(&[q("rollback")]), LossEffect::Aborted);
+    assert_eq!(after(&[q("select 1"), q("select 2")]), LossEffect::Unknown(None));
+    assert_eq!(after(&[q("commit"), done("COMMIT"), z(b'I')]), LossEffect::Keep);
+    assert_eq!(after(&[parse("", "commit"), bind(""), f(b'E'), f(b'S')]), LossEffect::Unknown(None));
+    assert_eq!(after(&[parse("", "select 1"), bind(""), f(b'E'), f(b'S')]), LossEffect::Aborted);
 }
 
 /// psycopg ends a pipeline with a bare Sync. After an answered COMMIT, 40001 would be wrong.
@@ -117,21 +117,21 @@ fn a_transaction_is_aborted_unless_its_commit_is_in_flight() {
 fn a_sync_that_ends_nothing_is_answered() {
     let loss = |steps: &[Step]| run(steps).loss(b"", false);
     let committed = [q("begin"), z(b'T'), q("commit"), done("COMMIT"), z(b'I')];
-    assert_eq!(loss(&[&committed[..], &[f(b'S'), f(b'H')]].concat()), Loss::Synced(1));
-    assert_eq!(loss(&[f(b'S'), f(b'S')]), Loss::Synced(2));
-    assert_eq!(loss(&[f(b'S'), f(b'S'), z(b'I')]), Loss::Synced(1));
-    assert_eq!(loss(&[f(b'S'), z(b'I')]), Loss::Keep);
-    assert_eq!(loss(&[f(b'S'), parse("", "select 1")]), Loss::Aborted);
-    assert_eq!(loss(&[parse("", "select 1"), f(b'S'), f(b'S')]), Loss::Aborted);
-    assert_eq!(loss(&[f(b'S'), q("insert")]), Loss::Unknown(None));
-    assert_eq!(loss(&[&committed[..2], &[f(b'S')]].concat()), Loss::Aborted, "within a transaction");
+    assert_eq!(loss(&[&committed[..], &[f(b'S'), f(b'H')]].concat()), LossEffect::Synced(1));
+    assert_eq!(loss(&[f(b'S'), f(b'S')]), LossEffect::Synced(2));
+    assert_eq!(loss(&[f(b'S'), f(b'S'), z(b'I')]), LossEffect::Synced(1));
+    assert_eq!(loss(&[f(b'S'), z(b'I')]), LossEffect::Keep);
+    assert_eq!(loss(&[f(b'S'), parse("", "select 1")]), LossEffect::Aborted);
+    assert_eq!(loss(&[parse("", "select 1"), f(b'S'), f(b'S')]), LossEffect::Aborted);
+    assert_eq!(loss(&[f(b'S'), q("insert")]), LossEffect::Unknown(None));
+    assert_eq!(loss(&[&committed[..2], &[f(b'S')]].concat()), LossEffect::Aborted, "within a transaction");
 }
 
 #[test]
 fn losing_a_failed_block_raises_no_new_error() {
     let failed = [q("begin"), z(b'T'), q("nonsense"), z(b'E')];
-    assert_eq!(run(&failed).loss(b"", false), Loss::Keep);
-    assert_eq!(run(&[&failed[..], &[q("select 1")]].concat()).loss(b"", false), Loss::Aborted);
+    assert_eq!(run(&failed).loss(b"", false), LossEffect::Keep);
+    assert_eq!(run(&[&failed[..], &[q("select 1")]].concat()).loss(b"", false), LossEffect::Aborted);
 }
 
 #[test]
@@ -175,20 +175,23 @@ fn a_block_that_was_opened_for_the_client_is_lost_as_any_other() {
     ] {
         let mut alone = opened(before, true);
         assert!(alone.is_opening_alone() && alone.in_transaction());
-        assert_eq!(alone.loss(b"", true), Loss::Aborted);
+        assert_eq!(alone.loss(b"", true), LossEffect::Aborted);
         for step in [done("BEGIN"), z(b'T')] {
             let Step::Back(tag, body) = step else { unreachable!() };
-            assert!(alone.listens() && alone.hear(tag, &body), "it is not the client's");
+            assert!(
+                alone.expects_own_reply() && alone.consume_own_reply(tag, &body),
+                "it is not the client's"
+            );
         }
         assert!(!alone.is_opening() && alone.is_quiet() && alone.in_transaction());
         let mut ahead = opened(before, false);
         tell(&mut ahead, true, b'Q', b"insert\0");
         assert!(ahead.is_opening() && !ahead.is_opening_alone());
-        assert_eq!(ahead.clone().loss(b"", true), Loss::Aborted, "in the block, and not committed");
+        assert_eq!(ahead.clone().loss(b"", true), LossEffect::Aborted, "in the block, and not committed");
         for (tag, body) in [(b'1', &b""[..]), (b'2', b""), (b'C', b"BEGIN\0"), (b'3', b"")] {
-            assert!(ahead.listens() && ahead.hear(tag, body));
+            assert!(ahead.expects_own_reply() && ahead.consume_own_reply(tag, body));
         }
-        assert!(!ahead.listens() && !ahead.is_opening());
+        assert!(!ahead.expects_own_reply() && !ahead.is_opening());
         tell(&mut ahead, false, b'C', b"INSERT 0 1\0");
         assert!(!ahead.may_tell_of_commit(b'C', b"INSERT 0 1\0"));
         tell(&mut ahead, false, b'Z', b"T");
@@ -199,7 +202,7 @@ fn a_block_that_was_opened_for_the_client_is_lost_as_any_other() {
 /// As the gate of another node sees it: the batch that opens the block has no Sync.
 #[test]
 fn a_query_behind_a_batch_without_a_sync_ends_it() {
-    let mut tracker = Tracker::default();
+    let mut tracker = RequestTracker::default();
     tell(&mut tracker, true, b'P', b"\0BEGIN\0\0\0");
     tell(&mut tracker, true, b'B', &[0; 8]);
     tell(&mut tracker, true, b'E', &[0; 5]);
@@ -218,13 +221,13 @@ fn a_query_behind_a_batch_without_a_sync_ends_it() {
 #[test]
 fn a_block_that_is_being_opened_is_lost_with_its_next_request() {
     let loss = |steps: &[Step]| run(steps).loss(b"", false);
-    assert_eq!(loss(&[q("BEGIN;")]), Loss::Opened("BEGIN"));
-    assert_eq!(loss(&[q(" start transaction read only")]), Loss::Opened("START TRANSACTION"));
-    assert_eq!(loss(&[q("begin"), done("BEGIN")]), Loss::Aborted, "a part of the answer was given");
-    assert_eq!(loss(&[q("begin"), q("insert")]), Loss::Unknown(None));
-    assert_eq!(loss(&[q("begin"), parse("", "insert")]), Loss::Aborted);
-    assert_eq!(loss(&[q("begin"), z(b'T'), q("begin")]), Loss::Aborted);
-    assert_eq!(loss(&[q("begin; insert")]), Loss::Unknown(None));
+    assert_eq!(loss(&[q("BEGIN;")]), LossEffect::Opened("BEGIN"));
+    assert_eq!(loss(&[q(" start transaction read only")]), LossEffect::Opened("START TRANSACTION"));
+    assert_eq!(loss(&[q("begin"), done("BEGIN")]), LossEffect::Aborted, "a part of the answer was given");
+    assert_eq!(loss(&[q("begin"), q("insert")]), LossEffect::Unknown(None));
+    assert_eq!(loss(&[q("begin"), parse("", "insert")]), LossEffect::Aborted);
+    assert_eq!(loss(&[q("begin"), z(b'T'), q("begin")]), LossEffect::Aborted);
+    assert_eq!(loss(&[q("begin; insert")]), LossEffect::Unknown(None));
 }
 
 /// Go's pq parses it, waits for the answer, and binds it then.
@@ -246,49 +249,57 @@ fn a_commit_behind_requests_that_end_nothing_is_asked_for() {
     let id = message(b'V', &[&[0, 0, 0, 8][..], &7u64.to_be_bytes()].concat());
     let committing = |before: &[Step]| {
         let mut tracker = run(&[&[q("begin"), done("BEGIN"), z(b'T')][..], before].concat());
-        assert_eq!(tracker.asks_before(b'Q', b"commit\0"), Some(Question::Call));
-        tracker.ask(Question::Call);
+        assert_eq!(tracker.xid_query_before(b'Q', b"commit\0"), Some(XidQuery::Call));
+        tracker.on_xid_query_sent(XidQuery::Call);
         tell(&mut tracker, true, b'Q', b"commit\0");
         tracker
     };
     let close = [Step::Front(b'C', b"Ss1\0".to_vec()), f(b'S')];
-    assert_eq!(committing(&close).loss(b"", true), Loss::Aborted, "the question has no answer");
-    assert_eq!(committing(&close).loss(b"", false), Loss::Unknown(None), "it may have been on its way");
+    assert_eq!(committing(&close).loss(b"", true), LossEffect::Aborted, "the question has no answer");
+    assert_eq!(committing(&close).loss(b"", false), LossEffect::Unknown(None), "it may have been on its way");
     let rest = [&message(b'3', b"")[..], &message(b'Z', b"T"), &id, &message(b'Z', b"T")].concat();
     for said_all in [true, false] {
         let lost = committing(&close);
-        let Loss::Committing(committed) = lost.loss(&rest, said_all) else { panic!("its id was said") };
+        let LossEffect::Committing(committed) = lost.loss(&rest, said_all) else { panic!("its id was said") };
         assert_eq!(committed.id, 7);
         let answers = [(b'3', &b""[..]), (b'Z', b"T"), (b'C', b"COMMIT\0"), (b'Z', b"I")];
         let answers: Vec<u8> = answers.iter().flat_map(|(tag, body)| message(*tag, body)).collect();
         assert_eq!(committed.answer, answers, "the client has heard none of it");
         assert_eq!(lost.outstanding().0, 2, "and is told of both if it was not committed");
     }
-    assert_eq!(committing(&close).loss(&rest[..11], true), Loss::Aborted, "said all, and not asked");
-    assert_eq!(committing(&close).loss(&rest[..11], false), Loss::Unknown(None));
+    assert_eq!(committing(&close).loss(&rest[..11], true), LossEffect::Aborted, "said all, and not asked");
+    assert_eq!(committing(&close).loss(&rest[..11], false), LossEffect::Unknown(None));
 
     let mut tracker = committing(&close);
     tell(&mut tracker, false, b'Z', b"T");
-    assert!(tracker.hear(b'V', &id[5..]) && tracker.hear(b'Z', b"T"));
-    let Loss::Committing(committed) = tracker.loss(b"", true) else { panic!("its id was learnt") };
+    assert!(tracker.consume_own_reply(b'V', &id[5..]) && tracker.consume_own_reply(b'Z', b"T"));
+    let LossEffect::Committing(committed) = tracker.loss(b"", true) else { panic!("its id was learnt") };
     assert_eq!((committed.id, &committed.answer[..1]), (7, &b"C"[..]));
 
     // A request that may have ended the transaction has an unknown outcome.
     let tracker = committing(&[q("commit and chain")]);
-    assert_eq!(tracker.loss(b"", true), Loss::Unknown(None));
+    assert_eq!(tracker.loss(b"", true), LossEffect::Unknown(None));
     let chained = [message(b'C', b"COMMIT\0"), message(b'Z', b"T")].concat();
     for rest in [&chained[..], &[&chained[..], &id, &message(b'Z', b"T")].concat()] {
-        assert_eq!(tracker.loss(rest, true), Loss::Unknown(None), "the first may have been committed alone");
+        assert_eq!(
+            tracker.loss(rest, true),
+            LossEffect::Unknown(None),
+            "the first may have been committed alone"
+        );
     }
     // A failed xid query does not affect the next pipelined COMMIT.
     let mut tracker = committing(&[]);
     let error = b"SERROR\0VERROR\0C57014\0Mcanceled\0\0";
-    assert!(!tracker.hear(b'E', error) && tracker.hear(b'Z', b"E") && tracker.listens());
+    assert!(
+        !tracker.consume_own_reply(b'E', error)
+            && tracker.consume_own_reply(b'Z', b"E")
+            && tracker.expects_own_reply()
+    );
     tell(&mut tracker, true, b'Q', b"begin\0");
-    tracker.ask(Question::Call);
+    tracker.on_xid_query_sent(XidQuery::Call);
     tell(&mut tracker, true, b'Q', b"commit\0");
     tell(&mut tracker, false, b'Z', b"I");
-    assert!(!tracker.listens(), "the answer to BEGIN is the client's");
+    assert!(!tracker.expects_own_reply(), "the answer to BEGIN is the client's");
 }
 
 /// A fenced gate withholds the xid reply. The COMMIT after it may still have run.
@@ -296,8 +307,8 @@ fn a_commit_behind_requests_that_end_nothing_is_asked_for() {
 fn a_withheld_xid_reply_identifies_the_commit() {
     let committing = || {
         let mut tracker = run(&[q("begin"), done("BEGIN"), z(b'T')]);
-        assert_eq!(tracker.asks_before(b'Q', b"commit\0"), Some(Question::Call));
-        tracker.ask(Question::Call);
+        assert_eq!(tracker.xid_query_before(b'Q', b"commit\0"), Some(XidQuery::Call));
+        tracker.on_xid_query_sent(XidQuery::Call);
         tell(&mut tracker, true, b'Q', b"commit\0");
         tracker
     };
@@ -305,46 +316,50 @@ fn a_withheld_xid_reply_identifies_the_commit() {
     let rest = [&id[..], &message(b'Z', b"T"), &message(b'C', b"COMMIT\0"), &message(b'Z', b"I")].concat();
     let mut waiting = committing();
     assert!(!waiting.awaits_end(), "the answer to the question comes first, and at once");
-    assert!(waiting.hear(b'V', &id[5..]) && waiting.hear(b'Z', b"T"));
+    assert!(waiting.consume_own_reply(b'V', &id[5..]) && waiting.consume_own_reply(b'Z', b"T"));
     assert!(waiting.awaits_end());
     tell(&mut waiting, false, b'Z', b"I");
     assert!(!waiting.awaits_end());
-    assert_eq!(committing().loss(b"", true), Loss::Aborted, "not asked, so not carried out");
-    assert_eq!(committing().loss(b"", false), Loss::Unknown(None), "who knows what it said");
+    assert_eq!(committing().loss(b"", true), LossEffect::Aborted, "not asked, so not carried out");
+    assert_eq!(committing().loss(b"", false), LossEffect::Unknown(None), "who knows what it said");
     for (said, said_all) in [(&rest[..], true), (&rest, false), (&rest[..id.len() + 6], false)] {
-        let Loss::Committing(committing) = committing().loss(said, said_all) else { panic!("{said:?}") };
+        let LossEffect::Committing(committing) = committing().loss(said, said_all) else {
+            panic!("{said:?}")
+        };
         assert_eq!((committing.id, &committing.answer[..1]), (7, &b"C"[..]));
     }
     let none = [message(b'V', &[0xff; 4]), message(b'Z', b"T")].concat();
-    assert_eq!(committing().loss(&none, false), Loss::Aborted, "nothing was written");
+    assert_eq!(committing().loss(&none, false), LossEffect::Aborted, "nothing was written");
 
     // Within a batch, earlier withheld messages are part of the reply.
     let mut tracker = run(&[parse("", "insert into t values (1)"), bind(""), f(b'E')]);
-    assert_eq!(tracker.asks_before(b'S', b""), Some(Question::Statement));
-    tracker.ask(Question::Statement);
+    assert_eq!(tracker.xid_query_before(b'S', b""), Some(XidQuery::Statement));
+    tracker.on_xid_query_sent(XidQuery::Statement);
     tell(&mut tracker, true, b'S', b"");
     let row = [&[0, 1, 0, 0, 0, 8][..], &9u64.to_be_bytes()].concat();
     let clients = [message(b'1', b""), message(b'2', b""), message(b'C', b"INSERT 0 1\0")].concat();
     let ours = [(b'1', &b""[..]), (b'2', b""), (b'D', &row), (b'C', b"SELECT 1\0"), (b'3', b""), (b'3', b"")];
     let ours: Vec<u8> = ours.iter().flat_map(|(tag, body)| message(*tag, body)).collect();
-    assert_eq!(tracker.clone().loss(&clients, true), Loss::Aborted);
-    assert_eq!(tracker.clone().loss(&clients, false), Loss::Unknown(None));
-    let Loss::Committing(committing) = tracker.loss(&[&clients[..], &ours].concat(), false) else { panic!() };
+    assert_eq!(tracker.clone().loss(&clients, true), LossEffect::Aborted);
+    assert_eq!(tracker.clone().loss(&clients, false), LossEffect::Unknown(None));
+    let LossEffect::Committing(committing) = tracker.loss(&[&clients[..], &ours].concat(), false) else {
+        panic!()
+    };
     assert_eq!(committing.answer, [&clients[..], &message(b'Z', b"I")].concat());
 }
 
 #[test]
 fn a_commit_prepared_earlier_is_remembered() {
     let steps = [parse("c", "commit"), f(b'S'), z(b'I'), q("begin"), z(b'T'), bind("c"), f(b'E'), f(b'S')];
-    assert_eq!(run(&steps).loss(b"", false), Loss::Unknown(None));
+    assert_eq!(run(&steps).loss(b"", false), LossEffect::Unknown(None));
     let later = [q("begin"), z(b'T'), parse("", "commit"), f(b'S'), z(b'T'), bind(""), f(b'E'), f(b'S')];
-    assert_eq!(run(&later).loss(b"", false), Loss::Unknown(None));
+    assert_eq!(run(&later).loss(b"", false), LossEffect::Unknown(None));
 }
 
 #[test]
 fn a_batch_that_executed_nothing_is_certain() {
-    assert_eq!(run(&[parse("", "insert"), f(b'D'), f(b'S')]).loss(b"", false), Loss::Aborted);
-    assert_eq!(run(&[parse("s", "insert"), f(b'D'), f(b'S')]).loss(b"", false), Loss::Aborted);
+    assert_eq!(run(&[parse("", "insert"), f(b'D'), f(b'S')]).loss(b"", false), LossEffect::Aborted);
+    assert_eq!(run(&[parse("s", "insert"), f(b'D'), f(b'S')]).loss(b"", false), LossEffect::Aborted);
 }
 
 #[test]
@@ -381,26 +396,26 @@ fn copy_in_by_either_protocol_ends_idle() {
 
 #[test]
 fn unknown_messages_are_rejected() {
-    assert!(!Tracker::default().front(b'p', b"", Marks::default()));
-    assert!(!Tracker::default().front(0, b"", Marks::default()));
+    assert!(!RequestTracker::default().on_client_message(b'p', b"", TextFlags::default()));
+    assert!(!RequestTracker::default().on_client_message(0, b"", TextFlags::default()));
 }
 
 #[test]
 fn only_unrestorable_state_ends_a_session() {
     let one = || Step::Back(b'1', Vec::new());
     let prepared = run(&[parse("s", "select 1"), f(b'S'), one(), z(b'I')]);
-    assert_eq!(prepared.loss(b"", false), Loss::Keep);
+    assert_eq!(prepared.loss(b"", false), LossEffect::Keep);
     assert_eq!(prepared.prepared().statements().len(), 1);
-    let does = |effects| Reading { effects, ..Reading::default() };
+    let does = |effects| TextAnalysis { effects, ..TextAnalysis::default() };
     let mut tracker = run(&[q("begin"), done("BEGIN"), z(b'T')]);
     tracker.state_mut().executed(&does(Effects::SETTINGS));
-    assert_eq!(tracker.loss(b"", false), Loss::Aborted, "the setting goes with its transaction");
+    assert_eq!(tracker.loss(b"", false), LossEffect::Aborted, "the setting goes with its transaction");
     let mut locked = tracker.clone();
     locked.state_mut().executed(&does(Effects::LOCK));
-    assert_eq!(locked.loss(b"", false), Loss::Aborted, "nobody was told of it");
+    assert_eq!(locked.loss(b"", false), LossEffect::Aborted, "nobody was told of it");
     locked.state_mut().answered();
     assert!(
-        matches!(locked.loss(b"", false), Loss::State(_)),
+        matches!(locked.loss(b"", false), LossEffect::State(_)),
         "a lock of the session is not of its transaction"
     );
     for step in [q("commit"), done("COMMIT"), z(b'I')] {
@@ -409,10 +424,10 @@ fn only_unrestorable_state_ends_a_session() {
             Step::Back(tag, body) => tell(&mut tracker, false, tag, &body),
         }
     }
-    assert!(matches!(tracker.loss(b"", false), Loss::State(_)), "nobody was asked yet");
+    assert!(matches!(tracker.loss(b"", false), LossEffect::State(_)), "nobody was asked yet");
     tracker.ask_for_state();
-    tracker.learn(Some(Answer::default()));
-    assert_eq!(tracker.loss(b"", false), Loss::Keep);
+    tracker.learn(Some(BackendState::default()));
+    assert_eq!(tracker.loss(b"", false), LossEffect::Keep);
     let mut lost =
         run(&[parse("c", "commit"), f(b'S'), one(), z(b'I'), q("begin"), z(b'T'), parse("d", "x")]);
     lost.reset();
@@ -424,7 +439,7 @@ fn only_unrestorable_state_ends_a_session() {
             Step::Back(tag, body) => tell(&mut lost, false, tag, &body),
         }
     }
-    assert_eq!(lost.loss(b"", false), Loss::Unknown(None), "and is known to commit");
+    assert_eq!(lost.loss(b"", false), LossEffect::Unknown(None), "and is known to commit");
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -455,7 +470,7 @@ proptest! {
     #[test]
     fn cuts_do_not_matter(steps in prop::collection::vec(step(), 0..30), cuts in prop::collection::vec(1usize..5000, 1..40)) {
         let expected = run(&steps);
-        let mut tracker = Tracker::remembering();
+        let mut tracker = RequestTracker::at_entry();
         let (mut up, mut down) = (MessageBuffer::default(), MessageBuffer::default());
         let mut cuts = cuts.iter().cycle();
         for step in &steps {
@@ -476,11 +491,11 @@ proptest! {
                     match buffer.front(|t| t == b'Q' || t == b'P').unwrap() {
                         NextMessage::Nothing => break,
                         NextMessage::Whole(h) => {
-                            tell(&mut tracker, front, h.tag, &buffer.unjudged()[5..h.total]);
+                            tell(&mut tracker, front, h.tag, &buffer.unprocessed()[5..h.total]);
                             buffer.pass(h.total);
                         }
                         NextMessage::Large(h) => {
-                            tell(&mut tracker, front, h.tag, &buffer.unjudged()[5..]);
+                            tell(&mut tracker, front, h.tag, &buffer.unprocessed()[5..]);
                             buffer.begin_large(h);
                         }
                         NextMessage::Part(n) => buffer.pass(n),

@@ -1,12 +1,12 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 
-fn does(effects: Effects) -> Reading {
-    Reading { effects, ..Reading::default() }
+fn does(effects: Effects) -> TextAnalysis {
+    TextAnalysis { effects, ..TextAnalysis::default() }
 }
 
-fn sets(name: &str) -> Reading {
-    Reading { settings: vec![name.as_bytes().into()], ..does(Effects::SETTINGS) }
+fn sets(name: &str) -> TextAnalysis {
+    TextAnalysis { settings: vec![name.as_bytes().into()], ..does(Effects::SETTINGS) }
 }
 
 #[test]
@@ -23,9 +23,9 @@ fn what_may_have_changed_is_asked_for_and_then_known() {
     assert_eq!(state.describe_after_abort(), None, "it is taken back");
     state.settle(false);
     assert!(state.is_stale());
-    let asks = state.ask().clone();
+    let asks = state.start_query().clone();
     assert_eq!((asks.kinds, asks.names), (Effects::SETTINGS, vec![b"app.tenant"[..].into()]));
-    let mut answer = Answer::default();
+    let mut answer = BackendState::default();
     answer.settings.set(b"app.tenant", b"7");
     state.learn(Some(answer), &ReadingStyle::default());
     assert!(!state.is_stale() && !state.holds());
@@ -42,16 +42,16 @@ fn what_the_session_holds_is_asked_for_when_it_may_have_ended() {
     state.answered();
     assert!(state.describe_after_abort().is_some(), "a lock of the session outlives its transaction");
     state.settle(false);
-    assert_eq!(state.ask().kinds, Effects::LOCK);
+    assert_eq!(state.start_query().kinds, Effects::LOCK);
     state.learn(
-        Some(Answer { lock: Some(b"0, 7"[..].into()), ..Answer::default() }),
+        Some(BackendState { lock: Some(b"0, 7"[..].into()), ..BackendState::default() }),
         &ReadingStyle::default(),
     );
     assert_eq!(state.describe().as_deref(), Some("the advisory lock \"0, 7\""));
     state.executed(&does(Effects::ENDS));
     state.settle(false);
-    assert!(state.is_stale() && state.ask().kinds.has(Effects::LOCK));
-    state.learn(Some(Answer::default()), &ReadingStyle::default());
+    assert!(state.is_stale() && state.start_query().kinds.has(Effects::LOCK));
+    state.learn(Some(BackendState::default()), &ReadingStyle::default());
     assert!(!state.holds());
 }
 
@@ -60,16 +60,16 @@ fn unqueryable_state_pins_the_session() {
     let mut state = SessionState::default();
     state.executed(&does(Effects::LIBRARY.with(Effects::LISTEN)));
     state.settle(false);
-    state.ask();
-    state.learn(Some(Answer::default()), &ReadingStyle::default());
+    state.start_query();
+    state.learn(Some(BackendState::default()), &ReadingStyle::default());
     assert_eq!(state.describe().as_deref(), Some("a library made available by LOAD"));
     state.discarded_all();
     assert!(state.describe().is_none());
     state.executed(&does(Effects::LISTEN));
     state.settle(false);
-    for _ in 0..MAX_QUESTIONS {
+    for _ in 0..MAX_QUERY_ATTEMPTS {
         assert!(state.is_stale());
-        state.ask();
+        state.start_query();
         state.learn(None, &ReadingStyle::default());
     }
     assert!(
@@ -93,18 +93,18 @@ fn using_lastval_pins_the_session_after_inserts() {
 
 #[test]
 fn a_reset_goes_back_to_what_the_client_has_started_with() {
-    let mut start = Settings::default();
+    let mut start = SessionSettings::default();
     start.set(b"timezone", b"CET");
     let mut state = SessionState::default();
     state.start_with(start.clone());
     assert!(!state.holds());
-    let resets = Reading { effects: Effects::SETTINGS.with(Effects::ENDS), ..sets("timezone") };
+    let resets = TextAnalysis { effects: Effects::SETTINGS.with(Effects::ENDS), ..sets("timezone") };
     state.executed(&resets);
     state.settle(false);
-    let asks = state.ask();
+    let asks = state.start_query();
     assert_eq!(asks.kinds, Effects::SETTINGS.with(Effects::ENDS));
     assert_eq!(asks.resets, [Box::from(&b"timezone"[..])]);
-    let mut answer = Answer::default();
+    let mut answer = BackendState::default();
     answer.settings.set(b"timezone", b"UTC");
     answer.reset.insert(b"timezone"[..].into());
     state.learn(Some(answer.clone()), &ReadingStyle::default());
@@ -113,16 +113,16 @@ fn a_reset_goes_back_to_what_the_client_has_started_with() {
     // The server still lacks it when something else has changed.
     state.executed(&sets("work_mem"));
     state.settle(false);
-    state.ask();
-    let mut other = Answer::default();
+    state.start_query();
+    let mut other = BackendState::default();
     other.settings.set(b"work_mem", b"1MB");
     state.learn(Some(other), &ReadingStyle::default());
     assert_eq!(state.missing_on_server(), [(&b"timezone"[..], &b"CET"[..])]);
-    state.is_as_known();
+    state.mark_settings_restored();
     // Only the server knows whether it was set again or the reset was rolled back.
     state.executed(&resets);
     state.settle(false);
-    state.ask();
+    state.start_query();
     answer.reset.clear();
     state.learn(Some(answer), &ReadingStyle::default());
     assert_eq!(state.settings().get(b"timezone"), Some(&b"UTC"[..]));
@@ -134,19 +134,19 @@ fn a_reset_goes_back_to_what_the_client_has_started_with() {
 #[test]
 fn an_explicit_role_none_is_remembered() {
     let none = || {
-        let mut answer = Answer::default();
+        let mut answer = BackendState::default();
         answer.settings.set(b"role", b"none");
         Some(answer)
     };
     let mut state = SessionState::default();
     state.executed(&sets("work_mem"));
     state.settle(false);
-    state.ask();
+    state.start_query();
     state.learn(none(), &ReadingStyle::default());
     assert_eq!(state.settings().get(b"role"), None, "it never was set");
     state.executed(&sets("role"));
     state.settle(false);
-    assert!(state.ask().role);
+    assert!(state.start_query().role);
     state.learn(none(), &ReadingStyle::default());
     assert_eq!(state.settings().get(b"role"), Some(&b"none"[..]));
 }
@@ -158,8 +158,8 @@ fn what_has_failed_has_set_nothing() {
         state.executed(&does(Effects::ANY_SETTING));
         state.request_failed();
         state.settle(may_have_committed);
-        assert!(state.ask().kinds.has(Effects::ANY_SETTING));
-        state.learn(Some(Answer::default()), &ReadingStyle::default());
+        assert!(state.start_query().kinds.has(Effects::ANY_SETTING));
+        state.learn(Some(BackendState::default()), &ReadingStyle::default());
         assert_eq!(state.holds(), holds);
     }
 }
@@ -167,19 +167,19 @@ fn what_has_failed_has_set_nothing() {
 #[test]
 fn a_variable_of_a_failed_statement_is_queried() {
     let mut state = SessionState::default();
-    state.executed(&Reading { placeholders: vec![b"claim.sub"[..].into()], ..Reading::default() });
+    state.executed(&TextAnalysis { placeholders: vec![b"claim.sub"[..].into()], ..TextAnalysis::default() });
     state.request_failed();
     state.settle(false);
     assert!(state.is_stale());
-    assert_eq!(state.ask().names, [Box::from(&b"claim.sub"[..])]);
-    state.learn(Some(Answer::default()), &ReadingStyle::default());
+    assert_eq!(state.start_query().names, [Box::from(&b"claim.sub"[..])]);
+    state.learn(Some(BackendState::default()), &ReadingStyle::default());
     assert_eq!(state.settings().get(b"claim.sub"), None);
 }
 
 #[test]
 fn a_local_setting_leaves_an_empty_variable() {
     let mut state = SessionState::default();
-    state.executed(&Reading { placeholders: vec![b"claim.sub"[..].into()], ..Reading::default() });
+    state.executed(&TextAnalysis { placeholders: vec![b"claim.sub"[..].into()], ..TextAnalysis::default() });
     state.settle(false);
     assert!(!state.is_stale() && !state.holds());
     assert_eq!(state.settings().get(b"claim.sub"), Some(&b""[..]));
@@ -205,15 +205,15 @@ fn rolled_back_changes_do_not_pin() {
     state.rolled_back();
     state.settle(false);
     assert!(state.is_unclean());
-    let asks = state.ask();
+    let asks = state.start_query();
     assert!(asks.kinds.has(Effects::LOCK) && !asks.kinds.has(Effects::TEMPORARY));
-    state.learn(Some(Answer::default()), &ReadingStyle::default());
+    state.learn(Some(BackendState::default()), &ReadingStyle::default());
     assert!(!state.holds());
     state.executed(&does(Effects::ANY_SETTING));
     state.done_nothing();
     state.chained();
     state.settle(false);
-    state.ask();
-    state.learn(Some(Answer::default()), &ReadingStyle::default());
+    state.start_query();
+    state.learn(Some(BackendState::default()), &ReadingStyle::default());
     assert!(!state.holds());
 }

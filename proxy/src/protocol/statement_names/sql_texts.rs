@@ -1,6 +1,6 @@
 //! Rewrites the names of protocol-level statements in SQL EXECUTE and DEALLOCATE.
 
-use super::{Message, NOBODYS_NAME, Output, StatementNames};
+use super::{MessageToRewrite, RewriteBuffer, StatementNames, UNUSED_NAME};
 use crate::sql::named::{self, Verb};
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ impl StatementNames {
     pub(super) fn rename_in(
         &mut self,
         text: &[u8],
-        message: Message<'_>,
-        out: &mut Output,
+        message: MessageToRewrite<'_>,
+        out: &mut RewriteBuffer,
     ) -> Option<Vec<u8>> {
         let has_none = self.named.is_empty()
             && self.sent.is_empty()
-            && !text.windows(NOBODYS_NAME.len()).any(|part| part == NOBODYS_NAME);
+            && !text.windows(UNUSED_NAME.len()).any(|part| part == UNUSED_NAME);
         if has_none || !named::may_name(text, text.contains(&b';')) {
             return None;
         }
@@ -26,17 +26,17 @@ impl StatementNames {
                 continue;
             }
             let known = self.named.get(&at.name).cloned();
-            let mut serial = self.on_its_way(&at.name);
+            let mut serial = self.serial_in_flight(&at.name);
             if let Some(known) = known.as_ref().filter(|_| serial.is_none()) {
-                let world = self.world_of(known);
-                serial = match self.at_hand(known, &world) {
+                let world = self.plan_settings_of(known);
+                serial = match self.serial_on_server(known, &world) {
                     None if message.failed => None,
                     None if message.begins => Some(self.prepare_first(known, &world, message.in_block, out)),
                     // A Parse holds one command, so one insertion suffices. The style must match, except for
                     // DEALLOCATE.
                     None if is_parse
                         && out.head.is_empty()
-                        && (at.verb == Verb::Deallocate || Arc::ptr_eq(&world, &self.world)) =>
+                        && (at.verb == Verb::Deallocate || Arc::ptr_eq(&world, &self.plan_settings)) =>
                     {
                         Some(self.prepare_behind(known, message.parses, out))
                     }
@@ -50,7 +50,7 @@ impl StatementNames {
             let name = match &name {
                 Some(name) => &name[..],
                 // Another client's statement.
-                None if at.name.starts_with(NOBODYS_NAME) => NOBODYS_NAME,
+                None if at.name.starts_with(UNUSED_NAME) => UNUSED_NAME,
                 None => continue,
             };
             renamed.extend_from_slice(&text[copied..at.at.start]);

@@ -21,8 +21,8 @@ impl Session {
     }
 
     fn send(&mut self, message: &[u8]) -> Vec<Vec<u8>> {
-        let mut out = Output::default();
-        let of = Message {
+        let mut out = RewriteBuffer::default();
+        let of = MessageToRewrite {
             seen: message,
             whole: true,
             parses: self.parses,
@@ -168,8 +168,8 @@ fn a_statement_keeps_the_style_of_its_client() {
     let (mut a, mut b) = (Session::new(&all), Session::new(&all));
     let day = message(b'P', &[b"day\0", b"select '03/04/2024'::date\0\0\0"]);
     let bind = message(b'B', &[b"\0day\0", b"rest"]);
-    a.naming.set_world(&Settings::default(), &style(b"ISO, DMY"));
-    b.naming.set_world(&Settings::default(), &style(b"ISO, MDY"));
+    a.naming.set_plan_settings(&SessionSettings::default(), &style(b"ISO, DMY"));
+    b.naming.set_plan_settings(&SessionSettings::default(), &style(b"ISO, MDY"));
     for session in [&mut a, &mut b] {
         session.send(&day);
         session.naming.parse_complete(0);
@@ -179,7 +179,7 @@ fn a_statement_keeps_the_style_of_its_client() {
     assert_eq!(b.tags(&bind), "PB", "that of the other reads the date in another way");
     // Its own style has changed since.
     a.naming.attach(ServerStatements::default());
-    a.naming.set_world(&Settings::default(), &style(b"ISO, MDY"));
+    a.naming.set_plan_settings(&SessionSettings::default(), &style(b"ISO, MDY"));
     let sent = a.send(&bind);
     let tags: String = sent.iter().map(|message| message[0] as char).collect();
     assert_eq!(tags, "QPSQB");

@@ -37,7 +37,7 @@ const LAST: u32 = 0o444444;
 const GOES_ON: u32 = 1 << 19;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Left {
+pub struct PrefilterResult {
     /// The text may hold a pattern of the guard; if not, it holds none.
     pub patterns: bool,
     /// Text follows a semicolon.
@@ -45,14 +45,14 @@ pub struct Left {
 }
 
 #[inline]
-pub fn sift(text: &[u8]) -> Left {
+pub fn prefilter(text: &[u8]) -> PrefilterResult {
     let (mut places, mut seen) = (0, 0);
     for byte in text {
         // A bit that shifts into the next fragment is harmless, because `FIRST` sets it anyway.
         places = (places << 1 | FIRST) & PLACES[usize::from(*byte)];
         seen |= places;
     }
-    Left { patterns: seen & LAST != 0, several: seen & GOES_ON != 0 }
+    PrefilterResult { patterns: seen & LAST != 0, several: seen & GOES_ON != 0 }
 }
 
 #[cfg(test)]
@@ -63,13 +63,13 @@ mod tests {
     use proptest::prelude::*;
 
     fn lets_through(text: &[u8]) -> bool {
-        sift(text).patterns
+        prefilter(text).patterns
     }
 
     #[test]
     fn a_semicolon_at_the_end_is_not_followed_by_a_statement() {
-        assert!(!sift(b"select 1;").several && !sift(b"select 1;\0").several);
-        assert!(sift(b"select 1; select 2").several && sift(b"select ';'\0").several);
+        assert!(!prefilter(b"select 1;").several && !prefilter(b"select 1;\0").several);
+        assert!(prefilter(b"select 1; select 2").several && prefilter(b"select ';'\0").several);
     }
 
     #[test]

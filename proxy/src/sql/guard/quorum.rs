@@ -1,7 +1,7 @@
 //! Finds statements that explicitly disable the quorum wait. Evidence checks cover the hidden ways, so data
 //! that only resembles such a statement is allowed.
 
-use super::tokens::{Token, Tokens};
+use super::tokens::{GuardToken, GuardTokens};
 
 const NAME: &[u8] = b"synchronous_commit";
 
@@ -21,18 +21,18 @@ pub fn turns_off(text: &[u8]) -> bool {
 
 /// `body`: the text is a function body, where a statement may begin anywhere.
 fn looks_into(text: &[u8], body: bool, depth: u8) -> bool {
-    let mut tokens = Tokens::of(text);
+    let mut tokens = GuardTokens::of(text);
     let mut first: &[u8] = b"";
     let mut before: &[u8] = b"";
     while let Some(token) = tokens.next() {
         let word = match token {
-            Token::Semicolon => {
+            GuardToken::Semicolon => {
                 (first, before) = (b"", b"");
                 continue;
             }
-            Token::Word(word) => word,
+            GuardToken::Word(word) => word,
             // Only executed literals count: a function body, and the argument of EXECUTE in it.
-            Token::Literal(inner) => {
+            GuardToken::Literal(inner) => {
                 let is_body = is_one_of(first, &[b"do", b"create"]) && !body;
                 let is_executed = body && is_one_of(before, &[b"execute"]);
                 if (is_body || is_executed) && depth < MAX_DEPTH && looks_into(inner, true, depth + 1) {
@@ -46,10 +46,10 @@ fn looks_into(text: &[u8], body: bool, depth: u8) -> bool {
             first = word;
         }
         let may_set = body || std::ptr::eq(first, word) || is_one_of(first, &[b"alter", b"create"]);
-        if may_set && is_one_of(word, &[b"set"]) && sets_weakly(Tokens::of(tokens.rest())) {
+        if may_set && is_one_of(word, &[b"set"]) && sets_weakly(GuardTokens::of(tokens.rest())) {
             return true;
         }
-        if is_one_of(word, &[b"set_config"]) && configures_weakly(Tokens::of(tokens.rest())) {
+        if is_one_of(word, &[b"set_config"]) && configures_weakly(GuardTokens::of(tokens.rest())) {
             return true;
         }
         before = word;
@@ -62,29 +62,29 @@ fn is_one_of(word: &[u8], words: &[&[u8]]) -> bool {
 }
 
 /// Whether the tokens after SET assign an unsafe value.
-fn sets_weakly(mut tokens: Tokens<'_>) -> bool {
+fn sets_weakly(mut tokens: GuardTokens<'_>) -> bool {
     let mut next = tokens.next();
-    if matches!(next, Some(Token::Word(word)) if is_one_of(word, &[b"session", b"local"])) {
+    if matches!(next, Some(GuardToken::Word(word)) if is_one_of(word, &[b"session", b"local"])) {
         next = tokens.next();
     }
-    if !matches!(next, Some(Token::Word(name)) if name.eq_ignore_ascii_case(NAME)) {
+    if !matches!(next, Some(GuardToken::Word(name)) if name.eq_ignore_ascii_case(NAME)) {
         return false;
     }
     match tokens.next() {
-        Some(Token::Other(b'=')) => {}
-        Some(Token::Word(to)) if is_one_of(to, &[b"to"]) => {}
+        Some(GuardToken::Other(b'=')) => {}
+        Some(GuardToken::Word(to)) if is_one_of(to, &[b"to"]) => {}
         // FROM CURRENT, or no statement at all.
         _ => return false,
     }
-    !matches!(tokens.next(), Some(Token::Word(value) | Token::Literal(value)) if is_safe(value))
+    !matches!(tokens.next(), Some(GuardToken::Word(value) | GuardToken::Literal(value)) if is_safe(value))
 }
 
 /// Whether the arguments of `set_config` assign an unsafe or non-literal value.
-fn configures_weakly(mut tokens: Tokens<'_>) -> bool {
-    let names = tokens.next() == Some(Token::Other(b'('))
-        && matches!(tokens.next(), Some(Token::Literal(name)) if name.eq_ignore_ascii_case(NAME))
-        && tokens.next() == Some(Token::Other(b','));
-    names && !matches!(tokens.next(), Some(Token::Literal(value)) if is_safe(value))
+fn configures_weakly(mut tokens: GuardTokens<'_>) -> bool {
+    let names = tokens.next() == Some(GuardToken::Other(b'('))
+        && matches!(tokens.next(), Some(GuardToken::Literal(name)) if name.eq_ignore_ascii_case(NAME))
+        && tokens.next() == Some(GuardToken::Other(b','));
+    names && !matches!(tokens.next(), Some(GuardToken::Literal(value)) if is_safe(value))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! prefilter.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Token<'a> {
+pub enum GuardToken<'a> {
     /// A bare or quoted identifier, or a keyword.
     Word(&'a [u8]),
     /// A string or dollar-quoted literal, without its quotes.
@@ -14,7 +14,7 @@ pub enum Token<'a> {
 }
 
 /// Skips comments and whitespace. An unterminated token extends to the end.
-pub struct Tokens<'a>(&'a [u8]);
+pub struct GuardTokens<'a>(&'a [u8]);
 
 fn is_word_start(b: u8) -> bool {
     b.is_ascii_alphabetic() || b == b'_' || b >= 0x80
@@ -28,9 +28,9 @@ fn find(haystack: &[u8], needle: &[u8]) -> Option<usize> {
     haystack.windows(needle.len()).position(|w| w == needle)
 }
 
-impl<'a> Tokens<'a> {
-    pub fn of(text: &'a [u8]) -> Tokens<'a> {
-        Tokens(text)
+impl<'a> GuardTokens<'a> {
+    pub fn of(text: &'a [u8]) -> GuardTokens<'a> {
+        GuardTokens(text)
     }
 
     pub fn rest(&self) -> &'a [u8] {
@@ -113,39 +113,39 @@ impl<'a> Tokens<'a> {
     }
 }
 
-impl<'a> Iterator for Tokens<'a> {
-    type Item = Token<'a>;
+impl<'a> Iterator for GuardTokens<'a> {
+    type Item = GuardToken<'a>;
 
-    fn next(&mut self) -> Option<Token<'a>> {
+    fn next(&mut self) -> Option<GuardToken<'a>> {
         self.skip_space();
         let first = *self.0.first()?;
         let second = self.0.get(1).copied().unwrap_or(0);
         match first {
             b';' => {
                 self.take(1);
-                Some(Token::Semicolon)
+                Some(GuardToken::Semicolon)
             }
-            b'\'' => Some(Token::Literal(self.quoted(b'\'', false))),
+            b'\'' => Some(GuardToken::Literal(self.quoted(b'\'', false))),
             b'e' | b'E' if second == b'\'' => {
                 self.take(1);
                 let text = self.quoted(b'\'', true);
-                Some(if text.contains(&b'\\') { Token::Escaped } else { Token::Literal(text) })
+                Some(if text.contains(&b'\\') { GuardToken::Escaped } else { GuardToken::Literal(text) })
             }
-            b'"' => Some(Token::Word(self.quoted(b'"', false))),
+            b'"' => Some(GuardToken::Word(self.quoted(b'"', false))),
             b'$' => {
                 if let Some(body) = self.dollar_quoted() {
-                    return Some(Token::Literal(body));
+                    return Some(GuardToken::Literal(body));
                 }
                 self.take(1);
-                Some(Token::Other(b'$'))
+                Some(GuardToken::Other(b'$'))
             }
             b if is_word_start(b) => {
                 let length = self.0.iter().position(|b| !is_word(*b)).unwrap_or(self.0.len());
-                Some(Token::Word(self.take(length)))
+                Some(GuardToken::Word(self.take(length)))
             }
             other => {
                 self.take(1);
-                Some(Token::Other(other))
+                Some(GuardToken::Other(other))
             }
         }
     }
@@ -168,10 +168,10 @@ pub fn mentions_word(text: &[u8], wanted: &[u8]) -> bool {
 /// Whether a statement of the text begins with that word.
 pub fn may_begin_statement(text: &[u8], wanted: &[u8]) -> bool {
     let mut at_start = true;
-    for token in Tokens(text) {
+    for token in GuardTokens(text) {
         match token {
-            Token::Semicolon => at_start = true,
-            Token::Word(word) if at_start && word.eq_ignore_ascii_case(wanted) => return true,
+            GuardToken::Semicolon => at_start = true,
+            GuardToken::Word(word) if at_start && word.eq_ignore_ascii_case(wanted) => return true,
             _ => at_start = false,
         }
     }
@@ -181,9 +181,9 @@ pub fn may_begin_statement(text: &[u8], wanted: &[u8]) -> bool {
 /// Whether something follows the first statement.
 pub fn has_several_statements(text: &[u8]) -> bool {
     let mut ended = false;
-    for token in Tokens(text) {
+    for token in GuardTokens(text) {
         match token {
-            Token::Semicolon => ended = true,
+            GuardToken::Semicolon => ended = true,
             _ if ended => return true,
             _ => {}
         }
@@ -219,27 +219,27 @@ pub fn leaves_block(text: &[u8]) -> bool {
     let mut words = Vec::with_capacity(END_WORDS);
     let mut reads = true;
     let mut before = &b""[..];
-    for token in Tokens(text).chain([Token::Semicolon]) {
+    for token in GuardTokens(text).chain([GuardToken::Semicolon]) {
         match token {
-            Token::Semicolon => {
+            GuardToken::Semicolon => {
                 left = leaves(&words).unwrap_or(left);
                 words.clear();
                 reads = true;
             }
             // The END of a function body does not end a block.
-            Token::Word(word)
+            GuardToken::Word(word)
                 if word.eq_ignore_ascii_case(b"atomic") && before.eq_ignore_ascii_case(b"begin") =>
             {
                 return false;
             }
-            Token::Word(word) => {
+            GuardToken::Word(word) => {
                 before = word;
                 if reads && words.len() < END_WORDS {
                     words.push(word);
                 }
             }
             // Without standard_conforming_strings the literal would continue.
-            Token::Literal(text) if text.ends_with(b"\\") => return false,
+            GuardToken::Literal(text) if text.ends_with(b"\\") => return false,
             _ => reads = false,
         }
     }

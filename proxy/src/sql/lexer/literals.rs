@@ -1,6 +1,6 @@
 //! Delimited tokens: literals, quoted names and comments.
 
-use super::{Lexer, MAX_NAME, Place, Tokens, continues_number, end_of, find};
+use super::{Lexer, LexerState, MAX_NAME, TokenSink, continues_number, end_of, find};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quoting {
@@ -34,10 +34,11 @@ impl Slashes {
 }
 
 impl Lexer {
-    pub(super) fn open(&mut self, quoting: Quoting, at: usize, to: &mut impl Tokens) -> usize {
+    pub(super) fn open(&mut self, quoting: Quoting, at: usize, to: &mut impl TokenSink) -> usize {
         let quoting = if self.escapes && quoting == Quoting::Plain { Quoting::Escapes } else { quoting };
-        (self.place, self.slashes, self.continues) = (Place::Literal(quoting), Slashes::default(), false);
-        self.wanted = to.opens(quoting == Quoting::Escapes);
+        (self.place, self.slashes, self.continues) =
+            (LexerState::Literal(quoting), Slashes::default(), false);
+        self.wanted = to.begin_literal(quoting == Quoting::Escapes);
         at
     }
 
@@ -48,7 +49,7 @@ impl Lexer {
         text: &[u8],
         at: usize,
         last: bool,
-        to: &mut impl Tokens,
+        to: &mut impl TokenSink,
     ) -> Option<usize> {
         let start = at + 1;
         let is_parameter = text.get(start).is_some_and(u8::is_ascii_digit);
@@ -61,7 +62,7 @@ impl Lexer {
             let number = std::str::from_utf8(&text[start..end]).ok().and_then(|digits| digits.parse().ok());
             to.parameter(number.filter(|_| !is_long));
             if end == text.len() && !last {
-                self.place = Place::RestOfNumber;
+                self.place = LexerState::RestOfNumber;
             }
             return Some(end);
         }
@@ -74,11 +75,11 @@ impl Lexer {
             if !self.tag.is_ascii() {
                 to.unclear();
             }
-            self.place = Place::Dollar;
-            self.wanted = to.opens(false);
+            self.place = LexerState::Dollar;
+            self.wanted = to.begin_literal(false);
             return Some(end + 1);
         }
-        to.mark(b'$');
+        to.punctuation(b'$');
         Some(start)
     }
 
@@ -99,7 +100,7 @@ impl Lexer {
         text: &[u8],
         mut at: usize,
         last: bool,
-        to: &mut impl Tokens,
+        to: &mut impl TokenSink,
     ) -> usize {
         loop {
             let quote = find(text, at, |b| b == b'\'');
@@ -141,7 +142,13 @@ impl Lexer {
         }
     }
 
-    pub(super) fn dollar(&mut self, text: &[u8], mut at: usize, last: bool, to: &mut impl Tokens) -> usize {
+    pub(super) fn dollar(
+        &mut self,
+        text: &[u8],
+        mut at: usize,
+        last: bool,
+        to: &mut impl TokenSink,
+    ) -> usize {
         loop {
             let dollar = find(text, at, |b| b == b'$');
             let end = dollar.unwrap_or(text.len());

@@ -1,67 +1,73 @@
 //! The direct effects of each SQL command.
 
-use super::{Reader, Statements};
+use super::{EffectParser, TextState};
 use crate::sql::effects::{Effects, add, add_name};
-use crate::sql::settings::{self, MAX_NAME, Named};
-use crate::sql::statement::{At, Mention, Statement};
-use crate::sql::words::{self, Word};
+use crate::sql::settings::{self, MAX_NAME, SetTarget};
+use crate::sql::statement::{Mention, StatementPart, StatementState};
+use crate::sql::words::{self, WordClass};
 
 /// Effects that a backend cannot be queried for.
-const UNASKED: Effects = Effects::LIBRARY.with(Effects::RANDOM);
+const UNQUERYABLE: Effects = Effects::LIBRARY.with(Effects::RANDOM);
 
-impl Reader<'_> {
+impl EffectParser<'_> {
     /// Handles the first word of a statement.
-    pub(super) fn command(&mut self, word: Word) {
-        let now = &mut self.statements.now;
+    pub(super) fn command(&mut self, word: WordClass) {
+        let now = &mut self.statements.current;
         now.command = word;
         now.at = match word {
-            Word::Query | Word::Relation | Word::Declare => At::Names,
-            Word::End | Word::Finish => At::End,
-            Word::Create | Word::Alter | Word::Drop | Word::Define => At::Names,
-            Word::Insert | Word::Update | Word::Merge | Word::Maintain => {
-                now.inserts = word != Word::Update;
-                now.updates = word != Word::Insert;
-                At::Names
+            WordClass::Query | WordClass::Relation | WordClass::Declare => StatementPart::Names,
+            WordClass::End | WordClass::Finish => StatementPart::End,
+            WordClass::Create | WordClass::Alter | WordClass::Drop | WordClass::Define => {
+                StatementPart::Names
             }
-            Word::Explain => At::Explain,
-            Word::Set | Word::Reset | Word::Discard | Word::Prepare => At::Head,
-            Word::Do => At::Body,
-            _ => At::Rest,
+            WordClass::Insert | WordClass::Update | WordClass::Merge | WordClass::Maintain => {
+                now.inserts = word != WordClass::Update;
+                now.updates = word != WordClass::Insert;
+                StatementPart::Names
+            }
+            WordClass::Explain => StatementPart::Explain,
+            WordClass::Set | WordClass::Reset | WordClass::Discard | WordClass::Prepare => {
+                StatementPart::Head
+            }
+            WordClass::Do => StatementPart::Body,
+            _ => StatementPart::Rest,
         };
     }
 
     /// Handles a keyword after the first word.
-    pub(super) fn keyword(&mut self, word: Word) {
-        let block = self.statements.manner.block;
-        let now = &mut self.statements.now;
+    pub(super) fn keyword(&mut self, word: WordClass) {
+        let block = self.statements.mode.plpgsql;
+        let now = &mut self.statements.current;
         match word {
-            Word::Insert | Word::Default => now.inserts = true,
-            Word::Update => now.updates = true,
-            Word::Merge => (now.inserts, now.updates) = (true, true),
+            WordClass::Insert | WordClass::Default => now.inserts = true,
+            WordClass::Update => now.updates = true,
+            WordClass::Merge => (now.inserts, now.updates) = (true, true),
             // In PL/pgSQL, INTO names a variable instead.
-            Word::Into if !block && !matches!(now.before, Word::Insert | Word::Merge) => {
-                now.kind = Word::Into
+            WordClass::Into if !block && !matches!(now.before, WordClass::Insert | WordClass::Merge) => {
+                now.kind = WordClass::Into
             }
-            Word::Temporary if matches!(now.before, Word::Create | Word::Local) => now.temporary = true,
-            Word::Temporary if !block && now.before == Word::Into => now.temporary = true,
-            Word::Hold if now.before != Word::Without => now.holds = true,
-            Word::Serial => (now.insert, now.derived) = (now.insert.with(Effects::SEQUENCE), true),
-            Word::Derived => now.derived = true,
-            Word::Relation | Word::View | Word::Index | Word::Extension
-                if now.kind == Word::Other && now.words <= 2 =>
+            WordClass::Temporary if matches!(now.before, WordClass::Create | WordClass::Local) => {
+                now.temporary = true
+            }
+            WordClass::Temporary if !block && now.before == WordClass::Into => now.temporary = true,
+            WordClass::Hold if now.before != WordClass::Without => now.with_hold = true,
+            WordClass::Serial => (now.insert, now.derived) = (now.insert.with(Effects::SEQUENCE), true),
+            WordClass::Derived => now.derived = true,
+            WordClass::Relation | WordClass::View | WordClass::Index | WordClass::Extension
+                if now.kind == WordClass::Other && now.words <= 2 =>
             {
                 now.kind = word;
-                now.derived |= word == Word::View;
+                now.derived |= word == WordClass::View;
             }
             // Semicolons within BEGIN ATOMIC do not end the CREATE statement.
-            Word::Atomic if now.command == Word::Create => now.blocks = 1,
-            Word::Case if now.blocks > 0 || block => now.blocks += 1,
-            Word::Finish if now.blocks > 0 => now.blocks -= 1,
+            WordClass::Atomic if now.command == WordClass::Create => now.blocks = 1,
+            WordClass::Case if now.blocks > 0 || block => now.blocks += 1,
+            WordClass::Finish if now.blocks > 0 => now.blocks -= 1,
             // CREATE TABLE … AS EXECUTE, but not CREATE TRIGGER … EXECUTE FUNCTION.
-            Word::Execute if now.command == Word::Create && now.before == Word::Plain => {
+            WordClass::Execute if now.command == WordClass::Create && now.before == WordClass::Plain => {
                 now.any = Effects::UNKNOWN
             }
-            Word::Execute if block && now.command == Word::Query => self.begin_composed(),
+            WordClass::Execute if block && now.command == WordClass::Query => self.begin_composed(),
             _ => {}
         }
     }
@@ -72,7 +78,7 @@ impl Reader<'_> {
         self.end_body();
         let s = &mut *self.statements;
         if s.is_calling() {
-            s.now.any = s.now.any.with(Effects::ANY_SETTING);
+            s.current.any = s.current.any.with(Effects::ANY_SETTING);
             s.calls.clear();
         }
         let effects = self.effects();
@@ -81,41 +87,52 @@ impl Reader<'_> {
         if !s.named.is_empty() {
             self.follow_names(effects);
         }
-        self.statements.now = Statement::default();
+        self.statements.current = StatementState::default();
     }
 
     fn effects(&mut self) -> Effects {
         let catalog = self.catalog;
         let always = catalog.map_or(Effects::NONE, |c| c.always);
         let s = &mut *self.statements;
-        let now = s.now;
+        let now = s.current;
         let inserted = if now.inserts { now.insert } else { Effects::NONE };
         let updated = if now.updates { now.update } else { Effects::NONE };
         let used = now.any.with(inserted).with(updated).with(always);
         match now.command {
-            _ if matches!(now.at, At::Start | At::Explain | At::Label | At::Option) => return now.any,
-            Word::Harmless | Word::Begin => return Effects::NONE,
-            Word::End | Word::Finish | Word::Do => return now.any,
-            Word::Query | Word::Relation | Word::Insert | Word::Update | Word::Merge | Word::Maintain => {
-                match now.kind {
-                    _ if now.at == At::Variable => return Effects::UNKNOWN,
-                    _ if now.temporary => return used.with(Effects::TEMPORARY),
-                    Word::Into => {}
-                    _ => return used,
-                }
+            _ if matches!(
+                now.at,
+                StatementPart::Start | StatementPart::Explain | StatementPart::Label | StatementPart::Option
+            ) =>
+            {
+                return now.any;
             }
-            Word::Declare if now.holds => return used.with(Effects::CURSOR),
-            Word::Declare => return used,
-            Word::Set | Word::Reset | Word::Discard | Word::Prepare => return s.end_head(),
-            Word::Listen => return Effects::LISTEN,
-            Word::Unlisten | Word::Close => return Effects::ENDS,
-            Word::Deallocate => return Effects::PREPARED.with(Effects::ENDS),
-            Word::Load => return Effects::LIBRARY,
-            Word::Create | Word::Alter | Word::Drop | Word::Define => {}
+            WordClass::Harmless | WordClass::Begin => return Effects::NONE,
+            WordClass::End | WordClass::Finish | WordClass::Do => return now.any,
+            WordClass::Query
+            | WordClass::Relation
+            | WordClass::Insert
+            | WordClass::Update
+            | WordClass::Merge
+            | WordClass::Maintain => match now.kind {
+                _ if now.at == StatementPart::Variable => return Effects::UNKNOWN,
+                _ if now.temporary => return used.with(Effects::TEMPORARY),
+                WordClass::Into => {}
+                _ => return used,
+            },
+            WordClass::Declare if now.with_hold => return used.with(Effects::CURSOR),
+            WordClass::Declare => return used,
+            WordClass::Set | WordClass::Reset | WordClass::Discard | WordClass::Prepare => {
+                return s.end_head();
+            }
+            WordClass::Listen => return Effects::LISTEN,
+            WordClass::Unlisten | WordClass::Close => return Effects::ENDS,
+            WordClass::Deallocate => return Effects::PREPARED.with(Effects::ENDS),
+            WordClass::Load => return Effects::LIBRARY,
+            WordClass::Create | WordClass::Alter | WordClass::Drop | WordClass::Define => {}
             // A syntax error, or a command of a newer PostgreSQL.
-            Word::Other => {
+            WordClass::Other => {
                 add(&mut s.reading.settings, b"*"[..].into());
-                return MISTAKEN;
+                return UNKNOWN_COMMAND;
             }
             _ => return Effects::UNKNOWN,
         }
@@ -125,16 +142,22 @@ impl Reader<'_> {
         let defining = catalog.map_or(Effects::UNKNOWN, |c| c.defining);
         defining.with(match now.command {
             // An extension's script is assumed not to run LOAD or `setseed`.
-            Word::Create | Word::Alter if now.kind == Word::Extension => Effects::UNKNOWN.without(UNASKED),
+            WordClass::Create | WordClass::Alter if now.kind == WordClass::Extension => {
+                Effects::UNKNOWN.without(UNQUERYABLE)
+            }
             // These objects depend only on what their definitions name.
-            Word::Create if made_of.is_none() && now.temporary => Effects::TEMPORARY,
-            Word::Create if made_of.is_none() && now.kind == Word::Index => always,
+            WordClass::Create if made_of.is_none() && now.temporary => Effects::TEMPORARY,
+            WordClass::Create if made_of.is_none() && now.kind == WordClass::Index => always,
             // A table rewrite evaluates defaults and checks.
-            Word::Alter => mentioned.with(always).with(Effects::DEFINES),
+            WordClass::Alter => mentioned.with(always).with(Effects::DEFINES),
             // Dropping adds no effects, so the stale catalog errs on the safe side.
-            Word::Drop if matches!(now.kind, Word::Relation | Word::View | Word::Index) => Effects::ENDS,
-            Word::Drop => Effects::ENDS.with(Effects::DEFINES),
-            Word::Define => Effects::DEFINES,
+            WordClass::Drop
+                if matches!(now.kind, WordClass::Relation | WordClass::View | WordClass::Index) =>
+            {
+                Effects::ENDS
+            }
+            WordClass::Drop => Effects::ENDS.with(Effects::DEFINES),
+            WordClass::Define => Effects::DEFINES,
             // The search path may begin with the temporary schema.
             _ => used.with(Effects::DEFINES).with(Effects::TEMPORARY),
         })
@@ -153,8 +176,8 @@ impl Reader<'_> {
             if !known {
                 reading.effects = reading.effects.with(Effects::ANY_SETTING);
             }
-            if uses.leads {
-                let (inserts, updates) = (s.now.inserts, s.now.updates);
+            if uses.unresolved {
+                let (inserts, updates) = (s.current.inserts, s.current.updates);
                 add(&mut s.mentions, Mention { name, inserts, updates });
             }
         }
@@ -162,21 +185,21 @@ impl Reader<'_> {
 }
 
 /// Effects assumed for an unknown command: those that a backend can be queried for.
-const MISTAKEN: Effects = Effects::SETTINGS
+const UNKNOWN_COMMAND: Effects = Effects::SETTINGS
     .with(Effects::LISTEN)
     .with(Effects::PREPARED)
     .with(Effects::TEMPORARY)
     .with(Effects::LOCK)
     .with(Effects::CURSOR);
 
-impl Statements {
+impl TextState {
     /// Appends a word to the target of SET, RESET, DISCARD or PREPARE.
     pub fn add_to_head(&mut self, word: &[u8]) {
         if !matches!(self.head.last(), None | Some(b'.')) {
             self.head.push(b' ');
         }
         if self.head.len() + word.len() > MAX_NAME {
-            self.now.at = At::Rest;
+            self.current.at = StatementPart::Rest;
             // Makes the name invalid.
             self.head.push(b'?');
         }
@@ -186,39 +209,41 @@ impl Statements {
     fn end_head(&mut self) -> Effects {
         let head = std::mem::take(&mut self.head);
         let text = String::from_utf8_lossy(&head);
-        let (named, ends) = match self.now.command {
-            Word::Set => (settings::set(&text), Effects::NONE),
-            Word::Reset => (settings::reset(&text), Effects::ENDS),
-            Word::Prepare if self.now.literal && text == "transaction" => return Effects::NONE,
-            Word::Prepare => return Effects::PREPARED,
+        let (named, ends) = match self.current.command {
+            WordClass::Set => (settings::set(&text), Effects::NONE),
+            WordClass::Reset => (settings::reset(&text), Effects::ENDS),
+            WordClass::Prepare if self.current.literal && text == "transaction" => return Effects::NONE,
+            WordClass::Prepare => return Effects::PREPARED,
             _ => match &*text {
                 "plans" => return Effects::NONE,
                 "sequences" => return Effects::SEQUENCE.with(Effects::ENDS),
                 "temp" | "temporary" => return Effects::ENDS,
-                "all" => (Named::All, Effects::SEQUENCE.with(Effects::PREPARED).with(Effects::ENDS)),
+                "all" => (SetTarget::All, Effects::SEQUENCE.with(Effects::PREPARED).with(Effects::ENDS)),
                 _ => return Effects::UNKNOWN,
             },
         };
         match named {
-            Named::Known(names) => {
+            SetTarget::Known(names) => {
                 names.iter().for_each(|name| add(&mut self.reading.settings, name.as_bytes().into()));
                 ends.with(Effects::SETTINGS)
             }
-            Named::Session(name) | Named::Local(name) if name.as_bytes() == settings::SEED => Effects::RANDOM,
-            Named::Session(name) => {
-                self.sets(name.as_bytes(), false);
+            SetTarget::Session(name) | SetTarget::Local(name) if name.as_bytes() == settings::SEED => {
+                Effects::RANDOM
+            }
+            SetTarget::Session(name) => {
+                self.record_setting(name.as_bytes(), false);
                 ends.with(Effects::SETTINGS)
             }
-            Named::Local(name) => {
-                self.sets(name.as_bytes(), true);
+            SetTarget::Local(name) => {
+                self.record_setting(name.as_bytes(), true);
                 Effects::NONE
             }
-            Named::Nothing => Effects::NONE,
-            Named::All => {
+            SetTarget::Nothing => Effects::NONE,
+            SetTarget::All => {
                 add(&mut self.reading.settings, b"*".as_slice().into());
                 ends.with(Effects::SETTINGS)
             }
-            Named::Unknown => ends.with(Effects::ANY_SETTING),
+            SetTarget::Unknown => ends.with(Effects::ANY_SETTING),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Dynamic SQL: reconstructs the text of a PL/pgSQL EXECUTE from its literals.
 
-use super::{Inner, Reader, Statements};
+use super::{EffectParser, IncrementalText, TextState};
 use crate::sql::catalog::RELATIONS;
-use crate::sql::lexer::Tokens;
-use crate::sql::statement::{At, Manner};
-use crate::sql::words::{self, Word};
+use crate::sql::lexer::TokenSink;
+use crate::sql::statement::{ParseMode, StatementPart};
+use crate::sql::words::{self, WordClass};
 use crate::sql::{Catalog, Effects};
 
 /// Placeholder for an unknown identifier. Neither placeholder occurs in UTF-8.
@@ -28,8 +28,8 @@ enum Part {
 }
 
 #[derive(Debug)]
-pub(super) struct Composed {
-    text: Inner,
+pub(super) struct DynamicSql {
+    text: IncrementalText,
     part: Part,
     /// Parenthesis depth of the operands.
     depth: u32,
@@ -37,10 +37,10 @@ pub(super) struct Composed {
     percent: bool,
 }
 
-impl Composed {
-    pub fn new(manner: Manner, depth: u32) -> Composed {
-        let text = Inner::new(Manner { block: false, composed: true, ..manner });
-        Composed { text, part: Part::Missing, depth, percent: false }
+impl DynamicSql {
+    pub fn new(manner: ParseMode, depth: u32) -> DynamicSql {
+        let text = IncrementalText::new(ParseMode { plpgsql: false, dynamic: true, ..manner });
+        DynamicSql { text, part: Part::Missing, depth, percent: false }
     }
 
     fn end_part(&mut self, catalog: Option<&Catalog>) {
@@ -52,7 +52,7 @@ impl Composed {
         }
     }
 
-    pub fn finish(mut self, catalog: Option<&Catalog>) -> Statements {
+    pub fn finish(mut self, catalog: Option<&Catalog>) -> TextState {
         self.end_part(catalog);
         self.text.finish(catalog)
     }
@@ -61,7 +61,7 @@ impl Composed {
         let is = |word: &[u8]| text.eq_ignore_ascii_case(word);
         if depth != self.depth {
             if !cast {
-                self.spoil_format();
+                self.invalidate_format();
             }
             return;
         }
@@ -82,7 +82,7 @@ impl Composed {
             b'|' if depth == self.depth => self.end_part(catalog),
             b':' | b'(' | b')' => {}
             _ if depth == self.depth => self.part = Part::Any,
-            _ => self.spoil_format(),
+            _ => self.invalidate_format(),
         }
     }
 
@@ -91,19 +91,19 @@ impl Composed {
         if depth == self.depth {
             self.part = Part::Any;
         } else {
-            self.spoil_format();
+            self.invalidate_format();
         }
     }
 
     /// Treats a format that is not a plain literal as arbitrary text.
-    fn spoil_format(&mut self) {
+    fn invalidate_format(&mut self) {
         if self.part == Part::Format(true) {
             self.part = Part::Any;
         }
     }
 
     /// Handles the start of a literal. Returns whether its content is part of the text.
-    pub fn opens(&mut self, depth: u32, escapes: bool) -> bool {
+    pub fn begin_literal(&mut self, depth: u32, escapes: bool) -> bool {
         self.percent = false;
         self.text.begin_literal(escapes);
         match self.part {
@@ -144,7 +144,7 @@ impl Composed {
 
 /// The syntactic position of the last word of a dynamic text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct WordPosition {
     /// After INTO; `relation` is set after any other keyword that precedes a relation.
     into: bool,
     relation: bool,
@@ -154,30 +154,30 @@ pub(super) struct Place {
     unknown: bool,
 }
 
-impl Reader<'_> {
+impl EffectParser<'_> {
     /// Handles a word of a dynamic text.
     pub(super) fn composed_word(&mut self, text: &[u8]) {
         let is = |words: &[&[u8]]| words.iter().any(|w| text.eq_ignore_ascii_case(w));
         let into = is(&[b"into"]);
         if into || is(&[b"from", b"join", b"only", b"update", b"table"]) {
-            self.statements.place = Place { into, relation: !into, ..Place::default() };
+            self.statements.place = WordPosition { into, relation: !into, ..WordPosition::default() };
             return;
         }
         let place = self.statements.place;
         let is_relation = (place.into || place.relation) && !place.named;
         let unknown = text.iter().any(|b| *b >= NAME);
         self.statements.place = if is_relation {
-            Place { named: true, unknown, ..place }
+            WordPosition { named: true, unknown, ..place }
         } else {
-            Place { unknown, ..Place::default() }
+            WordPosition { unknown, ..WordPosition::default() }
         };
         if !unknown {
             return;
         }
-        match self.statements.now.at {
-            At::Start | At::Explain => self.unclear(),
-            At::Names => {
-                self.look_up(RELATIONS, words::hash(RELATIONS), Word::Other);
+        match self.statements.current.at {
+            StatementPart::Start | StatementPart::Explain => self.unclear(),
+            StatementPart::Names => {
+                self.look_up(RELATIONS, words::hash(RELATIONS), WordClass::Other);
                 if !is_relation && text.contains(&ANY) {
                     self.may_be_expression();
                 }
@@ -189,8 +189,8 @@ impl Reader<'_> {
     pub(super) fn composed_mark(&mut self, byte: u8) {
         let place = self.statements.place;
         self.statements.place = match byte {
-            b'.' if place.named => Place { named: false, unknown: false, ..place },
-            _ => Place::default(),
+            b'.' if place.named => WordPosition { named: false, unknown: false, ..place },
+            _ => WordPosition::default(),
         };
         // A function of unknown name is called.
         if byte == b'(' && place.unknown && !place.into {
@@ -199,6 +199,6 @@ impl Reader<'_> {
     }
 
     fn may_be_expression(&mut self) {
-        self.statements.now.any = self.statements.now.any.with(EXPRESSION);
+        self.statements.current.any = self.statements.current.any.with(EXPRESSION);
     }
 }

@@ -1,104 +1,111 @@
 //! PL/pgSQL bodies: finds where statements begin and which of them are not SQL.
 
-use super::Reader;
-use super::dynamic::Composed;
+use super::EffectParser;
+use super::dynamic::DynamicSql;
 use crate::sql::Effects;
-use crate::sql::statement::{At, Statement};
-use crate::sql::words::Word;
+use crate::sql::statement::{StatementPart, StatementState};
+use crate::sql::words::WordClass;
 
-impl Reader<'_> {
+impl EffectParser<'_> {
     /// Handles the first word of a PL/pgSQL statement.
-    pub(super) fn step(&mut self, word: Word) {
+    pub(super) fn plpgsql_statement(&mut self, word: WordClass) {
         let s = &mut *self.statements;
         let at = match word {
-            Word::Begin => {
+            WordClass::Begin => {
                 s.declares = false;
-                At::Start
+                StatementPart::Start
             }
-            _ if s.declares => At::Names,
-            Word::Declare => {
+            _ if s.declares => StatementPart::Names,
+            WordClass::Declare => {
                 s.declares = true;
-                At::Start
+                StatementPart::Start
             }
-            Word::Then | Word::Loop => At::Start,
+            WordClass::Then | WordClass::Loop => StatementPart::Start,
             // Closes a block, or a cursor of this transaction.
-            Word::Finish | Word::Close => At::Rest,
-            Word::Step | Word::Case | Word::Plain => At::Names,
-            Word::Execute => {
+            WordClass::Finish | WordClass::Close => StatementPart::Rest,
+            WordClass::Step | WordClass::Case | WordClass::Plain => StatementPart::Names,
+            WordClass::Execute => {
                 self.begin_composed();
-                At::Composed
+                StatementPart::Composed
             }
             word if is_command(word) => return self.command(word),
-            _ => At::Variable,
+            _ => StatementPart::Variable,
         };
         let s = &mut *self.statements;
-        s.now.at = at;
-        s.now.command = if at == At::Rest { Word::Harmless } else { Word::Query };
+        s.current.at = at;
+        s.current.command = if at == StatementPart::Rest { WordClass::Harmless } else { WordClass::Query };
     }
 
     /// Handles punctuation after the first word of a PL/pgSQL statement. Returns whether it starts an
     /// assignment.
     pub(super) fn is_assigned(&mut self, byte: u8) -> bool {
         let s = &mut *self.statements;
-        let assigned = s.manner.block && s.now.words == 0 && matches!(byte, b':' | b'=' | b'.' | b'[');
+        let assigned = s.mode.plpgsql && s.current.words == 0 && matches!(byte, b':' | b'=' | b'.' | b'[');
         if assigned {
-            s.now = Statement { at: At::Names, command: Word::Query, ..Statement::default() };
+            s.current = StatementState {
+                at: StatementPart::Names,
+                command: WordClass::Query,
+                ..StatementState::default()
+            };
             s.head.clear();
         }
         assigned
     }
 
     /// Whether a new statement begins after this word.
-    pub(super) fn begins_another(&mut self, word: Word) -> bool {
+    pub(super) fn begins_another(&mut self, word: WordClass) -> bool {
         let s = &mut *self.statements;
-        s.manner.block && s.now.blocks == 0 && s.now.depth == 0 && matches!(word, Word::Then | Word::Loop)
+        s.mode.plpgsql
+            && s.current.blocks == 0
+            && s.current.depth == 0
+            && matches!(word, WordClass::Then | WordClass::Loop)
     }
 
     pub(super) fn begin_composed(&mut self) {
         let s = &mut *self.statements;
-        let depth = s.now.depth;
-        s.composed = s.manner.within().map(|manner| Box::new(Composed::new(manner, depth)));
+        let depth = s.current.depth;
+        s.composed = s.mode.nested().map(|manner| Box::new(DynamicSql::new(manner, depth)));
         if s.composed.is_none() {
-            s.now.any = Effects::UNKNOWN;
+            s.current.any = Effects::UNKNOWN;
         }
-        s.now.at = At::Composed;
+        s.current.at = StatementPart::Composed;
     }
 
     /// Finishes the dynamic SQL text and adds its effects.
     pub(super) fn end_composed(&mut self) {
         if let Some(composed) = self.statements.composed.take() {
             let text = composed.finish(self.catalog);
-            self.statements.take(text);
+            self.statements.merge(text);
         }
-        if self.statements.now.at == At::Composed {
-            self.statements.now.at = At::Names;
+        if self.statements.current.at == StatementPart::Composed {
+            self.statements.current.at = StatementPart::Names;
         }
     }
 }
 
 /// Whether an SQL statement can begin with this word.
-fn is_command(word: Word) -> bool {
+fn is_command(word: WordClass) -> bool {
     !matches!(
         word,
-        Word::Other
-            | Word::Function(_)
-            | Word::SetConfig
-            | Word::PgSettings
-            | Word::Into
-            | Word::Temporary
-            | Word::Hold
-            | Word::Without
-            | Word::Index
-            | Word::View
-            | Word::Extension
-            | Word::Local
-            | Word::Atomic
-            | Word::Default
-            | Word::True
-            | Word::Serial
-            | Word::Derived
-            | Word::Prepared
-            | Word::Using
-            | Word::Language
+        WordClass::Other
+            | WordClass::Function(_)
+            | WordClass::SetConfig
+            | WordClass::PgSettings
+            | WordClass::Into
+            | WordClass::Temporary
+            | WordClass::Hold
+            | WordClass::Without
+            | WordClass::Index
+            | WordClass::View
+            | WordClass::Extension
+            | WordClass::Local
+            | WordClass::Atomic
+            | WordClass::Default
+            | WordClass::True
+            | WordClass::Serial
+            | WordClass::Derived
+            | WordClass::Prepared
+            | WordClass::Using
+            | WordClass::Language
     )
 }

@@ -1,13 +1,13 @@
 //! Parses `set_config` calls for the setting's name and scope.
 
-use super::Statements;
+use super::TextState;
 use crate::sql::effects::{Effects, add, add_name};
 use crate::sql::settings::{MAX_NAME, SEED, is_name};
-use crate::sql::words::Word;
+use crate::sql::words::WordClass;
 
 /// A call whose arguments are being read.
 #[derive(Clone, Debug)]
-pub(super) struct Call {
+pub(super) struct SetConfigCall {
     /// Parenthesis depth of the arguments.
     depth: u32,
     argument: u32,
@@ -34,18 +34,23 @@ pub(super) enum Argument {
     Other,
 }
 
-impl Statements {
+impl TextState {
     pub(super) fn is_calling(&self) -> bool {
-        !self.calls.is_empty() || self.now.before == Word::SetConfig
+        !self.calls.is_empty() || self.current.before == WordClass::SetConfig
     }
 
     pub(super) fn begin_call(&mut self) {
-        self.calls.push(Call { depth: self.now.depth, argument: 0, name: Name::Missing, local: None });
+        self.calls.push(SetConfigCall {
+            depth: self.current.depth,
+            argument: 0,
+            name: Name::Missing,
+            local: None,
+        });
     }
 
     /// Whether a comma or parenthesis at this depth belongs to the innermost call.
     pub(super) fn is_in_call(&self) -> bool {
-        self.calls.last().is_some_and(|call| call.depth == self.now.depth)
+        self.calls.last().is_some_and(|call| call.depth == self.current.depth)
     }
 
     pub(super) fn next_argument(&mut self) {
@@ -54,7 +59,7 @@ impl Statements {
         }
     }
 
-    pub(super) fn argue(&mut self, argument: Argument) {
+    pub(super) fn argument_token(&mut self, argument: Argument) {
         let inside = self.is_in_call();
         let Some(call) = self.calls.last_mut() else { return };
         match call.argument {
@@ -69,11 +74,11 @@ impl Statements {
     }
 
     /// Handles the start of a literal. Returns whether it is the setting's name.
-    pub(super) fn argue_literal(&mut self) -> bool {
+    pub(super) fn argument_literal(&mut self) -> bool {
         let is_first = self.is_in_call()
             && self.calls.last().is_some_and(|c| c.argument == 0 && matches!(c.name, Name::Missing));
         if !is_first {
-            self.argue(Argument::Other);
+            self.argument_token(Argument::Other);
         } else if let Some(call) = self.calls.last_mut() {
             call.name = Name::Literal(Vec::new());
         }
@@ -92,26 +97,26 @@ impl Statements {
         let Some(call) = self.calls.pop() else { return };
         let local = call.local == Some(true) && call.argument == 2;
         match call.name {
-            Name::Literal(name) if is_name(&name) => self.sets(&name.to_ascii_lowercase(), local),
-            Name::Parameter(number) if number > 0 && !self.manner.body => {
+            Name::Literal(name) if is_name(&name) => self.record_setting(&name.to_ascii_lowercase(), local),
+            Name::Parameter(number) if number > 0 && !self.mode.body => {
                 add(&mut self.reading.named_by, number - 1);
-                self.now.any = self.now.any.with(Effects::SETTINGS);
+                self.current.any = self.current.any.with(Effects::SETTINGS);
             }
-            _ => self.now.any = self.now.any.with(Effects::ANY_SETTING),
+            _ => self.current.any = self.current.any.with(Effects::ANY_SETTING),
         }
     }
 
     /// Records a change of a setting, for the transaction if `local`, else for the session.
-    pub(super) fn sets(&mut self, name: &[u8], local: bool) {
+    pub(super) fn record_setting(&mut self, name: &[u8], local: bool) {
         if name == SEED {
-            self.now.any = self.now.any.with(Effects::RANDOM);
+            self.current.any = self.current.any.with(Effects::RANDOM);
             return;
         }
         let reading = &mut self.reading;
         let mut known = !name.contains(&b'.') || add_name(&mut reading.placeholders, name);
         if !local {
             known &= add_name(&mut reading.settings, name);
-            self.now.any = self.now.any.with(Effects::SETTINGS);
+            self.current.any = self.current.any.with(Effects::SETTINGS);
         }
         if !known {
             reading.effects = reading.effects.with(Effects::ANY_SETTING);

@@ -7,8 +7,8 @@ pub use wait::*;
 
 use quorate_clock::boot_now;
 use quorate_model::*;
-use quorate_proxy::{Evidence, Gate, Gates, Proxy, ProxyConfig};
-use quorate_throttle::Admission;
+use quorate_proxy::{Gate, Gates, Proxy, ProxyConfig, QuorumChecks};
+use quorate_throttle::SessionLimiter;
 use quorate_transport::authority::Authority;
 use quorate_transport::{Identity, Peers};
 use std::collections::BTreeMap;
@@ -287,7 +287,7 @@ pub struct FakeVoters {
 }
 
 #[async_trait::async_trait]
-impl Evidence for FakeVoters {
+impl QuorumChecks for FakeVoters {
     async fn confirm(&self, _: DatabaseId, _: Epoch) -> bool {
         self.confirmations.fetch_add(1, Ordering::SeqCst);
         drop(self.pause.lock().await);
@@ -373,7 +373,7 @@ impl Cluster {
                 now_ms: 0,
             })
             .unwrap();
-        let Applied::Operation { database, .. } = applied else { panic!("an operation") };
+        let CommandResult::Operation { database, .. } = applied else { panic!("an operation") };
         let (map, _) = watch::channel(Arc::new(map));
         let identities = temp();
         let authority = Authority::create(&identities.path().join("ca")).unwrap();
@@ -397,7 +397,7 @@ impl Cluster {
             let mut config = ProxyConfig::new(id, "127.0.0.1:0".parse().unwrap());
             config.workers = 1;
             change(&mut config);
-            let admission = Admission::new(50, 40);
+            let admission = SessionLimiter::new(50, 40);
             let proxy = Proxy::start(
                 config,
                 map.subscribe(),
@@ -410,11 +410,11 @@ impl Cluster {
             nodes.push(Node { gates, proxy });
         }
         let cluster = Cluster { map, database, nodes, stop, voters, _identities: identities };
-        cluster.change(Change::Stabilize { lineage: None });
+        cluster.change(DatabaseChange::Stabilize { lineage: None });
         cluster
     }
 
-    pub fn change(&self, change: Change) {
+    pub fn change(&self, change: DatabaseChange) {
         let mut map = PartitionMap::clone(&self.map.borrow());
         let version = map.databases[&self.database].version;
         map.apply(Command::Reconfigure { database: self.database, version, change }).unwrap();
@@ -446,7 +446,7 @@ impl Cluster {
     }
 
     pub fn elect(&self) {
-        self.change(Change::Elect { coordinator: NodeId(1) });
+        self.change(DatabaseChange::Elect { coordinator: NodeId(1) });
     }
 
     /// Makes the replica at that node (1 or 2) the primary, after [`Cluster::elect`].
@@ -455,8 +455,8 @@ impl Cluster {
         let primary = record.replicas_on(NodeId(node)).next().unwrap();
         let others = record.replicas.keys().copied().filter(|r| *r != primary);
         let current = Configuration::new(primary, others, 1);
-        self.change(Change::Promote { coordinator: NodeId(1), current });
-        self.change(Change::Stabilize { lineage: None });
+        self.change(DatabaseChange::Promote { coordinator: NodeId(1), current });
+        self.change(DatabaseChange::Stabilize { lineage: None });
     }
 
     pub fn gate(&self, node: usize) -> Arc<Gate> {

@@ -27,9 +27,9 @@ fn record_between(phase: Phase, primary: ReplicaId, voter: ReplicaId) -> Databas
     }
 }
 
-fn promise(standing: &mut Standing, to: Epoch) -> Result<(), Epoch> {
+fn promise(standing: &mut FencingState, to: Epoch) -> Result<(), Epoch> {
     match standing.begin_promise(to)? {
-        Some(reign) => standing.promised(reign),
+        Some(term) => standing.promise_persisted(term),
         None => Ok(()),
     }
 }
@@ -37,32 +37,32 @@ fn promise(standing: &mut Standing, to: Epoch) -> Result<(), Epoch> {
 #[test]
 fn a_fenced_primary_leads_no_longer_and_grants_nothing_old() {
     let me = ReplicaId(1);
-    let mut standing = Standing::new(Epoch::default(), 0);
+    let mut standing = FencingState::new(Epoch::default(), 0);
     promise(&mut standing, epoch(1)).unwrap();
     standing.lead(me, epoch(1), false).unwrap();
     assert!(!standing.grant(epoch(1), 100), "a primary grants no lease");
     promise(&mut standing, epoch(2)).unwrap();
     let effect = standing.fence(epoch(2), 10);
     assert!(effect.hold_gate);
-    assert!(standing.leads(me, epoch(1)).is_err());
+    assert!(standing.check_leading(me, epoch(1)).is_err());
     assert!(!standing.grant(epoch(1), 100), "the mutant that grants after its promise");
     assert!(!standing.supports(epoch(1)), "the mutant that confirms after its promise");
     assert!(standing.follow(me, epoch(1)).is_err());
 }
 
 #[test]
-fn a_replica_that_lost_its_data_speaks_for_no_reign() {
-    let mut standing = Standing::new(Epoch::default(), 0);
-    assert!(!standing.remembers(), "its data has not been looked for yet");
+fn a_replica_that_lost_its_data_speaks_for_no_term() {
+    let mut standing = FencingState::new(Epoch::default(), 0);
+    assert!(!standing.has_promise_history(), "its data has not been looked for yet");
     standing.run = RunState::Stopped("killed".to_owned());
-    assert!(standing.remembers(), "the daemon grants, not the instance");
+    assert!(standing.has_promise_history(), "the daemon grants, not the instance");
     standing.run = RunState::Failed("its data directory is gone".to_owned());
-    assert!(!standing.remembers());
+    assert!(!standing.has_promise_history());
 }
 
 #[test]
 fn a_fence_tells_how_long_its_grant_still_runs() {
-    let mut standing = Standing::new(epoch(1), 0);
+    let mut standing = FencingState::new(epoch(1), 0);
     assert!(standing.grant(epoch(1), 400));
     promise(&mut standing, epoch(2)).unwrap();
     assert_eq!(standing.fence(epoch(2), 150).lease_left, 250);
@@ -70,7 +70,7 @@ fn a_fence_tells_how_long_its_grant_still_runs() {
 
 #[test]
 fn a_promotion_that_was_overtaken_leads_nothing() {
-    let mut standing = Standing::new(epoch(2), 0);
+    let mut standing = FencingState::new(epoch(2), 0);
     promise(&mut standing, epoch(3)).unwrap();
     assert!(standing.lead(ReplicaId(1), epoch(2), false).is_err());
     assert_eq!(standing.leading, None);
@@ -79,15 +79,15 @@ fn a_promotion_that_was_overtaken_leads_nothing() {
 
 /// The coordinator may give up on a fence that is still in flight, and it orders the attachment only once.
 #[test]
-fn a_late_fence_of_the_same_reign_cuts_nothing() {
+fn a_late_fence_of_the_same_term_cuts_nothing() {
     let (primary, standby) = (ReplicaId(1), ReplicaId(2));
-    let mut leads = Standing::new(Epoch::default(), 0);
+    let mut leads = FencingState::new(Epoch::default(), 0);
     promise(&mut leads, epoch(2)).unwrap();
     assert!(leads.fence(epoch(2), 0).cut);
     leads.lead(primary, epoch(2), false).unwrap();
     assert!(!leads.fence(epoch(2), 0).cut);
-    assert!(leads.leads(primary, epoch(2)).is_ok());
-    let mut follows = Standing::new(Epoch::default(), 0);
+    assert!(leads.check_leading(primary, epoch(2)).is_ok());
+    let mut follows = FencingState::new(Epoch::default(), 0);
     promise(&mut follows, epoch(2)).unwrap();
     assert!(follows.fence(epoch(2), 0).cut);
     follows.follow(standby, epoch(2)).unwrap();
@@ -99,23 +99,26 @@ fn a_late_fence_of_the_same_reign_cuts_nothing() {
 
 /// A delayed barrier order may name a voter that was removed since.
 #[test]
-fn a_late_order_of_the_same_reign_lets_nobody_count_again() {
+fn a_late_order_of_the_same_term_lets_nobody_count_again() {
     let me = ReplicaId(1);
-    let mut standing = Standing::new(Epoch::default(), 0);
+    let mut standing = FencingState::new(Epoch::default(), 0);
     promise(&mut standing, epoch(1)).unwrap();
     standing.lead(me, epoch(1), false).unwrap();
     let (wide, narrow) = (Epoch::new(0, 1, 1), Epoch::new(0, 1, 2));
-    standing.arranges(me, wide).unwrap();
-    standing.arranges(me, narrow).unwrap();
-    standing.arranges(me, narrow).unwrap();
-    assert_eq!(standing.arranges(me, wide), Err(Failure::Overtaken { replica: me, by: narrow }));
-    standing.arranges(me, epoch(2)).unwrap();
-    assert!(standing.arranges(me, narrow).is_err(), "a newer reign is newer than any record of an older");
+    standing.accept_membership(me, wide).unwrap();
+    standing.accept_membership(me, narrow).unwrap();
+    standing.accept_membership(me, narrow).unwrap();
+    assert_eq!(standing.accept_membership(me, wide), Err(OrderError::Overtaken { replica: me, by: narrow }));
+    standing.accept_membership(me, epoch(2)).unwrap();
+    assert!(
+        standing.accept_membership(me, narrow).is_err(),
+        "a newer term is newer than any record of an older"
+    );
 }
 
 #[test]
 fn a_divergent_copy_that_is_elected_is_divergent_no_more() {
-    let mut standing = Standing::new(epoch(2), 0);
+    let mut standing = FencingState::new(epoch(2), 0);
     standing.run = RunState::Divergent;
     standing.lead(ReplicaId(1), epoch(2), false).unwrap();
     assert_eq!(standing.run, RunState::Running);
@@ -123,24 +126,24 @@ fn a_divergent_copy_that_is_elected_is_divergent_no_more() {
 
 #[test]
 fn promises_never_go_back() {
-    let mut standing = Standing::new(epoch(3), 0);
+    let mut standing = FencingState::new(epoch(3), 0);
     assert_eq!(promise(&mut standing, epoch(2)), Err(epoch(3)));
     assert_eq!(promise(&mut standing, Epoch::new(0, 3, 9)), Ok(()));
     assert_eq!(standing.promise(), epoch(3));
-    assert_eq!(standing.promised(epoch(2)), Err(epoch(3)));
+    assert_eq!(standing.promise_persisted(epoch(2)), Err(epoch(3)));
     assert_eq!(standing.promise(), epoch(3), "not even by a mistake of ours");
 }
 
 #[test]
 fn a_promise_that_is_being_written_refuses_the_older_and_is_written_until_it_is_there() {
-    let mut standing = Standing::new(epoch(1), 0);
+    let mut standing = FencingState::new(epoch(1), 0);
     assert_eq!(standing.begin_promise(epoch(3)), Ok(Some(epoch(3))));
     assert!(!standing.supports(epoch(1)));
     assert_eq!(standing.begin_promise(epoch(2)), Err(epoch(3)));
     assert_eq!(standing.begin_promise(epoch(3)), Ok(Some(epoch(3))), "the first try may have failed");
     assert_eq!(standing.begin_promise(epoch(4)), Ok(Some(epoch(4))));
-    assert_eq!(standing.promised(epoch(3)), Err(epoch(4)), "overtaken");
-    assert_eq!(standing.promised(epoch(4)), Ok(()));
+    assert_eq!(standing.promise_persisted(epoch(3)), Err(epoch(4)), "overtaken");
+    assert_eq!(standing.promise_persisted(epoch(4)), Ok(()));
     assert_eq!(standing.begin_promise(epoch(4)), Ok(None));
 }
 
@@ -149,20 +152,20 @@ fn a_promise_that_is_being_written_refuses_the_older_and_is_written_until_it_is_
 #[test]
 fn grants_do_not_count_by_the_election_record() {
     let (me, out, voter) = (ReplicaId(1), ReplicaId(2), ReplicaId(3));
-    let mut standing = Standing::new(Epoch::default(), 0);
+    let mut standing = FencingState::new(Epoch::default(), 0);
     promise(&mut standing, epoch(2)).unwrap();
-    standing.arranges(me, epoch(2)).unwrap();
+    standing.accept_membership(me, epoch(2)).unwrap();
     standing.lead(me, epoch(2), true).unwrap();
     let coordinator = NodeId(1);
     let mut record = record_between(Phase::Electing { coordinator }, me, out);
     record.current = quorate_model::Configuration::new(me, [out, voter], 1);
-    assert_eq!(standing.granted(me, &record, epoch(2), out, 100), None);
+    assert_eq!(standing.record_grant(me, &record, epoch(2), out, 100), None);
     record.phase = Phase::QuorumLost { coordinator, missing: Vec::new() };
-    assert_eq!(standing.granted(me, &record, epoch(2), out, 100), None);
+    assert_eq!(standing.record_grant(me, &record, epoch(2), out, 100), None);
     record.phase = Phase::Promoting { coordinator };
     record.current = quorate_model::Configuration::new(me, [voter], 1);
     assert_eq!(standing.lease(me, &record), None, "what r2 granted counts no more");
-    assert_eq!(standing.granted(me, &record, epoch(2), voter, 90), Some(90));
+    assert_eq!(standing.record_grant(me, &record, epoch(2), voter, 90), Some(90));
     // The next election finds the voters of this term.
     (record.epoch, record.phase) = (epoch(3), Phase::Electing { coordinator });
     assert_eq!(standing.lease(me, &record), Some(90));
@@ -174,25 +177,35 @@ fn a_former_primary_delays_its_restart_unless_needed() {
     let (me, other) = (ReplicaId(1), ReplicaId(2));
     let brief = Duration::from_millis(50);
     let record = record_between;
-    let standing = Standing::new(epoch(1), 0);
+    let standing = FencingState::new(epoch(1), 0);
     let coordinator = NodeId(1);
     let stable = record(Phase::Stable, me, other);
-    assert!(standing.may_rest(me, &stable, brief));
-    assert!(!standing.may_rest(me, &stable, LONG_REST));
+    assert!(standing.may_delay_restart(me, &stable, brief));
+    assert!(!standing.may_delay_restart(me, &stable, LONG_RESTART_DELAY));
     let electing = record(Phase::Electing { coordinator }, me, other);
-    assert!(standing.may_rest(me, &electing, brief));
-    assert!(!standing.may_rest(me, &electing, LONG_REST), "its position may complete the cover");
+    assert!(standing.may_delay_restart(me, &electing, brief));
+    assert!(
+        !standing.may_delay_restart(me, &electing, LONG_RESTART_DELAY),
+        "its position may complete the cover"
+    );
     let promoting = Phase::Promoting { coordinator };
-    assert!(standing.may_rest(me, &record(promoting.clone(), other, ReplicaId(3)), SHORT_REST));
-    assert!(!standing.may_rest(me, &record(promoting, other, me), brief), "a voter of its successor");
-    assert!(!standing.may_rest(me, &record(Phase::Stable, other, ReplicaId(3)), brief));
+    assert!(standing.may_delay_restart(
+        me,
+        &record(promoting.clone(), other, ReplicaId(3)),
+        SHORT_RESTART_DELAY
+    ));
+    assert!(
+        !standing.may_delay_restart(me, &record(promoting, other, me), brief),
+        "a voter of its successor"
+    );
+    assert!(!standing.may_delay_restart(me, &record(Phase::Stable, other, ReplicaId(3)), brief));
 }
 
 #[test]
 fn a_divergent_copy_is_started_while_a_primary_is_being_found() {
     let me = ReplicaId(1);
     let mut record = record_between(Phase::Stable, me, ReplicaId(2));
-    let mut standing = Standing::new(epoch(1), 0);
+    let mut standing = FencingState::new(epoch(1), 0);
     assert!(standing.may_be_started(&record));
     standing.run = RunState::Divergent;
     assert!(!standing.may_be_started(&record), "it is rewound");

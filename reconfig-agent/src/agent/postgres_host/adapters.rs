@@ -1,7 +1,9 @@
 //! Implements the host traits for real instances and tunnels.
 
 use crate::agent::host::{PrimaryTunnels, ReplicaInstance, StandbyTunnel};
-use crate::instance::{Bootstrap, Instance, InstanceError, Process, Progress, Promoted, StopMode};
+use crate::instance::{
+    Bootstrap, Instance, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode,
+};
 use crate::tunnel::{Downstream, DownstreamStatus, Route, Upstreams};
 use quorate_model::{DatabaseId, Epoch, Lsn, Position, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +13,7 @@ use tokio::sync::watch;
 
 #[async_trait::async_trait]
 impl ReplicaInstance for Instance {
-    fn process(&self) -> watch::Receiver<Process> {
+    fn process(&self) -> watch::Receiver<PostmasterState> {
         Instance::process(self)
     }
 
@@ -51,11 +53,11 @@ impl ReplicaInstance for Instance {
         Instance::position(self).await
     }
 
-    async fn progress(&self) -> Result<Progress, InstanceError> {
+    async fn progress(&self) -> Result<InstanceProgress, InstanceError> {
         Instance::progress(self).await
     }
 
-    async fn promote(&self) -> Result<Promoted, InstanceError> {
+    async fn promote(&self) -> Result<Promotion, InstanceError> {
         Instance::promote(self).await
     }
 
@@ -89,8 +91,8 @@ impl ReplicaInstance for Instance {
         Instance::checkpoint(self).await
     }
 
-    fn distrust(&self) -> Option<String> {
-        Instance::distrust(self)
+    fn unusable_reason(&self) -> Option<String> {
+        Instance::unusable_reason(self)
     }
 
     fn was_rewound(&self) -> bool {
@@ -125,16 +127,16 @@ impl ReplicaInstance for Instance {
         Some(self)
     }
 
-    fn trouble(&self, leads: bool) -> Option<String> {
-        Instance::trouble(self, leads)
+    fn impairment(&self, leads: bool) -> Option<String> {
+        Instance::impairment(self, leads)
     }
 
     async fn is_torn(&self, end: Lsn) -> Result<bool, InstanceError> {
         Instance::is_torn(self, end).await
     }
 
-    async fn take_torn_off(&self, end: Lsn) -> Result<(), InstanceError> {
-        Instance::take_torn_off(self, end).await
+    async fn remove_torn_record(&self, end: Lsn) -> Result<(), InstanceError> {
+        Instance::remove_torn_record(self, end).await
     }
 }
 
@@ -186,8 +188,8 @@ impl PrimaryTunnels for Upstreams {
         Upstreams::admit_rewinds(self, database, epoch, rewinders);
     }
 
-    fn count(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
-        Upstreams::count(self, database, voters, k, settled);
+    fn set_voters(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
+        Upstreams::set_voters(self, database, voters, k, settled);
     }
 
     async fn cut_all(&self, database: DatabaseId) {

@@ -2,11 +2,11 @@
 
 use crate::agent::gate::GateControl;
 use crate::agent::host::*;
-use crate::agent::reconciler::Next;
-use crate::agent::replica::Replica;
-use crate::agent::{Agent, Inner, Response};
-use crate::decide::{Behalf, Failure, Order, Reply, What};
-use crate::instance::{Bootstrap, InstanceError, Process, Progress, Promoted, StopMode};
+use crate::agent::reconciler::ReconcileResult;
+use crate::agent::replica::LocalReplica;
+use crate::agent::{Agent, AgentResponse, Inner};
+use crate::decide::{OperationAttempt, Order, OrderAction, OrderError, OrderReply};
+use crate::instance::{Bootstrap, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode};
 use crate::map::Leader;
 use crate::tunnel::{DownstreamStatus, Route};
 use parking_lot::{Mutex, RwLock};
@@ -35,9 +35,9 @@ pub fn node_of(replica: ReplicaId) -> NodeId {
 }
 
 /// [`OTHER`] left the WAL of term 1 at 500.
-pub fn history() -> Vec<Lineage> {
-    let entry = |reign, timeline, start| Lineage {
-        epoch: epoch(reign),
+pub fn history() -> Vec<HistoryEntry> {
+    let entry = |term, timeline, start| HistoryEntry {
+        epoch: epoch(term),
         timeline: Timeline(timeline),
         start_lsn: Lsn(start),
         uuid: uuid::Uuid::nil(),
@@ -45,12 +45,16 @@ pub fn history() -> Vec<Lineage> {
     vec![entry(1, 1, 0), entry(2, 2, 500)]
 }
 
-pub fn promotion() -> What {
-    What::Promote { sync_names: "ANY 1 (r2)".to_owned(), allowed: [OTHER].into(), uuid: uuid::Uuid::nil() }
+pub fn promotion() -> OrderAction {
+    OrderAction::Promote {
+        sync_names: "ANY 1 (r2)".to_owned(),
+        allowed: [OTHER].into(),
+        uuid: uuid::Uuid::nil(),
+    }
 }
 
 /// Lets the other tasks on this thread run until they block.
-pub async fn pass_on() {
+pub async fn let_tasks_run() {
     for _ in 0..20 {
         tokio::task::yield_now().await;
     }
@@ -58,9 +62,9 @@ pub async fn pass_on() {
 
 /// The calls to gate, tunnels and instance, in order.
 #[derive(Clone, Default)]
-pub struct Deeds(Arc<Mutex<Vec<&'static str>>>);
+pub struct CallLog(Arc<Mutex<Vec<&'static str>>>);
 
-impl Deeds {
+impl CallLog {
     fn add(&self, deed: &'static str) {
         self.0.lock().push(deed);
     }
@@ -72,9 +76,9 @@ impl Deeds {
 
 /// A point at which a task waits until the test releases it.
 #[derive(Clone, Default)]
-pub struct Held(Arc<(Notify, Notify)>);
+pub struct PausePoint(Arc<(Notify, Notify)>);
 
-impl Held {
+impl PausePoint {
     async fn pass(&self) {
         self.0.0.notify_one();
         self.0.1.notified().await;
@@ -89,20 +93,20 @@ impl Held {
     }
 }
 
-pub struct Still {
-    deeds: Deeds,
-    process: watch::Sender<Process>,
+pub struct FakeInstance {
+    deeds: CallLog,
+    process: watch::Sender<PostmasterState>,
     stops: AtomicUsize,
-    position: Mutex<Option<(Held, Position)>>,
-    complaints: Mutex<Option<Held>>,
-    seeds: Mutex<Option<Held>>,
-    promotions: Mutex<Option<Held>>,
+    position: Mutex<Option<(PausePoint, Position)>>,
+    complaints: Mutex<Option<PausePoint>>,
+    seeds: Mutex<Option<PausePoint>>,
+    promotions: Mutex<Option<PausePoint>>,
     torn: AtomicBool,
     taken_off: AtomicUsize,
 }
 
-impl Still {
-    pub fn set(&self, process: Process) {
+impl FakeInstance {
+    pub fn set(&self, process: PostmasterState) {
         self.process.send_replace(process);
     }
 
@@ -121,36 +125,36 @@ impl Still {
     }
 
     /// Pauses the next position query, which then returns `answer`.
-    pub fn hold_position(&self, answer: Position) -> Held {
-        let held = Held::default();
+    pub fn hold_position(&self, answer: Position) -> PausePoint {
+        let held = PausePoint::default();
         *self.position.lock() = Some((held.clone(), answer));
         held
     }
 
     /// The next promotion waits until it is released.
-    pub fn hold_promotion(&self) -> Held {
-        self.promotions.lock().insert(Held::default()).clone()
+    pub fn hold_promotion(&self) -> PausePoint {
+        self.promotions.lock().insert(PausePoint::default()).clone()
     }
 
     /// Removes the data and pauses the base backup.
-    pub fn hold_seed(&self) -> Held {
-        self.set(Process::Down);
-        let held = Held::default();
+    pub fn hold_seed(&self) -> PausePoint {
+        self.set(PostmasterState::Down);
+        let held = PausePoint::default();
         *self.seeds.lock() = Some(held.clone());
         held
     }
 
     /// Pauses the next check for missing WAL, which then finds it gone.
-    pub fn hold_complaints(&self) -> Held {
-        let held = Held::default();
+    pub fn hold_wal_check(&self) -> PausePoint {
+        let held = PausePoint::default();
         *self.complaints.lock() = Some(held.clone());
         held
     }
 }
 
 #[async_trait::async_trait]
-impl ReplicaInstance for Still {
-    fn process(&self) -> watch::Receiver<Process> {
+impl ReplicaInstance for FakeInstance {
+    fn process(&self) -> watch::Receiver<PostmasterState> {
         self.process.subscribe()
     }
 
@@ -180,14 +184,14 @@ impl ReplicaInstance for Still {
     }
 
     async fn start(&self) -> Result<(), InstanceError> {
-        self.set(Process::Running { pid: 1 });
+        self.set(PostmasterState::Running { pid: 1 });
         Ok(())
     }
 
     async fn stop(&self, _: StopMode, _: Duration) -> Result<(), InstanceError> {
         self.deeds.add("stop");
         self.stops.fetch_add(1, Ordering::SeqCst);
-        self.set(Process::Down);
+        self.set(PostmasterState::Down);
         Ok(())
     }
 
@@ -204,19 +208,19 @@ impl ReplicaInstance for Still {
         Ok(answer)
     }
 
-    async fn progress(&self) -> Result<Progress, InstanceError> {
+    async fn progress(&self) -> Result<InstanceProgress, InstanceError> {
         Err(InstanceError::NotRunning)
     }
 
-    async fn promote(&self) -> Result<Promoted, InstanceError> {
+    async fn promote(&self) -> Result<Promotion, InstanceError> {
         let held = self.promotions.lock().take();
         if let Some(held) = held {
             held.pass().await;
         }
-        if !matches!(*self.process.borrow(), Process::Running { .. }) {
+        if !matches!(*self.process.borrow(), PostmasterState::Running { .. }) {
             return Err(InstanceError::NotRunning);
         }
-        Ok(Promoted { timeline: Timeline(3), history: Vec::new(), rows: Vec::new(), lsn: Lsn(900) })
+        Ok(Promotion { timeline: Timeline(3), history: Vec::new(), rows: Vec::new(), lsn: Lsn(900) })
     }
 
     async fn set_sync_names(&self, _: &str) -> Result<(), InstanceError> {
@@ -263,7 +267,7 @@ impl ReplicaInstance for Still {
         Ok(self.torn.load(Ordering::SeqCst))
     }
 
-    async fn take_torn_off(&self, _: Lsn) -> Result<(), InstanceError> {
+    async fn remove_torn_record(&self, _: Lsn) -> Result<(), InstanceError> {
         self.tear(false);
         self.taken_off.fetch_add(1, Ordering::SeqCst);
         Ok(())
@@ -273,7 +277,7 @@ impl ReplicaInstance for Still {
 /// Both ends of the tunnel: nothing passes.
 #[derive(Default)]
 pub struct Tunnel {
-    deeds: Deeds,
+    deeds: CallLog,
     attached: AtomicUsize,
     route: Mutex<Option<Route>>,
     streaming: watch::Sender<Option<Epoch>>,
@@ -301,7 +305,7 @@ impl StandbyTunnel for Tunnel {
     }
 
     async fn cut_older(&self, epoch: Epoch) {
-        self.route.lock().take_if(|route| route.epoch < epoch.reign());
+        self.route.lock().take_if(|route| route.epoch < epoch.term());
     }
 
     fn status(&self) -> DownstreamStatus {
@@ -310,7 +314,7 @@ impl StandbyTunnel for Tunnel {
             streaming: None,
             acknowledged: Lsn(0),
             upstream_end: Lsn(0),
-            last_heard: None,
+            last_received: None,
             held: 0,
         }
     }
@@ -333,12 +337,12 @@ impl PrimaryTunnels for Tunnel {
 
 /// A promise store that can be paused.
 #[derive(Clone, Default)]
-pub struct Disk(Arc<Mutex<Option<Held>>>);
+pub struct Disk(Arc<Mutex<Option<PausePoint>>>);
 
 impl Disk {
     /// The next promise waits until it is let go.
-    pub fn hold(&self) -> Held {
-        let held = Held::default();
+    pub fn hold(&self) -> PausePoint {
+        let held = PausePoint::default();
         *self.0.lock() = Some(held.clone());
         held
     }
@@ -357,12 +361,12 @@ impl PromiseStore for Disk {
 
 struct Nothing;
 
-impl Host for Nothing {
-    fn assemble(&self, _: DatabaseId, _: ReplicaId) -> Result<Parts, Failed> {
+impl ReplicaHost for Nothing {
+    fn assemble(&self, _: DatabaseId, _: ReplicaId) -> Result<ReplicaParts, HostError> {
         Err("there is one replica only".into())
     }
 
-    fn found(&self) -> Vec<ReplicaId> {
+    fn replicas_on_disk(&self) -> Vec<ReplicaId> {
         Vec::new()
     }
 
@@ -373,7 +377,7 @@ impl Host for Nothing {
 
 #[derive(Default)]
 pub struct Gate {
-    deeds: Deeds,
+    deeds: CallLog,
     lease: Mutex<Option<BootTime>>,
 }
 
@@ -423,7 +427,7 @@ impl PeerNetwork for Nothing {
         _: bytes::Bytes,
         _: Duration,
     ) -> Result<bytes::Bytes, CallError> {
-        Ok(encode(&Response::Confirmed(true)))
+        Ok(encode(&AgentResponse::Confirmed(true)))
     }
     fn register(&self, _: Service, _: Arc<dyn Handler>) {}
     fn on_lost(&self) -> broadcast::Receiver<NodeId> {
@@ -434,12 +438,12 @@ impl PeerNetwork for Nothing {
 /// The map is of term 2, whose primary is [`OTHER`].
 pub struct World {
     pub agent: Agent,
-    pub replica: Arc<Replica>,
-    pub instance: Arc<Still>,
+    pub replica: Arc<LocalReplica>,
+    pub instance: Arc<FakeInstance>,
     pub tunnel: Arc<Tunnel>,
     pub gate: Arc<Gate>,
     pub disk: Disk,
-    pub deeds: Deeds,
+    pub deeds: CallLog,
     map: watch::Sender<Arc<PartitionMap>>,
 }
 
@@ -482,8 +486,8 @@ impl World {
         let world = World::of(record);
         let mut state = world.replica.state();
         state.begin_promise(epoch(2)).unwrap();
-        state.promised(epoch(2)).unwrap();
-        state.founded(epoch(2));
+        state.promise_persisted(epoch(2)).unwrap();
+        state.bootstrapped(epoch(2));
         drop(state);
         world
     }
@@ -503,10 +507,10 @@ impl World {
         let map =
             PartitionMap { databases: [(DATABASE, record)].into(), last_id: 3, ..PartitionMap::default() };
         let map = watch::Sender::new(Arc::new(map));
-        let deeds = Deeds::default();
-        let instance = Arc::new(Still {
+        let deeds = CallLog::default();
+        let instance = Arc::new(FakeInstance {
             deeds: deeds.clone(),
-            process: watch::Sender::new(Process::Running { pid: 1 }),
+            process: watch::Sender::new(PostmasterState::Running { pid: 1 }),
             stops: AtomicUsize::new(0),
             position: Mutex::default(),
             complaints: Mutex::default(),
@@ -518,13 +522,13 @@ impl World {
         let tunnel = Arc::new(Tunnel { deeds: deeds.clone(), ..Tunnel::default() });
         let gate = Arc::new(Gate { deeds: deeds.clone(), ..Gate::default() });
         let disk = Disk::default();
-        let parts = Parts {
+        let parts = ReplicaParts {
             instance: instance.clone(),
             downstream: tunnel.clone(),
             promise: Box::new(disk.clone()),
             promised: epoch(1),
         };
-        let replica = Arc::new(Replica::new(DATABASE, ME, parts, 0));
+        let replica = Arc::new(LocalReplica::new(DATABASE, ME, parts, 0));
         let agent = Agent(Arc::new(Inner {
             node: node_of(ME),
             host: Arc::new(Nothing),
@@ -537,7 +541,7 @@ impl World {
             coordinator: OnceLock::new(),
             leader: watch::Sender::new(Leader::default()).subscribe(),
             stop: Default::default(),
-            keepers: Default::default(),
+            reconcilers: Default::default(),
         }));
         World { agent, replica, instance, tunnel, gate, disk, deeds, map }
     }
@@ -547,7 +551,7 @@ impl World {
     }
 
     /// The map of this node changes.
-    pub fn becomes(&self, change: impl FnOnce(&mut Database)) {
+    pub fn update_record(&self, change: impl FnOnce(&mut Database)) {
         self.map.send_modify(|map| {
             let mut changed = PartitionMap::clone(map);
             changed.databases.entry(DATABASE).and_modify(change);
@@ -557,7 +561,7 @@ impl World {
 
     /// It has led term 1 and does not know of the next.
     pub fn is_primary(&self) {
-        self.replica.state().founded(epoch(1));
+        self.replica.state().bootstrapped(epoch(1));
     }
 
     pub fn is_standby(&self) {
@@ -565,29 +569,35 @@ impl World {
     }
 
     /// An order of that term arrives.
-    pub fn order(&self, reign: u64, what: What) -> JoinHandle<Result<Reply, Failure>> {
-        self.given(Order { database: DATABASE, replica: ME, epoch: epoch(reign), behalf: None, what })
+    pub fn order(&self, term: u64, action: OrderAction) -> JoinHandle<Result<OrderReply, OrderError>> {
+        self.given(Order { database: DATABASE, replica: ME, epoch: epoch(term), on_behalf_of: None, action })
     }
 
     /// As [`World::order`], of a record of that epoch.
-    pub fn order_of(&self, epoch: Epoch, what: What) -> JoinHandle<Result<Reply, Failure>> {
-        self.given(Order { database: DATABASE, replica: ME, epoch, behalf: None, what })
+    pub fn order_of(&self, epoch: Epoch, action: OrderAction) -> JoinHandle<Result<OrderReply, OrderError>> {
+        self.given(Order { database: DATABASE, replica: ME, epoch, on_behalf_of: None, action })
     }
 
-    fn given(&self, order: Order) -> JoinHandle<Result<Reply, Failure>> {
+    fn given(&self, order: Order) -> JoinHandle<Result<OrderReply, OrderError>> {
         let agent = self.agent.clone();
-        tokio::spawn(async move { agent.obey(order).await })
+        tokio::spawn(async move { agent.execute_order(order).await })
     }
 
     /// A fence of that term arrives, for an attempt of an operation.
-    pub async fn fence_for(&self, reign: u64, operation: u64, attempt: u32) -> Result<Reply, Failure> {
-        let behalf = Some(Behalf { operation: OperationId(operation), attempt });
-        let order = Order { database: DATABASE, replica: ME, epoch: epoch(reign), behalf, what: What::Fence };
+    pub async fn fence_for(&self, term: u64, operation: u64, attempt: u32) -> Result<OrderReply, OrderError> {
+        let on_behalf_of = Some(OperationAttempt { operation: OperationId(operation), attempt });
+        let order = Order {
+            database: DATABASE,
+            replica: ME,
+            epoch: epoch(term),
+            on_behalf_of,
+            action: OrderAction::Fence,
+        };
         self.given(order).await.unwrap()
     }
 
     /// Adds an operation to this node's map.
-    pub fn hears_of(&self, operation: u64, attempt: u32, state: OperationState) {
+    pub fn record_operation(&self, operation: u64, attempt: u32, state: OperationState) {
         let id = OperationId(operation);
         let known = Operation {
             id,
@@ -595,7 +605,7 @@ impl World {
             kind: OperationKind::Switchover { to: None },
             database: DATABASE,
             target: "demo.app".to_owned(),
-            step: Step::Recorded,
+            step: OperationStep::Recorded,
             attempt,
             owner: None,
             state,
@@ -610,22 +620,22 @@ impl World {
     }
 
     /// An order arrives, promises, and waits.
-    pub async fn order_waits(&self, reign: u64, what: What) {
-        drop(self.order(reign, what));
-        self.promised(reign).await;
+    pub async fn order_waits(&self, term: u64, action: OrderAction) {
+        drop(self.order(term, action));
+        self.promised(term).await;
     }
 
-    pub async fn promised(&self, reign: u64) {
-        while self.replica.state().promise() < epoch(reign) {
+    pub async fn promised(&self, term: u64) {
+        while self.replica.state().promise() < epoch(term) {
             tokio::task::yield_now().await;
         }
-        pass_on().await;
+        let_tasks_run().await;
     }
 
     /// Until it leads that term.
-    pub async fn settled(&self, reign: u64) {
+    pub async fn settled(&self, term: u64) {
         let leads = async {
-            while self.replica.state().leading != Some(epoch(reign)) {
+            while self.replica.state().leading != Some(epoch(term)) {
                 tokio::task::yield_now().await;
             }
         };
@@ -633,11 +643,11 @@ impl World {
     }
 
     /// Runs one reconciler pass.
-    pub fn look(&self, hung_since: Option<Instant>) -> JoinHandle<Result<(), Failed>> {
+    pub fn look(&self, hung_since: Option<Instant>) -> JoinHandle<Result<(), HostError>> {
         let (agent, replica) = (self.agent.clone(), self.replica.clone());
         tokio::spawn(async move {
             let mut hung_since = hung_since;
-            agent.look(&replica, &mut hung_since).await.map(|_: Next| ())
+            agent.reconcile(&replica, &mut hung_since).await.map(|_: ReconcileResult| ())
         })
     }
 }

@@ -6,8 +6,8 @@ mod fixture;
 
 use super::fencing::route;
 use super::host::StandbyTunnel;
-use crate::decide::{Failure, What};
-use crate::instance::Process;
+use crate::decide::{OrderAction, OrderError};
+use crate::instance::PostmasterState;
 use fixture::{DATABASE, ME, OTHER, THIRD, World, epoch};
 use quorate_model::{
     Configuration, Epoch, InstanceRole, NodeId, OperationState, Phase, Position, ReplicaId, RunState,
@@ -16,8 +16,8 @@ use quorate_model::{
 use std::time::{Duration, Instant};
 
 /// The attachment to another primary, of term 2.
-fn attach() -> What {
-    What::Attach { primary: OTHER, node: fixture::node_of(OTHER), history: fixture::history() }
+fn attach() -> OrderAction {
+    OrderAction::Attach { primary: OTHER, node: fixture::node_of(OTHER), history: fixture::history() }
 }
 
 /// In term 1 this replica was primary. Its demotion, of term 2, waits for another change of the instance; before it may
@@ -45,7 +45,7 @@ async fn a_delayed_reconciler_does_not_demote_a_new_primary() {
     world.is_primary();
     let busy = world.replica.changing.lock().await;
     let reconciler = world.look(None);
-    fixture::pass_on().await;
+    fixture::let_tasks_run().await;
     world.order_waits(3, fixture::promotion()).await;
     drop(busy);
     let _ = reconciler.await.unwrap();
@@ -76,12 +76,12 @@ async fn who_was_demoted_already_is_not_stopped_again() {
 async fn a_secondary_that_was_hung_is_not_stopped_as_a_primary() {
     let world = World::new();
     world.is_standby();
-    world.instance.set(Process::Hung { pid: 1 });
+    world.instance.set(PostmasterState::Hung { pid: 1 });
     let busy = world.replica.changing.lock().await;
     let reconciler = world.look(Instant::now().checked_sub(Duration::from_secs(60)));
-    fixture::pass_on().await;
+    fixture::let_tasks_run().await;
     world.order_waits(3, fixture::promotion()).await;
-    world.instance.set(Process::Running { pid: 1 });
+    world.instance.set(PostmasterState::Running { pid: 1 });
     drop(busy);
     reconciler.await.unwrap().unwrap();
     world.settled(3).await;
@@ -115,7 +115,7 @@ async fn a_replica_is_not_attached_during_an_older_promotion() {
     promotion.reached().await;
     let attachment = world.order(2, attach());
     world.promised(2).await;
-    fixture::pass_on().await;
+    fixture::let_tasks_run().await;
     promotion.release();
     assert!(late.await.unwrap().is_err());
     assert!(attachment.await.unwrap().is_err());
@@ -128,9 +128,9 @@ async fn a_replica_is_not_attached_during_an_older_promotion() {
 async fn a_replica_whose_promotion_failed_is_restarted_before_it_follows() {
     let world = World::new();
     world.is_standby();
-    world.instance.set(Process::Hung { pid: 1 });
+    world.instance.set(PostmasterState::Hung { pid: 1 });
     assert!(world.order(1, fixture::promotion()).await.unwrap().is_err());
-    world.instance.set(Process::Running { pid: 1 });
+    world.instance.set(PostmasterState::Running { pid: 1 });
     world.look(None).await.unwrap().unwrap();
     assert_eq!((world.tunnel.attached(), world.instance.stops()), (0, 1));
     world.is_standby();
@@ -157,7 +157,7 @@ async fn a_record_that_goes_on_is_not_taken_off() {
     world.is_standby();
     world.instance.tear(true);
     let history = fixture::history()[..1].to_vec();
-    let again = What::Attach { primary: OTHER, node: fixture::node_of(OTHER), history };
+    let again = OrderAction::Attach { primary: OTHER, node: fixture::node_of(OTHER), history };
     world.order(2, again).await.unwrap().unwrap();
     assert_eq!((world.instance.taken_off(), world.tunnel.attached()), (0, 1));
 }
@@ -171,7 +171,7 @@ async fn nothing_is_taken_off_who_follows_by_now() {
     world.instance.tear(true);
     let busy = world.replica.changing.lock().await;
     let late = world.order(2, attach());
-    fixture::pass_on().await;
+    fixture::let_tasks_run().await;
     world.instance.tear(false);
     world.order(2, attach()).await.unwrap().unwrap();
     // As it looks while a long record is streamed.
@@ -186,7 +186,7 @@ async fn nothing_is_taken_off_who_follows_by_now() {
 async fn a_late_check_for_missing_wal_fails_no_primary() {
     let world = World::new();
     world.is_standby();
-    let complaints = world.instance.hold_complaints();
+    let complaints = world.instance.hold_wal_check();
     let reconciler = world.look(None);
     complaints.reached().await;
     world.order(3, fixture::promotion()).await.unwrap().unwrap();
@@ -199,7 +199,7 @@ async fn a_late_check_for_missing_wal_fails_no_primary() {
 #[tokio::test]
 async fn nobody_who_was_fenced_is_attached_to_an_older_primary() {
     let world = World::new();
-    world.order(3, What::Fence).await.unwrap().unwrap();
+    world.order(3, OrderAction::Fence).await.unwrap().unwrap();
     let route = route(&world.record()).unwrap();
     assert!(world.replica.attach(route.clone()).await.is_err());
     assert!(world.replica.attach_rewind(route).await.is_err());
@@ -209,13 +209,13 @@ async fn nobody_who_was_fenced_is_attached_to_an_older_primary() {
 /// Late or repeated orders of term 2 arrive during a base backup. The reconciler waits for the backup and
 /// would not reopen a cut tunnel.
 #[tokio::test]
-async fn orders_of_its_reign_leave_a_copy_its_tunnel() {
+async fn orders_of_its_term_leave_a_copy_its_tunnel() {
     let world = World::learner();
     let seed = world.instance.hold_seed();
     let reconciler = world.look(None);
     seed.reached().await;
     let route = route(&world.record()).unwrap();
-    world.order(2, What::Fence).await.unwrap().unwrap();
+    world.order(2, OrderAction::Fence).await.unwrap().unwrap();
     assert!(world.order(2, attach()).await.unwrap().is_err(), "it has no log yet");
     assert_eq!(world.tunnel.status().route, Some(route));
     seed.release();
@@ -230,7 +230,7 @@ async fn a_fence_cuts_a_copy_from_an_older_primary() {
     let seed = world.instance.hold_seed();
     let reconciler = world.look(None);
     seed.reached().await;
-    world.order(3, What::Fence).await.unwrap().unwrap();
+    world.order(3, OrderAction::Fence).await.unwrap().unwrap();
     assert_eq!(world.tunnel.status().route, None);
     reconciler.abort();
 }
@@ -240,7 +240,7 @@ async fn a_fence_cuts_a_copy_from_an_older_primary() {
 #[tokio::test]
 async fn a_rewound_copy_whose_log_is_gone_has_failed() {
     let world = World::divergent();
-    let complaints = world.instance.hold_complaints();
+    let complaints = world.instance.hold_wal_check();
     let reconciler = world.look(None);
     complaints.reached().await;
     assert_eq!(world.replica.state().run, RunState::Rewinding);
@@ -251,7 +251,7 @@ async fn a_rewound_copy_whose_log_is_gone_has_failed() {
 }
 
 /// An operation's replaced executor is refused, whether the node learnt of the replacement from an order or
-/// from the map (I13).
+/// from the map (safety:steps-once).
 #[tokio::test]
 async fn the_orders_of_a_replaced_executor_change_nothing() {
     let world = World::new();
@@ -259,14 +259,14 @@ async fn the_orders_of_a_replaced_executor_change_nothing() {
     world.fence_for(3, 8, 2).await.unwrap();
     for (operation, attempt) in [(8, 1), (7, 5)] {
         let late = world.fence_for(4, operation, attempt).await;
-        assert!(matches!(late, Err(Failure::Superseded { attempt: 2, .. })), "{late:?}");
+        assert!(matches!(late, Err(OrderError::Superseded { attempt: 2, .. })), "{late:?}");
     }
     world.fence_for(3, 8, 2).await.unwrap();
-    world.hears_of(8, 3, OperationState::Running);
+    world.record_operation(8, 3, OperationState::Running);
     let late = world.fence_for(4, 8, 2).await;
-    assert!(matches!(late, Err(Failure::Superseded { attempt: 3, .. })), "{late:?}");
-    world.hears_of(9, 1, OperationState::Done);
-    assert!(matches!(world.fence_for(4, 9, 1).await, Err(Failure::Superseded { .. })), "it has ended");
+    assert!(matches!(late, Err(OrderError::Superseded { attempt: 3, .. })), "{late:?}");
+    world.record_operation(9, 1, OperationState::Done);
+    assert!(matches!(world.fence_for(4, 9, 1).await, Err(OrderError::Superseded { .. })), "it has ended");
     assert_eq!(world.replica.state().promise(), epoch(3), "none of them was promised");
     world.fence_for(4, 8, 3).await.unwrap();
     assert_eq!(world.replica.state().promise(), epoch(4));
@@ -290,7 +290,7 @@ async fn a_new_copy_grants_nothing_to_a_deposed_primary() {
 
 /// As above, for a copy that was there before and that no order has reached.
 #[tokio::test]
-async fn who_follows_by_its_keeper_has_promised_the_reign() {
+async fn who_follows_by_its_keeper_has_promised_the_term() {
     let world = World::new();
     world.is_standby();
     assert!(world.agent.grant_lease(DATABASE, Some(ME), epoch(1), LATER), "it knows of no newer");
@@ -316,15 +316,15 @@ async fn a_promise_that_is_being_written_is_not_waited_for() {
     let world = World::new();
     world.is_standby();
     let disk = world.disk.hold();
-    let fence = world.order(3, What::Fence);
+    let fence = world.order(3, OrderAction::Fence);
     disk.reached().await;
     assert!(!world.agent.grant_lease(DATABASE, Some(ME), epoch(2), LATER), "it has begun");
     assert!(!fence.is_finished(), "it is not on disk");
     // A newer promise overtakes it without waiting.
-    world.order(4, What::Fence).await.unwrap().unwrap();
+    world.order(4, OrderAction::Fence).await.unwrap().unwrap();
     disk.release();
     let late = fence.await.unwrap();
-    assert!(matches!(late, Err(Failure::Promised { promise, .. }) if promise == epoch(4)), "{late:?}");
+    assert!(matches!(late, Err(OrderError::Promised { promise, .. }) if promise == epoch(4)), "{late:?}");
 }
 
 /// The voter that had granted the lease is being taken out.
@@ -334,7 +334,7 @@ async fn a_lease_ends_with_the_vote_that_it_rests_on() {
     world.agent.lease_granted(DATABASE, epoch(2), OTHER, 100);
     assert_eq!(world.gate.lease(), Some(100));
     let narrow = Epoch::new(0, 2, 1);
-    let barrier = What::Barrier {
+    let barrier = OrderAction::Barrier {
         sync_names: "ANY 1 (r3)".to_owned(),
         allowed: [THIRD].into(),
         uuid: uuid::Uuid::nil(),
@@ -343,7 +343,7 @@ async fn a_lease_ends_with_the_vote_that_it_rests_on() {
     assert_eq!(world.gate.lease(), None, "by the barrier's end it does not count");
     world.agent.lease_granted(DATABASE, epoch(2), THIRD, 90);
     assert_eq!(world.gate.lease(), None, "this node's map is older than the barrier");
-    world.becomes(|record| {
+    world.update_record(|record| {
         record.epoch = narrow;
         record.current = Configuration::new(ME, [THIRD], 1);
     });
@@ -356,7 +356,7 @@ async fn a_lease_ends_with_the_vote_that_it_rests_on() {
 async fn nobody_confirms_by_the_record_of_the_election() {
     let world = World::leading();
     assert!(world.agent.confirm(DATABASE, epoch(2)).await);
-    world.becomes(|record| record.phase = Phase::Electing { coordinator: NodeId(1) });
+    world.update_record(|record| record.phase = Phase::Electing { coordinator: NodeId(1) });
     assert!(!world.agent.confirm(DATABASE, epoch(2)).await);
 }
 
@@ -364,13 +364,13 @@ async fn nobody_confirms_by_the_record_of_the_election() {
 #[tokio::test]
 async fn a_daemon_that_ends_lets_nothing_out_and_ships_the_log() {
     let world = World::leading();
-    let reconciler = tokio::spawn(world.agent.clone().keep_replica(world.replica.clone()));
-    fixture::pass_on().await;
+    let reconciler = tokio::spawn(world.agent.clone().run_reconciler(world.replica.clone()));
+    fixture::let_tasks_run().await;
     world.deeds.take();
     world.agent.0.stop.cancel();
     reconciler.await.unwrap();
     assert_eq!(world.deeds.take(), ["drop lease", "hold", "stop", "cut"]);
-    assert!(world.order(2, What::Open).await.unwrap().is_err(), "no late order opens it again");
+    assert!(world.order(2, OrderAction::Open).await.unwrap().is_err(), "no late order opens it again");
 }
 
 /// A promotion restarts the instance twice: the first start exits, and the second outlasts its deadline.
@@ -379,10 +379,10 @@ async fn a_postmaster_left_by_a_failed_restart_comes_back_as_a_standby() {
     let world = World::new();
     world.is_primary();
     let promotion = world.replica.changing.lock().await;
-    world.instance.set(Process::Exited { reason: "bad settings".to_owned(), at: Instant::now() });
+    world.instance.set(PostmasterState::Exited { reason: "bad settings".to_owned(), at: Instant::now() });
     let reconciler = world.look(None);
-    fixture::pass_on().await;
-    world.instance.set(Process::Running { pid: 2 });
+    fixture::let_tasks_run().await;
+    world.instance.set(PostmasterState::Running { pid: 2 });
     drop(promotion);
     reconciler.await.unwrap().unwrap();
     assert_eq!(world.instance.stops(), 1);

@@ -2,14 +2,14 @@
 //! them.
 
 use super::Actor;
-use crate::coordinator::inbox::Proposal;
+use crate::coordinator::inbox::PendingProposal;
 use crate::coordinator::unix_time::unix_ms;
-use crate::decide::{self, Note};
-use quorate_model::{Change, Command, Database, DatabaseId, Epoch, Event, EventKind, PartitionMap};
+use crate::decide::{self, EventDraft};
+use quorate_model::{Command, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind, PartitionMap};
 
 impl Actor {
     /// The event that is to be recorded with a change, or with the end of an operation.
-    pub(super) fn event(&self, map: &PartitionMap, database: &Database, note: Note) -> Option<Event> {
+    pub(super) fn event(&self, map: &PartitionMap, database: &Database, note: EventDraft) -> Option<Event> {
         let event = Event {
             id: 0,
             at_ms: unix_ms(),
@@ -24,9 +24,9 @@ impl Actor {
             steps: Vec::new(),
         };
         match note {
-            Note::Nothing => None,
-            Note::Event { kind, reason, from, to } => Some(Event { kind, reason, from, to, ..event }),
-            Note::Reconfigured => {
+            EventDraft::Nothing => None,
+            EventDraft::Event { kind, reason, from, to } => Some(Event { kind, reason, from, to, ..event }),
+            EventDraft::Reconfigured => {
                 let progress = self.progress.get(&database.id)?;
                 let trigger = progress.trigger.as_ref()?;
                 let kind = if decide::failover::is_reelection(progress) {
@@ -54,7 +54,7 @@ impl Actor {
         &mut self,
         map: &PartitionMap,
         id: DatabaseId,
-        change: Option<&Change>,
+        change: Option<&DatabaseChange>,
         event: Option<Event>,
     ) {
         let Some(event) = event else { return };
@@ -66,12 +66,12 @@ impl Actor {
     }
 }
 
-impl Proposal {
+impl PendingProposal {
     /// Attaches the proposal's event, if any, to `command`.
-    pub(super) fn noted(&self, command: Command) -> Command {
+    pub(super) fn with_event(&self, command: Command) -> Command {
         match self {
-            Proposal::Change(_, Some(event)) | Proposal::Operation(Some(event)) => {
-                Command::Noted { command: Box::new(command), event: event.clone() }
+            PendingProposal::Change(_, Some(event)) | PendingProposal::Operation(Some(event)) => {
+                Command::WithEvent { command: Box::new(command), event: event.clone() }
             }
             _ => command,
         }

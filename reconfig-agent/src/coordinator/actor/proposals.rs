@@ -2,15 +2,17 @@
 
 use super::{Actor, Proposing};
 use crate::coordinator::failpoint;
-use crate::coordinator::inbox::{Event, Point, Proposal};
-use crate::coordinator::step_timer::Laps;
+use crate::coordinator::inbox::{CoordinatorEvent, FailpointSite, PendingProposal};
+use crate::coordinator::step_timer::StepTimer;
 use crate::coordinator::unix_time::unix_ms;
-use crate::decide::{Claim, Progress, Trigger};
+use crate::decide::{OperationClaim, TermProgress, Trigger};
 use crate::map::ProposeError;
-use quorate_model::{Applied, Change, Command, Database, DatabaseId, OperationId, Refusal};
+use quorate_model::{
+    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, OperationId,
+};
 
 impl Actor {
-    pub(super) fn claim(&mut self, operation: OperationId, attempt: u32, point: Point) {
+    pub(super) fn claim(&mut self, operation: OperationId, attempt: u32, point: FailpointSite) {
         if !self.claiming.insert(operation) {
             return;
         }
@@ -19,22 +21,22 @@ impl Actor {
         let command = Command::Claim { operation, attempt, owner: self.me, now_ms: unix_ms() };
         tokio::spawn(async move {
             let outcome = map.propose(command).await;
-            let _ = inbox.send(Event::Claimed { operation, point, outcome }).await;
+            let _ = inbox.send(CoordinatorEvent::Claimed { operation, point, outcome }).await;
         });
     }
 
     pub(super) fn claimed(
         &mut self,
         operation: OperationId,
-        point: Point,
-        outcome: Result<Applied, ProposeError>,
+        point: FailpointSite,
+        outcome: Result<CommandResult, ProposeError>,
     ) {
         self.claiming.remove(&operation);
         match outcome {
-            Ok(Applied::Attempt(attempt)) => {
+            Ok(CommandResult::Attempt(attempt)) => {
                 tracing::info!(%operation, attempt, "taken over");
                 failpoint::hit(point.scope, "after", point.step);
-                self.claims.insert(operation, Claim { attempt, since_ms: self.now_ms() });
+                self.claims.insert(operation, OperationClaim { attempt, since_ms: self.now_ms() });
                 let map = self.watch.borrow().clone();
                 self.claims.retain(|id, _| map.operations.get(id).is_none_or(|o| !o.state.is_over()));
             }
@@ -43,7 +45,7 @@ impl Actor {
         }
     }
 
-    pub(super) fn spawn_progress(&self, command: Command, point: Point) {
+    pub(super) fn spawn_progress(&self, command: Command, point: FailpointSite) {
         failpoint::hit(point.scope, "before", point.step);
         let map = self.map.clone();
         tokio::spawn(async move {
@@ -58,17 +60,18 @@ impl Actor {
         &mut self,
         database: &Database,
         command: Command,
-        proposal: Proposal,
-        point: Point,
+        proposal: PendingProposal,
+        point: FailpointSite,
     ) {
         failpoint::hit(point.scope, "before", point.step);
         self.proposing.insert(database.id, Proposing { version: database.version, ended: false });
         let (map, inbox) = (self.map.clone(), self.inbox.clone());
         let (database, version) = (database.id, database.version);
-        let command = proposal.noted(command);
+        let command = proposal.with_event(command);
         tokio::spawn(async move {
             let outcome = map.propose(command).await;
-            let _ = inbox.send(Event::Proposed { database, version, proposal, point, outcome }).await;
+            let _ =
+                inbox.send(CoordinatorEvent::Proposed { database, version, proposal, point, outcome }).await;
         });
     }
 
@@ -76,9 +79,9 @@ impl Actor {
         &mut self,
         id: DatabaseId,
         version: u64,
-        proposal: Proposal,
-        point: Point,
-        outcome: Result<Applied, ProposeError>,
+        proposal: PendingProposal,
+        point: FailpointSite,
+        outcome: Result<CommandResult, ProposeError>,
     ) {
         match &outcome {
             Ok(_) => {
@@ -90,8 +93,9 @@ impl Actor {
             Err(error) => {
                 self.proposing.remove(&id);
                 tracing::info!(database = %id, %error, "a proposal was not accepted; deciding again");
-                if let (ProposeError::Refused(refusal), Proposal::Change(change, _)) = (error, proposal)
-                    && !matches!(refusal, Refusal::Stale { .. })
+                if let (ProposeError::Refused(refusal), PendingProposal::Change(change, _)) =
+                    (error, proposal)
+                    && !matches!(refusal, CommandError::Stale { .. })
                 {
                     self.refusals.add(id, version, change, self.now_ms());
                 }
@@ -100,45 +104,46 @@ impl Actor {
         }
         let map = self.watch.borrow().clone();
         match proposal {
-            Proposal::Elect(trigger) => {
+            PendingProposal::Elect(trigger) => {
                 self.lap(id, "record");
                 if let Some(database) = map.databases.get(&id) {
-                    let mut progress = Progress::new(database.epoch.reign());
+                    let mut progress = TermProgress::new(database.epoch.term());
                     progress.trigger = Some(trigger);
                     self.progress.insert(id, progress);
                 }
             }
-            Proposal::Change(change, event) => {
-                if matches!(change, Change::Promote { .. }) {
+            PendingProposal::Change(change, event) => {
+                if matches!(change, DatabaseChange::Promote { .. }) {
                     self.lap(id, "record");
                 }
-                if let (Change::Recover { survivor, .. }, Some(database)) = (&change, map.databases.get(&id))
+                if let (DatabaseChange::Recover { survivor, .. }, Some(database)) =
+                    (&change, map.databases.get(&id))
                 {
-                    self.laps.insert(id, Laps::begin(0, self.now_us()));
-                    let mut progress = Progress::new(database.epoch.reign());
+                    self.laps.insert(id, StepTimer::begin(0, self.now_us()));
+                    let mut progress = TermProgress::new(database.epoch.term());
                     progress.trigger = Some(Trigger::new("forced recovery".to_owned(), self.me, *survivor));
                     self.progress.insert(id, progress);
                 }
                 self.recorded(&map, id, Some(&change), event);
             }
-            Proposal::Operation(event) => self.recorded(&map, id, None, event),
+            PendingProposal::Operation(event) => self.recorded(&map, id, None, event),
         }
     }
 }
 
 /// The name of a change in failpoints.
-pub(super) fn word_of(change: &Change) -> &'static str {
+pub(super) fn failpoint_name(change: &DatabaseChange) -> &'static str {
     match change {
-        Change::AllocateReplica { .. } => "record_allocate",
-        Change::DropReplica { .. } => "record_drop_replica",
-        Change::MarkReplica { .. } => "record_mark",
-        Change::Join { .. } => "record_join",
-        Change::Stabilize { .. } => "record_stabilize",
-        Change::Elect { .. } => "record_elect",
-        Change::Promote { .. } => "record_promote",
-        Change::LoseQuorum { .. } => "record_lose_quorum",
-        Change::Switch { .. } => "record_switch",
-        Change::Recover { .. } => "record_recover",
-        Change::Remove => "record_remove",
+        DatabaseChange::AllocateReplica { .. } => "record_allocate",
+        DatabaseChange::DropReplica { .. } => "record_drop_replica",
+        DatabaseChange::MarkReplica { .. } => "record_mark",
+        DatabaseChange::Join { .. } => "record_join",
+        DatabaseChange::Stabilize { .. } => "record_stabilize",
+        DatabaseChange::Elect { .. } => "record_elect",
+        DatabaseChange::Promote { .. } => "record_promote",
+        DatabaseChange::LoseQuorum { .. } => "record_lose_quorum",
+        DatabaseChange::Switch { .. } => "record_switch",
+        DatabaseChange::Recover { .. } => "record_recover",
+        DatabaseChange::Remove => "record_remove",
     }
 }

@@ -1,11 +1,11 @@
 //! The summary above the rows: what would happen, or what the database waits for.
 
-use super::Question;
+use super::FailoverQuery;
 use quorate_model::{GateReport, Phase, Release, ReplicaId};
 use std::collections::BTreeSet;
 
-pub(super) fn verdict(
-    question: &Question<'_>,
+pub(super) fn summarise(
+    question: &FailoverQuery<'_>,
     primary: Option<ReplicaId>,
     covers: bool,
     best: Option<ReplicaId>,
@@ -13,7 +13,8 @@ pub(super) fn verdict(
 ) -> Vec<String> {
     let database = question.database;
     let name = question.map.full_name(database);
-    let mut lines = vec![format!("{name} is {}{}", database.phase.name(), now(question, primary, covers))];
+    let mut lines =
+        vec![format!("{name} is {}{}", database.phase.name(), describe_primary(question, primary, covers))];
     match (covers, best) {
         (true, Some(best)) if primary.is_some() => {
             lines.push(format!("if the primary were lost now, {} would take over", question.name(best)));
@@ -58,9 +59,9 @@ pub(super) fn verdict(
 }
 
 /// Whether the elected primary waits for voters that do not respond, and the map would accept a forced recovery.
-fn can_recover_without_voters(question: &Question<'_>) -> bool {
+fn can_recover_without_voters(question: &FailoverQuery<'_>) -> bool {
     let database = question.database;
-    let responds = |voter| question.reports.get(voter).is_some_and(|report| report.run.answers());
+    let responds = |voter| question.reports.get(voter).is_some_and(|report| report.run.is_responsive());
     matches!(database.phase, Phase::Promoting { .. })
         && question.map.all_understand(Release::V0_3)
         && !database.is_read_only()
@@ -68,7 +69,7 @@ fn can_recover_without_voters(question: &Question<'_>) -> bool {
 }
 
 /// Describes the primary's state. The text follows the name of the phase.
-fn now(question: &Question<'_>, primary: Option<ReplicaId>, covers: bool) -> String {
+fn describe_primary(question: &FailoverQuery<'_>, primary: Option<ReplicaId>, covers: bool) -> String {
     let database = question.database;
     let elected = question.name(database.current.primary);
     match (&database.phase, primary) {
@@ -82,7 +83,7 @@ fn now(question: &Question<'_>, primary: Option<ReplicaId>, covers: bool) -> Str
         }
         (Phase::Creating, None) => ": its first primary is being made".to_owned(),
         (Phase::Promoting { .. }, Some(_)) => {
-            format!(": {elected} was elected and leads; it opens when {}", barrier(question))
+            format!(": {elected} was elected and leads; it opens when {}", describe_barrier(question))
         }
         (Phase::Promoting { .. }, None) => {
             let state = super::state(question, database.current.primary);
@@ -90,7 +91,7 @@ fn now(question: &Question<'_>, primary: Option<ReplicaId>, covers: bool) -> Str
         }
         (Phase::Joint, Some(_)) => format!(
             ": no failover, because its primary {elected} answers; its new secondaries count alone when {}",
-            barrier(question)
+            describe_barrier(question)
         ),
         (Phase::Switching { to, .. }, Some(_)) => {
             let to = to.map_or_else(|| "the most advanced".to_owned(), |to| question.name(to));
@@ -104,22 +105,22 @@ fn now(question: &Question<'_>, primary: Option<ReplicaId>, covers: bool) -> Str
     }
 }
 
-fn is_open(question: &Question<'_>, primary: ReplicaId) -> bool {
+fn is_open(question: &FailoverQuery<'_>, primary: ReplicaId) -> bool {
     let epoch = question.database.epoch;
     let gate = question.reports.get(&primary).map(|report| report.gate);
-    matches!(gate, Some(GateReport::Open(reign)) if reign.same_reign(epoch))
+    matches!(gate, Some(GateReport::Open(term)) if term.same_term(epoch))
 }
 
 /// What the barrier of this record waits for.
-fn barrier(question: &Question<'_>) -> String {
+fn describe_barrier(question: &FailoverQuery<'_>) -> String {
     let database = question.database;
-    let reign = database.epoch.reign();
+    let term = database.epoch.term();
     let each: Vec<String> = database
         .current
         .voters
         .iter()
         .map(|voter| {
-            let follows = question.reports.get(voter).is_some_and(|r| r.streaming == Some(reign));
+            let follows = question.reports.get(voter).is_some_and(|r| r.streaming == Some(term));
             let state = if follows { "follows" } else { super::state(question, *voter) };
             format!("{} ({state})", question.name(*voter))
         })

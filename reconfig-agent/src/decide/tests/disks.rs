@@ -74,15 +74,15 @@ fn a_primary_whose_disk_is_full_hands_over_to_one_that_works() {
 fn where_all_disks_are_full_everything_stays_until_there_is_room() {
     let mut world = World::new(3);
     world.run_until("settled", |w| w.now > 20_000);
-    let (epoch, copies) = (world.db().epoch.reign(), ids(&world));
+    let (epoch, copies) = (world.db().epoch.term(), ids(&world));
     world.full = (1..=3).map(NodeId).collect();
     let until = world.now + 60_000;
     world.run_until("a minute later", |w| w.now > until);
-    assert_eq!((world.db().epoch.reign(), ids(&world)), (epoch, copies.clone()));
+    assert_eq!((world.db().epoch.term(), ids(&world)), (epoch, copies.clone()));
     world.full.clear();
     world.run_until("whole", World::is_whole);
     assert!(world.commit());
-    assert_eq!((world.db().epoch.reign(), ids(&world)), (epoch, copies));
+    assert_eq!((world.db().epoch.term(), ids(&world)), (epoch, copies));
 }
 
 /// The node on which replicas fail has the lowest load, so load alone would choose it every time.
@@ -153,7 +153,7 @@ fn a_healthy_primary_is_marked_up_again() {
     let mut world = World::new(3);
     let d = world.db().clone();
     let (replica, state) = (d.current.primary, ReplicaState::Down { since_ms: 0 });
-    world.apply(&d, Change::MarkReplica { replica, state });
+    world.apply(&d, DatabaseChange::MarkReplica { replica, state });
     assert_eq!(world.db().replicas[&replica].state, state);
     world.run_until("up", |w| w.db().replicas[&replica].state == ReplicaState::Up);
 }

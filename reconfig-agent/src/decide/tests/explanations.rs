@@ -1,7 +1,7 @@
 //! `EXPLAIN FAILOVER`, row by row.
 
 use super::*;
-use crate::decide::explain::{Explanation, Question, Row, explain};
+use crate::decide::explain::{Explanation, FailoverQuery, FailoverRow, explain};
 
 pub(super) fn ask(world: &mut World) -> Explanation {
     let heard = world.reports();
@@ -10,10 +10,10 @@ pub(super) fn ask(world: &mut World) -> Explanation {
         .filter(|(id, _)| !world.down.contains_key(&world.db().node_of(*id).unwrap()))
         .map(|(id, heard)| (id, heard.report))
         .collect();
-    explain(&Question { map: &world.map, database: world.db(), reports: &reports })
+    explain(&FailoverQuery { map: &world.map, database: world.db(), reports: &reports })
 }
 
-fn row(explanation: &Explanation, node: u64) -> Row {
+fn row(explanation: &Explanation, node: u64) -> FailoverRow {
     explanation.rows.iter().find(|r| r.node == NodeId(node)).unwrap().clone()
 }
 
@@ -27,7 +27,7 @@ fn names_the_successor_of_a_healthy_primary() {
     let (r1, r2, r3) = (row(&said, 1), row(&said, 2), row(&said, 3));
     assert_eq!(r1.would_cover, vec![BTreeSet::from([r1.replica])]);
     assert_eq!(r2.would_cover, vec![BTreeSet::from([r2.replica, r3.replica])]);
-    assert!(said.verdict.iter().any(|v| v.contains("r") && v.contains("would take over")), "{said:?}");
+    assert!(said.summary.iter().any(|v| v.contains("r") && v.contains("would take over")), "{said:?}");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn one_secondary_alone_is_no_cover_and_the_missing_are_named() {
     assert!(said.rows.iter().all(|r| !r.could_lead), "{said:?}");
     assert!(row(&said, 2).why.contains("on n3") && row(&said, 2).why.contains("on n1"), "{said:?}");
     assert_eq!(row(&said, 3).why, "its node does not answer");
-    assert!(said.verdict.iter().any(|v| v.contains("FORCE RECOVER DATABASE demo.app")), "{said:?}");
+    assert!(said.summary.iter().any(|v| v.contains("FORCE RECOVER DATABASE demo.app")), "{said:?}");
 }
 
 #[test]
@@ -65,11 +65,11 @@ fn a_divergent_copy_helps_to_cover() {
         world.reports().into_iter().map(|(id, heard)| (id, heard.report)).collect();
     reports.retain(|id, _| world.db().node_of(*id) != Some(NodeId(1)));
     reports.get_mut(&voter).unwrap().run = RunState::Divergent;
-    let question = Question { map: &world.map, database: world.db(), reports: &reports };
+    let question = FailoverQuery { map: &world.map, database: world.db(), reports: &reports };
     let said = explain(&question);
-    assert!(said.verdict.iter().any(|v| v.ends_with("can take over")), "{said:?}");
+    assert!(said.summary.iter().any(|v| v.ends_with("can take over")), "{said:?}");
     reports.remove(&voter);
-    let said = explain(&Question { map: &world.map, database: world.db(), reports: &reports });
+    let said = explain(&FailoverQuery { map: &world.map, database: world.db(), reports: &reports });
     assert!(said.rows.iter().all(|row| !row.could_lead), "{said:?}");
 }
 
@@ -80,21 +80,21 @@ fn explains_what_each_phase_waits_for() {
     world.lose_node(1);
     world.run_until("elected", |w| matches!(w.db().phase, Phase::Promoting { .. }));
     let said = ask(&mut world);
-    assert!(said.verdict[0].contains("was elected and is no primary yet"), "{said:?}");
+    assert!(said.summary[0].contains("was elected and is no primary yet"), "{said:?}");
     world.run_until("promoted", |w| {
         w.replicas[&w.db().current.primary].role == InstanceRole::Primary
             && matches!(w.db().phase, Phase::Promoting { .. })
     });
     let said = ask(&mut world);
-    assert!(said.verdict[0].contains("leads; it opens when"), "{said:?}");
-    assert!(said.verdict[0].contains("acknowledged the epoch"), "{said:?}");
+    assert!(said.summary[0].contains("leads; it opens when"), "{said:?}");
+    assert!(said.summary[0].contains("acknowledged the epoch"), "{said:?}");
     world.run_until("open", |w| w.is_open() && w.db().phase == Phase::Stable);
     let said = ask(&mut world);
-    assert!(said.verdict[0].ends_with("answers"), "{said:?}");
+    assert!(said.summary[0].ends_with("answers"), "{said:?}");
     let primary = world.db().current.primary;
     world.replicas.get_mut(&primary).unwrap().gate = GateReport::Held;
     let said = ask(&mut world);
-    assert!(said.verdict[0].ends_with("its gate is not open yet"), "{said:?}");
+    assert!(said.summary[0].ends_with("its gate is not open yet"), "{said:?}");
 }
 
 #[test]
@@ -104,11 +104,11 @@ fn an_operation_under_way_is_named() {
     let order = Command::BeginSwitchover { database: world.id, to: None, now_ms: 5 };
     world.map.apply(order).unwrap();
     let said = ask(&mut world);
-    let told = said.verdict.iter().find(|v| v.contains("is under way")).unwrap();
+    let told = said.summary.iter().find(|v| v.contains("is under way")).unwrap();
     assert!(told.contains("switchover"), "{said:?}");
     world.run_until("switching", |w| matches!(w.db().phase, Phase::Switching { .. }));
     let said = ask(&mut world);
-    assert!(said.verdict[0].contains("is to stop between transactions; then"), "{said:?}");
+    assert!(said.summary[0].contains("is to stop between transactions; then"), "{said:?}");
 }
 
 #[test]
@@ -131,5 +131,5 @@ fn an_impaired_voter_is_named_and_comes_last_among_equals() {
     world.full.insert(NodeId(2));
     let said = ask(&mut world);
     assert!(row(&said, 3).could_lead, "{said:?}");
-    assert!(said.verdict.iter().any(|v| v.contains("on n2 is impaired")), "{said:?}");
+    assert!(said.summary.iter().any(|v| v.contains("on n2 is impaired")), "{said:?}");
 }

@@ -16,10 +16,10 @@ fn world_with(nodes: u64, others: &[(u64, u32, &str)]) -> World {
     world
 }
 
-fn allocated(mut world: World) -> Option<(u64, Note)> {
+fn allocated(mut world: World) -> Option<(u64, EventDraft)> {
     let reports = world.reports();
     match allocation::allocate(&world.view(&reports), world.db())? {
-        Act::Propose { change: Change::AllocateReplica { node }, note } => Some((node.0, note)),
+        Decision::Propose { change: DatabaseChange::AllocateReplica { node }, note } => Some((node.0, note)),
         other => panic!("{other:?}"),
     }
 }
@@ -27,9 +27,9 @@ fn allocated(mut world: World) -> Option<(u64, Note)> {
 #[test]
 fn a_rebuild_needs_the_major_and_prefers_equal_collations() {
     assert_eq!(allocated(world_with(4, &[(4, 16, "old")])), None);
-    assert_eq!(allocated(world_with(5, &[(4, 15, "new")])), Some((5, Note::Nothing)));
+    assert_eq!(allocated(world_with(5, &[(4, 15, "new")])), Some((5, EventDraft::Nothing)));
     let last_resort = allocated(world_with(5, &[(4, 16, "old"), (5, 15, "new")]));
-    assert!(matches!(last_resort, Some((5, Note::Event { kind: EventKind::CollationsDiffer, .. }))));
+    assert!(matches!(last_resort, Some((5, EventDraft::Event { kind: EventKind::CollationsDiffer, .. }))));
 }
 
 #[test]

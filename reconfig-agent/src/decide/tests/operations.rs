@@ -11,7 +11,7 @@ fn idle() -> World {
 
 fn begin(world: &mut World, command: Command) -> OperationId {
     match world.map.apply(command) {
-        Ok(Applied::Operation { id, .. }) => id,
+        Ok(CommandResult::Operation { id, .. }) => id,
         other => panic!("not begun: {other:?}"),
     }
 }
@@ -41,7 +41,7 @@ impl World {
     pub(super) fn replace_coordinator(&mut self) {
         self.me = NodeId(if self.me == NodeId(4) { 2 } else { 4 });
         self.claims.clear();
-        self.progress = Progress::new(Epoch::default());
+        self.progress = TermProgress::new(Epoch::default());
     }
 
     /// Nodes delete what the map drops.
@@ -200,7 +200,7 @@ fn competing_leaders_do_not_use_up_the_attempts() {
     assert!(world.operation(id).attempt <= 4, "{:?}", world.operation(id));
 }
 
-/// The map refuses the commands of a replaced coordinator (I13).
+/// The map refuses the commands of a replaced coordinator (safety:steps-once).
 #[test]
 fn a_zombie_executor_is_refused() {
     let mut world = idle();
@@ -209,7 +209,7 @@ fn a_zombie_executor_is_refused() {
     world.replace_coordinator();
     world.run_until("taken over", |w| w.operation(id).attempt == 2);
     let version = world.db().version;
-    let step = Step::TakingBack { replica: ReplicaId(1) };
+    let step = OperationStep::RollingBack { replica: ReplicaId(1) };
     let zombie = [
         Command::Advance { operation: id, attempt: 1, step, change: None, now_ms: 0 },
         Command::EndOperation { operation: id, attempt: 1, state: OperationState::Done, now_ms: 0 },
@@ -218,7 +218,7 @@ fn a_zombie_executor_is_refused() {
     ];
     for command in zombie {
         let refused = world.map.apply(command.clone());
-        assert_eq!(refused, Err(Refusal::Superseded { operation: id, attempt: 2 }), "{command:?}");
+        assert_eq!(refused, Err(CommandError::Superseded { operation: id, attempt: 2 }), "{command:?}");
     }
     assert_eq!(world.db().version, version);
     assert_eq!(world.operation(id).owner, Some(world.me));
@@ -246,13 +246,13 @@ fn a_refused_cancellation_gives_the_reason() {
     let mut world = idle();
     let cancel = |id| Command::CancelOperation { operation: id, attempt: None, because: None, now_ms: 0 };
     let id = switching(&mut world);
-    world.run_until("switching", |w| matches!(w.operation(id).step, Step::Switching { .. }));
-    assert!(matches!(world.map.apply(cancel(id)), Err(Refusal::NotCancellable { .. })));
+    world.run_until("switching", |w| matches!(w.operation(id).step, OperationStep::Switching { .. }));
+    assert!(matches!(world.map.apply(cancel(id)), Err(CommandError::NotCancellable { .. })));
     world.run_until("done", |w| w.operation(id).state == OperationState::Done);
-    assert!(matches!(world.map.apply(cancel(id)), Err(Refusal::NotCancellable { .. })));
+    assert!(matches!(world.map.apply(cancel(id)), Err(CommandError::NotCancellable { .. })));
     world.run_until("whole", World::is_whole);
     let id = dropping(&mut world);
-    assert!(matches!(world.map.apply(cancel(id)), Err(Refusal::NotCancellable { .. })));
+    assert!(matches!(world.map.apply(cancel(id)), Err(CommandError::NotCancellable { .. })));
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn the_same_key_finds_the_same_operation() {
     let other = order("a", Some(NodeId(2)));
     let id = begin(&mut world, first);
     assert_eq!(begin(&mut world, again.clone()), id);
-    assert_eq!(world.map.apply(other), Err(Refusal::KeyTaken { key: "a".into(), operation: id }));
+    assert_eq!(world.map.apply(other), Err(CommandError::KeyTaken { key: "a".into(), operation: id }));
     world.run_until("done", |w| w.operation(id).state == OperationState::Done);
     assert_eq!(begin(&mut world, again), id, "and after its end");
     assert_eq!(world.map.operations.values().filter(|o| o.key.is_some()).count(), 1);
@@ -320,8 +320,8 @@ fn a_move_whose_copy_became_the_primary_ends() {
             .unwrap_or_default()
     };
     let exchanged = acts(&d);
-    let leaves = |act: &Act| {
-        matches!(act, Act::Advance { change: Some(Change::Join { current }), .. }
+    let leaves = |act: &Decision| {
+        matches!(act, Decision::Advance { change: Some(DatabaseChange::Join { current }), .. }
             if !current.voters.contains(&from) && !current.voters.contains(&built))
     };
     assert!(exchanged.iter().any(leaves), "{exchanged:?}");
@@ -331,7 +331,7 @@ fn a_move_whose_copy_became_the_primary_ends() {
     // A copy was lost: the one that was to be replaced is needed.
     d.replicas.remove(&lost);
     let ended = acts(&d);
-    let fails = |act: &Act| matches!(act, Act::EndOperation { state: OperationState::Failed(why), .. } if why.contains("is needed"));
+    let fails = |act: &Decision| matches!(act, Decision::EndOperation { state: OperationState::Failed(why), .. } if why.contains("is needed"));
     assert!(ended.iter().any(fails), "{ended:?}");
 }
 
@@ -355,12 +355,12 @@ fn a_change_and_its_event_are_there_together() {
         steps: Vec::new(),
     };
     let elect = |version| {
-        let change = Change::Elect { coordinator: NodeId(1) };
+        let change = DatabaseChange::Elect { coordinator: NodeId(1) };
         let command = Box::new(Command::Reconfigure { database: d.id, version, change });
-        Command::Noted { command, event: event.clone() }
+        Command::WithEvent { command, event: event.clone() }
     };
     let refused = world.map.apply(elect(d.version + 1));
-    assert!(matches!(refused, Err(Refusal::Stale { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(CommandError::Stale { .. })), "{refused:?}");
     assert_eq!(world.map.events.len(), known);
     world.map.apply(elect(d.version)).unwrap();
     let told = world.map.events.back().unwrap();

@@ -7,11 +7,11 @@ fn a_new_coordinator_restarts_an_election() {
     let mut world = World::new(4);
     world.lose_node(1);
     let d = world.db().clone();
-    world.apply(&d, Change::Elect { coordinator: NodeId(1) });
+    world.apply(&d, DatabaseChange::Elect { coordinator: NodeId(1) });
     let current =
         Configuration::new(d.current.voters.iter().copied().next().unwrap(), [d.current.primary], 1);
     let e = world.db().clone();
-    world.apply(&e, Change::Promote { coordinator: NodeId(1), current });
+    world.apply(&e, DatabaseChange::Promote { coordinator: NodeId(1), current });
     assert!(!world.db().previous.is_empty());
     world.run_until("open", |w| w.is_open() && w.db().phase == Phase::Stable);
 }
@@ -43,13 +43,13 @@ fn a_candidate_that_was_restarted_unnoticed_is_elected_anew() {
     world.lose_node(1);
     let promoted = |w: &World| w.progress.promoted.is_some();
     world.run_until("promoted", promoted);
-    let (candidate, reign) = (world.db().current.primary, world.db().epoch.reign());
+    let (candidate, term) = (world.db().current.primary, world.db().epoch.term());
     let fake = world.replicas.get_mut(&candidate).unwrap();
     (fake.role, fake.gate) = (InstanceRole::Standby, GateReport::Closed);
-    let failed = Failure::Instance("it is not the primary".into());
+    let failed = OrderError::Instance("it is not the primary".into());
     let now = world.now;
     world.progress.on_reply(OrderKind::Barrier, candidate, world.db().epoch, Err(failed), now, 5_000);
-    world.run_until("another reign", |w| w.db().epoch.reign() > reign);
+    world.run_until("another term", |w| w.db().epoch.term() > term);
     world.run_until("open", |w| w.is_open() && w.db().phase == Phase::Stable);
 }
 
@@ -58,22 +58,22 @@ fn a_learner_is_waited_for_when_no_voter_has_a_position() {
     let mut world = World::new(4);
     let (primary, voters) = (world.db().current.primary, world.db().current.voters.clone());
     let d = world.db().clone();
-    world.apply(&d, Change::AllocateReplica { node: NodeId(4) });
+    world.apply(&d, DatabaseChange::AllocateReplica { node: NodeId(4) });
     let learner = world.db().learners().next().unwrap();
     let (d, coordinator) = (world.db().clone(), world.me);
-    world.apply(&d, Change::Elect { coordinator });
+    world.apply(&d, DatabaseChange::Elect { coordinator });
     let d = world.db().clone();
     let position = world.replicas[&primary].position;
     let answer =
         |position, role| order::Fenced { position, role, lease_left_ms: 0, note: "divergent".to_owned() };
-    let mut progress = Progress::new(d.epoch.reign());
+    let mut progress = TermProgress::new(d.epoch.term());
     progress.enter(d.phase.name(), world.now);
     progress.fences.insert(primary, answer(Some(position), InstanceRole::Primary));
     progress.fences.extend(voters.iter().map(|r| (*r, answer(None, InstanceRole::Standby))));
     let reports = world.reports();
-    let promoted = |progress: &Progress| {
+    let promoted = |progress: &TermProgress| {
         next(&world.view(&reports), &d, progress).into_iter().find_map(|act| match act {
-            Act::Propose { change: Change::Promote { current, .. }, .. } => Some(current),
+            Decision::Propose { change: DatabaseChange::Promote { current, .. }, .. } => Some(current),
             _ => None,
         })
     };
@@ -83,16 +83,16 @@ fn a_learner_is_waited_for_when_no_voter_has_a_position() {
 }
 
 /// All replicas but the new primary are divergent, and none is rewound before the promotion completes.
-fn alone_among_the_divergent(world: &mut World) -> (Database, Progress) {
+fn alone_among_the_divergent(world: &mut World) -> (Database, TermProgress) {
     let (candidate, voters) = (world.db().current.primary, world.db().current.voters.clone());
     let (d, coordinator) = (world.db().clone(), world.me);
-    world.apply(&d, Change::Elect { coordinator });
+    world.apply(&d, DatabaseChange::Elect { coordinator });
     let former = *voters.first().unwrap();
     let current = Configuration { primary: candidate, voters: BTreeSet::from([former]), k: 1 };
     let d = world.db().clone();
-    world.apply(&d, Change::Promote { coordinator, current });
+    world.apply(&d, DatabaseChange::Promote { coordinator, current });
     let d = world.db().clone();
-    let mut progress = Progress::new(d.epoch.reign());
+    let mut progress = TermProgress::new(d.epoch.term());
     progress.enter(d.phase.name(), world.now);
     for id in d.copies() {
         let fake = world.replicas.get_mut(&id).unwrap();
@@ -109,7 +109,7 @@ fn alone_among_the_divergent(world: &mut World) -> (Database, Progress) {
     }
     progress.divergent.insert(former);
     let position = world.replicas[&candidate].position;
-    progress.promoted = Some(Promoted {
+    progress.promoted = Some(PromoteReply {
         promoted: false,
         since: d.lineage.last().unwrap().epoch,
         timeline: position.timeline,
@@ -128,8 +128,9 @@ fn a_divergent_learner_that_does_not_run_is_not_waited_for() {
     let (d, progress) = alone_among_the_divergent(&mut world);
     let reports = world.reports();
     let acts = next(&world.view(&reports), &d, &progress);
-    let builds =
-        |act: &Act| matches!(act, Act::Propose { change: Change::AllocateReplica { node: NodeId(4) }, .. });
+    let builds = |act: &Decision| {
+        matches!(act, Decision::Propose { change: DatabaseChange::AllocateReplica { node: NodeId(4) }, .. })
+    };
     assert!(acts.iter().any(builds), "{acts:?}");
 }
 
@@ -138,8 +139,8 @@ fn a_divergent_learner_that_does_not_run_is_not_waited_for() {
 fn standbys_of_an_unrecorded_term_follow_the_next_primary() {
     let mut world = World::new(4);
     let (d, coordinator) = (world.db().clone(), world.me);
-    world.apply(&d, Change::Elect { coordinator });
-    let unrecorded = world.db().epoch.reign();
+    world.apply(&d, DatabaseChange::Elect { coordinator });
+    let unrecorded = world.db().epoch.term();
     let (d, mut progress) = alone_among_the_divergent(&mut world);
     progress.divergent.clear();
     let promoted = progress.promoted.as_mut().unwrap();
@@ -150,7 +151,7 @@ fn standbys_of_an_unrecorded_term_follow_the_next_primary() {
     let histories: Vec<_> = next(&world.view(&reports), &d, &progress)
         .into_iter()
         .filter_map(|act| match act {
-            Act::Order(Order { what: What::Attach { history, .. }, .. }) => Some(history),
+            Decision::Order(Order { action: OrderAction::Attach { history, .. }, .. }) => Some(history),
             _ => None,
         })
         .collect();
@@ -169,7 +170,9 @@ fn where_no_copy_can_return_another_is_built_at_once() {
     let builds = |world: &mut World| {
         let reports = world.reports();
         let acts = next(&world.view(&reports), &d, &progress);
-        acts.iter().any(|act| matches!(act, Act::Propose { change: Change::AllocateReplica { .. }, .. }))
+        acts.iter().any(|act| {
+            matches!(act, Decision::Propose { change: DatabaseChange::AllocateReplica { .. }, .. })
+        })
     };
     assert!(builds(&mut world), "no reboot brings one of them back");
     let voter = *d.current.voters.last().unwrap();
@@ -182,7 +185,7 @@ fn where_no_copy_can_return_another_is_built_at_once() {
 fn where_every_node_holds_a_copy_a_lost_one_makes_room() {
     let mut world = World::new(4);
     let d = world.db().clone();
-    world.apply(&d, Change::AllocateReplica { node: NodeId(4) });
+    world.apply(&d, DatabaseChange::AllocateReplica { node: NodeId(4) });
     let learner = world.db().learners().next().unwrap();
     let position = world.replicas[&d.current.primary].position;
     let fake = Fake { position, role: InstanceRole::Standby, ..world.replicas[&d.current.primary].clone() };
@@ -193,7 +196,7 @@ fn where_every_node_holds_a_copy_a_lost_one_makes_room() {
     let dropped: Vec<ReplicaId> = acts
         .iter()
         .filter_map(|act| match act {
-            Act::Propose { change: Change::DropReplica { replica }, .. } => Some(*replica),
+            Decision::Propose { change: DatabaseChange::DropReplica { replica }, .. } => Some(*replica),
             _ => None,
         })
         .collect();
@@ -206,12 +209,12 @@ fn where_every_copy_counts_and_none_can_follow_the_lesser_makes_room() {
     let mut world = World::new(3);
     let (candidate, voters) = (world.db().current.primary, world.db().current.voters.clone());
     let (d, coordinator) = (world.db().clone(), world.me);
-    world.apply(&d, Change::Elect { coordinator });
-    let unrecorded = world.db().epoch.reign();
+    world.apply(&d, DatabaseChange::Elect { coordinator });
+    let unrecorded = world.db().epoch.term();
     let d = world.db().clone();
-    world.apply(&d, Change::Elect { coordinator });
-    let reign = world.db().epoch.reign();
-    world.replicas.get_mut(&candidate).unwrap().write_row(reign);
+    world.apply(&d, DatabaseChange::Elect { coordinator });
+    let term = world.db().epoch.term();
+    world.replicas.get_mut(&candidate).unwrap().write_row(term);
     for (longer, id) in voters.iter().enumerate() {
         let lsn = Lsn(500 - 100 * longer as u64);
         let fake = world.replicas.get_mut(id).unwrap();
@@ -221,8 +224,8 @@ fn where_every_copy_counts_and_none_can_follow_the_lesser_makes_room() {
     world.run_until("nobody follows", |w| voters.iter().all(|r| w.progress.divergent.contains(r)));
     assert_eq!(world.db().current.voters, voters, "both were taken for followers");
     let d = world.db().clone();
-    world.apply(&d, Change::DropReplica { replica: lower });
-    assert!(matches!(world.refused.pop(), Some(Refusal::Unsafe(_))), "its flush may count yet");
+    world.apply(&d, DatabaseChange::DropReplica { replica: lower });
+    assert!(matches!(world.refused.pop(), Some(CommandError::Unsafe(_))), "its flush may count yet");
     world.run_until("room is made", |w| !w.db().replicas.contains_key(&lower));
     assert_eq!(world.db().current.voters, BTreeSet::from([higher]));
     assert!(world.db().members().contains(&lower), "what it may have acknowledged is still to be covered");
@@ -237,10 +240,13 @@ fn the_last_copy_that_counts_makes_no_room() {
     let mut world = World::new(3);
     let (_, mut progress) = alone_among_the_divergent(&mut world);
     let reports = world.reports();
-    let makes_room = |progress: &Progress| {
-        next(&world.view(&reports), world.db(), progress)
-            .iter()
-            .any(|act| matches!(act, Act::Elect(_) | Act::Propose { change: Change::DropReplica { .. }, .. }))
+    let makes_room = |progress: &TermProgress| {
+        next(&world.view(&reports), world.db(), progress).iter().any(|act| {
+            matches!(
+                act,
+                Decision::Elect(_) | Decision::Propose { change: DatabaseChange::DropReplica { .. }, .. }
+            )
+        })
     };
     let other = world.db().members().into_iter().find(|r| !world.db().current.contains(*r)).unwrap();
     progress.divergent.insert(other);
@@ -257,14 +263,14 @@ fn a_history_entry_begins_after_intervening_candidates() {
     let (one, other) = (*d.current.voters.first().unwrap(), *d.current.voters.last().unwrap());
     let mut elect = |primary, voter| {
         let d = world.db().clone();
-        world.apply(&d, Change::Elect { coordinator });
+        world.apply(&d, DatabaseChange::Elect { coordinator });
         let d = world.db().clone();
         let current = Configuration { primary, voters: BTreeSet::from([voter]), k: 1 };
-        world.apply(&d, Change::Promote { coordinator, current });
+        world.apply(&d, DatabaseChange::Promote { coordinator, current });
         world.db().clone()
     };
     let entry = |d: &Database, since: Epoch| {
-        let promoted = Promoted {
+        let promoted = PromoteReply {
             promoted: false,
             since,
             timeline: Timeline(2),
@@ -305,7 +311,7 @@ fn a_standby_that_detaches_during_a_promotion_is_attached_again() {
         let reports = world.reports();
         let acts = next(&world.view(&reports), &d, &progress);
         acts.iter().any(
-            |act| matches!(act, Act::Order(o) if o.replica == voter && matches!(o.what, What::Attach { .. })),
+            |act| matches!(act, Decision::Order(o) if o.replica == voter && matches!(o.action, OrderAction::Attach { .. })),
         )
     };
     assert!(!attaches(&mut world), "it follows");

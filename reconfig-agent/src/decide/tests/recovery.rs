@@ -14,7 +14,7 @@ fn without_quorum() -> World {
     world
 }
 
-pub(super) fn force(world: &mut World, candidate: Option<NodeId>) -> Result<Applied, Refusal> {
+pub(super) fn force(world: &mut World, candidate: Option<NodeId>) -> Result<CommandResult, CommandError> {
     let (database, now_ms) = (world.id, world.now);
     world.map.apply(Command::BeginForceRecover { database, candidate, now_ms })
 }
@@ -23,7 +23,7 @@ pub(super) fn force(world: &mut World, candidate: Option<NodeId>) -> Result<Appl
 fn a_healthy_database_refuses_a_forced_recovery() {
     let mut world = World::new(4);
     let refused = force(&mut world, None);
-    assert!(matches!(refused, Err(Refusal::WrongPhase(_))), "{refused:?}");
+    assert!(matches!(refused, Err(CommandError::WrongPhase(_))), "{refused:?}");
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn a_forced_recovery_is_read_only_until_a_second_copy_exists_and_the_lost_never_
     let before = world.db().epoch;
     force(&mut world, None).unwrap();
     world.run_until("open", |w| w.is_open() && w.db().phase == Phase::Stable);
-    assert_eq!(world.db().epoch.data_loss, before.data_loss + 1, "I10");
+    assert_eq!(world.db().epoch.data_loss, before.data_loss + 1, "safety:loss-by-order-only");
     assert_eq!(world.db().primary_node(), Some(NodeId(2)));
     assert!(world.db().is_read_only());
     assert!(!world.commit(), "nobody could hold it");
@@ -59,7 +59,7 @@ fn a_forced_recovery_is_read_only_until_a_second_copy_exists_and_the_lost_never_
 fn a_recovery_survives_the_loss_of_its_executor_after_every_step() {
     for lost_after in 1..40 {
         let mut world = without_quorum();
-        let Ok(Applied::Operation { id, .. }) = force(&mut world, None) else { panic!() };
+        let Ok(CommandResult::Operation { id, .. }) = force(&mut world, None) else { panic!() };
         for _ in 0..lost_after {
             world.step();
         }
@@ -80,13 +80,13 @@ fn the_quarantined_go_only_by_an_order() {
     let lost = world.db().replicas.keys().copied().find(|r| world.db().is_quarantined(*r)).unwrap();
     let d = world.db().clone();
     for change in [
-        Change::MarkReplica { replica: lost, state: ReplicaState::Up },
-        Change::Join { current: Configuration::new(d.current.primary, [lost], 1) },
+        DatabaseChange::MarkReplica { replica: lost, state: ReplicaState::Up },
+        DatabaseChange::Join { current: Configuration::new(d.current.primary, [lost], 1) },
     ] {
         let refused = world.map.apply(Command::Reconfigure { database: d.id, version: d.version, change });
-        assert!(matches!(refused, Err(Refusal::Unsafe(_))), "{refused:?}");
+        assert!(matches!(refused, Err(CommandError::Unsafe(_))), "{refused:?}");
     }
-    let change = Change::DropReplica { replica: lost };
+    let change = DatabaseChange::DropReplica { replica: lost };
     world.map.apply(Command::Reconfigure { database: d.id, version: d.version, change }).unwrap();
     assert!(!world.db().replicas.contains_key(&lost));
 }
@@ -119,7 +119,7 @@ fn a_named_candidate_that_does_not_answer_is_refused_with_the_reason() {
 fn a_suspected_node_that_answers_keeps_its_primary() {
     let mut world = World::new(4);
     let reports = world.reports();
-    let view = View {
+    let view = ClusterView {
         me: world.me,
         now_ms: world.now,
         unix_ms: world.now,
@@ -147,13 +147,13 @@ fn an_incomplete_copy_recovers_when_no_other_is_left() {
     let record = world.db().clone();
     let floor = world.replicas[&survivor].position;
     let state = ReplicaState::Incomplete { floor };
-    world.apply(&record, Change::MarkReplica { replica: survivor, state });
+    world.apply(&record, DatabaseChange::MarkReplica { replica: survivor, state });
     assert!(world.db().is_barred(survivor));
     world.down.clear();
     world.lose_node(2);
     world.lose_node(3);
     world.run_until("lost", |w| matches!(w.db().phase, Phase::QuorumLost { .. }));
-    let Ok(Applied::Operation { id, .. }) = force(&mut world, None) else { panic!() };
+    let Ok(CommandResult::Operation { id, .. }) = force(&mut world, None) else { panic!() };
     world.run_until("recovered", |w| w.operation(id).state.is_over());
     assert_eq!(world.operation(id).state, OperationState::Done);
     assert_eq!((world.db().current.primary, world.db().epoch.data_loss), (survivor, 1));
@@ -168,13 +168,13 @@ fn a_complete_survivor_goes_before_an_incomplete_one() {
     let incomplete = world.db().replicas_on(NodeId(4)).next();
     assert_eq!(incomplete, None);
     let record = world.db().clone();
-    world.apply(&record, Change::AllocateReplica { node: NodeId(4) });
+    world.apply(&record, DatabaseChange::AllocateReplica { node: NodeId(4) });
     let incomplete = world.db().replicas_on(NodeId(4)).next().unwrap();
     let floor = Position::default();
     let record = world.db().clone();
     world.apply(
         &record,
-        Change::MarkReplica { replica: incomplete, state: ReplicaState::Incomplete { floor } },
+        DatabaseChange::MarkReplica { replica: incomplete, state: ReplicaState::Incomplete { floor } },
     );
     world.step();
     let mut further = world.replicas[&complete].clone();
@@ -186,7 +186,7 @@ fn a_complete_survivor_goes_before_an_incomplete_one() {
     assert!(world.db().is_quarantined(incomplete), "it is kept as it is");
 }
 
-/// The map accepts the change only from the current attempt of a forced recovery (I10).
+/// The map accepts the change only from the current attempt of a forced recovery (safety:loss-by-order-only).
 #[test]
 fn nothing_but_an_operators_order_recovers_by_force() {
     let mut world = without_quorum();
@@ -195,39 +195,39 @@ fn nothing_but_an_operators_order_recovers_by_force() {
     let survivor = record.replicas_on(NodeId(2)).next().unwrap();
     let quarantined = record.replicas.keys().copied().filter(|r| *r != survivor).collect();
     let (database, version) = (world.id, record.version);
-    let change = Change::Recover { coordinator, survivor, quarantined };
+    let change = DatabaseChange::Recover { coordinator, survivor, quarantined };
     let bare = Command::Reconfigure { database, version, change: change.clone() };
     let advance = |operation, attempt, version| Command::Advance {
         operation,
         attempt,
-        step: Step::Recovering { survivor },
+        step: OperationStep::Recovering { survivor },
         change: Some((version, change.clone())),
         now_ms: 0,
     };
     // Tried without an operation, and with an ended and a running operation of another kind.
-    assert!(matches!(world.map.apply(bare.clone()), Err(Refusal::Unsafe(_))));
+    assert!(matches!(world.map.apply(bare.clone()), Err(CommandError::Unsafe(_))));
     let created = *world.map.operations.keys().next().unwrap();
     let attempt = world.operation(created).attempt;
     assert!(world.map.apply(advance(created, attempt, version)).is_err());
     world.map.operations.get_mut(&created).unwrap().state = OperationState::Running;
-    assert!(matches!(world.map.apply(advance(created, attempt, version)), Err(Refusal::Unsafe(_))));
+    assert!(matches!(world.map.apply(advance(created, attempt, version)), Err(CommandError::Unsafe(_))));
     world.map.operations.get_mut(&created).unwrap().state = OperationState::Done;
     assert_eq!(*world.db(), record, "a refused command changes nothing");
 
-    let Ok(Applied::Operation { id, .. }) = force(&mut world, None) else { panic!() };
+    let Ok(CommandResult::Operation { id, .. }) = force(&mut world, None) else { panic!() };
     let version = world.db().version;
     let claim = |attempt| Command::Claim { operation: id, attempt, owner: NodeId(4), now_ms: 0 };
     world.map.apply(claim(0)).unwrap();
     world.map.apply(claim(1)).unwrap();
-    assert!(matches!(world.map.apply(bare), Err(Refusal::Unsafe(_))), "not beside the order either");
+    assert!(matches!(world.map.apply(bare), Err(CommandError::Unsafe(_))), "not beside the order either");
     let stale = world.map.apply(advance(id, 1, version));
-    assert!(matches!(stale, Err(Refusal::Superseded { attempt: 2, .. })), "{stale:?}");
+    assert!(matches!(stale, Err(CommandError::Superseded { attempt: 2, .. })), "{stale:?}");
     assert_eq!(world.db().epoch.data_loss, 0);
     let mut taken_back = world.map.clone();
     let cancel = Command::CancelOperation { operation: id, attempt: None, because: None, now_ms: 0 };
     taken_back.apply(cancel).unwrap();
     let (attempt, newest) = (taken_back.operations[&id].attempt, taken_back.databases[&world.id].version);
-    assert!(matches!(taken_back.apply(advance(id, attempt, newest)), Err(Refusal::Unsafe(_))));
+    assert!(matches!(taken_back.apply(advance(id, attempt, newest)), Err(CommandError::Unsafe(_))));
     world.map.apply(advance(id, 2, version)).unwrap();
     assert_eq!(world.db().epoch.data_loss, 1);
 }

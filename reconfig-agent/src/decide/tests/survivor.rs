@@ -12,7 +12,7 @@ fn alone(nodes: u64, lose: impl Fn(&mut World)) -> World {
     assert!(world.commit());
     lose(&mut world);
     let (d, coordinator) = (world.db().clone(), world.me);
-    world.apply(&d, Change::Elect { coordinator });
+    world.apply(&d, DatabaseChange::Elect { coordinator });
     world.run_until("promoting", |w| w.progress.promoted.is_some());
     world
 }
@@ -38,7 +38,7 @@ fn heals_without_loss(mut world: World) {
 }
 
 fn recover(world: &mut World, candidate: Option<NodeId>) -> OperationState {
-    let Applied::Operation { id, .. } = force(world, candidate).unwrap() else { panic!() };
+    let CommandResult::Operation { id, .. } = force(world, candidate).unwrap() else { panic!() };
     world.run_until("the end of the order", |w| w.operation(id).state.is_over());
     world.operation(id).state.clone()
 }
@@ -111,12 +111,12 @@ fn no_other_candidate_replaces_the_elected_primary() {
 fn the_order_is_refused_while_a_node_runs_the_previous_release() {
     let mut world = alone(3, lose_both_nodes);
     world.map.nodes.get_mut(&NodeId(3)).unwrap().version = "0.2.0".into();
-    assert!(matches!(force(&mut world, None), Err(Refusal::WrongPhase(_))));
+    assert!(matches!(force(&mut world, None), Err(CommandError::WrongPhase(_))));
 }
 
 #[test]
 fn explain_failover_suggests_the_recovery_only_where_it_would_run() {
-    let suggests = |world: &mut World| ask(world).verdict.iter().any(|line| line.contains("FORCE RECOVER"));
+    let suggests = |world: &mut World| ask(world).summary.iter().any(|line| line.contains("FORCE RECOVER"));
     assert!(!suggests(&mut alone(3, |_| ())), "the voters respond");
     let mut world = alone(3, lose_both_nodes);
     assert!(suggests(&mut world));

@@ -21,11 +21,11 @@ pub(super) struct Fake {
 }
 
 impl Fake {
-    pub fn write_row(&mut self, reign: Epoch) {
-        self.position.epoch = reign;
+    pub fn write_row(&mut self, term: Epoch) {
+        self.position.epoch = term;
         self.position.lsn.0 += 1;
-        if self.rows.iter().all(|(row, _)| *row != reign) {
-            self.rows.push((reign, self.position.timeline));
+        if self.rows.iter().all(|(row, _)| *row != term) {
+            self.rows.push((term, self.position.timeline));
         }
     }
 }
@@ -37,15 +37,15 @@ pub(super) struct World {
     pub now: u64,
     pub replicas: BTreeMap<ReplicaId, Fake>,
     pub down: BTreeMap<NodeId, NodeDown>,
-    pub progress: Progress,
+    pub progress: TermProgress,
     pub timers: Timers,
     pub unwell_since: BTreeMap<ReplicaId, u64>,
     /// The highest position acknowledged to a client.
     pub acknowledged: Lsn,
-    pub refused: Vec<Refusal>,
-    pub claims: BTreeMap<OperationId, Claim>,
+    pub refused: Vec<CommandError>,
+    pub claims: BTreeMap<OperationId, OperationClaim>,
     /// Every step that was recorded.
-    pub steps: Vec<Step>,
+    pub steps: Vec<OperationStep>,
     /// Whether rewinds succeed.
     pub rewinds: bool,
     /// Replicas that have not reported.
@@ -59,7 +59,7 @@ pub(super) struct World {
     /// Nodes on which PostgreSQL does not start.
     pub broken: BTreeSet<NodeId>,
     /// The last reports of copies that failed or were impaired.
-    pub given_up: BTreeMap<ReplicaId, Heard>,
+    pub given_up: BTreeMap<ReplicaId, LastReport>,
 }
 
 impl World {
@@ -79,7 +79,7 @@ impl World {
                 now_ms: 0,
             })
             .unwrap();
-        let Applied::Operation { database: id, .. } = created else { panic!() };
+        let CommandResult::Operation { database: id, .. } = created else { panic!() };
         let timers = Timers { replace_after: 15_000, ..Timers::default() };
         let mut world = World {
             map,
@@ -88,7 +88,7 @@ impl World {
             now: 1_000,
             replicas: BTreeMap::new(),
             down: BTreeMap::new(),
-            progress: Progress::new(Epoch::new(0, 1, 0)),
+            progress: TermProgress::new(Epoch::new(0, 1, 0)),
             timers,
             unwell_since: BTreeMap::new(),
             acknowledged: Lsn(0),
@@ -115,7 +115,7 @@ impl World {
         let d = self.db();
         self.replicas
             .get(&d.current.primary)
-            .is_some_and(|f| f.alive && matches!(f.gate, GateReport::Open(e) if e.same_reign(d.epoch)))
+            .is_some_and(|f| f.alive && matches!(f.gate, GateReport::Open(e) if e.same_term(d.epoch)))
     }
 
     /// Does what agents do without orders: build missing replicas, restart stopped ones, follow the primary.
@@ -143,10 +143,10 @@ impl World {
             }
             if d.phase == Phase::Creating && *id == d.current.primary {
                 fake.role = InstanceRole::Primary;
-                fake.since = d.epoch.reign();
+                fake.since = d.epoch.term();
                 fake.run = RunState::Running;
-                fake.position = Position { epoch: d.epoch.reign(), lsn: Lsn(100), timeline: Timeline(1) };
-                fake.rows = vec![(d.epoch.reign(), Timeline(1))];
+                fake.position = Position { epoch: d.epoch.term(), lsn: Lsn(100), timeline: Timeline(1) };
+                fake.rows = vec![(d.epoch.term(), Timeline(1))];
                 continue;
             }
             let settled = matches!(d.phase, Phase::Creating | Phase::Stable | Phase::Joint);
@@ -162,9 +162,9 @@ impl World {
             let fresh = fake.run == RunState::Building;
             if fresh && matches!(d.phase, Phase::Promoting { .. }) {
                 fake.run = RunState::Running;
-                fake.follows = Some(d.epoch.reign());
+                fake.follows = Some(d.epoch.term());
             }
-            if settled && fake.promise <= d.epoch.reign() {
+            if settled && fake.promise <= d.epoch.term() {
                 fake.role = InstanceRole::Standby;
                 if fake.run == RunState::Divergent && d.is_barred(*id) {
                     match position::fork(&d.lineage, &fake.position) {
@@ -178,12 +178,12 @@ impl World {
                 let prefix = position::relate(&d.lineage, &fake.position) == position::Relation::Prefix;
                 if fresh || prefix {
                     fake.run = RunState::Running;
-                    fake.follows = Some(d.epoch.reign());
+                    fake.follows = Some(d.epoch.term());
                 } else {
                     fake.run = RunState::Divergent;
                 }
             }
-            if fake.follows.is_some_and(|e| e.same_reign(d.epoch)) && fake.promise <= d.epoch.reign() {
+            if fake.follows.is_some_and(|e| e.same_term(d.epoch)) && fake.promise <= d.epoch.term() {
                 fake.position = primary.position;
                 (fake.rows, fake.left) = (primary.rows.clone(), primary.left.clone());
             }
@@ -192,7 +192,7 @@ impl World {
         self.replicas.retain(|id, _| known.contains(id));
     }
 
-    pub fn reports(&mut self) -> BTreeMap<ReplicaId, Heard> {
+    pub fn reports(&mut self) -> BTreeMap<ReplicaId, LastReport> {
         let d = self.db().clone();
         let mut all = self.given_up.clone();
         for (id, fake) in &self.replicas {
@@ -232,8 +232,8 @@ impl World {
                 sessions: 0,
                 size_bytes: 0,
             };
-            let unwell_since_ms = self.unwell_since.get(id).copied();
-            let heard = Heard { report, at_ms: self.now, unwell_since_ms, led: None };
+            let unhealthy_since_ms = self.unwell_since.get(id).copied();
+            let heard = LastReport { report, at_ms: self.now, unhealthy_since_ms, last_open_term: None };
             if matches!(heard.report.run, RunState::Failed(_) | RunState::Impaired(_)) {
                 self.given_up.insert(*id, heard.clone());
             } else {
@@ -244,8 +244,8 @@ impl World {
         all
     }
 
-    pub fn view<'a>(&'a self, reports: &'a BTreeMap<ReplicaId, Heard>) -> View<'a> {
-        View {
+    pub fn view<'a>(&'a self, reports: &'a BTreeMap<ReplicaId, LastReport>) -> ClusterView<'a> {
+        ClusterView {
             me: self.me,
             now_ms: self.now,
             unix_ms: self.now,
@@ -274,8 +274,8 @@ impl World {
             if let Some(f) = self.replicas.get_mut(voter)
                 && node_up
                 && f.alive
-                && f.promise <= d.epoch.reign()
-                && f.follows.is_some_and(|e| e.same_reign(d.epoch))
+                && f.promise <= d.epoch.term()
+                && f.follows.is_some_and(|e| e.same_term(d.epoch))
             {
                 f.position = at;
                 acks += 1;
@@ -293,37 +293,41 @@ impl World {
         self.agents();
         let reports = self.reports();
         let d = self.db().clone();
-        let reign = d.epoch.reign();
-        if self.progress.reign != reign {
-            self.progress = Progress::new(reign);
+        let term = d.epoch.term();
+        if self.progress.term != term {
+            self.progress = TermProgress::new(term);
         }
         self.progress.enter(d.phase.name(), self.now);
         let acts = { next(&self.view(&reports), &d, &self.progress) };
         let mut changed = false;
         for act in acts {
             match act {
-                Act::Elect(trigger) if !changed => {
+                Decision::Elect(trigger) if !changed => {
                     changed = true;
-                    self.apply(&d, Change::Elect { coordinator: self.me });
-                    self.progress = Progress::new(self.db().epoch.reign());
+                    self.apply(&d, DatabaseChange::Elect { coordinator: self.me });
+                    self.progress = TermProgress::new(self.db().epoch.term());
                     self.progress.trigger = Some(trigger);
                 }
-                Act::Propose { change, .. } if !changed => {
+                Decision::Propose { change, .. } if !changed => {
                     changed = true;
                     self.apply(&d, change);
                 }
-                Act::Order(order) => {
-                    let (kind, replica, epoch) = (order.what.kind(), order.replica, order.epoch);
+                Decision::Order(order) => {
+                    let (kind, replica, epoch) = (order.action.kind(), order.replica, order.epoch);
                     let outcome = self.obey(&d, order);
                     self.progress.on_reply(kind, replica, epoch, outcome, self.now, 150);
                 }
-                Act::Claim { operation, attempt } => {
+                Decision::Claim { operation, attempt } => {
                     let (owner, now_ms) = (self.me, self.now);
                     let claim = Command::Claim { operation, attempt, owner, now_ms };
-                    let Ok(Applied::Attempt(attempt)) = self.map.apply(claim) else { panic!("not claimed") };
-                    self.claims.insert(operation, Claim { attempt, since_ms: self.now });
+                    let Ok(CommandResult::Attempt(attempt)) = self.map.apply(claim) else {
+                        panic!("not claimed")
+                    };
+                    self.claims.insert(operation, OperationClaim { attempt, since_ms: self.now });
                 }
-                Act::Advance { operation, attempt, step, change, .. } if change.is_none() || !changed => {
+                Decision::Advance { operation, attempt, step, change, .. }
+                    if change.is_none() || !changed =>
+                {
                     changed |= change.is_some();
                     self.steps.push(step.clone());
                     let change = change.map(|c| (d.version, c));
@@ -333,36 +337,36 @@ impl World {
                         self.refused.push(refusal);
                     }
                 }
-                Act::GiveUp { operation, attempt, because } => {
+                Decision::Abort { operation, attempt, because } => {
                     let (attempt, because, now_ms) = (Some(attempt), Some(because), self.now);
                     let cancel = Command::CancelOperation { operation, attempt, because, now_ms };
                     self.map.apply(cancel).unwrap();
                 }
-                Act::EndOperation { operation, attempt, state, .. } => {
+                Decision::EndOperation { operation, attempt, state, .. } => {
                     let end = Command::EndOperation { operation, attempt, state, now_ms: self.now };
                     self.map.apply(end).unwrap();
                 }
                 _ => {}
             }
         }
-        // An open primary's WAL holds every acknowledged commit (I1).
+        // An open primary's WAL holds every acknowledged commit (safety:durable-commits).
         if self.map.databases.contains_key(&self.id) && self.is_open() {
             let primary = &self.replicas[&self.db().current.primary];
             assert!(primary.position.lsn >= self.acknowledged, "an acknowledged commit is lost");
         }
     }
 
-    pub fn apply(&mut self, d: &Database, change: Change) {
+    pub fn apply(&mut self, d: &Database, change: DatabaseChange) {
         let command = Command::Reconfigure { database: d.id, version: d.version, change };
         if let Err(refusal) = self.map.apply(command)
-            && !matches!(refusal, Refusal::Stale { .. })
+            && !matches!(refusal, CommandError::Stale { .. })
         {
             self.refused.push(refusal);
         }
     }
 
-    pub fn obey(&mut self, d: &Database, order: Order) -> Result<Reply, Failure> {
-        let unreachable = Failure::Unreachable("down".into());
+    pub fn obey(&mut self, d: &Database, order: Order) -> Result<OrderReply, OrderError> {
+        let unreachable = OrderError::Unreachable("down".into());
         let node = d.node_of(order.replica).ok_or(unreachable.clone())?;
         assert!(!d.is_quarantined(order.replica), "a quarantined replica is left alone: {order:?}");
         if self.down.contains_key(&node) {
@@ -371,25 +375,31 @@ impl World {
         let attached = |w: &World, r: ReplicaId| {
             w.replicas.get(&r).is_some_and(|f| {
                 f.alive
-                    && f.follows.is_some_and(|e| e.same_reign(order.epoch))
+                    && f.follows.is_some_and(|e| e.same_term(order.epoch))
                     && !w.down.contains_key(&d.node_of(r).unwrap())
             })
         };
         let any_voter = d.current.voters.iter().any(|v| attached(self, *v));
-        let fake = self.replicas.get_mut(&order.replica).ok_or(Failure::NotHere(order.replica))?;
-        if order.epoch.reign() < fake.promise {
-            return Err(Failure::Promised { replica: order.replica, promise: fake.promise });
+        let fake = self.replicas.get_mut(&order.replica).ok_or(OrderError::NotHere(order.replica))?;
+        if order.epoch.term() < fake.promise {
+            return Err(OrderError::Promised { replica: order.replica, promise: fake.promise });
         }
-        if !matches!(order.what, What::Checkpoint | What::PrepareSource | What::Barrier { .. } | What::Open) {
-            fake.promise = order.epoch.reign();
+        if !matches!(
+            order.action,
+            OrderAction::Checkpoint
+                | OrderAction::PrepareSource
+                | OrderAction::Barrier { .. }
+                | OrderAction::Open
+        ) {
+            fake.promise = order.epoch.term();
         }
-        Ok(match order.what {
-            What::Fence => {
+        Ok(match order.action {
+            OrderAction::Fence => {
                 fake.follows = None;
                 if fake.role == InstanceRole::Primary {
                     fake.gate = GateReport::Held;
                 }
-                Reply::Fenced(Fenced {
+                OrderReply::Fenced(Fenced {
                     position: (fake.alive && matches!(fake.run, RunState::Running | RunState::Divergent))
                         .then_some(fake.position),
                     role: fake.role,
@@ -397,17 +407,17 @@ impl World {
                     note: String::new(),
                 })
             }
-            What::Promote { uuid, .. } => {
+            OrderAction::Promote { uuid, .. } => {
                 let promoted = fake.role != InstanceRole::Primary;
                 fake.role = InstanceRole::Primary;
                 if promoted {
-                    fake.since = order.epoch.reign();
+                    fake.since = order.epoch.term();
                     fake.left.push((fake.position.timeline, fake.position.lsn));
                     fake.position.timeline.0 += 1;
                 }
                 let rows = fake.rows.clone();
-                fake.write_row(order.epoch.reign());
-                Reply::Promoted(Promoted {
+                fake.write_row(order.epoch.term());
+                OrderReply::Promoted(PromoteReply {
                     promoted,
                     since: fake.since,
                     timeline: fake.position.timeline,
@@ -417,35 +427,35 @@ impl World {
                     uuid,
                 })
             }
-            What::Attach { .. } if matches!(fake.run, RunState::Failed(_)) => {
-                return Err(Failure::Instance("it does not run".into()));
+            OrderAction::Attach { .. } if matches!(fake.run, RunState::Failed(_)) => {
+                return Err(OrderError::Instance("it does not run".into()));
             }
-            What::Attach { history, .. } => {
+            OrderAction::Attach { history, .. } => {
                 if position::relate(&history, &fake.position) == position::Relation::Divergent {
                     fake.run = RunState::Divergent;
-                    return Err(Failure::Divergent {
+                    return Err(OrderError::Divergent {
                         replica: order.replica,
                         lsn: fake.position.lsn,
                         timeline: fake.position.timeline,
                     });
                 }
-                fake.follows = Some(order.epoch.reign());
+                fake.follows = Some(order.epoch.term());
                 fake.role = InstanceRole::Standby;
-                Reply::Done
+                OrderReply::Done
             }
-            What::Barrier { .. } => {
-                fake.write_row(order.epoch.reign());
+            OrderAction::Barrier { .. } => {
+                fake.write_row(order.epoch.term());
                 if !any_voter && !d.is_read_only() {
-                    return Err(Failure::Instance("nobody acknowledges".into()));
+                    return Err(OrderError::Instance("nobody acknowledges".into()));
                 }
-                Reply::Passed { lsn: fake.position.lsn }
+                OrderReply::Passed { lsn: fake.position.lsn }
             }
-            What::Open => {
-                fake.gate = GateReport::Open(order.epoch.reign());
-                Reply::Done
+            OrderAction::Open => {
+                fake.gate = GateReport::Open(order.epoch.term());
+                OrderReply::Done
             }
-            What::Checkpoint | What::PrepareSource => Reply::Done,
-            What::Retire { .. } => {
+            OrderAction::Checkpoint | OrderAction::PrepareSource => OrderReply::Done,
+            OrderAction::Retire { .. } => {
                 let at = fake.position;
                 fake.role = InstanceRole::Standby;
                 fake.gate = GateReport::Closed;
@@ -454,7 +464,7 @@ impl World {
                         self.replicas.get_mut(voter).unwrap().position = at;
                     }
                 }
-                Reply::Retired { kept: 0, cut: 0 }
+                OrderReply::Retired { kept: 0, cut: 0 }
             }
         })
     }

@@ -3,9 +3,9 @@
 //! PostgreSQL logs every refused connection, and a start can take hours. So the probe reads the status line of
 //! `postmaster.pid`, as `pg_ctl` does, and connects when that says `ready`.
 
-use super::Process;
+use super::PostmasterState;
 use crate::instance::error::InstanceError;
-use crate::instance::session::{Purpose, Session, within};
+use crate::instance::session::{SqlPurpose, SqlSession, within};
 use crate::instance::{Inner, orphan, stall};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ const BLIND_ATTEMPT: Duration = Duration::from_secs(60);
 const REPLAY_POLL: Duration = Duration::from_millis(100);
 
 /// Returns the first session. Until then, publishes the state of a standby that runs without SQL.
-pub async fn first_session(inner: &Inner, pid: u32) -> Session {
+pub async fn first_session(inner: &Inner, pid: u32) -> SqlSession {
     let session = tokio::select! {
         session = connect_when_ready(inner, pid) => session,
         never = watch_without_sql(inner, pid) => match never {},
@@ -30,13 +30,13 @@ pub async fn first_session(inner: &Inner, pid: u32) -> Session {
     session
 }
 
-async fn connect_when_ready(inner: &Inner, pid: u32) -> Session {
+async fn connect_when_ready(inner: &Inner, pid: u32) -> SqlSession {
     let began = Instant::now();
     let (mut attempted, mut pause) = (began, FIRST_POLL);
     loop {
         if is_ready(inner, pid).await || attempted.elapsed() > BLIND_ATTEMPT {
             let connect = async {
-                let session = Session::open(&inner.paths.sockets, Purpose::Quick).await?;
+                let session = SqlSession::open(&inner.paths.sockets, SqlPurpose::Quick).await?;
                 session.rows("probe", stall::PROBE).await?;
                 Ok::<_, InstanceError>(session)
             };
@@ -81,7 +81,11 @@ async fn watch_without_sql(inner: &Inner, pid: u32) -> Infallible {
     tracing::info!(%database, %replica, pid, "the standby accepts no connections yet and takes part without SQL");
     inner.without_sql.begin();
     loop {
-        let now = if orphan::is_stopped(pid) { Process::Hung { pid } } else { Process::Running { pid } };
+        let now = if orphan::is_stopped(pid) {
+            PostmasterState::Hung { pid }
+        } else {
+            PostmasterState::Running { pid }
+        };
         inner.process.send_if_modified(|state| std::mem::replace(state, now.clone()) != now);
         tokio::time::sleep(REPLAY_POLL).await;
     }

@@ -1,7 +1,7 @@
 //! Postmasters that die, hang, or outlive their daemon.
 
 use super::fixture::*;
-use crate::instance::{Process, StopMode};
+use crate::instance::{PostmasterState, StopMode};
 use rustix::process::{Pid, Signal, kill_process};
 use std::time::Instant;
 
@@ -31,7 +31,10 @@ async fn a_killed_primary_is_noticed_and_starts_as_a_standby() {
     let state = wait_for(&primary, |state| !state.is_live()).await;
     let noticed = begin.elapsed();
     println!("TIMING death noticed: {:.1} ms", noticed.as_secs_f64() * 1e3);
-    assert!(matches!(&state, Process::Exited { reason, .. } if reason.contains("signal: 9")), "{state:?}");
+    assert!(
+        matches!(&state, PostmasterState::Exited { reason, .. } if reason.contains("signal: 9")),
+        "{state:?}"
+    );
 
     timed("start (after kill -9, backends around)", primary.start()).await.unwrap();
     assert!(work.await.unwrap().is_err());
@@ -50,13 +53,16 @@ async fn a_stopped_postmaster_is_hung_and_recovers_or_is_killed() {
     let pid = primary.process().borrow().pid().unwrap();
     let begin = Instant::now();
     kill(pid, Signal::STOP);
-    assert_eq!(wait_for(&primary, |s| *s == Process::Hung { pid }).await, Process::Hung { pid });
+    assert_eq!(
+        wait_for(&primary, |s| *s == PostmasterState::Hung { pid }).await,
+        PostmasterState::Hung { pid }
+    );
     println!("TIMING hang noticed: {:.1} ms", begin.elapsed().as_secs_f64() * 1e3);
     kill(pid, Signal::CONT);
-    wait_for(&primary, |s| *s == Process::Running { pid }).await;
+    wait_for(&primary, |s| *s == PostmasterState::Running { pid }).await;
     kill(pid, Signal::STOP);
     timed("stop of a stopped postmaster", primary.stop(StopMode::Fast, WAIT)).await.unwrap();
-    assert_eq!(*primary.process().borrow(), Process::Down);
+    assert_eq!(*primary.process().borrow(), PostmasterState::Down);
     primary.start().await.unwrap();
 }
 
@@ -78,7 +84,7 @@ async fn an_orphaned_postmaster_is_replaced() {
         let next = world.instance(1);
         timed("start (orphan there)", next.start()).await.unwrap();
         assert_ne!(next.process().borrow().pid(), Some(pid));
-        wait_for(&earlier, |s| matches!(s, Process::Exited { .. })).await;
+        wait_for(&earlier, |s| matches!(s, PostmasterState::Exited { .. })).await;
         assert!(next.progress().await.unwrap().in_recovery);
         stop(&next).await;
     }

@@ -1,7 +1,7 @@
 //! Instances in a temporary directory, and a relay in the place of the tunnel.
 
-use crate::instance::{Bootstrap, Instance, Limits, OsUser, Paths, Postgres, SOCKET_NAME};
-use crate::instance::{InstanceError, Process, StopMode, spawn};
+use crate::instance::{Bootstrap, Instance, InstanceLimits, OsUser, Paths, Postgres, SOCKET_NAME};
+use crate::instance::{InstanceError, PostmasterState, StopMode, spawn};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::{DatabaseId, Epoch, ReplicaId};
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ pub struct World {
     pg: Arc<Postgres>,
     pub user: OsUser,
     instances: parking_lot::Mutex<Vec<Instance>>,
-    pub limits: Limits,
+    pub limits: InstanceLimits,
 }
 
 impl World {
@@ -50,7 +50,7 @@ impl World {
             pg: Postgres::locate(None).unwrap(),
             user: OsUser::for_instances().unwrap(),
             instances: Default::default(),
-            limits: Limits { shared_buffers_mib: 16, ..Limits::default() },
+            limits: InstanceLimits { shared_buffers_mib: 16, ..InstanceLimits::default() },
         }
     }
 
@@ -152,7 +152,7 @@ pub async fn eventually<F: Future<Output = bool>>(what: &str, mut check: impl Fn
     }
 }
 
-pub async fn wait_for(instance: &Instance, what: impl FnMut(&Process) -> bool) -> Process {
+pub async fn wait_for(instance: &Instance, what: impl FnMut(&PostmasterState) -> bool) -> PostmasterState {
     let mut process = instance.process();
     tokio::time::timeout(WAIT, process.wait_for(what)).await.unwrap().unwrap().clone()
 }

@@ -1,7 +1,7 @@
 //! PostgreSQL pitfalls that no other test covers (docs/internals/testing.md).
 
 use super::fixture::*;
-use crate::instance::{InstanceError, Limits, Process};
+use crate::instance::{InstanceError, InstanceLimits, PostmasterState};
 use rustix::process::{Pid, Signal, kill_process};
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ async fn a_commit_that_was_not_acknowledged_is_not_shown_by_a_restart() {
     let backend: i32 = value(&app, "SELECT pg_backend_pid()").await.parse().unwrap();
     kill_process(Pid::from_raw(backend).unwrap(), Signal::KILL).unwrap();
     let state = wait_for(&primary, |state| !state.is_live()).await;
-    assert!(matches!(state, Process::Exited { .. }), "{state:?}");
+    assert!(matches!(state, PostmasterState::Exited { .. }), "{state:?}");
     assert!(commit.await.unwrap().is_err(), "nobody was told that it is safe");
     primary.start().await.unwrap();
     assert!(primary.progress().await.unwrap().in_recovery);
@@ -78,7 +78,7 @@ async fn a_standby_that_lost_its_stream_is_back_at_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_slot_does_not_fill_the_disk() {
     let mut world = World::new();
-    world.limits = Limits {
+    world.limits = InstanceLimits {
         max_slot_wal_keep_size_mib: 32,
         wal_keep_size_mib: 0,
         max_wal_size_mib: 64,

@@ -2,7 +2,7 @@
 
 use super::fixture::*;
 use crate::instance::InstanceError;
-use crate::instance::commit::MAX_REIGNS;
+use crate::instance::commit::MAX_TERMS;
 use quorate_model::Epoch;
 use std::time::Duration;
 use uuid::Uuid;
@@ -38,7 +38,7 @@ async fn barrier_signalled_by(function: &str) -> Result<quorate_model::Lsn, Inst
 #[tokio::test(flavor = "multi_thread")]
 async fn a_barrier_whose_wait_was_cancelled_is_in_doubt() {
     let outcome = barrier_signalled_by("pg_cancel_backend").await;
-    assert!(matches!(outcome, Err(InstanceError::Doubt { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(InstanceError::Unconfirmed { .. })), "{outcome:?}");
 }
 
 /// A backend terminated during the wait has committed locally but cannot reply.
@@ -90,19 +90,19 @@ async fn slots_follow_the_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_very_many_reigns_the_latest_are_kept() {
+async fn of_very_many_terms_the_latest_are_kept() {
     let world = World::new();
     let primary = world.primary(1).await;
     let admin = connect(&primary, "postgres").await;
     let many = "SET synchronous_commit = local; INSERT INTO quorate.reigns SELECT 0, g, 1 FROM generate_series(2, 2000) g";
     admin.batch_execute(many).await.unwrap();
-    for reign in [3000, 3001] {
-        primary.write_epoch_alone(Epoch::new(0, reign, 0), Uuid::from_u128(2), WAIT).await.unwrap();
+    for term in [3000, 3001] {
+        primary.write_epoch_alone(Epoch::new(0, term, 0), Uuid::from_u128(2), WAIT).await.unwrap();
     }
     let rows = primary.promote().await.unwrap().rows;
-    assert_eq!(rows.len(), MAX_REIGNS + 1);
+    assert_eq!(rows.len(), MAX_TERMS + 1);
     assert_eq!(rows.last().unwrap().0, Epoch::new(0, 3001, 0));
-    assert_eq!(rows.first().unwrap().0, Epoch::new(0, 2000 - (MAX_REIGNS as u64 - 2), 0));
+    assert_eq!(rows.first().unwrap().0, Epoch::new(0, 2000 - (MAX_TERMS as u64 - 2), 0));
 }
 
 /// A missing slot delays standbys after a promotion. A slot that reserves WAL on a standby fills its disk.

@@ -1,15 +1,15 @@
 //! A copy whose WAL left the history becomes a copy of the primary again, or is never used again.
 
 use super::fixture::*;
-use crate::instance::{Instance, InstanceError, Process, StopMode};
+use crate::instance::{Instance, InstanceError, PostmasterState, StopMode};
 use quorate_model::position::{Relation, fork, relate};
-use quorate_model::{Epoch, Lineage, Lsn, Position, Timeline};
+use quorate_model::{Epoch, HistoryEntry, Lsn, Position, Timeline};
 use rustix::process::{Pid, Signal, kill_process};
 use std::sync::atomic::Ordering;
 use uuid::Uuid;
 
-fn entry(primary: u64, timeline: u32, start_lsn: Lsn) -> Lineage {
-    Lineage {
+fn entry(primary: u64, timeline: u32, start_lsn: Lsn) -> HistoryEntry {
+    HistoryEntry {
         epoch: Epoch::new(0, primary, 0),
         timeline: Timeline(timeline),
         start_lsn,
@@ -22,7 +22,7 @@ struct Parted {
     world: World,
     former: Instance,
     primary: Instance,
-    lineage: Vec<Lineage>,
+    lineage: Vec<HistoryEntry>,
 }
 
 impl Parted {
@@ -75,9 +75,9 @@ impl Parted {
     async fn rewind(&self) {
         let relay = Relay::open(&self.former, &self.primary);
         timed("rewind", self.former.rewind(&self.former.paths().tunnel)).await.unwrap();
-        assert!(self.former.distrust().is_some(), "not to be trusted before it has answered");
+        assert!(self.former.unusable_reason().is_some(), "not to be trusted before it has answered");
         timed("start after the rewind", self.former.finish_rewind()).await.unwrap();
-        assert_eq!(self.former.distrust(), None);
+        assert_eq!(self.former.unusable_reason(), None);
         assert!(self.former.was_rewound());
         caught_up(&self.former, &self.primary).await;
         let app = connect(&self.former, "app").await;
@@ -94,9 +94,9 @@ impl Parted {
 }
 
 /// Writes a later term's epoch row, without a quorum.
-async fn advance(primary: &Instance, reign: u64) {
+async fn advance(primary: &Instance, term: u64) {
     let admin = connect(primary, "postgres").await;
-    admin.batch_execute(&format!("UPDATE quorate.epoch SET primary_epoch = {reign}")).await.unwrap();
+    admin.batch_execute(&format!("UPDATE quorate.epoch SET primary_epoch = {term}")).await.unwrap();
 }
 
 /// The configuration must be regenerated too, because pg_rewind copies the primary's.
@@ -150,7 +150,7 @@ async fn the_source_writes_a_checkpoint_first() {
     let early = former.rewind(&former.paths().tunnel).await;
     kill_process(checkpointer, Signal::CONT).unwrap();
     assert!(matches!(early, Err(InstanceError::SourceNotReady(_))), "{early:?}");
-    assert_eq!(former.distrust(), None, "nothing was touched");
+    assert_eq!(former.unusable_reason(), None, "nothing was touched");
     relay.cut();
     let parted = Parted::promoted(world, former, primary, fork).await;
     parted.primary.prepare_source().await.unwrap();
@@ -164,7 +164,7 @@ async fn an_unclean_target_is_recovered_first() {
     let parted = Parted::new().await;
     let pid = parted.former.process().borrow().pid().unwrap();
     kill_process(Pid::from_raw(pid as i32).unwrap(), Signal::KILL).unwrap();
-    wait_for(&parted.former, |state| matches!(state, Process::Exited { .. })).await;
+    wait_for(&parted.former, |state| matches!(state, PostmasterState::Exited { .. })).await;
     let signal = parted.former.paths().data.join("standby.signal");
     std::fs::write(&signal, "").unwrap();
     parted.primary.prepare_source().await.unwrap();
@@ -235,9 +235,9 @@ async fn an_interrupted_rewind_is_the_end_of_a_copy() {
     for handle in [parted.former.clone(), parted.world.instance(1)] {
         // Tried, such a start may wait for ever for a WAL that makes the directory consistent.
         let started = tokio::time::timeout(WAIT, handle.start()).await.expect("refused at once");
-        assert!(matches!(started, Err(InstanceError::Distrusted(_))), "{started:?}");
+        assert!(matches!(started, Err(InstanceError::Unusable(_))), "{started:?}");
         let again = handle.rewind(&tunnel).await;
-        assert!(matches!(again, Err(InstanceError::Distrusted(_))), "{again:?}");
+        assert!(matches!(again, Err(InstanceError::Unusable(_))), "{again:?}");
     }
     parted.former.destroy().await.unwrap();
     assert!(!parted.former.paths().rewinding.exists());
@@ -276,7 +276,7 @@ async fn the_same_timeline_twice_is_no_prefix_and_not_rewound() {
     let tried = second.rewind(&second.paths().tunnel).await;
     assert!(matches!(tried, Err(InstanceError::NotRewound(_))), "{tried:?}");
     let started = second.start().await;
-    assert!(matches!(started, Err(InstanceError::Distrusted(_))), "{started:?}");
+    assert!(matches!(started, Err(InstanceError::Unusable(_))), "{started:?}");
 }
 
 /// The tunnel's SQL connection uses this role, so it must allow only what pg_rewind needs.

@@ -2,7 +2,7 @@
 
 use super::fixture::*;
 use super::shim::Disk;
-use crate::instance::{Instance, InstanceError, Process, StopMode};
+use crate::instance::{Instance, InstanceError, PostmasterState, StopMode};
 use std::time::{Duration, Instant};
 
 async fn write(client: &tokio_postgres::Client) {
@@ -28,13 +28,16 @@ async fn a_standby_whose_flush_fails_is_never_started_again() {
     let disk = Disk::fails(&standby);
     write(&app).await;
     let state = wait_for(&standby, |state| !state.is_live()).await;
-    assert!(matches!(&state, Process::Exited { reason, .. } if reason.contains("could not f")), "{state:?}");
+    assert!(
+        matches!(&state, PostmasterState::Exited { reason, .. } if reason.contains("could not f")),
+        "{state:?}"
+    );
     // The disk is well again, which proves nothing.
     drop(disk);
     for handle in [standby.clone(), world.instance(2)] {
-        assert!(handle.distrust().is_some());
+        assert!(handle.unusable_reason().is_some());
         let started = handle.start().await;
-        assert!(matches!(started, Err(InstanceError::Distrusted(_))), "{started:?}");
+        assert!(matches!(started, Err(InstanceError::Unusable(_))), "{started:?}");
     }
     // Its place is taken by a copy under another id; of this one nothing is left.
     standby.destroy().await.unwrap();
@@ -53,7 +56,7 @@ async fn a_flush_that_fails_in_an_ordered_stop_counts_as_well() {
     let disk = Disk::fails(&primary);
     stop_in_order(&primary).await;
     drop(disk);
-    assert!(primary.distrust().is_some());
+    assert!(primary.unusable_reason().is_some());
 }
 
 /// The marker goes to the disk that has just failed.
@@ -68,10 +71,10 @@ async fn a_failed_flush_is_remembered_where_its_mark_cannot_be_written() {
     drop(disk);
     assert!(!primary.paths().distrusted.exists());
     let started = primary.start().await;
-    assert!(matches!(started, Err(InstanceError::Distrusted(_))), "{started:?}");
+    assert!(matches!(started, Err(InstanceError::Unusable(_))), "{started:?}");
     // For the next daemon it is written as soon as that can be done.
     std::fs::remove_dir_all(in_the_way.parent().unwrap()).unwrap();
-    eventually("the mark is written", || async { world.instance(1).distrust().is_some() }).await;
+    eventually("the mark is written", || async { world.instance(1).unusable_reason().is_some() }).await;
 }
 
 /// A read error does not prove that the marker is absent.
@@ -80,10 +83,10 @@ fn an_unreadable_marker_counts_as_present() {
     let world = World::new();
     let instance = world.instance(1);
     let mark = &instance.paths().distrusted;
-    assert_eq!(instance.distrust(), None);
+    assert_eq!(instance.unusable_reason(), None);
     std::fs::create_dir_all(mark.parent().unwrap()).unwrap();
     std::os::unix::fs::symlink(mark, mark).unwrap();
-    assert!(!mark.exists() && instance.distrust().is_some());
+    assert!(!mark.exists() && instance.unusable_reason().is_some());
 }
 
 /// Flushed data survives a full disk, so the replica is kept. It reports only the WAL that it has, and
@@ -105,7 +108,7 @@ async fn a_full_disk_is_waited_out() {
     .await;
     let end = primary.position().await.unwrap().lsn;
     standby.stop(StopMode::Immediate, WAIT).await.unwrap();
-    assert_eq!(standby.distrust(), None);
+    assert_eq!(standby.unusable_reason(), None);
     drop(disk);
     relay.cut();
     standby.start().await.unwrap();
@@ -126,22 +129,27 @@ async fn a_primary_whose_log_does_not_get_to_the_disk_is_hung() {
     // Written and not committed: nothing has to be flushed, and nothing is wrong.
     app.batch_execute("BEGIN; INSERT INTO t VALUES (1)").await.unwrap();
     let mut process = primary.process();
-    let quiet =
-        tokio::time::timeout(Duration::from_secs(3), process.wait_for(|s| *s != Process::Running { pid }));
+    let quiet = tokio::time::timeout(
+        Duration::from_secs(3),
+        process.wait_for(|s| *s != PostmasterState::Running { pid }),
+    );
     assert!(quiet.await.is_err(), "an open transaction is no stall");
     app.batch_execute("COMMIT").await.unwrap();
 
     let disk = Disk::hangs(&primary);
     let begin = Instant::now();
     let commit = tokio::spawn(async move { write(&app).await });
-    assert_eq!(wait_for(&primary, |s| *s == Process::Hung { pid }).await, Process::Hung { pid });
+    assert_eq!(
+        wait_for(&primary, |s| *s == PostmasterState::Hung { pid }).await,
+        PostmasterState::Hung { pid }
+    );
     println!("TIMING stalled log noticed: {:.1} ms", begin.elapsed().as_secs_f64() * 1e3);
     assert!(!commit.is_finished());
     let other = connect(&primary, "app").await;
     assert_eq!(value(&other, "SELECT 1").await, "1", "queries are answered all the while");
     drop(disk);
     commit.await.unwrap();
-    wait_for(&primary, |s| *s == Process::Running { pid }).await;
+    wait_for(&primary, |s| *s == PostmasterState::Running { pid }).await;
 }
 
 #[tokio::test]
@@ -150,7 +158,7 @@ async fn wiping_the_data_clears_its_storage_failure() {
     let instance = world.instance(1);
     instance.paths().prepare(&world.user).unwrap();
     instance.inner.storage_failed("could not fsync".to_owned()).await;
-    assert!(instance.distrust().is_some());
+    assert!(instance.unusable_reason().is_some());
     instance.inner.wipe().await.unwrap();
-    assert_eq!(instance.distrust(), None);
+    assert_eq!(instance.unusable_reason(), None);
 }

@@ -2,7 +2,7 @@
 //! `cargo test --release -p quorate-reconfig-agent instance::tests::timings -- --ignored --nocapture`.
 
 use super::fixture::*;
-use crate::instance::{Process, StopMode};
+use crate::instance::{PostmasterState, StopMode};
 use quorate_model::Epoch;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use std::collections::BTreeMap;
@@ -72,7 +72,7 @@ async fn steps() {
         let begin = Instant::now();
         let pid = rustix::process::Pid::from_raw(pid as i32).unwrap();
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
-        wait_for(&third, |state| matches!(state, Process::Exited { .. })).await;
+        wait_for(&third, |state| matches!(state, PostmasterState::Exited { .. })).await;
         times.0.entry("kill -9 noticed").or_default().push(begin.elapsed());
         times.take("start after kill -9", third.start()).await.unwrap();
     }

@@ -3,7 +3,7 @@
 use super::fixture::*;
 use crate::instance::position::segments;
 use crate::instance::wal::{PAGE_BYTES, SEGMENT_MIB};
-use crate::instance::{Instance, InstanceError, Process};
+use crate::instance::{Instance, InstanceError, PostmasterState};
 use quorate_model::{Epoch, Lsn, Timeline};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::time::Duration;
@@ -71,7 +71,7 @@ async fn a_standby_whose_log_ends_inside_a_record_follows_who_goes_on_before_it(
     assert!(matches!(refused, Err(InstanceError::Timeout { .. })), "PostgreSQL copes with it: {refused:?}");
     relay.cut();
 
-    timed("taking it off", standby.take_torn_off(end)).await.unwrap();
+    timed("taking it off", standby.remove_torn_record(end)).await.unwrap();
     standby.start().await.unwrap();
     assert_eq!(standby.position().await.unwrap().lsn, end, "nothing that was whole is gone");
     assert!(!standby.is_torn(end).await.unwrap());
@@ -109,7 +109,7 @@ async fn a_torn_standby_that_streams_ends_before_a_hole() {
     app.batch_execute("SELECT pg_switch_wal()").await.unwrap();
     app.batch_execute("INSERT INTO t VALUES (3)").await.unwrap();
     let state = wait_for(&standby, |state| !state.is_live()).await;
-    assert!(matches!(state, Process::Exited { .. }), "{state:?}");
+    assert!(matches!(state, PostmasterState::Exited { .. }), "{state:?}");
     let pg_wal = standby.paths().data.join("pg_wal");
     let log = segments(&pg_wal).unwrap();
     assert!(!pg_wal.join(log.name(Timeline(2), end)).exists(), "what the new primary wrote first");

@@ -1,7 +1,7 @@
 //! Positions read from files, compared with what PostgreSQL itself says, and starts that take long.
 
 use super::fixture::*;
-use crate::instance::lifecycle::{Role, START_DEADLINE};
+use crate::instance::lifecycle::{START_DEADLINE, StartRole};
 use crate::instance::{Instance, process};
 use quorate_model::{Epoch, Timeline};
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -75,7 +75,7 @@ async fn a_recovery_of_an_hour_ends_well() {
     let world = World::new();
     let instance = world.primary(1).await;
     stop(&instance).await;
-    instance.inner.prepare(Role::Standby).await.unwrap();
+    instance.inner.prepare(StartRole::Standby).await.unwrap();
     process::launch(&instance.inner).await.unwrap();
     let postmaster = instance.inner.postmaster.lock().clone().unwrap();
     postmaster.signal(Signal::STOP);

@@ -9,16 +9,16 @@ use std::process::Command;
 async fn a_primary_that_refuses_new_sessions_is_impaired_until_it_takes_them() {
     let world = World::new();
     let primary = world.primary(1).await;
-    assert_eq!(primary.trouble(true), None);
+    assert_eq!(primary.impairment(true), None);
     // Without its version file a database refuses new sessions, as on a full disk, while the open ones go on.
     let oid = "SELECT oid FROM pg_database WHERE datname = current_database()";
     let oid = value(&connect(&primary, crate::instance::settings::MAINTENANCE_DATABASE).await, oid).await;
     let version = primary.paths().data.join("base").join(oid).join("PG_VERSION");
     std::fs::rename(&version, version.with_extension("away")).unwrap();
-    let refuses = || async { primary.trouble(true).is_some_and(|why| why.contains("no new sessions")) };
+    let refuses = || async { primary.impairment(true).is_some_and(|why| why.contains("no new sessions")) };
     eventually("it is impaired", refuses).await;
     std::fs::rename(version.with_extension("away"), &version).unwrap();
-    eventually("it has recovered", || async { primary.trouble(true).is_none() }).await;
+    eventually("it has recovered", || async { primary.impairment(true).is_none() }).await;
 }
 
 struct Mount(PathBuf);

@@ -4,11 +4,11 @@
 //! pause, the tunnel holds the connection unanswered until a primary is ready. Each attempt opens its own
 //! stream between the nodes, and only the accepted one is joined to the standby's connection.
 
-use super::{Shared, Ticket};
-use crate::tunnel::handshake::{ANSWER_LIMIT_BYTES, Answer, Purpose, Refusal};
-use crate::tunnel::relay::Relay;
-use crate::tunnel::startup::{self, Request, StartupError};
-use crate::tunnel::telemetry::{Side, Traffic};
+use super::{DownstreamGuard, DownstreamState};
+use crate::tunnel::handshake::{ANSWER_LIMIT_BYTES, TunnelError, TunnelPurpose, TunnelReply};
+use crate::tunnel::relay::ReplicationRelay;
+use crate::tunnel::startup::{self, StartupError, StartupRequest};
+use crate::tunnel::telemetry::{TunnelEnd, TunnelTraffic};
 use quorate_transport::{CallError, LocalStream, PeerStream, StreamKind, decode, encode, read_frame};
 use std::io;
 use std::sync::Arc;
@@ -38,17 +38,17 @@ const LAST_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why an attempt to reach the primary failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum Attempt {
+enum ConnectError {
     #[error(transparent)]
     Open(#[from] CallError),
     #[error("no answer: {0}")]
     NoAnswer(String),
     #[error("refused: {0}")]
-    Refused(#[from] Refusal),
+    Refused(#[from] TunnelError),
 }
 
 /// Serves one connection. Cancelling it closes the connection.
-pub(super) async fn serve_standby(shared: Arc<Shared>, mut connection: UnixStream) {
+pub(super) async fn serve_standby(shared: Arc<DownstreamState>, mut connection: UnixStream) {
     let (database, replica) = (shared.database, shared.replica);
     let purpose = match timeout(STARTUP_LIMIT, start(&mut connection)).await {
         Ok(Ok(Some(purpose))) => purpose,
@@ -56,17 +56,23 @@ pub(super) async fn serve_standby(shared: Arc<Shared>, mut connection: UnixStrea
         Ok(Err(error)) => return tracing::debug!(%database, %replica, %error, "no startup packet"),
         Err(_) => return tracing::debug!(%database, %replica, "no startup packet in time"),
     };
-    let Some((guard, peer)) = reach(&shared, &mut connection, purpose).await else { return };
+    let Some((guard, peer)) = wait_for_primary(&shared, &mut connection, purpose).await else { return };
     let route = &guard.route;
     let connection = match LocalStream::try_from(connection) {
         Ok(connection) => connection,
         Err(error) => return tracing::warn!(%database, %replica, %error, "a tunnel cannot be watched"),
     };
-    let relay = Relay::new(connection, peer, guard.clerk(), &[], Traffic::new(Side::Downstream));
+    let relay = ReplicationRelay::new(
+        connection,
+        peer,
+        guard.status_writer(),
+        &[],
+        TunnelTraffic::new(TunnelEnd::Downstream),
+    );
     let end = match relay {
         Ok(relay) => {
             tracing::info!(%database, %replica, primary = %route.primary, epoch = %route.epoch, ?purpose, "tunnel open");
-            guard.leash.run(relay).await
+            guard.stream.run(relay).await
         }
         Err(malformed) => malformed.into(),
     };
@@ -74,7 +80,7 @@ pub(super) async fn serve_standby(shared: Arc<Shared>, mut connection: UnixStrea
 }
 
 /// Reads up to the startup packet. `None` for a refused connection or a cancel request.
-async fn start(connection: &mut UnixStream) -> io::Result<Option<Purpose>> {
+async fn start(connection: &mut UnixStream) -> io::Result<Option<TunnelPurpose>> {
     for _ in 0..=MAX_ENCRYPTION_REQUESTS {
         let mut word = [0; 4];
         connection.read_exact(&mut word).await?;
@@ -87,9 +93,9 @@ async fn start(connection: &mut UnixStream) -> io::Result<Option<Purpose>> {
             Err(error) => Err(error),
         };
         match request {
-            Ok(Request::Encryption) => connection.write_all(b"N").await?,
-            Ok(Request::Cancel) => return Ok(None),
-            Ok(Request::Open(purpose)) => return Ok(Some(purpose)),
+            Ok(StartupRequest::Encryption) => connection.write_all(b"N").await?,
+            Ok(StartupRequest::Cancel) => return Ok(None),
+            Ok(StartupRequest::Open(purpose)) => return Ok(Some(purpose)),
             Err(error) => return refuse(connection, &error).await.map(|()| None),
         }
     }
@@ -101,12 +107,12 @@ async fn refuse(connection: &mut UnixStream, error: &StartupError) -> io::Result
 }
 
 /// Holds the connection until a primary accepts it. `None` if the standby disconnects or time runs out.
-async fn reach(
-    shared: &Arc<Shared>,
+async fn wait_for_primary(
+    shared: &Arc<DownstreamState>,
     connection: &mut UnixStream,
-    purpose: Purpose,
-) -> Option<(Ticket, PeerStream)> {
-    let _held = shared.ledger.hold();
+    purpose: TunnelPurpose,
+) -> Option<(DownstreamGuard, PeerStream)> {
+    let _held = shared.status.hold();
     let mut routes = shared.routes();
     let deadline = Instant::now() + HOLD_LIMIT;
     let too_long = loop {
@@ -118,13 +124,13 @@ async fn reach(
                 lane.ok()?.as_ref()?.route.clone()
             }
         };
-        let Some(guard) = shared.enter(route, purpose) else { continue };
+        let Some(guard) = shared.register(route, purpose) else { continue };
         tokio::select! {
             biased;
-            () = guard.leash.was_cut() => {}
+            () = guard.stream.was_cut() => {}
             () = gone(connection) => return None,
             () = sleep_until(deadline) => break "the primary cannot be reached",
-            peer = persist(shared, &guard) => return Some((guard, peer)),
+            peer = connect_with_retries(shared, &guard) => return Some((guard, peer)),
         }
     };
     let _ = timeout(STARTUP_LIMIT, connection.write_all(&startup::fatal("57P03", too_long))).await;
@@ -132,7 +138,7 @@ async fn reach(
 }
 
 /// Retries until the primary accepts. The caller sets the time limit.
-async fn persist(shared: &Shared, guard: &Ticket) -> PeerStream {
+async fn connect_with_retries(shared: &DownstreamState, guard: &DownstreamGuard) -> PeerStream {
     let (database, replica, route) = (shared.database, shared.replica, &guard.route);
     let mut pause = FIRST_PAUSE;
     let mut logged = None;
@@ -152,18 +158,18 @@ async fn persist(shared: &Shared, guard: &Ticket) -> PeerStream {
     }
 }
 
-async fn attempt(shared: &Shared, guard: &Ticket) -> Result<PeerStream, Attempt> {
-    let hello = encode(&guard.hello());
+async fn attempt(shared: &DownstreamState, guard: &DownstreamGuard) -> Result<PeerStream, ConnectError> {
+    let hello = encode(&guard.handshake());
     let mut peer = shared.peers.open(guard.route.node, StreamKind::Tunnel, hello, OPEN_LIMIT).await?;
     let frame = match timeout(ANSWER_LIMIT, read_frame(&mut peer, ANSWER_LIMIT_BYTES)).await {
         Ok(Ok(frame)) => frame,
-        Ok(Err(error)) => return Err(Attempt::NoAnswer(error.to_string())),
-        Err(_) => return Err(Attempt::NoAnswer(format!("none within {ANSWER_LIMIT:?}"))),
+        Ok(Err(error)) => return Err(ConnectError::NoAnswer(error.to_string())),
+        Err(_) => return Err(ConnectError::NoAnswer(format!("none within {ANSWER_LIMIT:?}"))),
     };
-    match decode::<Answer>(&frame) {
-        Ok(Answer::Accepted) => Ok(peer),
-        Ok(Answer::Refused(refusal)) => Err(refusal.into()),
-        Err(fault) => Err(Attempt::NoAnswer(fault.to_string())),
+    match decode::<TunnelReply>(&frame) {
+        Ok(TunnelReply::Accepted) => Ok(peer),
+        Ok(TunnelReply::Refused(refusal)) => Err(refusal.into()),
+        Err(fault) => Err(ConnectError::NoAnswer(fault.to_string())),
     }
 }
 

@@ -2,12 +2,12 @@
 
 mod connection;
 
-use super::handshake::{Hello, Purpose};
-use super::relay::Relay;
-use super::revocable::{Leash, await_finished};
-use super::standby_status::{Clerk, Ledger};
+use super::handshake::{TunnelHandshake, TunnelPurpose};
+use super::relay::ReplicationRelay;
+use super::revocable::{RevocableStream, await_finished};
+use super::standby_status::{StandbyStatus, StatusWriter};
 use super::startup::SOCKET_NAME;
-use super::telemetry::{self, Side};
+use super::telemetry::{self, TunnelEnd};
 use connection::serve_standby;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
@@ -45,15 +45,15 @@ pub struct Route {
 
 /// A route and the kind of traffic allowed on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Lane {
+pub(super) struct RouteState {
     pub route: Route,
     /// Only pg_rewind passes: a standby must receive no WAL while it is rewound.
     rewind: bool,
 }
 
-impl Lane {
-    pub fn serves(&self, purpose: Purpose) -> bool {
-        self.rewind == (purpose == Purpose::Rewind)
+impl RouteState {
+    pub fn serves(&self, purpose: TunnelPurpose) -> bool {
+        self.rewind == (purpose == TunnelPurpose::Rewind)
     }
 }
 
@@ -66,7 +66,7 @@ pub struct DownstreamStatus {
     pub acknowledged: Lsn,
     /// The end of WAL that the current primary reported.
     pub upstream_end: Lsn,
-    pub last_heard: Option<Instant>,
+    pub last_received: Option<Instant>,
     /// Connections that wait for a primary. After a cut, a waiting walreceiver proves that the previous one
     /// has exited and writes no more WAL.
     pub held: u32,
@@ -76,23 +76,24 @@ pub struct DownstreamStatus {
 ///
 /// Starts without a route and holds connections until [`Downstream::attach`]. Dropping it cuts all streams.
 pub struct Downstream {
-    shared: Arc<Shared>,
+    shared: Arc<DownstreamState>,
     stop: CancellationToken,
     tasks: TaskTracker,
     socket: PathBuf,
 }
 
-pub(super) type DownLeash = Leash<Relay<LocalStream, PeerStream, Clerk>>;
+pub(super) type RevocableDownstream =
+    RevocableStream<ReplicationRelay<LocalStream, PeerStream, StatusWriter>>;
 
-pub(super) struct Shared {
+pub(super) struct DownstreamState {
     pub database: DatabaseId,
     pub replica: ReplicaId,
     pub peers: Arc<Peers>,
-    pub ledger: Arc<Ledger>,
+    pub status: Arc<StandbyStatus>,
     /// Changed only under `streams`' lock.
-    route: watch::Sender<Option<Lane>>,
+    route: watch::Sender<Option<RouteState>>,
     /// Streams of the current route, by number.
-    streams: Mutex<BTreeMap<u64, Arc<DownLeash>>>,
+    streams: Mutex<BTreeMap<u64, Arc<RevocableDownstream>>>,
     serial: AtomicU64,
 }
 
@@ -110,11 +111,11 @@ impl Downstream {
         // Connections stay on the runtime that accepts them.
         let _there = peers.streams().enter();
         let listener = listen(tunnel_dir, &socket, owner)?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(DownstreamState {
             database,
             replica,
             peers,
-            ledger: Arc::default(),
+            status: Arc::default(),
             route: watch::Sender::new(None),
             streams: Mutex::default(),
             serial: AtomicU64::new(0),
@@ -132,21 +133,21 @@ impl Downstream {
     /// Routes new and held connections to the primary of `route`. Cuts the existing streams if the route
     /// changes.
     pub fn attach(&self, route: Route) {
-        self.enter_lane(route, false);
+        self.set_route(route, false);
     }
 
     /// Lets pg_rewind through to the primary of `route`, and nothing else, until [`Downstream::cut`] or
     /// [`Downstream::attach`].
     pub fn attach_rewind(&self, route: Route) {
-        self.enter_lane(route, true);
+        self.set_route(route, true);
     }
 
-    fn enter_lane(&self, route: Route, rewind: bool) {
+    fn set_route(&self, route: Route, rewind: bool) {
         if self.stop.is_cancelled() {
             return;
         }
-        let route = Route { epoch: route.epoch.reign(), ..route };
-        let lane = Lane { route, rewind };
+        let route = Route { epoch: route.epoch.term(), ..route };
+        let lane = RouteState { route, rewind };
         if self.shared.routes().borrow().as_ref() == Some(&lane) {
             return;
         }
@@ -166,30 +167,30 @@ impl Downstream {
 
     /// Like [`Downstream::cut`], if the route's term is older than that of `epoch`.
     pub async fn cut_older(&self, epoch: Epoch) {
-        let is_older = |lane: &Lane| lane.route.epoch < epoch.reign();
+        let is_older = |lane: &RouteState| lane.route.epoch < epoch.term();
         await_finished(self.shared.change_route_if(|route| route.is_some_and(is_older), None)).await;
     }
 
     pub fn status(&self) -> DownstreamStatus {
-        let ledger = &self.shared.ledger;
+        let ledger = &self.shared.status;
         DownstreamStatus {
             route: self.shared.route.borrow().as_ref().map(|lane| lane.route.clone()),
             streaming: ledger.streaming(),
             acknowledged: ledger.acknowledged(),
             upstream_end: ledger.upstream_end(),
-            last_heard: ledger.last_heard(),
+            last_received: ledger.last_heard(),
             held: ledger.held(),
         }
     }
 
     /// The live replication status, for health checks.
-    pub fn ledger(&self) -> Arc<Ledger> {
-        self.shared.ledger.clone()
+    pub fn standby_status(&self) -> Arc<StandbyStatus> {
+        self.shared.status.clone()
     }
 
     /// The term while the standby streams, and otherwise `None`.
     pub fn watch(&self) -> watch::Receiver<Option<Epoch>> {
-        self.shared.ledger.watch()
+        self.shared.status.watch()
     }
 
     /// Cuts everything, stops listening and removes the socket.
@@ -214,18 +215,18 @@ impl Drop for Downstream {
     }
 }
 
-impl Shared {
+impl DownstreamState {
     /// Cuts and returns the streams of the previous route, unless the route is unchanged.
-    fn change_route(&self, route: Option<Lane>) -> Vec<Arc<DownLeash>> {
+    fn change_route(&self, route: Option<RouteState>) -> Vec<Arc<RevocableDownstream>> {
         self.change_route_if(|_| true, route)
     }
 
     /// Like [`Self::change_route`], if the current route matches the predicate.
     fn change_route_if(
         &self,
-        matches: impl FnOnce(Option<&Lane>) -> bool,
-        route: Option<Lane>,
-    ) -> Vec<Arc<DownLeash>> {
+        matches: impl FnOnce(Option<&RouteState>) -> bool,
+        route: Option<RouteState>,
+    ) -> Vec<Arc<RevocableDownstream>> {
         let mut streams = self.streams.lock();
         let changes = {
             let former = self.route.borrow();
@@ -237,46 +238,46 @@ impl Shared {
         // Cut under the lock, so that a concurrent cut cannot return while these streams are open.
         let streams: Vec<_> =
             std::mem::take(&mut *streams).into_values().inspect(|stream| stream.cut()).collect();
-        self.ledger.rerouted();
+        self.status.rerouted();
         self.route.send_replace(route);
         if !streams.is_empty() {
             let (database, replica) = (self.database, self.replica);
             tracing::info!(%database, %replica, streams = streams.len(), "tunnel cut");
-            telemetry::cut(Side::Downstream, streams.len());
+            telemetry::cut(TunnelEnd::Downstream, streams.len());
         }
         streams
     }
 
-    pub fn routes(&self) -> watch::Receiver<Option<Lane>> {
+    pub fn routes(&self) -> watch::Receiver<Option<RouteState>> {
         self.route.subscribe()
     }
 
     /// Registers a stream, unless the route has changed.
-    pub fn enter(self: &Arc<Self>, route: Route, purpose: Purpose) -> Option<Ticket> {
+    pub fn register(self: &Arc<Self>, route: Route, purpose: TunnelPurpose) -> Option<DownstreamGuard> {
         let mut streams = self.streams.lock();
-        let is_lane = |lane: &Lane| lane.route == route && lane.serves(purpose);
+        let is_lane = |lane: &RouteState| lane.route == route && lane.serves(purpose);
         if !self.route.borrow().as_ref().is_some_and(is_lane) {
             return None;
         }
         let number = self.serial.fetch_add(1, Ordering::Relaxed);
-        let leash = Arc::new(DownLeash::default());
+        let leash = Arc::new(RevocableDownstream::default());
         streams.insert(number, leash.clone());
-        Some(Ticket { shared: self.clone(), route, purpose, number, leash })
+        Some(DownstreamGuard { shared: self.clone(), route, purpose, number, stream: leash })
     }
 }
 
 /// The registration of a stream. Dropping it closes the stream.
-pub(super) struct Ticket {
-    shared: Arc<Shared>,
+pub(super) struct DownstreamGuard {
+    shared: Arc<DownstreamState>,
     pub route: Route,
-    purpose: Purpose,
+    purpose: TunnelPurpose,
     number: u64,
-    pub leash: Arc<DownLeash>,
+    pub stream: Arc<RevocableDownstream>,
 }
 
-impl Ticket {
-    pub fn hello(&self) -> Hello {
-        Hello {
+impl DownstreamGuard {
+    pub fn handshake(&self) -> TunnelHandshake {
+        TunnelHandshake {
             database: self.shared.database,
             replica: self.shared.replica,
             primary: self.route.primary,
@@ -285,16 +286,16 @@ impl Ticket {
         }
     }
 
-    pub fn clerk(&self) -> Clerk {
-        Clerk::new(self.shared.ledger.clone(), self.number, self.route.epoch, self.purpose)
+    pub fn status_writer(&self) -> StatusWriter {
+        StatusWriter::new(self.shared.status.clone(), self.number, self.route.epoch, self.purpose)
     }
 }
 
-impl Drop for Ticket {
+impl Drop for DownstreamGuard {
     fn drop(&mut self) {
-        self.leash.cut();
+        self.stream.cut();
         self.shared.streams.lock().remove(&self.number);
-        self.leash.mark_let_go();
+        self.stream.mark_finished();
     }
 }
 
@@ -315,7 +316,7 @@ fn listen(dir: &Path, socket: &Path, owner: Option<(u32, u32)>) -> io::Result<Un
     UnixListener::from_std(listener)
 }
 
-async fn accept(shared: Arc<Shared>, listener: UnixListener, tasks: TaskTracker) {
+async fn accept(shared: Arc<DownstreamState>, listener: UnixListener, tasks: TaskTracker) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let stop = CancellationToken::new();
     let _stop_all = stop.clone().drop_guard();

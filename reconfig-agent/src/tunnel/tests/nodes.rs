@@ -18,12 +18,12 @@ pub const PRIMARY_NODE: NodeId = NodeId(1);
 pub const STANDBY_NODE: NodeId = NodeId(2);
 pub const LONG: Duration = Duration::from_secs(30);
 
-pub fn reign(number: u64) -> Epoch {
+pub fn term(number: u64) -> Epoch {
     Epoch::new(0, number, 0)
 }
 
 pub fn route(number: u64) -> Route {
-    Route { node: PRIMARY_NODE, primary: PRIMARY, epoch: reign(number) }
+    Route { node: PRIMARY_NODE, primary: PRIMARY, epoch: term(number) }
 }
 
 pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
@@ -67,7 +67,7 @@ impl Nodes {
 
     pub fn admit(&self, number: u64, socket_dir: &Path, allowed: &[ReplicaId]) {
         let allowed: BTreeSet<ReplicaId> = allowed.iter().copied().collect();
-        self.upstreams.admit(DATABASE, PRIMARY, reign(number), PathBuf::from(socket_dir), allowed);
+        self.upstreams.admit(DATABASE, PRIMARY, term(number), PathBuf::from(socket_dir), allowed);
     }
 }
 

@@ -140,7 +140,7 @@ async fn a_refused_connection_is_held_until_the_primary_accepts() {
     stage.admit(1, &[ReplicaId(3)]);
     stage.nobody_arrives().await;
     let allowed = [STANDBY].into();
-    stage.nodes.upstreams.admit(DATABASE, ReplicaId(9), reign(1), stage.socket_dir.clone(), allowed);
+    stage.nodes.upstreams.admit(DATABASE, ReplicaId(9), term(1), stage.socket_dir.clone(), allowed);
     stage.nobody_arrives().await;
     expect_silence(&mut standby).await;
     // Admitted, and the instance starts up for a while.
@@ -191,7 +191,7 @@ async fn every_cut_closes_both_ends() {
         downstream.attach(route(1));
         let (mut standby, mut instance) = joined(&stage).await;
         // A route of the same term is not cut.
-        downstream.cut_older(reign(1)).await;
+        downstream.cut_older(term(1)).await;
         standby.write_all(b"Q\0\0\0\x05\0").await.unwrap();
         expect(&mut instance, b"Q\0\0\0\x05\0").await;
         match way {
@@ -200,7 +200,7 @@ async fn every_cut_closes_both_ends() {
             2 => upstreams.cut(DATABASE, STANDBY).await,
             3 => stage.admit(2, &[STANDBY]),
             4 => stage.admit(1, &[]),
-            5 => downstream.cut_older(reign(2)).await,
+            5 => downstream.cut_older(term(2)).await,
             _ => downstream.attach(route(2)),
         }
         // The end that was cut has already closed its socket.
@@ -289,16 +289,16 @@ async fn a_rewind_passes_only_while_both_ends_allow_it() {
     };
     downstream.attach(route(1));
     stage.admit(1, &[STANDBY]);
-    upstreams.admit_rewinds(DATABASE, reign(1), [STANDBY].into());
+    upstreams.admit_rewinds(DATABASE, term(1), [STANDBY].into());
     let held = rewind().await;
     stage.nobody_arrives().await;
-    upstreams.admit_rewinds(DATABASE, reign(1), [].into());
+    upstreams.admit_rewinds(DATABASE, term(1), [].into());
     downstream.attach_rewind(route(1));
     stage.nobody_arrives().await;
-    upstreams.admit_rewinds(DATABASE, reign(2), [STANDBY].into());
+    upstreams.admit_rewinds(DATABASE, term(2), [STANDBY].into());
     stage.nobody_arrives().await;
 
-    upstreams.admit_rewinds(DATABASE, reign(1), [STANDBY, ReplicaId(3)].into());
+    upstreams.admit_rewinds(DATABASE, term(1), [STANDBY, ReplicaId(3)].into());
     let (mut instance, words) = stage.arrival().await;
     let expected = "user\0quorate_rewind\0database\0postgres\0application_name\0r2_rewind\0\0";
     assert_eq!(words, expected, "nothing of its own words");
@@ -309,12 +309,12 @@ async fn a_rewind_passes_only_while_both_ends_allow_it() {
     // No WAL is streamed to a replica during its rewind.
     let _walreceiver = walreceiver(&stage.tunnel_dir, "r2").await;
     stage.nobody_arrives().await;
-    upstreams.admit_rewinds(DATABASE, reign(1), [ReplicaId(3)].into());
+    upstreams.admit_rewinds(DATABASE, term(1), [ReplicaId(3)].into());
     assert!(expect_end(&mut instance).await.is_empty());
     assert!(expect_end(&mut held).await.is_empty());
 
     // The fence also revokes the permission to rewind.
-    upstreams.admit_rewinds(DATABASE, reign(1), [STANDBY].into());
+    upstreams.admit_rewinds(DATABASE, term(1), [STANDBY].into());
     upstreams.cut_all(DATABASE).await;
     stage.admit(1, &[STANDBY]);
     let _again = rewind().await;

@@ -1,9 +1,9 @@
 //! The relay between two pipes: every byte arrives, in order, whatever the sizes of reads and writes.
 
 use super::nodes::LONG;
-use crate::tunnel::parser::Sighting;
-use crate::tunnel::relay::{End, Observe, Relay, Side};
-use crate::tunnel::telemetry::{self, Traffic};
+use crate::tunnel::parser::ReplicationEvent;
+use crate::tunnel::relay::{RelayEnd, RelayObserver, RelaySocket, ReplicationRelay};
+use crate::tunnel::telemetry::{self, TunnelTraffic};
 use parking_lot::Mutex;
 use quorate_model::Lsn;
 use quorate_transport::LocalStream;
@@ -18,13 +18,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
 
-impl Side for DuplexStream {}
+impl RelaySocket for DuplexStream {}
 
 #[derive(Clone, Default)]
-struct Seen(Arc<Mutex<(Vec<Sighting>, u32)>>);
+struct Seen(Arc<Mutex<(Vec<ReplicationEvent>, u32)>>);
 
-impl Observe for Seen {
-    fn saw(&mut self, event: Sighting) {
+impl RelayObserver for Seen {
+    fn on_event(&mut self, event: ReplicationEvent) {
         self.0.lock().0.push(event);
     }
     fn delivered_to_primary(&mut self) {
@@ -65,11 +65,11 @@ async fn bytes_arrive_as_they_were_sent() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut down = message(b'W', &[0, 0, 0]);
         let mut up = Vec::new();
-        let mut expected = vec![Sighting::CopyBothBegan];
+        let mut expected = vec![ReplicationEvent::CopyBothBegan];
         for i in 1..60 {
             let length = if i % 10 == 0 { rng.random_range(0..300_000) } else { rng.random_range(0..500) };
             down.extend(wal(i, length, &mut rng));
-            expected.push(Sighting::Heard { end: Lsn(i), shipped: Some(Lsn(length as u64)) });
+            expected.push(ReplicationEvent::Received { end: Lsn(i), shipped: Some(Lsn(length as u64)) });
             up.extend(status(i));
         }
         let pipe = rng.random_range(1..100_000);
@@ -77,12 +77,12 @@ async fn bytes_arrive_as_they_were_sent() {
         let seen = Seen::default();
         // The instance's greeting was read before the relay started.
         let first = rng.random_range(1..20);
-        let relay = Relay::new(
+        let relay = ReplicationRelay::new(
             standby_end,
             primary_end,
             seen.clone(),
             &down[..first],
-            Traffic::new(telemetry::Side::Upstream),
+            TunnelTraffic::new(telemetry::TunnelEnd::Upstream),
         )
         .unwrap();
         let relay = tokio::spawn(relay);
@@ -104,13 +104,13 @@ async fn bytes_arrive_as_they_were_sent() {
         let mut last = Vec::new();
         from_relay.read_to_end(&mut last).await.unwrap();
         assert_eq!(last, b"E\0\0\0\x04");
-        assert!(matches!(relay.await.unwrap(), End::Primary));
+        assert!(matches!(relay.await.unwrap(), RelayEnd::Primary));
         let (events, delivered) = std::mem::take(&mut *seen.0.lock());
         let heard: Vec<_> =
-            events.iter().filter(|s| !matches!(s, Sighting::Flushed { .. })).copied().collect();
-        expected.push(Sighting::CopyBothEnded);
+            events.iter().filter(|s| !matches!(s, ReplicationEvent::Flushed { .. })).copied().collect();
+        expected.push(ReplicationEvent::CopyBothEnded);
         assert_eq!(heard, expected);
-        assert_eq!(events.iter().filter(|s| matches!(s, Sighting::Flushed { .. })).count(), 59);
+        assert_eq!(events.iter().filter(|s| matches!(s, ReplicationEvent::Flushed { .. })).count(), 59);
         assert!(delivered > 0);
     }
 }
@@ -133,8 +133,8 @@ impl Waits {
     }
 }
 
-impl Observe for Waits {
-    fn saw(&mut self, _event: Sighting) {}
+impl RelayObserver for Waits {
+    fn on_event(&mut self, _event: ReplicationEvent) {}
     fn waits_until(&self) -> Option<Instant> {
         Some(*self.0.lock()).filter(|until| *until > Instant::now())
     }
@@ -144,9 +144,14 @@ impl Observe for Waits {
 async fn batched_wal_arrives_in_one_piece_when_due() {
     let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(100_000), duplex(100_000));
     let waits = Waits::indefinitely();
-    let relay =
-        Relay::new(standby_end, primary_end, waits.clone(), &[], Traffic::new(telemetry::Side::Upstream))
-            .unwrap();
+    let relay = ReplicationRelay::new(
+        standby_end,
+        primary_end,
+        waits.clone(),
+        &[],
+        TunnelTraffic::new(telemetry::TunnelEnd::Upstream),
+    )
+    .unwrap();
     let relay = tokio::spawn(relay);
     let mut rng = StdRng::seed_from_u64(1);
     let pieces = [message(b'W', &[0, 0, 0]), wal(1, 100, &mut rng), wal(2, 100, &mut rng)];
@@ -171,9 +176,9 @@ async fn batched_wal_arrives_in_one_piece_when_due() {
 /// Holds what the primary sent back until a position is reached.
 struct Holds(Arc<AtomicU64>, Option<Lsn>);
 
-impl Observe for Holds {
-    fn saw(&mut self, event: Sighting) {
-        if let Sighting::Heard { shipped: Some(shipped), .. } = event {
+impl RelayObserver for Holds {
+    fn on_event(&mut self, event: ReplicationEvent) {
+        if let ReplicationEvent::Received { shipped: Some(shipped), .. } = event {
             self.1 = Some(shipped);
         }
     }
@@ -188,8 +193,14 @@ async fn held_wal_arrives_complete_and_does_not_block_reports() {
     let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(500_000), duplex(500_000));
     let reached = Arc::new(AtomicU64::new(0));
     let holds = Holds(reached.clone(), None);
-    let relay =
-        Relay::new(standby_end, primary_end, holds, &[], Traffic::new(telemetry::Side::Upstream)).unwrap();
+    let relay = ReplicationRelay::new(
+        standby_end,
+        primary_end,
+        holds,
+        &[],
+        TunnelTraffic::new(telemetry::TunnelEnd::Upstream),
+    )
+    .unwrap();
     let relay = tokio::spawn(relay);
     let mut rng = StdRng::seed_from_u64(2);
     // More than one buffer takes.
@@ -211,9 +222,9 @@ async fn held_wal_arrives_complete_and_does_not_block_reports() {
 /// Filters reports as the standby's end does.
 struct Thins;
 
-impl Observe for Thins {
-    fn saw(&mut self, _event: Sighting) {}
-    fn thins_reports(&self) -> bool {
+impl RelayObserver for Thins {
+    fn on_event(&mut self, _event: ReplicationEvent) {}
+    fn filters_reports(&self) -> bool {
         true
     }
 }
@@ -226,8 +237,14 @@ fn applied(flush: u64, apply: u64) -> Vec<u8> {
 #[tokio::test]
 async fn a_report_of_what_was_applied_waits_for_the_next_one_a_moment() {
     let ((mut standby, standby_end), (mut primary, primary_end)) = (duplex(100_000), duplex(100_000));
-    let relay =
-        Relay::new(standby_end, primary_end, Thins, &[], Traffic::new(telemetry::Side::Downstream)).unwrap();
+    let relay = ReplicationRelay::new(
+        standby_end,
+        primary_end,
+        Thins,
+        &[],
+        TunnelTraffic::new(telemetry::TunnelEnd::Downstream),
+    )
+    .unwrap();
     let relay = tokio::spawn(relay);
     primary.write_all(&message(b'W', &[0, 0, 0])).await.unwrap();
     standby.read_exact(&mut [0; 8]).await.unwrap();
@@ -303,7 +320,13 @@ async fn a_fully_flushed_standby_does_not_wake_the_relay() {
     let ((mut primary, primary_end), (mut standby, standby_end)) =
         (duplex(100_000), UnixStream::pair().unwrap());
     let standby_end = LocalStream::try_from(standby_end).unwrap();
-    let relay = Relay::new(standby_end, primary_end, Thins, &[], Traffic::new(telemetry::Side::Downstream));
+    let relay = ReplicationRelay::new(
+        standby_end,
+        primary_end,
+        Thins,
+        &[],
+        TunnelTraffic::new(telemetry::TunnelEnd::Downstream),
+    );
     let woken = Arc::new(AtomicU32::new(0));
     let relay = tokio::spawn(Counted(relay.unwrap(), woken.clone()));
     let mut rng = StdRng::seed_from_u64(3);
@@ -340,8 +363,13 @@ async fn batched_wal_does_not_wake_the_relay() {
         (duplex(100_000), UnixStream::pair().unwrap());
     let waits = Waits::indefinitely();
     let primary_end = LocalStream::try_from(primary_end).unwrap();
-    let relay =
-        Relay::new(standby_end, primary_end, waits.clone(), &[], Traffic::new(telemetry::Side::Upstream));
+    let relay = ReplicationRelay::new(
+        standby_end,
+        primary_end,
+        waits.clone(),
+        &[],
+        TunnelTraffic::new(telemetry::TunnelEnd::Upstream),
+    );
     let woken = Arc::new(AtomicU32::new(0));
     let relay = tokio::spawn(Counted(relay.unwrap(), woken.clone()));
     let mut rng = StdRng::seed_from_u64(4);

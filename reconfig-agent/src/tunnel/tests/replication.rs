@@ -43,7 +43,7 @@ impl Pair {
         standby.follow(&tunnel_dir, "liar");
         standby.start().await;
         let mut streaming = downstream.watch();
-        streaming.wait_for(|reign_of| *reign_of == Some(reign(1))).await.unwrap();
+        streaming.wait_for(|term_of| *term_of == Some(term(1))).await.unwrap();
         Pair { nodes, downstream, primary, standby, tunnel_dir, dir }
     }
 
@@ -92,7 +92,7 @@ async fn a_standby_is_copied_streams_and_is_known_by_its_replica() {
         assert!(lsn >= flushed && streaming);
         let status = pair.downstream.status();
         assert!(status.acknowledged >= flushed && status.upstream_end >= flushed);
-        assert!(status.last_heard.unwrap().elapsed() < LONG);
+        assert!(status.last_received.unwrap().elapsed() < LONG);
     }
     let expected = pair.primary.ask("SELECT count(*) FROM kept").await;
     eventually("the rows are on the standby", async || {
@@ -128,7 +128,7 @@ async fn a_fenced_standby_acknowledges_nothing_and_goes_on_at_once_when_attached
             Some(held),
             "round {round}: the walreceiver restarted"
         );
-        assert_eq!(pair.downstream.status().streaming, Some(reign(1)));
+        assert_eq!(pair.downstream.status().streaming, Some(term(1)));
     }
 }
 
@@ -138,7 +138,7 @@ async fn a_fenced_primary_is_acknowledged_nothing() {
     pair.wait_for_standby().await;
     pair.commit().await.unwrap();
     let upstreams = &pair.nodes.upstreams;
-    // One replica (R2), then everything; neither comes back by itself.
+    // One replica (safety:cut-before-uncount), then everything; neither comes back by itself.
     for everything in [false, true] {
         match everything {
             false => upstreams.cut(DATABASE, STANDBY).await,
@@ -161,7 +161,7 @@ async fn a_fenced_primary_is_acknowledged_nothing() {
     assert!(!commit.is_finished());
     pair.downstream.attach(route(2));
     commit.await.unwrap();
-    assert_eq!(pair.downstream.status().streaming, Some(reign(2)));
+    assert_eq!(pair.downstream.status().streaming, Some(term(2)));
     assert!(upstreams.flushed(DATABASE, STANDBY, pair.flush_lsn().await, LONG).await);
 }
 
@@ -226,7 +226,7 @@ async fn a_learner_is_held_back_to_what_a_voter_has() {
     let downstream = pair.nodes.downstream_of(VOTER, &host, owner());
     downstream.attach(route(1));
     let receiver = Receiver::start(&pair, &host);
-    upstreams.count(DATABASE, &[VOTER].into(), 1, true);
+    upstreams.set_voters(DATABASE, &[VOTER].into(), 1, true);
     let insert = async || {
         pair.primary.ask("INSERT INTO kept SELECT FROM generate_series(1, 2000)").await;
         pair.flush_lsn().await
@@ -256,7 +256,7 @@ async fn a_learner_is_held_back_to_what_a_voter_has() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_asks_in_vain_for_log_that_is_gone() {
     let pair = Pair::start().await;
-    let ledger = pair.downstream.ledger();
+    let ledger = pair.downstream.standby_status();
     pair.downstream.cut().await;
     for (name, value) in [("wal_keep_size", "0"), ("max_slot_wal_keep_size", "1MB"), ("max_wal_size", "32MB")]
     {
@@ -267,9 +267,9 @@ async fn a_standby_asks_in_vain_for_log_that_is_gone() {
         pair.primary.ask("SELECT pg_switch_wal()").await;
         pair.primary.ask("CHECKPOINT").await;
     }
-    assert!(!ledger.is_log_gone());
+    assert!(!ledger.is_wal_gone());
     pair.downstream.attach(route(1));
-    eventually("the primary has said so", async || ledger.is_log_gone()).await;
+    eventually("the primary has said so", async || ledger.is_wal_gone()).await;
     pair.downstream.cut().await;
-    assert!(!ledger.is_log_gone(), "the next primary may have it");
+    assert!(!ledger.is_wal_gone(), "the next primary may have it");
 }

@@ -3,11 +3,11 @@
 //! The tunnel connects to the instance with its own startup packet before it accepts the stream. If the
 //! instance is starting, full or hung, the other end gets a refusal and retries, unnoticed by the standby.
 
-use super::{Ticket, Upstreams};
-use crate::tunnel::handshake::{Answer, Hello, Refusal};
-use crate::tunnel::relay::{End, Relay};
+use super::{UpstreamGuard, Upstreams};
+use crate::tunnel::handshake::{TunnelError, TunnelHandshake, TunnelReply};
+use crate::tunnel::relay::{RelayEnd, ReplicationRelay};
 use crate::tunnel::startup::{self, SOCKET_NAME};
-use crate::tunnel::telemetry::{self, Side, Traffic};
+use crate::tunnel::telemetry::{self, TunnelEnd, TunnelTraffic};
 use bytes::Bytes;
 use quorate_model::NodeId;
 use quorate_transport::{LocalStream, PeerStream, decode, encode, write_frame};
@@ -25,15 +25,15 @@ const INSTANCE_LIMIT: Duration = Duration::from_secs(3);
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
 /// The size of the first read: enough for the instance's whole greeting or an error.
-const FIRST_WORDS_BYTES: usize = 4096;
+const GREETING_BYTES: usize = 4096;
 
 pub(super) async fn serve_primary(upstreams: &Upstreams, from: NodeId, hello: Bytes, mut peer: PeerStream) {
-    let Ok(hello) = decode::<Hello>(&hello) else {
+    let Ok(hello) = decode::<TunnelHandshake>(&hello) else {
         tracing::warn!(node = %from, "cannot decode a tunnel handshake");
-        return refuse(&mut peer, Refusal::BadHello).await;
+        return refuse(&mut peer, TunnelError::BadHello).await;
     };
     let (database, replica, epoch, purpose) = (hello.database, hello.replica, hello.epoch, hello.purpose);
-    let mut guard = match upstreams.enter(from, &hello) {
+    let mut guard = match upstreams.register(from, &hello) {
         Ok(guard) => guard,
         Err(refusal) => {
             tracing::debug!(node = %from, %database, %replica, %epoch, reason = %refusal, "tunnel refused");
@@ -42,7 +42,7 @@ pub(super) async fn serve_primary(upstreams: &Upstreams, from: NodeId, hello: By
     };
     let opened = tokio::select! {
         biased;
-        () = guard.leash.was_cut() => return refuse(&mut peer, Refusal::NotAdmitted).await,
+        () = guard.stream.was_cut() => return refuse(&mut peer, TunnelError::NotAdmitted).await,
         opened = open(&guard.socket_dir, &hello) => opened,
     };
     let (instance, greeting) = match opened {
@@ -52,7 +52,7 @@ pub(super) async fn serve_primary(upstreams: &Upstreams, from: NodeId, hello: By
             return refuse(&mut peer, refusal).await;
         }
     };
-    if answer(&mut peer, &Answer::Accepted).await.is_err() {
+    if answer(&mut peer, &TunnelReply::Accepted).await.is_err() {
         return;
     }
     tracing::info!(node = %from, %database, %replica, %epoch, ?purpose, "tunnel open");
@@ -60,20 +60,25 @@ pub(super) async fn serve_primary(upstreams: &Upstreams, from: NodeId, hello: By
     tracing::info!(node = %from, %database, %replica, %epoch, ?purpose, reason = %end, "tunnel closed");
 }
 
-async fn relay(guard: &mut Ticket<'_>, instance: LocalStream, peer: PeerStream, greeting: &[u8]) -> End {
-    let Some(sentry) = guard.sentry.take() else { return End::Cut };
-    match Relay::new(peer, instance, sentry, greeting, Traffic::new(Side::Upstream)) {
-        Ok(relay) => guard.leash.run(relay).await,
+async fn relay(
+    guard: &mut UpstreamGuard<'_>,
+    instance: LocalStream,
+    peer: PeerStream,
+    greeting: &[u8],
+) -> RelayEnd {
+    let Some(sentry) = guard.observer.take() else { return RelayEnd::Cut };
+    match ReplicationRelay::new(peer, instance, sentry, greeting, TunnelTraffic::new(TunnelEnd::Upstream)) {
+        Ok(relay) => guard.stream.run(relay).await,
         Err(malformed) => malformed.into(),
     }
 }
 
 /// Connects to the instance. Returns the connection and the first bytes received.
-async fn open(socket_dir: &Path, hello: &Hello) -> Result<(LocalStream, Vec<u8>), Refusal> {
+async fn open(socket_dir: &Path, hello: &TunnelHandshake) -> Result<(LocalStream, Vec<u8>), TunnelError> {
     let opening = async {
         let mut instance = UnixStream::connect(socket_dir.join(SOCKET_NAME)).await?;
         instance.write_all(&startup::write(hello.replica, hello.purpose)).await?;
-        let mut greeting = Vec::with_capacity(FIRST_WORDS_BYTES);
+        let mut greeting = Vec::with_capacity(GREETING_BYTES);
         if instance.read_buf(&mut greeting).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
         }
@@ -81,23 +86,23 @@ async fn open(socket_dir: &Path, hello: &Hello) -> Result<(LocalStream, Vec<u8>)
     };
     let (instance, greeting) = match timeout(INSTANCE_LIMIT, opening).await {
         Ok(Ok(opened)) => opened,
-        Ok(Err(error)) => return Err(Refusal::not_ready(error)),
-        Err(_) => return Err(Refusal::not_ready(format_args!("no answer within {INSTANCE_LIMIT:?}"))),
+        Ok(Err(error)) => return Err(TunnelError::not_ready(error)),
+        Err(_) => return Err(TunnelError::not_ready(format_args!("no answer within {INSTANCE_LIMIT:?}"))),
     };
     // An error comes in one piece and before anything else, or after authentication has succeeded.
     if greeting[0] == b'E' {
-        return Err(Refusal::not_ready(startup::explain(greeting.get(5..).unwrap_or_default())));
+        return Err(TunnelError::not_ready(startup::explain(greeting.get(5..).unwrap_or_default())));
     }
     Ok((instance, greeting))
 }
 
-async fn refuse(peer: &mut PeerStream, refusal: Refusal) {
+async fn refuse(peer: &mut PeerStream, refusal: TunnelError) {
     telemetry::refused(refusal.name());
     // The other end retries even if it misses the reply.
-    let _ = answer(peer, &Answer::Refused(refusal)).await;
+    let _ = answer(peer, &TunnelReply::Refused(refusal)).await;
     let _ = timeout(ANSWER_LIMIT, peer.shutdown()).await;
 }
 
-async fn answer(peer: &mut PeerStream, answer: &Answer) -> io::Result<()> {
+async fn answer(peer: &mut PeerStream, answer: &TunnelReply) -> io::Result<()> {
     timeout(ANSWER_LIMIT, write_frame(peer, &encode(answer))).await.unwrap_or_else(|late| Err(late.into()))
 }

@@ -1,17 +1,17 @@
 //! The primary's end: accepts streams only from the replicas admitted in the current term.
 //!
-//! Nothing is accepted before the agent admits it (R7). An admission names the term and each replica, and
-//! revoking it closes the streams synchronously. So the instance receives acknowledgements only from that
-//! term and those replicas.
+//! Nothing is accepted before the agent admits it (safety:closed-after-start). An admission names the term
+//! and each replica, and revoking it closes the streams synchronously. So the instance receives
+//! acknowledgements only from that term and those replicas.
 
 mod connection;
 
-use super::acks::{Flush, Quorum, Sentry, Standby};
-use super::batched_feed::Lead;
-use super::handshake::{Hello, Purpose, Refusal};
-use super::relay::Relay;
-use super::revocable::{Leash, await_finished};
-use super::telemetry::{self, Side};
+use super::acks::{AckObserver, Flush, Quorum, StandbyAcks};
+use super::batched_feed::FastestVoter;
+use super::handshake::{TunnelError, TunnelHandshake, TunnelPurpose};
+use super::relay::ReplicationRelay;
+use super::revocable::{RevocableStream, await_finished};
+use super::telemetry::{self, TunnelEnd};
 use async_trait::async_trait;
 use bytes::Bytes;
 use connection::serve_primary;
@@ -30,7 +30,7 @@ const MAX_STREAMS_PER_REPLICA: usize = 8;
 /// Finds the node that hosts a replica.
 type Residence = Box<dyn Fn(ReplicaId) -> Option<NodeId> + Send + Sync>;
 
-pub(super) type UpLeash = Leash<Relay<PeerStream, LocalStream, Sentry>>;
+pub(super) type RevocableUpstream = RevocableStream<ReplicationRelay<PeerStream, LocalStream, AckObserver>>;
 
 /// Every tunnel that ends at primaries of this node.
 pub struct Upstreams {
@@ -45,8 +45,8 @@ struct Served {
     /// The admitted replicas that may rewind in this term.
     rewinders: BTreeSet<ReplicaId>,
     /// Reset in each term, like the next three fields: earlier flushes do not count.
-    standbys: BTreeMap<ReplicaId, Arc<Standby>>,
-    lead: Arc<Lead>,
+    standbys: BTreeMap<ReplicaId, Arc<StandbyAcks>>,
+    fastest: Arc<FastestVoter>,
     quorum: Arc<Quorum>,
     voting: Voting,
     streams: BTreeMap<u64, Stream>,
@@ -64,15 +64,15 @@ struct Voting {
 
 impl Voting {
     /// Whether the replica's WAL may be batched while another voter is faster.
-    fn takes_turns(&self, replica: ReplicaId) -> bool {
+    fn is_batched(&self, replica: ReplicaId) -> bool {
         self.settled && self.k == 1 && self.voters.contains(&replica)
     }
 }
 
 struct Stream {
     replica: ReplicaId,
-    purpose: Purpose,
-    leash: Arc<UpLeash>,
+    purpose: TunnelPurpose,
+    stream: Arc<RevocableUpstream>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -106,23 +106,23 @@ impl Upstreams {
         socket_dir: PathBuf,
         allowed: BTreeSet<ReplicaId>,
     ) {
-        let admission = Admission { primary, epoch: epoch.reign(), socket_dir, allowed };
+        let admission = Admission { primary, epoch: epoch.term(), socket_dir, allowed };
         let mut served = self.served.lock();
         let served = served.entry(database).or_default();
         if served.admission.as_ref() == Some(&admission) {
             return;
         }
-        let goes_on = served.admission.as_ref().is_some_and(|former| former.same_reign(&admission));
+        let goes_on = served.admission.as_ref().is_some_and(|former| former.same_term(&admission));
         served.cut(database, |s| !goes_on || !admission.allowed.contains(&s.replica));
         served.forget_standbys(|replica| !goes_on || !admission.allowed.contains(&replica));
         served.rewinders.retain(|replica| goes_on && admission.allowed.contains(replica));
         if !goes_on {
-            served.lead = Arc::default();
+            served.fastest = Arc::default();
             served.quorum = Arc::default();
             served.voting = Voting::default();
         }
         served.admission = Some(admission);
-        tracing::info!(%database, replica = %primary, epoch = %epoch.reign(), "tunnels admitted");
+        tracing::info!(%database, replica = %primary, epoch = %epoch.term(), "tunnels admitted");
     }
 
     /// Allows these replicas to rewind, if `epoch` is in the admitted term. Other rewinds are closed before
@@ -130,10 +130,10 @@ impl Upstreams {
     pub fn admit_rewinds(&self, database: DatabaseId, epoch: Epoch, rewinders: BTreeSet<ReplicaId>) {
         let mut served = self.served.lock();
         let Some(served) = served.get_mut(&database) else { return };
-        let Some(admission) = served.admission.as_ref().filter(|a| a.epoch.same_reign(epoch)) else { return };
+        let Some(admission) = served.admission.as_ref().filter(|a| a.epoch.same_term(epoch)) else { return };
         let rewinders: BTreeSet<ReplicaId> = rewinders.intersection(&admission.allowed).copied().collect();
         if rewinders != served.rewinders {
-            served.cut(database, |s| s.purpose == Purpose::Rewind && !rewinders.contains(&s.replica));
+            served.cut(database, |s| s.purpose == TunnelPurpose::Rewind && !rewinders.contains(&s.replica));
             served.rewinders = rewinders;
         }
     }
@@ -141,16 +141,16 @@ impl Upstreams {
     /// Sets the voters, of which a commit needs `k`. Other replicas get only WAL that `k` voters have
     /// (`learner_delay`). `settled` means that no change of voters is in progress, which allows
     /// `batched_feed`.
-    pub fn count(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
+    pub fn set_voters(&self, database: DatabaseId, voters: &BTreeSet<ReplicaId>, k: usize, settled: bool) {
         let mut served = self.served.lock();
         let Some(served) = served.get_mut(&database) else { return };
         let voting = Voting { voters: voters.clone(), k, settled };
         if voting != served.voting {
             for (replica, standby) in &served.standbys {
-                standby.take_turns(voting.takes_turns(*replica));
+                standby.set_batched(voting.is_batched(*replica));
             }
             served.voting = voting;
-            served.tell_quorum();
+            served.update_quorum();
         }
     }
 
@@ -166,7 +166,8 @@ impl Upstreams {
         await_finished(closed).await;
     }
 
-    /// Cuts one replica off (R2): it is not admitted again until [`Upstreams::admit`] names it.
+    /// Cuts one replica off (safety:cut-before-uncount): it is not admitted again until [`Upstreams::admit`]
+    /// names it.
     pub async fn cut(&self, database: DatabaseId, replica: ReplicaId) {
         let closed = {
             let mut served = self.served.lock();
@@ -217,35 +218,39 @@ impl Upstreams {
     }
 
     /// Checks a stream against the admission and registers it.
-    pub(super) fn enter(&self, from: NodeId, hello: &Hello) -> Result<Ticket<'_>, Refusal> {
+    pub(super) fn register(
+        &self,
+        from: NodeId,
+        hello: &TunnelHandshake,
+    ) -> Result<UpstreamGuard<'_>, TunnelError> {
         if let Some(residence) = &self.residence
             && residence(hello.replica) != Some(from)
         {
-            return Err(Refusal::WrongNode);
+            return Err(TunnelError::WrongNode);
         }
         let mut served = self.served.lock();
-        let served = served.get_mut(&hello.database).ok_or(Refusal::NotAdmitted)?;
+        let served = served.get_mut(&hello.database).ok_or(TunnelError::NotAdmitted)?;
         let socket_dir = served.check(hello)?;
-        let standby = (hello.purpose == Purpose::Stream).then(|| {
+        let standby = (hello.purpose == TunnelPurpose::Stream).then(|| {
             // A standby has one walreceiver, so the previous one has exited. Its connection may still look
             // open, and would keep the replication slot busy.
-            served.cut(hello.database, |s| s.replica == hello.replica && s.purpose == Purpose::Stream);
+            served.cut(hello.database, |s| s.replica == hello.replica && s.purpose == TunnelPurpose::Stream);
             served.standby(hello.replica)
         });
         if served.streams.values().filter(|s| s.replica == hello.replica).count() >= MAX_STREAMS_PER_REPLICA {
-            return Err(Refusal::TooMany);
+            return Err(TunnelError::TooMany);
         }
-        let leash = Arc::new(UpLeash::default());
-        let stream = Stream { replica: hello.replica, purpose: hello.purpose, leash: leash.clone() };
+        let leash = Arc::new(RevocableUpstream::default());
+        let stream = Stream { replica: hello.replica, purpose: hello.purpose, stream: leash.clone() };
         served.serial += 1;
         served.streams.insert(served.serial, stream);
-        Ok(Ticket {
+        Ok(UpstreamGuard {
             upstreams: self,
             database: hello.database,
             number: served.serial,
             socket_dir,
-            sentry: Some(Sentry::new(standby)),
-            leash,
+            observer: Some(AckObserver::new(standby)),
+            stream: leash,
         })
     }
 }
@@ -259,61 +264,65 @@ impl StreamHandler for Upstreams {
 
 impl Admission {
     /// Whether the streams of allowed replicas survive a change between the two admissions.
-    fn same_reign(&self, other: &Admission) -> bool {
+    fn same_term(&self, other: &Admission) -> bool {
         (self.primary, self.epoch, &self.socket_dir) == (other.primary, other.epoch, &other.socket_dir)
     }
 }
 
 impl Served {
-    fn check(&self, hello: &Hello) -> Result<PathBuf, Refusal> {
-        let admission = self.admission.as_ref().ok_or(Refusal::NotAdmitted)?;
+    fn check(&self, hello: &TunnelHandshake) -> Result<PathBuf, TunnelError> {
+        let admission = self.admission.as_ref().ok_or(TunnelError::NotAdmitted)?;
         if admission.epoch != hello.epoch {
-            return Err(Refusal::WrongReign(admission.epoch));
+            return Err(TunnelError::WrongTerm(admission.epoch));
         }
         if admission.primary != hello.primary {
-            return Err(Refusal::WrongPrimary(admission.primary));
+            return Err(TunnelError::WrongPrimary(admission.primary));
         }
         let may = match hello.purpose {
-            Purpose::Stream | Purpose::Copy => &admission.allowed,
-            Purpose::Rewind => &self.rewinders,
+            TunnelPurpose::Stream | TunnelPurpose::Copy => &admission.allowed,
+            TunnelPurpose::Rewind => &self.rewinders,
         };
         if !may.contains(&hello.replica) {
-            return Err(Refusal::NotAllowed);
+            return Err(TunnelError::NotAllowed);
         }
         Ok(admission.socket_dir.clone())
     }
 
-    fn standby(&mut self, replica: ReplicaId) -> Arc<Standby> {
+    fn standby(&mut self, replica: ReplicaId) -> Arc<StandbyAcks> {
         if let Some(standby) = self.standbys.get(&replica) {
             return standby.clone();
         }
-        let turns = self.voting.takes_turns(replica);
-        let standby = Arc::new(Standby::new(replica, self.lead.clone(), &self.quorum, turns));
+        let turns = self.voting.is_batched(replica);
+        let standby = Arc::new(StandbyAcks::new(replica, self.fastest.clone(), &self.quorum, turns));
         self.standbys.insert(replica, standby.clone());
-        self.tell_quorum();
+        self.update_quorum();
         standby
     }
 
     /// Passes on the voters that have had a stream in this term.
-    fn tell_quorum(&self) {
+    fn update_quorum(&self) {
         let Voting { voters, k, .. } = &self.voting;
         let known = self.standbys.iter().filter(|(replica, _)| voters.contains(replica));
         self.quorum.set(*k, known.map(|(replica, standby)| (*replica, standby.clone())).collect());
     }
 
     /// Cuts the matching streams under the lock, so that a concurrent cut cannot return while they are open.
-    fn cut(&mut self, database: DatabaseId, mut which: impl FnMut(&Stream) -> bool) -> Vec<Arc<UpLeash>> {
+    fn cut(
+        &mut self,
+        database: DatabaseId,
+        mut which: impl FnMut(&Stream) -> bool,
+    ) -> Vec<Arc<RevocableUpstream>> {
         let mut closed = Vec::new();
         self.streams.retain(|_, stream| {
             let cut = which(stream);
             if cut {
-                stream.leash.cut();
+                stream.stream.cut();
                 tracing::info!(%database, replica = %stream.replica, purpose = ?stream.purpose, "tunnel cut");
-                closed.push(stream.leash.clone());
+                closed.push(stream.stream.clone());
             }
             !cut
         });
-        telemetry::cut(Side::Upstream, closed.len());
+        telemetry::cut(TunnelEnd::Upstream, closed.len());
         closed
     }
 
@@ -325,27 +334,27 @@ impl Served {
             }
             !forget
         });
-        self.tell_quorum();
+        self.update_quorum();
     }
 }
 
 /// The registration of an admitted stream. Dropping it closes the stream.
-pub(super) struct Ticket<'a> {
+pub(super) struct UpstreamGuard<'a> {
     upstreams: &'a Upstreams,
     database: DatabaseId,
     number: u64,
     pub socket_dir: PathBuf,
     /// Taken by the relay.
-    pub sentry: Option<Sentry>,
-    pub leash: Arc<UpLeash>,
+    pub observer: Option<AckObserver>,
+    pub stream: Arc<RevocableUpstream>,
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for UpstreamGuard<'_> {
     fn drop(&mut self) {
-        self.leash.cut();
+        self.stream.cut();
         if let Some(served) = self.upstreams.served.lock().get_mut(&self.database) {
             served.streams.remove(&self.number);
         }
-        self.leash.mark_let_go();
+        self.stream.mark_finished();
     }
 }
