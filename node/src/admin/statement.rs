@@ -122,7 +122,8 @@ impl StatementContext {
         let CommandResult::Operation { id, .. } = applied else {
             return Err(AdminError::new("XX000", format!("the map answered {tag} with {applied:?}")));
         };
-        self.notice(format!("operation {id} has begun; WAIT OPERATION {id} follows it to its end")).await;
+        let state = if tag == "CANCEL OPERATION" { "is being rolled back" } else { "has begun" };
+        self.notice(format!("operation {id} {state}; WAIT OPERATION {id} follows it to its end")).await;
         Ok(operation_result(tag, id))
     }
 }

@@ -29,7 +29,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 
 fn read_value(cursor: &mut TokenCursor<'_>, setting: ClusterSetting) -> Result<u32, AdminError> {
     let range = setting.range();
-    option::value(cursor, "a whole number", |text| {
+    option::value(cursor, "a whole number in that range", |text| {
         let value = text.parse().ok().filter(|value| range.contains(value));
         value.ok_or_else(|| {
             format!("{} must be between {} and {}", setting.name(), range.start(), range.end())

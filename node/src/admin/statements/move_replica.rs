@@ -56,7 +56,8 @@ impl AdminStatement for MoveReplica {
         let command = Command::BeginMove { database, from, to, now_ms: session.context.now_ms() };
         let what = format!("move replica {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
-        session.operation_started("MOVE REPLICA", applied).await
+        // libpq expects the row count directly behind MOVE, and psql complains otherwise.
+        session.operation_started("MOVE", applied).await
     }
 }
 

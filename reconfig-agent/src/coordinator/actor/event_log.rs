@@ -4,7 +4,7 @@
 use super::Actor;
 use crate::coordinator::inbox::PendingProposal;
 use crate::coordinator::unix_time::unix_ms;
-use crate::decide::{self, EventDraft};
+use crate::decide::{self, EventDraft, Trigger};
 use quorate_model::{Command, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind, PartitionMap};
 
 impl Actor {
@@ -28,7 +28,14 @@ impl Actor {
             EventDraft::Event { kind, reason, from, to } => Some(Event { kind, reason, from, to, ..event }),
             EventDraft::Reconfigured => {
                 let progress = self.progress.get(&database.id)?;
-                let trigger = progress.trigger.as_ref()?;
+                // The trigger is lost if the proposal that began the election timed out and took effect later.
+                let former = database.previous.first().unwrap_or(&database.current).primary;
+                let unknown = Trigger::new(
+                    "the election began while the map was unavailable".to_owned(),
+                    self.me,
+                    former,
+                );
+                let trigger = progress.trigger.as_ref().unwrap_or(&unknown);
                 let kind = if decide::failover::is_reelection(progress) {
                     EventKind::Reelection
                 } else if trigger.switchover {
