@@ -4,6 +4,7 @@ use crate::StartError;
 use quorate_model::NodeId;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of voters in small and in large clusters.
@@ -17,7 +18,7 @@ const SNAPSHOT_CHUNK_BYTES: u64 = 1024 * 1024;
 const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 2_000;
 const APPEND_ENTRIES_MAX: u64 = 256;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct MapConfig {
     pub node: NodeId,
     /// The directory of the log. Created if missing.
@@ -33,6 +34,9 @@ pub struct MapConfig {
     /// This is also the leader's lease, within which no voter grants a vote.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
+    /// Called when this node's state is found lost or outdated, since other files on its disk may be too. The node rejoins
+    /// only after a call has succeeded.
+    pub on_outdated: Arc<dyn Fn() -> std::io::Result<()> + Send + Sync>,
 }
 
 impl MapConfig {
@@ -48,6 +52,7 @@ impl MapConfig {
             heartbeat_ms: 75,
             election_min_ms: 250,
             election_max_ms: 500,
+            on_outdated: Arc::new(|| Ok(())),
         }
     }
 

@@ -212,6 +212,10 @@ impl RaftSupervisor {
             if !own.is_empty {
                 let _ = store.log.set_incarnation(OUTDATED_INCARNATION).await;
             }
+            while let Err(error) = (self.config.on_outdated)() {
+                self.report_fault(&error.to_string());
+                tokio::time::sleep(ANNOUNCE_ROUND).await;
+            }
             incarnation = check.leave(incarnation).await;
             (store, machine) = self.until_written(&store, true).await;
             self.register_responder(&store).await;

@@ -30,6 +30,7 @@ mod reach;
 mod recover_resumed;
 mod refusals;
 mod released;
+mod restored_volume;
 mod resume;
 mod rewind;
 mod savepoints;

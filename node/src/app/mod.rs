@@ -98,7 +98,9 @@ pub async fn start(plan: NodeSettings, stop: CancellationToken) -> anyhow::Resul
     tokio::spawn(peers.clone().serve(listener, transport_stop.clone()));
 
     let nodes = plan.peers.keys().copied().collect();
+    let replicas = plan.data_dir.join("replicas");
     let map_config = MapConfig {
+        on_outdated: Arc::new(move || quorate_reconfig_agent::agent::mark_all_restored(&replicas)),
         replace_after: Duration::from_millis(plan.timers.replace_after),
         ..MapConfig::new(node, plan.data_dir.join("map"), nodes)
     };

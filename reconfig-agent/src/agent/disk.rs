@@ -2,10 +2,11 @@
 
 use super::Agent;
 use super::replica::LocalReplica;
+use crate::decide::Fenced;
 use crate::instance::DiskSpace;
 use parking_lot::Mutex;
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskContent, DiskReport, DiskState};
+use quorate_model::{DiskContent, DiskReport, DiskState, Phase};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use std::io;
@@ -238,6 +239,11 @@ impl Agent {
             .filter(|disk| disk.state.is_unwritable())
             .map(DiskReport::to_string)
             .or_else(|| replica.instance.impairment(leads))
+            .or_else(|| {
+                let is_stuck =
+                    matches!(self.map().databases.get(&replica.database)?.phase, Phase::QuorumLost { .. });
+                (is_stuck && replica.instance.may_be_restored()).then(|| Fenced::MAY_BE_RESTORED.to_owned())
+            })
             .or_else(|| {
                 let fault = self.0.host.lasting_map_fault()?;
                 Some(format!("this node's copy of the partition map does not work: {fault}"))

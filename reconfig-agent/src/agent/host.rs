@@ -93,6 +93,14 @@ pub trait ReplicaInstance: Send + Sync + 'static {
     ) -> Result<Lsn, InstanceError>;
     async fn checkpoint(&self) -> Result<(), InstanceError>;
 
+    /// See [`Instance::may_be_restored`].
+    fn may_be_restored(&self) -> bool {
+        false
+    }
+    async fn clear_restored(&self) -> Result<(), InstanceError> {
+        Ok(())
+    }
+
     // The defaults below describe a host that cannot rewind; its divergent replicas are rebuilt.
 
     /// See [`Instance::unusable_reason`].

@@ -23,6 +23,7 @@ mod replay;
 mod replica;
 mod replica_dirs;
 mod reports;
+mod restored;
 mod rewind;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub use host::ReplicaHost;
 pub use lease::MAX_LEASE;
 pub use postgres_host::{HostConfig, PostgresHost};
 pub use quorate_clock::BootTime;
+pub use restored::mark_all_restored;
 
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, MapAccess};

@@ -114,6 +114,9 @@ impl Agent {
             (None, format!("{} is {}", replica.id, run.name()))
         } else {
             match tokio::time::timeout(POSITION_DEADLINE, replica.instance.position()).await {
+                Ok(Ok(position)) if replica.instance.may_be_restored() => {
+                    (Some(position), Fenced::MAY_BE_RESTORED.to_owned())
+                }
                 Ok(Ok(position)) => (Some(position), String::new()),
                 Ok(Err(e)) => (None, e.to_string()),
                 Err(_) => (None, format!("{} did not say where its log ends in time", replica.id)),

@@ -266,6 +266,7 @@ impl Agent {
         if !replica.instance.is_complete() {
             return self.build(replica, database).await;
         }
+        replica.renew_promise_if_restored(database).await?;
         let _changing = replica.changing.lock().await;
         // A promotion that lowers settings has restarted the instance while it held the lock.
         if replica.instance.process().borrow().is_live() {
@@ -495,6 +496,7 @@ impl Agent {
             // Handled in `reconcile`.
             ReplicaTask::Rewind(_) => {}
         }
+        replica.clear_restored_if_caught_up(database).await?;
         if !database.is_barred(replica.id) && replica.instance.was_rewound() {
             replica.instance.forget_rewind().await?;
         }

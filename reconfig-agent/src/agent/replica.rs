@@ -7,7 +7,7 @@ use crate::instance::InstanceError;
 use crate::tunnel::Route;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_clock::BootTime;
-use quorate_model::{CapacityGoal, DatabaseId, Epoch, Position, ReplicaId, ReplicaReport, RunState};
+use quorate_model::{CapacityGoal, DatabaseId, Epoch, Lsn, Position, ReplicaId, ReplicaReport, RunState};
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -35,6 +35,8 @@ pub struct LocalReplica {
 pub struct LocalState {
     standing: FencingState,
     pub report: Option<ReplicaReport>,
+    /// The term and position at which a restored replica has caught up.
+    pub catch_up_to: Option<(Epoch, Lsn)>,
     pub capacity: CapacityChange,
     /// The latest attempt of an operation for which an order was obeyed here.
     pub latest_order_for: Option<OperationAttempt>,
@@ -96,6 +98,7 @@ impl LocalReplica {
         let state = LocalState {
             standing,
             report: None,
+            catch_up_to: None,
             capacity: CapacityChange::default(),
             latest_order_for: None,
             led_until: None,

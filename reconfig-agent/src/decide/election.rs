@@ -47,7 +47,10 @@ pub fn choose_primary(ballot: &ElectionInput<'_>) -> ElectionResult {
         .filter(|(r, _)| !database.is_barred(**r))
         .filter_map(|(r, f)| Some((*r, f.position?)))
         .collect();
-    let fenced: BTreeSet<ReplicaId> = positions.keys().copied().collect();
+    // A restored replica proves nothing about what it acknowledged. A lone one was chosen by an operator.
+    let covers =
+        |r: &ReplicaId| ballot.fences[r].note != Fenced::MAY_BE_RESTORED || database.current.is_lone();
+    let fenced: BTreeSet<ReplicaId> = positions.keys().copied().filter(covers).collect();
     if !database.is_covered_by(&fenced) {
         return ElectionResult::Uncovered { missing: database.missing_for_cover(&fenced) };
     }

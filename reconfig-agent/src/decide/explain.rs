@@ -59,8 +59,8 @@ impl FailoverQuery<'_> {
             .iter()
             .filter_map(|(replica, position)| {
                 let role = report_of(replica)?.role;
-                let fenced =
-                    Fenced { position: Some(*position), role, lease_left_ms: 0, note: String::new() };
+                let note = report_of(replica)?.run.reason().unwrap_or_default().to_owned();
+                let fenced = Fenced { position: Some(*position), role, lease_left_ms: 0, note };
                 Some((*replica, fenced))
             })
             .collect();

@@ -130,8 +130,14 @@ pub struct Fenced {
     pub role: InstanceRole,
     /// How long a lease that this replica's node granted to the old primary may still run, milliseconds.
     pub lease_left_ms: u64,
-    /// Why there is no position.
+    /// Why there is no position, or [`Fenced::MAY_BE_RESTORED`].
     pub note: String,
+}
+
+impl Fenced {
+    /// The note beside a position that may be behind the replica's acknowledgements. This text is part of the protocol:
+    /// release 0.2 could not decode a new field.
+    pub const MAY_BE_RESTORED: &str = "it may be an older copy, because its node's map was lost or outdated";
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

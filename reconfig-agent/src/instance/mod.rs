@@ -63,7 +63,7 @@ pub use lifecycle::DROPPED_SUFFIX;
 pub use limits::InstanceLimits;
 pub use locate::{LocateError, Postgres};
 pub use observe::{InstanceProgress, StandbyRow};
-pub use paths::{PathError, Paths, SOCKET_NAME, SOCKET_PATH_LIMIT_BYTES};
+pub use paths::{COMPLETE_MARK, PathError, Paths, RESTORED_MARK, SOCKET_NAME, SOCKET_PATH_LIMIT_BYTES};
 pub use process::PostmasterState;
 pub use programs::data_major;
 pub use promote::Promotion;

@@ -16,6 +16,11 @@ pub const SOCKET_PATH_LIMIT_BYTES: usize = 107;
 /// Every instance and every tunnel uses this name in its own directory.
 pub const SOCKET_NAME: &str = ".s.PGSQL.5432";
 
+/// The file name of [`Paths::complete`].
+pub const COMPLETE_MARK: &str = "complete";
+/// A file beside the data, while the replica may be older than what it has acknowledged.
+pub const RESTORED_MARK: &str = "maybe-restored";
+
 /// Only the daemon writes to a replica's directory; other users may traverse it.
 const ROOT_MODE: u32 = 0o711;
 const PRIVATE_MODE: u32 = 0o700;
@@ -65,7 +70,7 @@ impl Paths {
             tunnel: run_dir.join(format!("{}t", replica.0)),
             promise: root.join("promise"),
             log: root.join("postgres.log"),
-            complete: root.join("complete"),
+            complete: root.join(COMPLETE_MARK),
             promoting: root.join("promoting"),
             rewinding: root.join("rewinding"),
             rewound: root.join("rewound"),

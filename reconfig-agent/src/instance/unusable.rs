@@ -10,7 +10,7 @@
 
 use super::error::InstanceError;
 use super::files::{self, Durability};
-use super::paths::Paths;
+use super::paths::{Paths, RESTORED_MARK};
 use super::{Inner, Instance};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,16 @@ pub const LOG_SEARCH_BYTES: u64 = 1024 * 1024;
 const MARK_RETRY: Duration = Duration::from_secs(1);
 
 impl Instance {
+    /// Whether the data may come from an older copy of the disk. A mark that cannot be read counts.
+    pub fn may_be_restored(&self) -> bool {
+        self.inner.paths.root.join(RESTORED_MARK).try_exists().unwrap_or(true)
+    }
+
+    pub async fn clear_restored(&self) -> Result<(), InstanceError> {
+        let mark = self.inner.paths.root.join(RESTORED_MARK);
+        files::blocking("removing a mark", move || files::remove_durably(&mark)).await
+    }
+
     /// Why the data must not be used, if so.
     pub fn unusable_reason(&self) -> Option<String> {
         if let Some(failure) = &*self.inner.storage_failure.lock() {

@@ -95,6 +95,14 @@ impl ReplicaInstance for Instance {
         Instance::unusable_reason(self)
     }
 
+    fn may_be_restored(&self) -> bool {
+        Instance::may_be_restored(self)
+    }
+
+    async fn clear_restored(&self) -> Result<(), InstanceError> {
+        Instance::clear_restored(self).await
+    }
+
     fn was_rewound(&self) -> bool {
         Instance::was_rewound(self)
     }
