@@ -78,11 +78,11 @@ fn decide_readiness(unconfirmed: Duration, answering: usize, nodes: usize) -> Re
 /// Updates the readiness until `stop`. Call it just after the map was read.
 pub async fn follow(
     context: Arc<dyn AdminContext>,
-    standing: watch::Sender<Readiness>,
+    readiness: watch::Sender<Readiness>,
     stop: CancellationToken,
 ) {
     let mut confirmed = Instant::now();
-    standing.send_replace(Readiness::Serving);
+    readiness.send_replace(Readiness::Serving);
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -98,7 +98,7 @@ pub async fn follow(
         let nodes = context.map().nodes.len();
         let answering = if unconfirmed < CUT_OFF_AFTER { nodes } else { context.reachable_nodes().await };
         let now = decide_readiness(unconfirmed, answering, nodes);
-        let former = standing.send_replace(now);
+        let former = readiness.send_replace(now);
         match (former, now) {
             (Readiness::Serving, Readiness::CutOff(_)) => {
                 tracing::warn!("this node is cut off: /healthz reports it as unavailable");

@@ -184,12 +184,7 @@ mod tests {
                 name: format!("n{id}"),
                 fault_domain: format!("f{id}"),
                 update_domain: format!("u{id}"),
-                region: String::new(),
-                peer: String::new(),
-                client: String::new(),
-                admin: String::new(),
-                http: String::new(),
-                version: String::new(),
+                ..NodeRecord::default()
             };
             map.apply(Command::RegisterNode(record)).unwrap();
         }

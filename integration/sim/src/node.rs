@@ -381,9 +381,7 @@ fn record(id: NodeId) -> NodeRecord {
         update_domain: format!("ud{}", id.0),
         region: "sim".to_owned(),
         peer: net::address(id).to_string(),
-        client: String::new(),
-        admin: String::new(),
-        http: String::new(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..NodeRecord::default()
     }
 }

@@ -36,8 +36,8 @@ pub struct Platform {
 }
 
 /// Returns when the map is current and the agent runs. Cancelled by `stop`.
-pub async fn start(ground: Platform, stop: CancellationToken) -> anyhow::Result<Agent> {
-    let Platform { record, timers, map, peers, ring, ring_events, leases, gates, host } = ground;
+pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Result<Agent> {
+    let Platform { record, timers, map, peers, ring, ring_events, leases, gates, host } = platform;
     let node = record.id;
     // State from before the restart is not trusted until the map is current (safety:closed-after-start).
     wait_for_map(&map, &stop).await?;

@@ -130,7 +130,7 @@ pub async fn start(plan: NodeSettings, stop: CancellationToken) -> anyhow::Resul
         disks: plan.disks,
         map: map.watch(),
     };
-    let ground = Platform {
+    let platform = Platform {
         record: plan.record.clone(),
         timers: plan.timers.clone(),
         map: map.clone(),
@@ -141,7 +141,7 @@ pub async fn start(plan: NodeSettings, stop: CancellationToken) -> anyhow::Resul
         gates: gates.clone(),
         host: PostgresHost::new(host_config, peers.clone()),
     };
-    let agent = control::start(ground, stop.clone()).await?;
+    let agent = control::start(platform, stop.clone()).await?;
     facts::register(&map, node, facts, &stop).await;
     tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(map.clone(), node, agent.clone())));
     settings::start(node, &map, &agent, peers.clone(), &stop);

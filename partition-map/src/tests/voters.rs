@@ -10,13 +10,8 @@ fn record(node: NodeId) -> NodeRecord {
         id: node,
         name: node.to_string(),
         fault_domain: node.to_string(),
-        update_domain: String::new(),
-        region: String::new(),
-        peer: String::new(),
-        client: String::new(),
-        admin: String::new(),
-        http: String::new(),
         version: "0.2.0".to_owned(),
+        ..NodeRecord::default()
     }
 }
 

@@ -33,7 +33,7 @@ pub struct LocalReplica {
 
 /// Guarded by one briefly held lock, so that a fence and an attach cannot interleave.
 pub struct LocalState {
-    standing: FencingState,
+    fencing_state: FencingState,
     pub report: Option<ReplicaReport>,
     /// The term and position at which a restored replica has caught up.
     pub catch_up_to: Option<(Epoch, Lsn)>,
@@ -75,13 +75,13 @@ impl Deref for LocalState {
     type Target = FencingState;
 
     fn deref(&self) -> &FencingState {
-        &self.standing
+        &self.fencing_state
     }
 }
 
 impl DerefMut for LocalState {
     fn deref_mut(&mut self) -> &mut FencingState {
-        &mut self.standing
+        &mut self.fencing_state
     }
 }
 
@@ -94,9 +94,9 @@ impl LocalReplica {
     ) -> LocalReplica {
         let ReplicaParts { instance, downstream, promise, promised } = parts;
         // A grant made before a restart of this daemon is not remembered, but it still runs.
-        let standing = FencingState::new(promised, granted_until);
+        let fencing_state = FencingState::new(promised, granted_until);
         let state = LocalState {
-            standing,
+            fencing_state,
             report: None,
             catch_up_to: None,
             capacity: CapacityChange::default(),

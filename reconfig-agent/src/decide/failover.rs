@@ -190,10 +190,10 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
     let refused = [OrderKind::Barrier, OrderKind::Open]
         .into_iter()
         .any(|kind| progress.failures_of(kind, candidate) > 0);
-    let follows = view.reports.get(&candidate).is_some_and(|heard| {
-        heard.at_ms > progress.entered_ms + view.timers.settle
-            && heard.report.run.is_responsive()
-            && heard.report.role == InstanceRole::Standby
+    let follows = view.reports.get(&candidate).is_some_and(|latest| {
+        latest.at_ms > progress.entered_ms + view.timers.settle
+            && latest.report.run.is_responsive()
+            && latest.report.role == InstanceRole::Standby
     });
     if refused && follows {
         return restart(format!("candidate {candidate} was restarted"));
@@ -243,10 +243,10 @@ pub fn promoting(view: &ClusterView<'_>, database: &Database, progress: &TermPro
 
 /// Whether an attached replica has stopped streaming, as after a restart, and needs the order again.
 fn has_detached(view: &ClusterView<'_>, database: &Database, replica: ReplicaId, attached_ms: u64) -> bool {
-    view.reports.get(&replica).is_some_and(|heard| {
-        heard.at_ms > attached_ms + view.timers.settle
-            && heard.report.run.is_responsive()
-            && !heard.report.streaming.is_some_and(|term| term.same_term(database.epoch))
+    view.reports.get(&replica).is_some_and(|latest| {
+        latest.at_ms > attached_ms + view.timers.settle
+            && latest.report.run.is_responsive()
+            && !latest.report.streaming.is_some_and(|term| term.same_term(database.epoch))
     })
 }
 

@@ -28,28 +28,28 @@ fn primary_fault(view: &ClusterView<'_>, database: &Database, progress: &TermPro
         };
         return Some(trigger(reason, reported_by, down.silent_ms, false));
     }
-    let heard = view.reports.get(&primary);
+    let latest = view.reports.get(&primary);
     let settled = view.timers.settle + progress.entered_ms.max(view.leading_since_ms);
-    let Some(heard) = heard.filter(|h| view.now_ms.saturating_sub(h.at_ms) <= view.timers.report_stale)
+    let Some(latest) = latest.filter(|h| view.now_ms.saturating_sub(h.at_ms) <= view.timers.report_stale)
     else {
         // The node is reachable but sends no reports, which is a fault if it lasts.
-        let quiet = view.now_ms.saturating_sub(heard.map_or(0, |h| h.at_ms).max(settled));
+        let quiet = view.now_ms.saturating_sub(latest.map_or(0, |h| h.at_ms).max(settled));
         return (quiet > 2 * view.timers.report_stale)
             .then(|| trigger(format!("no report of {primary} for {quiet} ms"), None, quiet, true));
     };
-    let report = &heard.report;
+    let report = &latest.report;
     match &report.run {
         run if run.is_responsive() && report.role == InstanceRole::Primary => {}
         // A restarted instance is a standby. Unless its gate was seen open in this term, the report may
         // predate the record.
         RunState::Running | RunState::Impaired(_) | RunState::Starting
-            if heard.last_open_term == Some(database.epoch.term()) =>
+            if latest.last_open_term == Some(database.epoch.term()) =>
         {
             let reason = format!("postmaster of {primary} ended and was started again");
             return Some(trigger(reason, Some(report.node), 0, false));
         }
         RunState::Running | RunState::Impaired(_) | RunState::Starting => {
-            return (heard.at_ms > settled)
+            return (latest.at_ms > settled)
                 .then(|| trigger(format!("{primary} was restarted"), Some(report.node), 0, true));
         }
         // Its node has just started, and its agent has not inspected the replica yet.
@@ -57,7 +57,7 @@ fn primary_fault(view: &ClusterView<'_>, database: &Database, progress: &TermPro
             let ReplicaHealth::Unhealthy { reason, reported_by } = view.health(database, primary) else {
                 return None;
             };
-            return (heard.at_ms > settled).then(|| trigger(reason, reported_by, 0, true));
+            return (latest.at_ms > settled).then(|| trigger(reason, reported_by, 0, true));
         }
         _ => {
             let ReplicaHealth::Unhealthy { reason, reported_by } = view.health(database, primary) else {
@@ -66,7 +66,7 @@ fn primary_fault(view: &ClusterView<'_>, database: &Database, progress: &TermPro
             return Some(trigger(reason, reported_by, 0, false));
         }
     }
-    let closed = !view.is_gate_open(database) && heard.at_ms > settled;
+    let closed = !view.is_gate_open(database) && latest.at_ms > settled;
     closed.then(|| trigger(format!("the gate of {primary} is not open"), Some(report.node), 0, true))
 }
 

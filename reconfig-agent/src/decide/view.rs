@@ -64,8 +64,8 @@ pub enum ReplicaHealth {
 
 impl ClusterView<'_> {
     pub fn report(&self, replica: ReplicaId) -> Option<&ReplicaReport> {
-        let heard = self.reports.get(&replica)?;
-        (self.now_ms.saturating_sub(heard.at_ms) <= self.timers.report_stale).then_some(&heard.report)
+        let latest = self.reports.get(&replica)?;
+        (self.now_ms.saturating_sub(latest.at_ms) <= self.timers.report_stale).then_some(&latest.report)
     }
 
     pub fn health(&self, database: &Database, replica: ReplicaId) -> ReplicaHealth {
@@ -138,17 +138,17 @@ impl ClusterView<'_> {
     /// The database's replicas on a node that were recently dropped while failed, stopped or impaired. A new
     /// replica there may fail for the same reason, such as a setting, a package or a full disk.
     pub fn failed_copies(&self, database: &Database, node: NodeId) -> Option<FailedCopies> {
-        let failed = self.reports.iter().filter(|(id, heard)| {
-            heard.report.database == database.id
-                && heard.report.node == node
+        let failed = self.reports.iter().filter(|(id, latest)| {
+            latest.report.database == database.id
+                && latest.report.node == node
                 && matches!(
-                    heard.report.run,
+                    latest.report.run,
                     RunState::Failed(_) | RunState::Impaired(_) | RunState::Stopped(_)
                 )
                 && !database.replicas.contains_key(id)
-                && self.now_ms.saturating_sub(heard.at_ms) < FailedCopies::REMEMBERED_MS
+                && self.now_ms.saturating_sub(latest.at_ms) < FailedCopies::REMEMBERED_MS
         });
-        let times: Vec<u64> = failed.map(|(_, heard)| heard.at_ms).collect();
+        let times: Vec<u64> = failed.map(|(_, latest)| latest.at_ms).collect();
         Some(FailedCopies { count: times.len() as u32, last_ms: times.into_iter().max()? })
     }
 

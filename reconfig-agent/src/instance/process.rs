@@ -120,14 +120,14 @@ pub async fn launch(inner: &Arc<Inner>) -> Result<(), InstanceError> {
 }
 
 async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child: Child, log_from: u64) {
-    let leash = QuitOnDrop(postmaster.clone());
+    let quit_on_drop = QuitOnDrop(postmaster.clone());
     let status = tokio::select! {
         biased;
         status = child.wait() => status,
         never = probe_forever(&inner, &postmaster) => match never {},
     };
     // The child is reaped, so the signal has no effect.
-    drop(leash);
+    drop(quit_on_drop);
     *inner.postmaster.lock() = None;
     inner.sessions.clear();
     inner.without_sql.end();

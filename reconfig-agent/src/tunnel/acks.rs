@@ -272,14 +272,14 @@ mod tests {
             let standby = standby.clone();
             async move { standby.reached(Lsn(10)).await }
         });
-        let mut sentry = AckObserver::new(Some(standby.clone()));
-        sentry.on_event(ReplicationEvent::CopyBothBegan);
-        sentry.on_event(ReplicationEvent::Flushed { flush: Lsn(12) });
+        let mut observer = AckObserver::new(Some(standby.clone()));
+        observer.on_event(ReplicationEvent::CopyBothBegan);
+        observer.on_event(ReplicationEvent::Flushed { flush: Lsn(12) });
         assert_eq!(standby.flush(), Flush { lsn: Lsn(0), streaming: true });
-        sentry.delivered_to_primary();
+        observer.delivered_to_primary();
         assert_eq!(standby.flush().lsn, Lsn(12));
         assert!(timeout(Duration::from_secs(5), waiting).await.unwrap().unwrap());
-        drop(sentry);
+        drop(observer);
         assert_eq!(standby.flush(), Flush { lsn: Lsn(12), streaming: false });
     }
 

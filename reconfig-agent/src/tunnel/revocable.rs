@@ -140,17 +140,17 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn nothing_moves_after_a_cut() {
         for _ in 0..200 {
-            let leash = Arc::new(RevocableStream::default());
+            let revocable = Arc::new(RevocableStream::default());
             let (polls, dropped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
             let busy = Busy(polls.clone(), dropped.clone());
             let task = tokio::spawn({
-                let leash = leash.clone();
-                async move { leash.run(busy).await }
+                let revocable = revocable.clone();
+                async move { revocable.run(busy).await }
             });
             while polls.load(Ordering::SeqCst) < 10 {
                 tokio::task::yield_now().await;
             }
-            leash.cut();
+            revocable.cut();
             let after = polls.load(Ordering::SeqCst);
             assert!(dropped.load(Ordering::SeqCst), "its sockets are closed when cut returns");
             assert!(matches!(task.await.unwrap(), RelayEnd::Cut));
@@ -160,11 +160,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_cut_while_it_opens_never_runs() {
-        let leash = RevocableStream::default();
-        leash.cut();
-        leash.was_cut().await;
+        let revocable = RevocableStream::default();
+        revocable.cut();
+        revocable.was_cut().await;
         let polls = Arc::new(AtomicU64::new(0));
-        let end = leash.run(Busy(polls.clone(), Arc::default())).await;
+        let end = revocable.run(Busy(polls.clone(), Arc::default())).await;
         assert!(matches!(end, RelayEnd::Cut));
         assert_eq!(polls.load(Ordering::SeqCst), 0);
     }

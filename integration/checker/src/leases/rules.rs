@@ -52,7 +52,7 @@ fn whole_lease(until: BootTime, lease: Duration) -> BootTime {
     until + (lease.as_nanos() as u64).div_ceil(DRIFT_DIVISOR)
 }
 
-fn grant_any(standing: &mut FencingState, _: Epoch, until: BootTime) -> bool {
-    standing.granted_until = standing.granted_until.max(until);
+fn grant_any(fencing_state: &mut FencingState, _: Epoch, until: BootTime) -> bool {
+    fencing_state.granted_until = fencing_state.granted_until.max(until);
     true
 }

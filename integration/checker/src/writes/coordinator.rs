@@ -9,8 +9,8 @@ use super::state::{ModelCoordinator, ModelMap, OrderKey, WritesState};
 use super::{WriteBounds, agent, invariants};
 use crate::decisions::{Decisions, Mutation};
 use quorate_model::{
-    Command, CommandError, CommandResult, Database, DatabaseChange, Epoch, GateReport, InstanceRole, Lsn,
-    NodeId, OperationId, Phase, ReplicaId, ReplicaReport, ReplicaState, RunState, Timeline,
+    Command, CommandError, CommandResult, Database, DatabaseChange, Epoch, NodeId, OperationId, Phase,
+    ReplicaId, ReplicaReport, ReplicaState, RunState,
 };
 use quorate_reconfig_agent::decide::{
     ClusterView, Decision, LastReport, NodeDown, OperationClaim, OrderError, OrderReply, TermProgress,
@@ -196,25 +196,7 @@ fn report(
     if state.off.contains(&node) {
         return None;
     }
-    let mut report = ReplicaReport {
-        replica: id,
-        database: database.id,
-        node,
-        run: RunState::Absent,
-        role: InstanceRole::Unknown,
-        promise: Epoch::default(),
-        position: None,
-        timeline: Timeline(0),
-        streaming: None,
-        flush_lsn: Lsn(0),
-        lag_bytes: 0,
-        gate: GateReport::Closed,
-        pid: None,
-        data_directory: String::new(),
-        socket: String::new(),
-        sessions: 0,
-        size_bytes: 0,
-    };
+    let mut report = ReplicaReport::absent(database.id, id, node);
     let Some(replica) = state.replicas.get(&id) else { return Some((report, None)) };
     report.run = replica.fencing.run.clone();
     report.role = replica.fencing.role;

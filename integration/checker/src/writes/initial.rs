@@ -47,13 +47,7 @@ impl WritesModel {
             id: NodeId(id),
             name: text(id),
             fault_domain: text(id),
-            update_domain: String::new(),
-            region: String::new(),
-            peer: String::new(),
-            client: String::new(),
-            admin: String::new(),
-            http: String::new(),
-            version: String::new(),
+            ..NodeRecord::default()
         };
         let server = Server {
             id: ServerId(1),

@@ -78,8 +78,12 @@ pub fn recompute(state: &mut WritesState, id: ReplicaId) {
 }
 
 /// The record that the primary uses. One mutant treats every record as the newest.
-fn effective_record<'a>(quirk: Mutation, standing: &FencingState, record: &'a Database) -> Cow<'a, Database> {
-    match standing.leading {
+fn effective_record<'a>(
+    quirk: Mutation,
+    fencing_state: &FencingState,
+    record: &'a Database,
+) -> Cow<'a, Database> {
+    match fencing_state.leading {
         Some(term) if quirk == Mutation::CountsByAnyRecord => {
             let epoch = Epoch { config: u64::MAX, ..term };
             Cow::Owned(Database { epoch, phase: Phase::Stable, ..record.clone() })
@@ -92,8 +96,8 @@ fn effective_record<'a>(quirk: Mutation, standing: &FencingState, record: &'a Da
 pub fn expire_all(state: &mut WritesState) {
     state.grants.clear();
     for replica in state.replicas.values_mut() {
-        let standing = &replica.fencing;
-        if replica.lease.is_some() || standing.granted_until > 0 || !standing.grants.is_empty() {
+        let fencing_state = &replica.fencing;
+        if replica.lease.is_some() || fencing_state.granted_until > 0 || !fencing_state.grants.is_empty() {
             let replica = Arc::make_mut(replica);
             replica.lease = None;
             replica.fencing.granted_until = 0;

@@ -354,11 +354,8 @@ impl Cluster {
                 fault_domain: format!("f{id}"),
                 update_domain: format!("u{id}"),
                 region: "here".into(),
-                peer: String::new(),
-                client: String::new(),
-                admin: String::new(),
-                http: String::new(),
                 version: "test".into(),
+                ..NodeRecord::default()
             };
             map.apply(Command::RegisterNode(record)).unwrap();
         }

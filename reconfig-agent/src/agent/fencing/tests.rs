@@ -27,9 +27,9 @@ fn record_between(phase: Phase, primary: ReplicaId, voter: ReplicaId) -> Databas
     }
 }
 
-fn promise(standing: &mut FencingState, to: Epoch) -> Result<(), Epoch> {
-    match standing.begin_promise(to)? {
-        Some(term) => standing.promise_persisted(term),
+fn promise(fencing: &mut FencingState, to: Epoch) -> Result<(), Epoch> {
+    match fencing.begin_promise(to)? {
+        Some(term) => fencing.promise_persisted(term),
         None => Ok(()),
     }
 }
@@ -37,44 +37,44 @@ fn promise(standing: &mut FencingState, to: Epoch) -> Result<(), Epoch> {
 #[test]
 fn a_fenced_primary_leads_no_longer_and_grants_nothing_old() {
     let me = ReplicaId(1);
-    let mut standing = FencingState::new(Epoch::default(), 0);
-    promise(&mut standing, epoch(1)).unwrap();
-    standing.lead(me, epoch(1), false).unwrap();
-    assert!(!standing.grant(epoch(1), 100), "a primary grants no lease");
-    promise(&mut standing, epoch(2)).unwrap();
-    let effect = standing.fence(epoch(2), 10);
+    let mut fencing = FencingState::new(Epoch::default(), 0);
+    promise(&mut fencing, epoch(1)).unwrap();
+    fencing.lead(me, epoch(1), false).unwrap();
+    assert!(!fencing.grant(epoch(1), 100), "a primary grants no lease");
+    promise(&mut fencing, epoch(2)).unwrap();
+    let effect = fencing.fence(epoch(2), 10);
     assert!(effect.hold_gate);
-    assert!(standing.check_leading(me, epoch(1)).is_err());
-    assert!(!standing.grant(epoch(1), 100), "the mutant that grants after its promise");
-    assert!(!standing.supports(epoch(1)), "the mutant that confirms after its promise");
-    assert!(standing.follow(me, epoch(1)).is_err());
+    assert!(fencing.check_leading(me, epoch(1)).is_err());
+    assert!(!fencing.grant(epoch(1), 100), "the mutant that grants after its promise");
+    assert!(!fencing.supports(epoch(1)), "the mutant that confirms after its promise");
+    assert!(fencing.follow(me, epoch(1)).is_err());
 }
 
 #[test]
 fn a_replica_that_lost_its_data_speaks_for_no_term() {
-    let mut standing = FencingState::new(Epoch::default(), 0);
-    assert!(!standing.has_promise_history(), "its data has not been looked for yet");
-    standing.run = RunState::Stopped("killed".to_owned());
-    assert!(standing.has_promise_history(), "the daemon grants, not the instance");
-    standing.run = RunState::Failed("its data directory is gone".to_owned());
-    assert!(!standing.has_promise_history());
+    let mut fencing = FencingState::new(Epoch::default(), 0);
+    assert!(!fencing.has_promise_history(), "its data has not been looked for yet");
+    fencing.run = RunState::Stopped("killed".to_owned());
+    assert!(fencing.has_promise_history(), "the daemon grants, not the instance");
+    fencing.run = RunState::Failed("its data directory is gone".to_owned());
+    assert!(!fencing.has_promise_history());
 }
 
 #[test]
 fn a_fence_tells_how_long_its_grant_still_runs() {
-    let mut standing = FencingState::new(epoch(1), 0);
-    assert!(standing.grant(epoch(1), 400));
-    promise(&mut standing, epoch(2)).unwrap();
-    assert_eq!(standing.fence(epoch(2), 150).lease_left, 250);
+    let mut fencing = FencingState::new(epoch(1), 0);
+    assert!(fencing.grant(epoch(1), 400));
+    promise(&mut fencing, epoch(2)).unwrap();
+    assert_eq!(fencing.fence(epoch(2), 150).lease_left, 250);
 }
 
 #[test]
 fn a_promotion_that_was_overtaken_leads_nothing() {
-    let mut standing = FencingState::new(epoch(2), 0);
-    promise(&mut standing, epoch(3)).unwrap();
-    assert!(standing.lead(ReplicaId(1), epoch(2), false).is_err());
-    assert_eq!(standing.leading, None);
-    assert_eq!(standing.role, InstanceRole::Primary, "it is one, and will be demoted");
+    let mut fencing = FencingState::new(epoch(2), 0);
+    promise(&mut fencing, epoch(3)).unwrap();
+    assert!(fencing.lead(ReplicaId(1), epoch(2), false).is_err());
+    assert_eq!(fencing.leading, None);
+    assert_eq!(fencing.role, InstanceRole::Primary, "it is one, and will be demoted");
 }
 
 /// The coordinator may give up on a fence that is still in flight, and it orders the attachment only once.
@@ -101,50 +101,50 @@ fn a_late_fence_of_the_same_term_cuts_nothing() {
 #[test]
 fn a_late_order_of_the_same_term_lets_nobody_count_again() {
     let me = ReplicaId(1);
-    let mut standing = FencingState::new(Epoch::default(), 0);
-    promise(&mut standing, epoch(1)).unwrap();
-    standing.lead(me, epoch(1), false).unwrap();
+    let mut fencing = FencingState::new(Epoch::default(), 0);
+    promise(&mut fencing, epoch(1)).unwrap();
+    fencing.lead(me, epoch(1), false).unwrap();
     let (wide, narrow) = (Epoch::new(0, 1, 1), Epoch::new(0, 1, 2));
-    standing.accept_membership(me, wide).unwrap();
-    standing.accept_membership(me, narrow).unwrap();
-    standing.accept_membership(me, narrow).unwrap();
-    assert_eq!(standing.accept_membership(me, wide), Err(OrderError::Overtaken { replica: me, by: narrow }));
-    standing.accept_membership(me, epoch(2)).unwrap();
+    fencing.accept_membership(me, wide).unwrap();
+    fencing.accept_membership(me, narrow).unwrap();
+    fencing.accept_membership(me, narrow).unwrap();
+    assert_eq!(fencing.accept_membership(me, wide), Err(OrderError::Overtaken { replica: me, by: narrow }));
+    fencing.accept_membership(me, epoch(2)).unwrap();
     assert!(
-        standing.accept_membership(me, narrow).is_err(),
+        fencing.accept_membership(me, narrow).is_err(),
         "a newer term is newer than any record of an older"
     );
 }
 
 #[test]
 fn a_divergent_copy_that_is_elected_is_divergent_no_more() {
-    let mut standing = FencingState::new(epoch(2), 0);
-    standing.run = RunState::Divergent;
-    standing.lead(ReplicaId(1), epoch(2), false).unwrap();
-    assert_eq!(standing.run, RunState::Running);
+    let mut fencing = FencingState::new(epoch(2), 0);
+    fencing.run = RunState::Divergent;
+    fencing.lead(ReplicaId(1), epoch(2), false).unwrap();
+    assert_eq!(fencing.run, RunState::Running);
 }
 
 #[test]
 fn promises_never_go_back() {
-    let mut standing = FencingState::new(epoch(3), 0);
-    assert_eq!(promise(&mut standing, epoch(2)), Err(epoch(3)));
-    assert_eq!(promise(&mut standing, Epoch::new(0, 3, 9)), Ok(()));
-    assert_eq!(standing.promise(), epoch(3));
-    assert_eq!(standing.promise_persisted(epoch(2)), Err(epoch(3)));
-    assert_eq!(standing.promise(), epoch(3), "not even by a mistake of ours");
+    let mut fencing = FencingState::new(epoch(3), 0);
+    assert_eq!(promise(&mut fencing, epoch(2)), Err(epoch(3)));
+    assert_eq!(promise(&mut fencing, Epoch::new(0, 3, 9)), Ok(()));
+    assert_eq!(fencing.promise(), epoch(3));
+    assert_eq!(fencing.promise_persisted(epoch(2)), Err(epoch(3)));
+    assert_eq!(fencing.promise(), epoch(3), "not even by a mistake of ours");
 }
 
 #[test]
 fn a_promise_that_is_being_written_refuses_the_older_and_is_written_until_it_is_there() {
-    let mut standing = FencingState::new(epoch(1), 0);
-    assert_eq!(standing.begin_promise(epoch(3)), Ok(Some(epoch(3))));
-    assert!(!standing.supports(epoch(1)));
-    assert_eq!(standing.begin_promise(epoch(2)), Err(epoch(3)));
-    assert_eq!(standing.begin_promise(epoch(3)), Ok(Some(epoch(3))), "the first try may have failed");
-    assert_eq!(standing.begin_promise(epoch(4)), Ok(Some(epoch(4))));
-    assert_eq!(standing.promise_persisted(epoch(3)), Err(epoch(4)), "overtaken");
-    assert_eq!(standing.promise_persisted(epoch(4)), Ok(()));
-    assert_eq!(standing.begin_promise(epoch(4)), Ok(None));
+    let mut fencing = FencingState::new(epoch(1), 0);
+    assert_eq!(fencing.begin_promise(epoch(3)), Ok(Some(epoch(3))));
+    assert!(!fencing.supports(epoch(1)));
+    assert_eq!(fencing.begin_promise(epoch(2)), Err(epoch(3)));
+    assert_eq!(fencing.begin_promise(epoch(3)), Ok(Some(epoch(3))), "the first try may have failed");
+    assert_eq!(fencing.begin_promise(epoch(4)), Ok(Some(epoch(4))));
+    assert_eq!(fencing.promise_persisted(epoch(3)), Err(epoch(4)), "overtaken");
+    assert_eq!(fencing.promise_persisted(epoch(4)), Ok(()));
+    assert_eq!(fencing.begin_promise(epoch(4)), Ok(None));
 }
 
 /// r1 was elected again in term 2, with r3 as its only voter; r2 was not fenced and supports term 2. This node's map
@@ -152,23 +152,23 @@ fn a_promise_that_is_being_written_refuses_the_older_and_is_written_until_it_is_
 #[test]
 fn grants_do_not_count_by_the_election_record() {
     let (me, out, voter) = (ReplicaId(1), ReplicaId(2), ReplicaId(3));
-    let mut standing = FencingState::new(Epoch::default(), 0);
-    promise(&mut standing, epoch(2)).unwrap();
-    standing.accept_membership(me, epoch(2)).unwrap();
-    standing.lead(me, epoch(2), true).unwrap();
+    let mut fencing = FencingState::new(Epoch::default(), 0);
+    promise(&mut fencing, epoch(2)).unwrap();
+    fencing.accept_membership(me, epoch(2)).unwrap();
+    fencing.lead(me, epoch(2), true).unwrap();
     let coordinator = NodeId(1);
     let mut record = record_between(Phase::Electing { coordinator }, me, out);
     record.current = quorate_model::Configuration::new(me, [out, voter], 1);
-    assert_eq!(standing.record_grant(me, &record, epoch(2), out, 100), None);
+    assert_eq!(fencing.record_grant(me, &record, epoch(2), out, 100), None);
     record.phase = Phase::QuorumLost { coordinator, missing: Vec::new() };
-    assert_eq!(standing.record_grant(me, &record, epoch(2), out, 100), None);
+    assert_eq!(fencing.record_grant(me, &record, epoch(2), out, 100), None);
     record.phase = Phase::Promoting { coordinator };
     record.current = quorate_model::Configuration::new(me, [voter], 1);
-    assert_eq!(standing.lease(me, &record), None, "what r2 granted counts no more");
-    assert_eq!(standing.record_grant(me, &record, epoch(2), voter, 90), Some(90));
+    assert_eq!(fencing.lease(me, &record), None, "what r2 granted counts no more");
+    assert_eq!(fencing.record_grant(me, &record, epoch(2), voter, 90), Some(90));
     // The next election finds the voters of this term.
     (record.epoch, record.phase) = (epoch(3), Phase::Electing { coordinator });
-    assert_eq!(standing.lease(me, &record), Some(90));
+    assert_eq!(fencing.lease(me, &record), Some(90));
 }
 
 /// Without the delay, a crashed primary's recovery competes for the disk with its successor's promotion.
@@ -177,46 +177,43 @@ fn a_former_primary_delays_its_restart_unless_needed() {
     let (me, other) = (ReplicaId(1), ReplicaId(2));
     let brief = Duration::from_millis(50);
     let record = record_between;
-    let standing = FencingState::new(epoch(1), 0);
+    let fencing = FencingState::new(epoch(1), 0);
     let coordinator = NodeId(1);
     let stable = record(Phase::Stable, me, other);
-    assert!(standing.may_delay_restart(me, &stable, brief));
-    assert!(!standing.may_delay_restart(me, &stable, LONG_RESTART_DELAY));
+    assert!(fencing.may_delay_restart(me, &stable, brief));
+    assert!(!fencing.may_delay_restart(me, &stable, LONG_RESTART_DELAY));
     let electing = record(Phase::Electing { coordinator }, me, other);
-    assert!(standing.may_delay_restart(me, &electing, brief));
+    assert!(fencing.may_delay_restart(me, &electing, brief));
     assert!(
-        !standing.may_delay_restart(me, &electing, LONG_RESTART_DELAY),
+        !fencing.may_delay_restart(me, &electing, LONG_RESTART_DELAY),
         "its position may complete the cover"
     );
     let promoting = Phase::Promoting { coordinator };
-    assert!(standing.may_delay_restart(
+    assert!(fencing.may_delay_restart(
         me,
         &record(promoting.clone(), other, ReplicaId(3)),
         SHORT_RESTART_DELAY
     ));
-    assert!(
-        !standing.may_delay_restart(me, &record(promoting, other, me), brief),
-        "a voter of its successor"
-    );
-    assert!(!standing.may_delay_restart(me, &record(Phase::Stable, other, ReplicaId(3)), brief));
+    assert!(!fencing.may_delay_restart(me, &record(promoting, other, me), brief), "a voter of its successor");
+    assert!(!fencing.may_delay_restart(me, &record(Phase::Stable, other, ReplicaId(3)), brief));
 }
 
 #[test]
 fn a_divergent_copy_is_started_while_a_primary_is_being_found() {
     let me = ReplicaId(1);
     let mut record = record_between(Phase::Stable, me, ReplicaId(2));
-    let mut standing = FencingState::new(epoch(1), 0);
-    assert!(standing.may_be_started(&record));
-    standing.run = RunState::Divergent;
-    assert!(!standing.may_be_started(&record), "it is rewound");
+    let mut fencing = FencingState::new(epoch(1), 0);
+    assert!(fencing.may_be_started(&record));
+    fencing.run = RunState::Divergent;
+    assert!(!fencing.may_be_started(&record), "it is rewound");
     record.phase = Phase::Electing { coordinator: NodeId(1) };
-    assert!(standing.may_be_started(&record));
-    standing.started_divergent();
-    assert_eq!((standing.role, &standing.run), (InstanceRole::Standby, &RunState::Divergent));
-    assert!(standing.needs_check(epoch(2)), "whether it may follow is checked anew");
-    promise(&mut standing, epoch(2)).unwrap();
-    assert!(standing.follow(me, epoch(2)).unwrap());
-    assert_eq!(standing.run, RunState::Running, "its log is a prefix of this history");
-    standing.run = RunState::Failed("its data is gone".to_owned());
-    assert!(!standing.may_be_started(&record));
+    assert!(fencing.may_be_started(&record));
+    fencing.started_divergent();
+    assert_eq!((fencing.role, &fencing.run), (InstanceRole::Standby, &RunState::Divergent));
+    assert!(fencing.needs_check(epoch(2)), "whether it may follow is checked anew");
+    promise(&mut fencing, epoch(2)).unwrap();
+    assert!(fencing.follow(me, epoch(2)).unwrap());
+    assert_eq!(fencing.run, RunState::Running, "its log is a prefix of this history");
+    fencing.run = RunState::Failed("its data is gone".to_owned());
+    assert!(!fencing.may_be_started(&record));
 }

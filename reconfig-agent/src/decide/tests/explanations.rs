@@ -4,11 +4,11 @@ use super::*;
 use crate::decide::explain::{Explanation, FailoverQuery, FailoverRow, explain};
 
 pub(super) fn ask(world: &mut World) -> Explanation {
-    let heard = world.reports();
-    let reports = heard
+    let latest = world.reports();
+    let reports = latest
         .into_iter()
         .filter(|(id, _)| !world.down.contains_key(&world.db().node_of(*id).unwrap()))
-        .map(|(id, heard)| (id, heard.report))
+        .map(|(id, latest)| (id, latest.report))
         .collect();
     explain(&FailoverQuery { map: &world.map, database: world.db(), reports: &reports })
 }
@@ -62,7 +62,7 @@ fn a_divergent_copy_helps_to_cover() {
     world.lose_node(1);
     let voter = world.db().replicas_on(NodeId(2)).next().unwrap();
     let mut reports: BTreeMap<_, _> =
-        world.reports().into_iter().map(|(id, heard)| (id, heard.report)).collect();
+        world.reports().into_iter().map(|(id, latest)| (id, latest.report)).collect();
     reports.retain(|id, _| world.db().node_of(*id) != Some(NodeId(1)));
     reports.get_mut(&voter).unwrap().run = RunState::Divergent;
     let question = FailoverQuery { map: &world.map, database: world.db(), reports: &reports };

@@ -12,7 +12,7 @@ fn whole() -> (Database, CapacityReports) {
     let mut world = World::new(4);
     world.run_until("whole", |w| w.is_whole() && w.db().operation.is_none());
     let copy = |report| CapacityReport { running: Capacity::default(), tried: None, report };
-    let reports = world.reports().into_iter().map(|(id, heard)| (id, copy(heard.report))).collect();
+    let reports = world.reports().into_iter().map(|(id, latest)| (id, copy(latest.report))).collect();
     (world.db().clone(), reports)
 }
 

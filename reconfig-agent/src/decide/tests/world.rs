@@ -233,13 +233,13 @@ impl World {
                 size_bytes: 0,
             };
             let unhealthy_since_ms = self.unwell_since.get(id).copied();
-            let heard = LastReport { report, at_ms: self.now, unhealthy_since_ms, last_open_term: None };
-            if matches!(heard.report.run, RunState::Failed(_) | RunState::Impaired(_)) {
-                self.given_up.insert(*id, heard.clone());
+            let latest = LastReport { report, at_ms: self.now, unhealthy_since_ms, last_open_term: None };
+            if matches!(latest.report.run, RunState::Failed(_) | RunState::Impaired(_)) {
+                self.given_up.insert(*id, latest.clone());
             } else {
                 self.given_up.remove(id);
             }
-            all.insert(*id, heard);
+            all.insert(*id, latest);
         }
         all
     }

@@ -260,9 +260,9 @@ impl DownstreamState {
             return None;
         }
         let number = self.serial.fetch_add(1, Ordering::Relaxed);
-        let leash = Arc::new(RevocableDownstream::default());
-        streams.insert(number, leash.clone());
-        Some(DownstreamGuard { shared: self.clone(), route, purpose, number, stream: leash })
+        let revocable = Arc::new(RevocableDownstream::default());
+        streams.insert(number, revocable.clone());
+        Some(DownstreamGuard { shared: self.clone(), route, purpose, number, stream: revocable })
     }
 }
 

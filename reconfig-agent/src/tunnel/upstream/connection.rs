@@ -66,8 +66,14 @@ async fn relay(
     peer: PeerStream,
     greeting: &[u8],
 ) -> RelayEnd {
-    let Some(sentry) = guard.observer.take() else { return RelayEnd::Cut };
-    match ReplicationRelay::new(peer, instance, sentry, greeting, TunnelTraffic::new(TunnelEnd::Upstream)) {
+    let Some(ack_observer) = guard.observer.take() else { return RelayEnd::Cut };
+    match ReplicationRelay::new(
+        peer,
+        instance,
+        ack_observer,
+        greeting,
+        TunnelTraffic::new(TunnelEnd::Upstream),
+    ) {
         Ok(relay) => guard.stream.run(relay).await,
         Err(malformed) => malformed.into(),
     }

@@ -240,8 +240,8 @@ impl Upstreams {
         if served.streams.values().filter(|s| s.replica == hello.replica).count() >= MAX_STREAMS_PER_REPLICA {
             return Err(TunnelError::TooMany);
         }
-        let leash = Arc::new(RevocableUpstream::default());
-        let stream = Stream { replica: hello.replica, purpose: hello.purpose, stream: leash.clone() };
+        let revocable = Arc::new(RevocableUpstream::default());
+        let stream = Stream { replica: hello.replica, purpose: hello.purpose, stream: revocable.clone() };
         served.serial += 1;
         served.streams.insert(served.serial, stream);
         Ok(UpstreamGuard {
@@ -250,7 +250,7 @@ impl Upstreams {
             number: served.serial,
             socket_dir,
             observer: Some(AckObserver::new(standby)),
-            stream: leash,
+            stream: revocable,
         })
     }
 }
