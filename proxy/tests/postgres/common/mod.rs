@@ -518,12 +518,12 @@ pub async fn number(client: &Client, sql: &str) -> Result<i64, tokio_postgres::E
 pub async fn fail_over(cluster: &Cluster, to: usize, postgres: &Postgres, close: bool) {
     if close {
         cluster.gate(3 - to).close("its Postgres died");
-        cluster.until_gate_empty(3 - to).await;
     }
     cluster.elect();
     tokio::time::sleep(Duration::from_millis(50)).await;
     cluster.promote(to as u64);
     cluster.open(to, postgres);
+    // Not earlier: a session keeps its permit while it asks the next primary about a commit.
     cluster.until_gate_empty(3 - to).await;
     cluster.until_catalog_read().await;
 }
