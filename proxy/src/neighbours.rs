@@ -11,7 +11,7 @@ use std::time::Duration;
 pub trait ProxyPeers: PeerNetwork {
     /// Opens a stream to the gates of a node, as [`Peers::open_shared`] does.
     async fn open_gate(&self, to: NodeId, hello: Bytes, deadline: Duration) -> Result<Stream, CallError>;
-    /// As [`Peers::give_up_shared`].
+    /// As [`Peers::retire_shared`].
     fn give_up_gates(&self, node: NodeId);
 }
 

@@ -5,7 +5,7 @@
 //! the coordinator's orders, which `protocol` carries. `instance` is one PostgreSQL instance, and `tunnel` is
 //! the only replication path between two of them.
 //!
-//! This crate knows neither Raft nor client sessions. It reaches them through the traits [`map::Map`] and
+//! This crate knows neither Raft nor client sessions. It reaches them through the traits [`map::MapAccess`] and
 //! [`agent::GateControl`].
 
 pub mod agent;

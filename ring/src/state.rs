@@ -150,7 +150,7 @@ impl RingState {
         self.next_repeat = now.saturating_add(nanos(REPEAT_EVERY));
     }
 
-    /// When [`Watch::tick`] next has something to do.
+    /// When [`RingState::tick`] next has something to do.
     pub fn next_deadline(&self) -> BootTime {
         let silence = self.detector.next_deadline().unwrap_or(BootTime::MAX);
         self.next_heartbeat.min(self.next_repeat).min(silence)

@@ -154,7 +154,7 @@ impl SimClientHandler {
         }
     }
 
-    /// The planted fault [`Plant::OpenWhileStopping`]: reads from a stopping instance.
+    /// The planted fault [`PlantedBug::OpenWhileStopping`]: reads from a stopping instance.
     fn read_past_gate(&self, ask: &SimRequest) -> Option<SimReply> {
         let SimStatement::Read { key } = ask.statement else { return None };
         let is_it = |server: &Arc<SimServer>| {

@@ -1,7 +1,8 @@
 //! The pure parts of the proxy that read what clients send, compiled from the proxy's own files. Without the rest of it
 //! they build in seconds, and only they are instrumented.
 
-#![allow(dead_code)]
+// The rest of the proxy uses what is unused here.
+#![allow(dead_code, unused_imports)]
 
 #[path = "../../src"]
 mod proxy {
@@ -20,7 +21,7 @@ mod proxy {
 
 pub use proxy::{codec, pipe, sql};
 
-/// Takes what a target decides by from the end of its input, so that the start stays what it is about.
+/// Takes a target's random choices from the end of its input, so that the start remains the payload.
 pub struct Dice<'a>(pub &'a [u8]);
 
 impl Dice<'_> {
@@ -30,7 +31,7 @@ impl Dice<'_> {
         *last
     }
 
-    /// From 1 to `most`, mostly little; all of it when there is nothing more to decide by.
+    /// From 1 to `most`, usually small; `most` once the choices are used up.
     pub fn piece(&mut self, most: usize) -> usize {
         if self.0.is_empty() {
             return most.max(1);

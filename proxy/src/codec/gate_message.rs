@@ -98,7 +98,7 @@ impl GateMessage {
 /// Effects of executed statements, for the entry node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EffectsReport {
-    /// Bits of [`Effects`].
+    /// Bits of [`crate::sql::Effects`].
     pub effects: u32,
     pub settings: Vec<Box<[u8]>>,
     pub placeholders: Vec<Box<[u8]>>,

@@ -3,7 +3,7 @@
 use quorate_model::ReplicaId;
 use std::collections::BTreeSet;
 
-/// The kinds of fault. Each occurrence counts against [`Bounds::faults`].
+/// The kinds of fault. Each occurrence counts against [`WriteBounds::faults`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ModelFault {
     /// A postmaster exits.

@@ -1,6 +1,6 @@
 //! The invariants of writes and reconfiguration, as predicates.
 //!
-//! Most apply to one state. Those that apply to a transition record a violation in [`State::broken`].
+//! Most apply to one state. Those that apply to a transition record a violation in [`WritesState::broken`].
 
 use super::postgres::WalEntry;
 use super::state::{ModelMap, ModelReplica, OrderKey, WritesState};

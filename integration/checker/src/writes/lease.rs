@@ -106,7 +106,7 @@ pub fn expire_all(state: &mut WritesState) {
     }
 }
 
-/// Whether results would leave the gate of [`ASKS`] at this moment.
+/// Whether results would leave the gate of [`HOLDER`] at this moment.
 pub fn may_leave(primary: &ModelReplica) -> bool {
     primary.gate.is_open() && primary.lease.is_some()
 }
