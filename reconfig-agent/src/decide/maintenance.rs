@@ -127,13 +127,13 @@ fn second_copy(view: &ClusterView<'_>, database: &Database) -> Option<Trigger> {
     ))
 }
 
-/// Switches over from an impaired primary, for example one with a full disk, if enough healthy voters remain
-/// to commit without it. Otherwise the primary stays and serves what it can.
-fn replace_impaired_primary(
+/// A successor for an impaired primary, for example one with a full disk, with the reason. There is none unless enough
+/// healthy voters remain to commit without it; the primary then stays and serves what it can.
+fn successor_of_impaired(
     view: &ClusterView<'_>,
     database: &Database,
     progress: &TermProgress,
-) -> Option<Decision> {
+) -> Option<(ReplicaId, String)> {
     /// The least time between such switchovers, in case they do not help.
     const REST_MS: u64 = 10_000;
     let primary = database.current.primary;
@@ -143,12 +143,21 @@ fn replace_impaired_primary(
     };
     let ready = database.current.voters.iter().filter(|r| view.is_ready(database, **r)).count();
     let to = view.successor(database).filter(|_| ready > database.current.k as usize)?;
+    Some((to, format!("{primary} is impaired: {why}; another copy becomes the primary")))
+}
+
+fn replace_impaired_primary(
+    view: &ClusterView<'_>,
+    database: &Database,
+    progress: &TermProgress,
+) -> Option<Decision> {
+    let (to, reason) = successor_of_impaired(view, database, progress)?;
     Some(Decision::Propose {
         change: DatabaseChange::Switch { coordinator: view.me, to: Some(to) },
         note: EventDraft::Event {
             kind: EventKind::ReplicaLost,
-            reason: format!("{primary} is impaired: {why}; another copy becomes the primary"),
-            from: Some(primary),
+            reason,
+            from: Some(database.current.primary),
             to: Some(to),
         },
     })
@@ -168,6 +177,10 @@ pub fn joint(view: &ClusterView<'_>, database: &Database, progress: &TermProgres
         return vec![Decision::Elect(Trigger::new(reason, view.me, database.current.primary))];
     }
     if !progress.passed_barrier_of(database.epoch) {
+        // A primary on a full disk cannot write its new sync names, and a switchover needs the phase Stable.
+        if let Some((_, reason)) = successor_of_impaired(view, database, progress) {
+            return vec![Decision::Elect(Trigger::new(reason, view.me, database.current.primary))];
+        }
         return order(view, database, progress, database.current.primary, barrier(database))
             .into_iter()
             .collect();

@@ -168,3 +168,16 @@ fn a_failed_copy_is_dropped_while_an_impaired_one_is_kept() {
     world.broken.clear();
     world.run_until("replaced", |w| w.is_whole() && !nodes(w).contains(&NodeId(3)));
 }
+
+#[test]
+fn a_primary_whose_disk_fills_during_a_change_of_voters_is_replaced() {
+    let mut world = World::new(3);
+    let first = world.db().current.primary;
+    world.full.insert(NodeId(3));
+    world.run_until("shrunk", |w| w.db().phase == Phase::Stable && w.db().current.voters.len() == 1);
+    world.full = [NodeId(1)].into();
+    world.unwritable = world.full.clone();
+    world.run_until("a voter is being added", |w| w.db().phase == Phase::Joint);
+    world.run_until("open elsewhere", |w| w.db().phase == Phase::Stable && w.db().current.primary != first);
+    assert!(world.commit());
+}

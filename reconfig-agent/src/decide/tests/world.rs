@@ -54,6 +54,8 @@ pub(super) struct World {
     pub recovering: BTreeSet<ReplicaId>,
     /// Nodes whose disks are full.
     pub full: BTreeSet<NodeId>,
+    /// Nodes without room even for a promise or a configuration file.
+    pub unwritable: BTreeSet<NodeId>,
     /// The disk states that nodes report.
     pub disks: BTreeMap<NodeId, DiskState>,
     /// Nodes on which PostgreSQL does not start.
@@ -99,6 +101,7 @@ impl World {
             unheard: BTreeSet::new(),
             full: BTreeSet::new(),
             recovering: BTreeSet::new(),
+            unwritable: BTreeSet::new(),
             disks: BTreeMap::new(),
             broken: BTreeSet::new(),
             given_up: BTreeMap::new(),
@@ -371,6 +374,9 @@ impl World {
         assert!(!d.is_quarantined(order.replica), "a quarantined replica is left alone: {order:?}");
         if self.down.contains_key(&node) {
             return Err(unreachable);
+        }
+        if self.unwritable.contains(&node) {
+            return Err(OrderError::Instance("No space left on device".into()));
         }
         let attached = |w: &World, r: ReplicaId| {
             w.replicas.get(&r).is_some_and(|f| {
