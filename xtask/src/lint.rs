@@ -3,12 +3,13 @@
 use crate::workspace::{cargo, command, script};
 use std::process::Command;
 
-pub fn commands() -> anyhow::Result<Vec<(&'static str, Command)>> {
+pub fn commands() -> Vec<(&'static str, Command)> {
     let mut rustdoc = cargo("doc --workspace --no-deps --document-private-items --keep-going");
     // The documentation is for contributors, so public items may link to private ones.
     rustdoc.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
     let mut commands = vec![
-        ("structure", command(std::env::current_exe()?, &["check"])),
+        // A build may have replaced this program's file since it started.
+        ("structure", command("/proc/self/exe", &["check"])),
         ("formatting", cargo("fmt --all --check")),
         ("clippy", cargo("clippy --workspace --all-targets --keep-going -- -D warnings")),
         ("rustdoc", rustdoc),
@@ -27,5 +28,5 @@ pub fn commands() -> anyhow::Result<Vec<(&'static str, Command)>> {
         lint.env("CARGO_TARGET_DIR", crate::workspace::target().join("drivers"));
         commands.push((clippy, lint));
     }
-    Ok(commands)
+    commands
 }

@@ -32,7 +32,7 @@ pub fn run(selection: &[&str]) -> anyhow::Result<()> {
         Some("model") => prepare(&["--build-only"]).map(|_| in_order([model(name)]))?,
         Some("sim" | "simulation") => prepare(&["--build-only"]).map(|_| in_order([sim(name)]))?,
         Some("fuzz") => setup(&["--build-only", "--fuzz"]).map(|()| in_order([fuzz(name)]))?,
-        Some("lint") => setup(&["--build-only"]).and_then(|()| lints()).map(in_order)?,
+        Some("lint") => setup(&["--build-only"]).map(|()| in_order(lints()))?,
         Some(kind) if name.is_some() => bail!("\"{kind}\" is no kind of test; hint: cargo xtask help"),
         Some(filter) => {
             let binaries = prepare(&[])?;
@@ -73,7 +73,7 @@ fn everything() -> anyhow::Result<Vec<JobResult>> {
         fuzz(None),
         sim(None),
     ];
-    idle.extend(lints()?);
+    idle.extend(lints());
     std::thread::scope(|scope| {
         let idle = scope.spawn(|| in_order(idle.into_iter().map(Job::when_idle)));
         let mut results = in_pairs(units);
@@ -144,11 +144,8 @@ fn fuzz(only: Option<&str>) -> Job {
     Job::tests("fuzz", command)
 }
 
-fn lints() -> anyhow::Result<Vec<Job>> {
-    Ok(lint::commands()?
-        .into_iter()
-        .map(|(name, command)| Job::step(format!("lint {name}"), command))
-        .collect())
+fn lints() -> impl Iterator<Item = Job> {
+    lint::commands().into_iter().map(|(name, command)| Job::step(format!("lint {name}"), command))
 }
 
 fn in_order(jobs: impl IntoIterator<Item = Job>) -> Vec<JobResult> {
@@ -173,6 +170,13 @@ fn report(mut results: Vec<JobResult>, began: Instant) -> anyhow::Result<()> {
     ensure!(!results.is_empty(), "no test has that name; hint: cargo test --workspace -- --list");
     for result in results.iter().filter(|result| result.counts.failed > 0 || results.len() == 1) {
         println!("\n== {}\n{}", result.name, result.output);
+    }
+    for result in &results {
+        for line in
+            result.output.lines().filter(|line| line.contains("left out") || line.contains("not checked"))
+        {
+            println!("{}: {line}", result.name);
+        }
     }
     results.sort_by_key(|result| std::cmp::Reverse(result.seconds));
     println!(
