@@ -18,7 +18,7 @@ fn a_restored_replica_covers_no_election_until_it_has_caught_up() {
         let copied = Command::new("cp").arg("-a").args([&data.join("replicas"), &snapshot]).status()?;
         paused.undo()?;
         ensure!(copied.success(), "the snapshot failed");
-        cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
 
         // Only the primary and the replica that will be restored get this commit.
         nemesis::kill_node(cluster, &behind.node)?;

@@ -39,6 +39,7 @@ impl LocalReplica {
         if self.instance.may_be_restored() && database.phase == Phase::Stable && self.has_caught_up(database)
         {
             self.instance.clear_restored().await?;
+            self.state().catch_up_to = None;
             tracing::info!(database = %self.database, replica = %self.id, "the replica has caught up and counts in elections again");
         }
         Ok(())

@@ -119,7 +119,10 @@ pub fn explain(question: &FailoverQuery<'_>) -> Explanation {
         .filter(|r| Some(*r) != primary)
         .filter_map(|r| Some((r, question.position(r)?)))
         .collect();
-    let fenced: BTreeSet<ReplicaId> = answering.keys().copied().collect();
+    let is_restored = |r: &ReplicaId| {
+        question.reports.get(r).is_some_and(|x| x.run.reason() == Some(Fenced::MAY_BE_RESTORED))
+    };
+    let fenced: BTreeSet<ReplicaId> = answering.keys().copied().filter(|r| !is_restored(r)).collect();
     let covers = database.is_covered_by(&fenced);
     let best = question.elected(&answering).map(|replica| (replica, answering[&replica]));
     let covers_of = minimal_covers(database);
