@@ -15,7 +15,7 @@ const RECORD: &str = "SELECT pg_logical_emit_message(true, 'test', repeat('x', 6
 /// More than a segment is received and not replayed.
 const IS_INSIDE: &str = "SELECT (pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 5 << 20)::text";
 /// The agent's message about a torn record.
-const TAKEN_OFF: &str = "the log ends inside a record that the history does not hold";
+const TAKEN_OFF: &str = "removing a torn record from the end of the WAL";
 /// PostgreSQL's message when replay reaches a hole.
 const PANIC: &str = "PANIC:  could not open file \"pg_wal/";
 

@@ -5,7 +5,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_proxy_fuzz::Dice;
-use quorate_proxy_fuzz::sql::{Catalog, Effects, TextReader, read};
+use quorate_proxy_fuzz::sql::{Catalog, Effects, StreamingAnalyser, analyse};
 use std::sync::Arc;
 
 const WORDS: [&str; 64] = [
@@ -88,9 +88,9 @@ fuzz_target!(|input: &[u8]| {
         }
     }
     let catalog = Arc::new(Catalog::default());
-    let whole = read(&text, Some(&catalog));
+    let whole = analyse(&text, Some(&catalog));
     let mut dice = Dice(&input[half..]);
-    let (mut reader, mut rest) = (TextReader::new(Some(Arc::clone(&catalog))), &text[..]);
+    let (mut reader, mut rest) = (StreamingAnalyser::new(Some(Arc::clone(&catalog))), &text[..]);
     while !rest.is_empty() {
         let (piece, more) = rest.split_at(dice.piece(rest.len()));
         reader.feed(piece);
@@ -100,5 +100,5 @@ fuzz_target!(|input: &[u8]| {
 
     let mut behind = b"select 'x' /* ; */; listen x; ".to_vec();
     behind.extend_from_slice(&text);
-    assert!(read(&behind, Some(&catalog)).effects.has(Effects::LISTEN));
+    assert!(analyse(&behind, Some(&catalog)).effects.has(Effects::LISTEN));
 });

@@ -96,7 +96,8 @@ impl TunnelError {
     pub fn name(&self) -> &'static str {
         match self {
             TunnelError::NotAdmitted => "not_admitted",
-            TunnelError::WrongTerm(_) => "wrong_term",
+            // A metric label that operators rely on.
+            TunnelError::WrongTerm(_) => "wrong_reign",
             TunnelError::WrongPrimary(_) => "wrong_primary",
             TunnelError::NotAllowed => "not_allowed",
             TunnelError::WrongNode => "wrong_node",

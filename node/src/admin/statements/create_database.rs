@@ -93,7 +93,7 @@ impl CreateDatabase {
         let message =
             format!("{name} needs the same tested PostgreSQL major in {COPIES} fault domains ({offers})");
         AdminError::new("0A000", message).with_hint(format!(
-"Install one of {oldest} to {newest} on enough nodes, adjust pg_bin if it is set, and restart them."
-))
+            "Install one of {oldest} to {newest} on enough nodes, adjust pg_bin if it is set, and restart them."
+        ))
     }
 }
