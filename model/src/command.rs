@@ -1,5 +1,6 @@
 //! The commands of the partition map, their results and their errors.
 
+use crate::roster::{Applicant, Fingerprint, TokenRecord};
 use crate::{
     ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, HistoryEntry, NodeId, NodeRecord,
     OperationId, OperationState, OperationStep, ReplicaId, ReplicaState, ServerId, ServerOption,
@@ -136,6 +137,22 @@ pub enum Command {
     },
     /// Sets the named settings and keeps the others. An empty value removes a setting.
     SetClusterSettings(Facts),
+    /// Records a join token and forgets the expired ones. Since 0.4, like the commands below.
+    CreateToken {
+        token: Fingerprint,
+        record: TokenRecord,
+        now_ms: u64,
+    },
+    DropToken(Fingerprint),
+    /// Gives a machine that has a valid token an id, which is in [`CommandResult::Node`].
+    AdmitNode {
+        applicant: Box<Applicant>,
+        now_ms: u64,
+    },
+    BeginRemoval(NodeId),
+    CancelRemoval(NodeId),
+    /// Refused while the node holds a replica (safety:removal-keeps-data).
+    EndRemoval(NodeId),
 }
 
 /// A change of one database's record, compare-and-set on its version.
@@ -208,6 +225,7 @@ pub enum CommandResult {
     /// The database's new version.
     Version(u64),
     Batch(Vec<Result<CommandResult, CommandError>>),
+    Node(NodeId),
 }
 
 /// Why a command changed nothing. The text is safe to show to users.

@@ -27,9 +27,11 @@ pub mod position;
 pub mod postgres;
 pub mod release;
 pub mod report;
+pub mod roster;
 pub mod server;
 
 pub use allow::{AllowError, AllowList};
+pub use apply::check_node_name;
 pub use capacity::{Capacity, CapacityGoal, ClusterSetting};
 pub use command::{Command, CommandError, CommandResult, DatabaseChange};
 pub use configuration::Configuration;
@@ -50,4 +52,5 @@ pub use operation::{Operation, OperationKind, OperationState, OperationStep};
 pub use position::{HistoryEntry, Position, Relation};
 pub use release::Release;
 pub use report::{GateReport, InstanceRole, ReplicaReport, RunState};
+pub use roster::Roster;
 pub use server::{ClientAuth, Server, ServerOption};

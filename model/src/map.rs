@@ -2,8 +2,8 @@
 //! [`PartitionMap::apply`] changes it.
 
 use crate::{
-    ClusterId, Database, DatabaseId, Event, Facts, NodeId, NodeRecord, Operation, OperationId, Server,
-    ServerId,
+    ClusterId, Database, DatabaseId, Event, Facts, NodeId, NodeRecord, Operation, OperationId, Roster,
+    Server, ServerId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -46,6 +46,9 @@ pub struct PartitionMap {
     pub node_facts: BTreeMap<NodeId, Facts>,
     #[serde(skip)]
     pub database_facts: BTreeMap<DatabaseId, Facts>,
+    /// Since 0.4, and stored beside the map too.
+    #[serde(skip)]
+    pub roster: Roster,
 }
 
 impl PartitionMap {

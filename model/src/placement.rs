@@ -2,7 +2,7 @@
 //! prefers matching collations, then free disk space, then the lowest load.
 
 use crate::postgres::TESTED_MAJORS;
-use crate::{Database, NodeId, PartitionMap};
+use crate::{Database, NodeId, PartitionMap, Phase};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,7 +77,8 @@ fn spread<P: Ord>(
     penalty: impl Fn(NodeId) -> P,
 ) -> Result<Vec<NodeId>, PlacementError> {
     let loads = loads(map);
-    let candidates: Vec<NodeId> = map.nodes.keys().copied().filter(|n| usable.contains(n)).collect();
+    let candidates: Vec<NodeId> =
+        map.nodes.keys().copied().filter(|n| usable.contains(n) && !map.is_leaving(*n)).collect();
     let mut chosen = Vec::new();
     let mut domains = BTreeSet::new();
     while chosen.len() < copies {
@@ -116,10 +117,30 @@ pub fn place_replica(
     map.nodes
         .values()
         .filter(|n| usable.contains(&n.id) && !domains.contains(n.fault_domain.as_str()))
-        .filter(|n| database.replicas_on(n.id).next().is_none())
+        .filter(|n| database.replicas_on(n.id).next().is_none() && !map.is_leaving(n.id))
         .map(|n| n.id)
         .filter(|n| map.missing_major(database.id, *n).is_none())
         .min_by_key(|n| (map.collation_mismatch(database, *n).is_some(), scarce.contains(n), loads[n], *n))
+}
+
+/// The warning for a database that has lost a replica, or would lose one with an unusable node, and has no node for
+/// another.
+pub fn lack_of_place(map: &PartitionMap, usable: &BTreeSet<NodeId>, database: &Database) -> Option<String> {
+    let nodes = database.copies().filter_map(|id| database.node_of(id));
+    let kept: BTreeSet<NodeId> = nodes.filter(|node| usable.contains(node)).collect();
+    let is_short = kept.len() < database.copies as usize && database.phase != Phase::Dropping;
+    (is_short && place_replica(map, usable, &BTreeSet::new(), database, &kept).is_none()).then(|| {
+        let domains: BTreeSet<&str> =
+            kept.iter().filter_map(|n| map.nodes.get(n)).map(|n| n.fault_domain.as_str()).collect();
+        let major = map.database_major(database.id).map(|major| format!(" with PostgreSQL {major}"));
+        format!(
+            "{} of {} replicas, and no place for another: it needs a running node{} outside the fault domains {}",
+            kept.len(),
+            database.copies,
+            major.unwrap_or_default(),
+            Vec::from_iter(domains).join(", ")
+        )
+    })
 }
 
 #[cfg(test)]
@@ -144,6 +165,20 @@ mod tests {
     fn placed(map: &PartitionMap, scarce: &[u64]) -> BTreeSet<NodeId> {
         let usable = map.nodes.keys().copied().collect();
         place_database(map, &usable, &nodes(scarce), 3).unwrap().into_iter().collect()
+    }
+
+    #[test]
+    fn a_lost_replica_without_a_free_fault_domain_is_warned_of() {
+        let mut map = cluster(&["a", "b", "c", "a"]);
+        map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
+            .unwrap();
+        let placement = nodes(&[1, 2, 3]).into_iter().collect();
+        map.apply(Command::CreateDatabase { server: "s".into(), name: "d".into(), placement, now_ms: 0 })
+            .unwrap();
+        let warning = |usable| lack_of_place(&map, &nodes(usable), map.databases.values().next().unwrap());
+        assert_eq!(warning(&[1, 2, 3]), None);
+        assert_eq!(warning(&[2, 3, 4]), None);
+        assert!(warning(&[1, 2, 4]).unwrap().ends_with("outside the fault domains a, b"));
     }
 
     #[test]

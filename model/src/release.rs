@@ -17,6 +17,8 @@ impl Release {
     pub const V0_2: Release = Release { major: 0, minor: 2 };
     /// The map holds cluster settings, and facts of nodes and databases.
     pub const V0_3: Release = Release { major: 0, minor: 3 };
+    /// Nodes join with tokens, announce their addresses and can be removed.
+    pub const V0_4: Release = Release { major: 0, minor: 4 };
 
     /// Parses a version such as `0.2.1`. An invalid version counts as the oldest.
     pub fn of(version: &str) -> Release {

@@ -1,10 +1,18 @@
 //! A node's configuration file. The doc comments of the fields become docs/reference/configuration.md.
 
-use quorate_model::ClusterSetting;
+use crate::address::{DEFAULT_PEER_PORT, HostPort};
+use anyhow::Context;
+use quorate_model::{ClusterId, ClusterSetting, NodeId, NodeRecord};
+use quorate_transport::authority::LONGEST_LIFETIME_S;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+
+pub const DEFAULT_PATH: &str = "/etc/quorate/node.toml";
+pub const DEFAULT_DATA_DIR: &str = "/var/lib/quorate";
+pub const DEFAULT_RUN_DIR: &str = "/run/quorate";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -21,11 +29,27 @@ pub struct Config {
     /// A label that is recorded in the partition map. It does not affect placement.
     #[serde(default = "default_region")]
     pub region: String,
+    /// The cluster's id, 32 hexadecimal digits. With it, the node refuses another cluster's data and never founds a
+    /// cluster, even if all disks are empty.
+    #[serde(default)]
+    pub cluster: Option<String>,
+    /// The cluster's name in messages.
+    #[serde(default)]
+    pub cluster_name: Option<String>,
+    /// The `"HOST:PORT"` at which other nodes reach the peer port, by name or address. They learn it when this node
+    /// starts, and it overrides their `peers`. Unset, it is this node's entry in `peers`, or `listen.peer`.
+    #[serde(default)]
+    pub advertise: Option<String>,
+    /// The `"HOST:PORT"` of some nodes, which are asked for the others while one is missing. The node remembers all
+    /// addresses in `data_dir`.
+    #[serde(default)]
+    pub seeds: Vec<String>,
     /// Absolute path of the directory for replicas and the partition map.
     pub data_dir: PathBuf,
     /// Absolute path of the directory for Unix sockets. Keep it short: socket paths are limited to 107 bytes.
     pub run_dir: PathBuf,
-    /// Absolute path of the directory with `ca.pem`, `node.pem` and `node.key`, issued by the cluster's CA.
+    /// Absolute path of the directory with `ca.pem`, `node.pem` and `node.key`, issued by the cluster's CA. Changed
+    /// files are reloaded. The map's voters also keep `ca.key` there, if any node has it.
     pub tls_dir: PathBuf,
     /// Absolute path of a file with 64 hexadecimal digits, equal on all nodes. The key authenticates the
     /// ring's datagrams.
@@ -38,8 +62,12 @@ pub struct Config {
     pub listen: Listen,
     /// The admin port's login.
     pub admin: AdminConfig,
-    /// Every node of the cluster, this one included.
+    /// For a cluster that is not made by `quorate init`: its first nodes, this one included.
+    #[serde(default)]
     pub peers: Vec<Peer>,
+    /// Certificates.
+    #[serde(default)]
+    pub tls: TlsConfig,
     /// Timeouts and intervals.
     #[serde(default)]
     pub timings: Timings,
@@ -58,8 +86,14 @@ pub struct Listen {
     pub admin: SocketAddr,
     /// For other nodes, over both TCP and UDP.
     pub peer: SocketAddr,
-    /// For `/healthz` and `/metrics`, without authentication.
+    /// For `/healthz`, `/livez` and `/metrics`, without authentication.
     pub http: SocketAddr,
+}
+
+impl Listen {
+    pub fn ports(&self) -> [(&'static str, SocketAddr); 4] {
+        [("client", self.client), ("admin", self.admin), ("http", self.http), ("peer", self.peer)]
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -78,8 +112,34 @@ pub struct Peer {
     pub id: u64,
     /// That node's `name`.
     pub name: String,
-    /// The address at which that node's peer port is reached.
-    pub peer: SocketAddr,
+    /// The `"HOST:PORT"` at which that node's peer port is reached.
+    pub peer: String,
+}
+
+impl Peer {
+    /// `None` if it is invalid, which [`Config::faults`] reports.
+    pub fn address(&self) -> Option<HostPort> {
+        let literal = self.peer.parse::<SocketAddr>().map(HostPort::from);
+        literal.or_else(|_| HostPort::parse(&self.peer, DEFAULT_PEER_PORT)).ok()
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TlsConfig {
+    /// Absolute path of the PEM certificate chain that the client and admin ports show. It is reloaded when it changes.
+    /// Unset, they show the node's certificate.
+    pub certificate: Option<PathBuf>,
+    /// Absolute path of its PEM key.
+    pub key: Option<PathBuf>,
+    /// Seconds for which the node's own certificate is issued. It is renewed after two thirds of them. At least 10.
+    pub node_lifetime_s: u64,
+}
+
+impl Default for TlsConfig {
+    fn default() -> Self {
+        TlsConfig { certificate: None, key: None, node_lifetime_s: 365 * 24 * 3600 }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -97,6 +157,8 @@ pub struct Timings {
     pub lease_ms: u64,
     /// Milliseconds that a switchover waits for open transactions.
     pub drain_ms: u64,
+    /// Seconds that a stopping node spends on switching its primaries over. At most 3600; with 0 they fail over.
+    pub handover_s: u64,
     /// Age in seconds at which an unused pooled server connection is closed.
     pub server_lifetime_s: u64,
     /// Microseconds that a lone active session polls for the next message before it sleeps. This spends idle
@@ -113,6 +175,7 @@ impl Default for Timings {
             suspect_after_ms: 300,
             lease_ms: 400,
             drain_ms: 1_000,
+            handover_s: 30,
             server_lifetime_s: 3_600,
             busy_poll_us: 200,
         }
@@ -197,7 +260,7 @@ pub struct BadConfig {
 impl Config {
     pub fn load(path: &Path) -> Result<Config, BadConfig> {
         let bad = |fault: String| BadConfig { path: path.display().to_string(), faults: vec![fault] };
-        let text = std::fs::read_to_string(path).map_err(|e| bad(e.to_string()))?;
+        let text = read_text(path).map_err(|e| bad(e.to_string()))?;
         let config: Config = toml::from_str(&text).map_err(|e| bad(e.to_string()))?;
         let faults = config.faults();
         if faults.is_empty() {
@@ -228,7 +291,39 @@ impl Config {
         }
         let ids: BTreeSet<u64> = self.peers.iter().map(|p| p.id).collect();
         require(ids.len() == self.peers.len(), "peers: two have the same id");
-        require(ids.contains(&self.id), "peers: must name this node as well");
+        require(ids.is_empty() || ids.contains(&self.id), "peers: must name this node as well");
+        require(
+            !ids.is_empty() || !self.seeds.is_empty() || self.cluster.is_some(),
+            "peers: must be given, unless seeds or cluster is",
+        );
+        for peer in self.peers.iter().filter(|peer| peer.address().is_none()) {
+            require(false, &format!("peers: \"{}\" is not HOST:PORT", peer.peer));
+        }
+        for (name, text) in
+            self.seeds.iter().map(|s| ("seeds", s)).chain(self.advertise.iter().map(|a| ("advertise", a)))
+        {
+            if let Err(why) = HostPort::parse(text, DEFAULT_PEER_PORT) {
+                require(false, &format!("{name}: {why}"));
+            }
+        }
+        require(
+            self.advertise.is_some() || !ids.is_empty() || !self.listen.peer.ip().is_unspecified(),
+            "advertise: must be given, because listen.peer is no address that others can reach",
+        );
+        require(
+            self.cluster.is_some() == self.cluster_id().is_some(),
+            "cluster: must be 32 hexadecimal digits",
+        );
+        let tls = &self.tls;
+        require(tls.certificate.is_some() == tls.key.is_some(), "tls: certificate and key go together");
+        require(
+            tls.certificate.iter().chain(&tls.key).all(|path| path.is_absolute()),
+            "tls: paths must be absolute",
+        );
+        require(
+            (10..=LONGEST_LIFETIME_S).contains(&tls.node_lifetime_s),
+            "tls.node_lifetime_s: must be between 10 seconds and 100 years",
+        );
         let ports: BTreeSet<SocketAddr> =
             [self.listen.client, self.listen.admin, self.listen.peer, self.listen.http].into();
         require(ports.len() == 4, "listen: two ports are the same");
@@ -236,9 +331,10 @@ impl Config {
         require((100..=400).contains(&t.lease_ms), "timings.lease_ms: must be between 100 and 400");
         require(t.suspect_after_ms >= 100, "timings.suspect_after_ms: must be 100 or more");
         require(t.hold_s <= 600, "timings.hold_s: must be 600 or less");
+        require(t.handover_s <= 3_600, "timings.handover_s: must be 3600 or less");
         require(t.busy_poll_us <= 1_000, "timings.busy_poll_us: must be 1000 or less");
         require(
-            t.replace_after_s * 1000 > t.shrink_after_ms,
+            t.replace_after_s.saturating_mul(1000) > t.shrink_after_ms,
             "timings.replace_after_s: must be longer than shrink_after_ms",
         );
         let l = &self.limits;
@@ -258,10 +354,73 @@ impl Config {
         faults
     }
 
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        let digits = self.cluster.as_deref().map(str::trim).filter(|digits| digits.len() == 32)?;
+        u128::from_str_radix(digits, 16).ok().map(ClusterId)
+    }
+
+    /// Where the other nodes reach this one.
+    pub fn peer_address(&self) -> HostPort {
+        let listen = self.listen.peer;
+        let advertised = self.advertise.as_ref().and_then(|text| HostPort::parse(text, listen.port()).ok());
+        let listed = || self.peers.iter().find(|peer| peer.id == self.id)?.address();
+        advertised.or_else(listed).unwrap_or_else(|| listen.into())
+    }
+
+    /// What the node registers in the map.
+    pub fn record(&self) -> NodeRecord {
+        let peer = self.peer_address();
+        let reached = |listen: SocketAddr| match listen.ip().is_unspecified() {
+            true => peer.with_port(listen.port()).to_string(),
+            false => listen.to_string(),
+        };
+        NodeRecord {
+            id: NodeId(self.id),
+            name: self.name.clone(),
+            fault_domain: self.fault_domain.clone(),
+            update_domain: self.update_domain.clone(),
+            region: self.region.clone(),
+            peer: peer.to_string(),
+            client: reached(self.listen.client),
+            admin: reached(self.listen.admin),
+            http: reached(self.listen.http),
+            version: crate::VERSION.to_owned(),
+        }
+    }
+
+    /// The keys that a joining node takes over, where they differ from the defaults. PostgreSQL's settings reach it
+    /// through the map.
+    pub fn shared_settings(&self) -> toml::Table {
+        fn changed<T: Serialize + Default>(section: &T) -> toml::Table {
+            let defaults = toml::Table::try_from(T::default()).unwrap_or_default();
+            let mut own = toml::Table::try_from(section).unwrap_or_default();
+            own.retain(|key, value| defaults.get(key) != Some(value));
+            own
+        }
+        let tls = TlsConfig { node_lifetime_s: self.tls.node_lifetime_s, ..TlsConfig::default() };
+        let sections = [("timings", changed(&self.timings)), ("tls", changed(&tls))].into_iter();
+        sections
+            .filter(|(_, keys)| !keys.is_empty())
+            .map(|(name, keys)| (name.to_owned(), keys.into()))
+            .collect()
+    }
+
+    /// Reads the password file, which only its owner may have access to.
+    pub fn admin_password(&self) -> anyhow::Result<String> {
+        let path = &self.admin.password_file;
+        let shown = path.display();
+        let mode = std::fs::metadata(path).with_context(|| format!("{shown}"))?.permissions().mode();
+        anyhow::ensure!(mode & 0o077 == 0, "{shown} can be read by others; hint: chmod 600 {shown}");
+        let text = read_text(path).with_context(|| format!("{shown}"))?;
+        let password = text.trim_end_matches(['\r', '\n']);
+        anyhow::ensure!(!password.is_empty(), "{shown} is empty");
+        Ok(password.to_owned())
+    }
+
     /// The ring's key.
     pub fn cluster_key(&self) -> anyhow::Result<[u8; 32]> {
         let path = &self.cluster_key_file;
-        let text = std::fs::read_to_string(path).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
+        let text = read_text(path).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
         let text = text.trim();
         anyhow::ensure!(text.len() == 64, "{}: must hold 64 hexadecimal digits", path.display());
         let mut key = [0; 32];
@@ -272,6 +431,17 @@ impl Config {
         }
         Ok(key)
     }
+}
+
+/// Without the byte order mark that some editors write.
+fn read_text(path: &Path) -> std::io::Result<String> {
+    let text = String::from_utf8(std::fs::read(path)?);
+    let text = text.map_err(|_| std::io::Error::other("it is not saved as UTF-8"))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -40,9 +40,7 @@ impl ExclusiveUse {
             held.lock(what, setting, path, deadline)?;
         }
         let listen = &config.listen;
-        for (what, address) in
-            [("client", listen.client), ("admin", listen.admin), ("http", listen.http), ("peer", listen.peer)]
-        {
+        for (what, address) in listen.ports() {
             open_port(what, address, deadline, probe)?;
         }
         open_port("peer", listen.peer, deadline, UdpSocket::bind)?;
@@ -92,7 +90,7 @@ fn open_port<T>(
 }
 
 /// Binds without SO_REUSEPORT, which fails beside any listener. The proxy binds with it, and would share the port.
-fn probe(address: SocketAddr) -> io::Result<()> {
+pub(crate) fn probe(address: SocketAddr) -> io::Result<()> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())

@@ -7,12 +7,12 @@
 //! A full or failing disk is only a warning: its replicas are replaced elsewhere or wait for space.
 
 use crate::admin::AdminContext;
+use crate::attendance::Attendance;
 use quorate_model::{DiskContent, DiskReport, DiskState};
-use std::sync::Arc;
+use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
-use tokio_util::sync::CancellationToken;
 
 /// How often the map is confirmed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,28 +21,33 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Must exceed the time that the map needs to elect a leader.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The texts say who answers and who is missing, if that is the cause.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {
     /// The map has not been read yet.
-    Starting,
+    Starting(Option<String>),
     Serving,
-    /// No majority is reachable. Holds the time since the map was last confirmed.
-    CutOff(Duration),
+    /// No majority is reachable.
+    CutOff(Option<String>),
+    /// It hands its primaries over, or stops its instances.
+    Stopping,
 }
 
 impl Readiness {
     /// Why the node is not ready. `map_fault` is the error of the local map store, if any.
-    pub fn reason(self, map_fault: Option<&str>) -> Option<String> {
+    pub fn reason(&self, map_fault: Option<&str>) -> Option<String> {
         match self {
             Readiness::Serving => None,
-            Readiness::Starting => {
-                let why = map_fault.unwrap_or("the partition map has not been read yet");
+            Readiness::Starting(shortfall) => {
+                let why =
+                    shortfall.as_deref().or(map_fault).unwrap_or("the partition map has not been read yet");
                 Some(format!("starting: {why}"))
             }
-            Readiness::CutOff(since) => Some(format!(
-                "cut off: the majority of nodes has not confirmed the partition map for {} s; hint: look at SHOW RING here and on another node",
-                since.as_secs()
+            Readiness::CutOff(shortfall) => Some(format!(
+                "cut off: {}; hint: start the missing nodes; if they run, look at SHOW RING here and on another node",
+                shortfall.as_deref().unwrap_or("the majority of nodes does not confirm the partition map")
             )),
+            Readiness::Stopping => Some("stopping".to_owned()),
         }
     }
 }
@@ -67,54 +72,62 @@ pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
     disks.chain(map).collect()
 }
 
-/// `answering` and `nodes` both include this node.
-fn decide_readiness(unconfirmed: Duration, answering: usize, nodes: usize) -> Readiness {
-    if unconfirmed >= CUT_OFF_AFTER && 2 * answering <= nodes {
-        return Readiness::CutOff(unconfirmed);
+fn decide_readiness(unconfirmed: Duration, attendance: &Attendance) -> Readiness {
+    if unconfirmed >= CUT_OFF_AFTER && 2 * attendance.answering.len() <= attendance.nodes.len() {
+        return Readiness::CutOff(attendance.shortfall());
     }
     Readiness::Serving
 }
 
-/// Updates the readiness until `stop`. Call it just after the map was read.
-pub async fn follow(
-    context: Arc<dyn AdminContext>,
-    readiness: watch::Sender<Readiness>,
-    stop: CancellationToken,
-) {
+/// Tells what a starting node waits for, until it is dropped.
+pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        publish(readiness, Readiness::Starting(context.attendance().await.shortfall()));
+    }
+}
+
+/// Updates the readiness until it is dropped. Call it just after the map was read.
+pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
     let mut confirmed = Instant::now();
     readiness.send_replace(Readiness::Serving);
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+        ticks.tick().await;
         let asked = Instant::now();
         if matches!(timeout(CHECK_TIMEOUT, context.read_barrier()).await, Ok(Ok(()))) {
             confirmed = asked;
         }
         let unconfirmed = confirmed.elapsed();
-        let nodes = context.map().nodes.len();
-        let answering = if unconfirmed < CUT_OFF_AFTER { nodes } else { context.reachable_nodes().await };
-        let now = decide_readiness(unconfirmed, answering, nodes);
-        let former = readiness.send_replace(now);
-        match (former, now) {
-            (Readiness::Serving, Readiness::CutOff(_)) => {
-                tracing::warn!("this node is cut off: /healthz reports it as unavailable");
-            }
-            (Readiness::CutOff(_), Readiness::Serving) => tracing::info!("this node is not cut off any more"),
-            _ => {}
-        }
+        let attendance =
+            if unconfirmed < CUT_OFF_AFTER { Attendance::default() } else { context.attendance().await };
+        publish(readiness, decide_readiness(unconfirmed, &attendance));
     }
+}
+
+/// Logs each change.
+fn publish(readiness: &watch::Sender<Readiness>, now: Readiness) {
+    if *readiness.borrow() == now {
+        return;
+    }
+    match now.reason(None) {
+        Some(reason) => tracing::warn!("{reason}"),
+        None => tracing::info!("this node is not cut off any more"),
+    }
+    readiness.send_replace(now);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_model::NodeId;
 
-    fn of(unconfirmed: u64, answering: usize) -> Readiness {
-        decide_readiness(Duration::from_secs(unconfirmed), answering, 4)
+    fn of(unconfirmed: u64, answering: u64) -> Readiness {
+        let nodes = (1..=4).map(NodeId).map(|node| (node, node.to_string())).collect();
+        let attendance =
+            Attendance { nodes, answering: (1..=answering).map(NodeId).collect(), ..Attendance::default() };
+        decide_readiness(Duration::from_secs(unconfirmed), &attendance)
     }
 
     #[test]
@@ -134,7 +147,7 @@ mod tests {
         );
         let reported = warnings(&[disk(DiskState::Healthy)], Some("no space left"));
         assert!(reported.len() == 1 && reported[0].contains("no space left"), "{reported:?}");
-        assert!(Readiness::Starting.reason(Some("no space left")).unwrap().contains("no space left"));
+        assert!(Readiness::Starting(None).reason(Some("no space left")).unwrap().contains("no space left"));
     }
 
     #[test]
@@ -144,7 +157,11 @@ mod tests {
 
     #[test]
     fn a_node_without_a_majority_is_cut_off() {
-        assert_eq!(of(5, 2), Readiness::CutOff(Duration::from_secs(5)));
+        let reason = of(5, 2).reason(None).unwrap();
+        assert!(
+            reason.starts_with("cut off") && reason.contains("2 of 4 nodes answer; missing n3, n4"),
+            "{reason}"
+        );
     }
 
     #[test]

@@ -1,13 +1,16 @@
 //! The HTTP port: health and metrics. It has no authentication, so it is read-only and shows no secrets.
 
+mod client;
 mod limits;
+
+pub use client::get;
 
 use crate::health::{Readiness, warnings};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing;
 use limits::LimitedListener;
 use metrics_exporter_prometheus::PrometheusHandle;
 use quorate_reconfig_agent::agent::DiskMonitor;
@@ -27,14 +30,16 @@ pub struct HealthPage {
     pub node: String,
     pub readiness: watch::Receiver<Readiness>,
     pub disks: Arc<DiskMonitor>,
+    pub certificate_warning: watch::Receiver<Option<String>>,
     pub metrics: PrometheusHandle,
 }
 
 pub async fn serve(listener: TcpListener, health: HealthPage, stop: CancellationToken) {
     let router = Router::new()
-        .route("/", get(index))
-        .route("/healthz", get(healthz))
-        .route("/metrics", get(metrics))
+        .route("/", routing::get(index))
+        .route("/healthz", routing::get(healthz))
+        .route("/livez", routing::get(livez))
+        .route("/metrics", routing::get(metrics))
         .with_state(health);
     let listener = LimitedListener::new(listener, MAX_CONNECTIONS, IDLE_LIMIT);
     if let Err(error) = axum::serve(listener, router).with_graceful_shutdown(stop.cancelled_owned()).await {
@@ -44,7 +49,7 @@ pub async fn serve(listener: TcpListener, health: HealthPage, stop: Cancellation
 
 async fn index(State(health): State<HealthPage>) -> String {
     format!(
-        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, or is cut off) 503 and why; with warnings of its disks\n/metrics  for Prometheus\n",
+        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops or is cut off) 503 and why; with warnings of its disks and certificate\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
         crate::VERSION,
         health.node
     )
@@ -54,14 +59,22 @@ async fn healthz(State(health): State<HealthPage>) -> Response {
     let fault = health.disks.map_fault();
     let reason = health.readiness.borrow().reason(fault.as_deref());
     let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let mut warnings = warnings(&health.disks.reports(), fault.as_deref());
+    warnings.extend(health.certificate_warning.borrow().clone());
     let body = serde_json::json!({
         "node": health.node,
         "version": crate::VERSION,
         "status": if reason.is_none() { "ok" } else { "unavailable" },
         "reason": reason,
-        "warnings": warnings(&health.disks.reports(), fault.as_deref()),
+        "warnings": warnings,
     });
     (status, axum::Json(body)).into_response()
+}
+
+/// For probes that restart a daemon. A node without a majority must not be restarted: the others need it to form one.
+async fn livez(State(health): State<HealthPage>) -> Response {
+    axum::Json(serde_json::json!({ "node": health.node, "version": crate::VERSION, "status": "ok" }))
+        .into_response()
 }
 
 async fn metrics(State(health): State<HealthPage>) -> Response {

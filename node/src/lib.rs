@@ -3,11 +3,15 @@
 // The print macros panic on a write error, so a full disk would kill the daemon's tasks.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod address;
 pub mod admin;
 pub mod app;
+pub mod attendance;
 pub mod cli;
 pub mod config;
 pub mod demo;
+pub mod directory;
+pub mod enrolment;
 pub mod exclusive;
 #[cfg(test)]
 mod generated_docs;
@@ -15,6 +19,9 @@ pub mod health;
 pub mod http;
 pub mod metrics;
 mod pid_file;
+mod service_manager;
 pub mod telemetry;
+pub mod token;
+mod wall_clock;
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -35,6 +35,8 @@ pub const DISK_FREE: &str = "quorate_disk_free_bytes";
 pub const DISK_TOTAL: &str = "quorate_disk_total_bytes";
 /// 1 while this node's copy of the partition map cannot be written, else 0.
 pub const MAP_FAILED: &str = "quorate_map_failed";
+/// When this node's certificate expires, in Unix seconds.
+pub const CERTIFICATE_END: &str = "quorate_certificate_end_seconds";
 
 /// In seconds. The buckets include the failover targets 0.2, 0.5, 0.7 and 1.
 const FAILOVER_BUCKETS: &[f64] =
@@ -63,7 +65,12 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
     describe_gauge!(DISK_FREE, Unit::Bytes, "free space of each disk that this node uses");
     describe_gauge!(DISK_TOTAL, Unit::Bytes, "size of each disk that this node uses");
     describe_gauge!(MAP_FAILED, "whether this node's copy of the partition map cannot be written");
+    describe_gauge!(CERTIFICATE_END, Unit::Seconds, "when this node's certificate expires, in Unix time");
     Ok(handle)
+}
+
+pub fn record_certificate_end(unix_s: u64) {
+    gauge!(CERTIFICATE_END, "kind" => "node").set(unix_s as f64);
 }
 
 /// Follows the map until `stop`: counts reconfigurations and sets gauges.

@@ -25,7 +25,6 @@ pub(crate) async fn create_group(
     peers: Arc<dyn PeerNetwork>,
     node: NodeId,
     voters: BTreeSet<NodeId>,
-    nodes: BTreeSet<NodeId>,
 ) {
     if voters.first() != Some(&node) {
         return;
@@ -36,6 +35,7 @@ pub(crate) async fn create_group(
             Ok(false) => {}
             Ok(true) | Err(_) => return,
         }
+        let nodes: BTreeSet<NodeId> = peers.nodes().into_iter().chain([node]).collect();
         // If a group exists, its leader initializes this node.
         if let Some(fresh) = uninitialised_nodes(peers.as_ref(), node, &nodes).await {
             let fresh_voters = voters.iter().filter(|id| fresh.contains(id)).count();

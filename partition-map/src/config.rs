@@ -1,7 +1,7 @@
 //! The configuration of one node's map.
 
 use crate::StartError;
-use quorate_model::NodeId;
+use quorate_model::{ClusterId, NodeId};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,10 +23,12 @@ pub struct MapConfig {
     pub node: NodeId,
     /// The directory of the log. Created if missing.
     pub dir: PathBuf,
-    /// Every configured node.
+    /// Every configured node. Others count once the transport knows them.
     pub nodes: BTreeSet<NodeId>,
-    /// The initial voters. They may be replaced later, but their number stays.
+    /// The initial voters, the first of which founds the group. Empty for a node that only ever joins one.
     pub voters: BTreeSet<NodeId>,
+    /// The cluster that this node must belong to, if that is configured.
+    pub cluster: Option<ClusterId>,
     /// A voter that is unreachable for this long is replaced.
     pub replace_after: Duration,
     pub heartbeat_ms: u64,
@@ -48,6 +50,7 @@ impl MapConfig {
             dir,
             nodes,
             voters,
+            cluster: None,
             replace_after: Duration::from_secs(300),
             heartbeat_ms: 75,
             election_min_ms: 250,
@@ -58,8 +61,12 @@ impl MapConfig {
 
     /// The first three nodes, or five where there are that many.
     pub fn first_voters(nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let count = if nodes.len() >= MANY_VOTERS { MANY_VOTERS } else { FEW_VOTERS };
-        nodes.iter().copied().take(count).collect()
+        nodes.iter().copied().take(Self::voters_among(nodes.len())).collect()
+    }
+
+    /// How many of that many nodes should vote, at most.
+    pub(crate) fn voters_among(nodes: usize) -> usize {
+        if nodes >= MANY_VOTERS { MANY_VOTERS } else { FEW_VOTERS }
     }
 
     pub(crate) fn lease(&self) -> Duration {
@@ -76,7 +83,7 @@ impl MapConfig {
         if !self.nodes.contains(&self.node) {
             faults.push(format!("node {} is not among the configured nodes", self.node));
         }
-        if self.voters.is_empty() || !self.voters.is_subset(&self.nodes) {
+        if !self.voters.is_subset(&self.nodes) {
             faults.push("the voters must be some of the configured nodes".to_owned());
         }
         if self.heartbeat_ms == 0 || self.election_min_ms < 2 * self.heartbeat_ms + 2 {
@@ -128,7 +135,7 @@ mod tests {
         good.check().unwrap();
         good.raft().unwrap();
         assert_eq!(MapConfig::first_voters(&nodes(7)), nodes(5));
-        let bad = MapConfig { node: NodeId(9), voters: BTreeSet::new(), election_max_ms: 100, ..good };
+        let bad = MapConfig { node: NodeId(9), voters: nodes(5), election_max_ms: 100, ..good };
         let message = bad.check().unwrap_err().to_string();
         assert_eq!(message.matches(';').count(), 2, "{message}");
     }

@@ -1,6 +1,6 @@
 //! Errors of starting and using the map.
 
-use quorate_model::CommandError;
+use quorate_model::{ClusterId, CommandError};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,6 +10,10 @@ pub enum StartError {
     Config(String),
     #[error("the map's log {path}: {reason}")]
     Storage { path: PathBuf, reason: String },
+    #[error(
+        "{path} is the map of another cluster, {found}, not of {expected}; hint: mount the right volume, or empty data_dir"
+    )]
+    OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
     #[error("starting Raft: {0}")]
     Raft(String),
 }

@@ -34,7 +34,9 @@ pub struct MapHandle(Arc<Inner>);
 
 struct Inner {
     node: NodeId,
-    first_voters: BTreeSet<NodeId>,
+    /// The voters and the map as the disk had them at the start.
+    stored_voters: BTreeSet<NodeId>,
+    stored_map: Arc<PartitionMap>,
     peers: Arc<dyn PeerNetwork>,
     /// `None` until Raft first starts.
     run: watch::Receiver<Option<RaftHandles>>,
@@ -77,7 +79,7 @@ impl MapHandle {
         peers: Arc<dyn PeerNetwork>,
     ) -> Result<MapHandle, StartError> {
         config.check()?;
-        let (node, first_voters) = (config.node, config.voters.clone());
+        let (node, first_voters, cluster) = (config.node, config.voters.clone(), config.cluster);
         let path = config.dir.join(FILE);
         let supervisor = RaftSupervisor {
             config,
@@ -89,13 +91,20 @@ impl MapHandle {
         };
         let opened = Store::open(place, node, supervisor.shown.clone())
             .await
-            .map_err(|e| StartError::Storage { path, reason: e.to_string() })?;
+            .map_err(|e| StartError::Storage { path: path.clone(), reason: e.to_string() })?;
+        if let Some((found, expected)) = opened.0.log.cluster().zip(cluster).filter(|(a, b)| a != b) {
+            opened.0.log.close().await;
+            return Err(StartError::OtherCluster { path, found, expected });
+        }
+        let stored: BTreeSet<_> = opened.0.voters().await.configs.into_iter().flatten().map(NodeId).collect();
+        let stored_map = opened.0.stored_map().await;
         let (present, run) = watch::channel(None);
         let incarnation = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as u64);
         let (stop, ended) = (CancellationToken::new(), CancellationToken::new());
         let handle = MapHandle(Arc::new(Inner {
             node,
-            first_voters,
+            stored_voters: if stored.is_empty() { first_voters } else { stored },
+            stored_map,
             peers,
             run,
             map: supervisor.shown.map.subscribe(),
@@ -118,6 +127,34 @@ impl MapHandle {
     /// The map that this node has applied. It is committed, but may lag behind the leader.
     pub fn watch(&self) -> watch::Receiver<Arc<PartitionMap>> {
         self.0.map.clone()
+    }
+
+    /// The newest map that this node has, also before it has reached a majority. Only for showing: until Raft runs, it
+    /// comes from a disk that may be outdated.
+    pub fn last_known(&self) -> Arc<PartitionMap> {
+        if self.0.run.borrow().is_none() { self.0.stored_map.clone() } else { self.0.map.borrow().clone() }
+    }
+
+    /// The voters as this node last knew them. Empty if it has never seen the group.
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        let run = self.0.run.borrow().clone();
+        let membership = run.map(|run| run.metrics.borrow().membership_config.clone());
+        let voters: BTreeSet<_> = membership.iter().flat_map(|m| m.voter_ids()).map(NodeId).collect();
+        if voters.is_empty() { self.0.stored_voters.clone() } else { voters }
+    }
+
+    /// The nodes whose daemon answers within the deadline, whether it has read the map or not.
+    pub async fn answering(&self, deadline: Duration) -> BTreeSet<NodeId> {
+        let ask = async |node| {
+            self.0
+                .peers
+                .call(node, Service::Map, encode(&MapRequest::Status), deadline)
+                .await
+                .ok()
+                .map(|_| node)
+        };
+        let answers = futures::future::join_all(self.0.peers.nodes().into_iter().map(ask)).await;
+        answers.into_iter().flatten().chain([self.0.node]).collect()
     }
 
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -229,7 +266,10 @@ impl MapHandle {
         let mut voters: Vec<NodeId> =
             membership.into_iter().flat_map(|m| m.voter_ids()).map(NodeId).collect();
         if voters.is_empty() {
-            voters = self.0.first_voters.iter().copied().collect();
+            voters = self.0.stored_voters.iter().copied().collect();
+        }
+        if voters.is_empty() {
+            voters = self.0.peers.nodes();
         }
         let leads = metrics.is_some_and(|m| m.state == ServerState::Leader);
         voters.retain(|id| *id != self.0.node || leads);

@@ -1,5 +1,6 @@
-//! The leader's membership changes: adding new nodes, removing outdated ones and replacing lost voters.
+//! The leader's membership changes: adding new nodes, removing outdated and leaving ones, and replacing lost voters.
 
+use crate::MapConfig;
 use crate::replies::LastReplies;
 use crate::rollback::Acknowledgements;
 use crate::types::{MapProposal, Metrics, ProposalId, Proposals, Raft};
@@ -64,14 +65,13 @@ pub(crate) struct MembershipManager {
     pub(crate) raft: Raft,
     pub(crate) node: NodeId,
     pub(crate) incarnation: u64,
-    pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) map: watch::Receiver<Arc<PartitionMap>>,
     pub(crate) replies: LastReplies,
     pub(crate) removals: RemovalRequests,
     pub(crate) acknowledged: Acknowledgements,
     pub(crate) peers: Arc<dyn PeerNetwork>,
-    /// The target number of voters.
-    pub(crate) voter_count: usize,
+    /// The numbers of configured nodes and of initial voters.
+    pub(crate) configured: (usize, usize),
     pub(crate) replace_after: Duration,
 }
 
@@ -110,7 +110,13 @@ impl MembershipManager {
                 self.remove(node, &seen).await;
                 continue;
             }
-            let missing = self.nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
+            let map = self.map.borrow().clone();
+            let is_out = |node: &NodeId| map.roster.removed.contains(node) || map.is_vacated(*node);
+            let known = self.peers.nodes().into_iter().chain(map.nodes.keys().copied());
+            let nodes: BTreeSet<NodeId> = known.filter(|node| !is_out(node)).collect();
+            let missing = nodes.iter().copied().find(|id| membership.get_node(&id.0).is_none());
+            let learner_out = membership.learner_ids().map(NodeId).find(is_out);
+            let vacated = |node: &&NodeId| is_out(node) && membership.get_node(&node.0).is_none();
             if let Some(learner) = missing {
                 self.add(learner).await;
             } else if self.needs_cluster_id() {
@@ -120,12 +126,45 @@ impl MembershipManager {
                 let last: BTreeSet<u64> = membership.get_joint_config().last().cloned().unwrap_or_default();
                 self.change(ChangeMembers::ReplaceAllVoters(last), true, "completed a change of voters")
                     .await;
-            } else if let Some(change) =
-                voters::next(&self.members(&seen, since, now), self.voter_count, self.replace_after)
-            {
+            } else if let Some(node) = learner_out {
+                let message = format!("{node} no longer receives the partition map");
+                self.change(ChangeMembers::RemoveNodes([node.0].into()), false, &message).await;
+                self.acknowledged.forget(node);
+            } else if let Some(&node) = map.roster.leaving.iter().find(vacated) {
+                self.end_removal(node, &seen).await;
+            } else if let Some(change) = voters::next(
+                &self.members(&seen, since, now),
+                self.wanted_voters(nodes.iter().filter(|node| !map.is_leaving(**node)).count()),
+                self.replace_after,
+            ) {
                 self.change_voters(change).await;
             }
         }
+    }
+
+    /// The configured number, until the cluster has other nodes than the configured ones.
+    fn wanted_voters(&self, nodes: usize) -> usize {
+        match self.configured {
+            (configured, voters) if configured == nodes && voters > 0 => voters,
+            _ => MapConfig::voters_among(nodes),
+        }
+    }
+
+    /// The last step of a removal. It follows the change of Raft's members in the log, so a node is shut out only once
+    /// no majority depends on it.
+    async fn end_removal(&self, node: NodeId, seen: &Metrics) {
+        // Each attempt needs its own number: the map answers a repeated one as before.
+        let number = u64::MAX - 1 - seen.last_log_index.unwrap_or(0);
+        if self.write(number, Command::EndRemoval(node)).await {
+            tracing::info!(node = %self.node, removed = %node, "removed a node from the cluster");
+        }
+    }
+
+    /// Proposes a command of the leader's own. Its number must be above those of the node's other proposals.
+    async fn write(&self, number: u64, command: Command) -> bool {
+        let id = ProposalId { node: self.node, incarnation: self.incarnation, number };
+        let writing = self.raft.client_write(Proposals(vec![MapProposal { id, command }]));
+        matches!(timeout(CHANGE_TIMEOUT, writing).await, Ok(Ok(written)) if written.data.0.iter().all(Result::is_ok))
     }
 
     /// Removes a node that lost state, which also resets its replication progress. True once that is
@@ -159,14 +198,9 @@ impl MembershipManager {
     async fn assign_cluster_id(&self) {
         // The id is unique to this leader, and the map keeps only the first.
         let id = ClusterId(u128::from(self.incarnation) << 64 | u128::from(self.node.0));
-        let command = Command::NameCluster(id);
-        let proposal = MapProposal {
-            id: ProposalId { node: self.node, incarnation: self.incarnation, number: u64::MAX },
-            command,
-        };
-        match timeout(CHANGE_TIMEOUT, self.raft.client_write(Proposals(vec![proposal]))).await {
-            Ok(Ok(_)) => tracing::info!(node = %self.node, %id, "named the cluster"),
-            _ => tracing::info!(node = %self.node, "cannot name the cluster yet"),
+        match self.write(u64::MAX, Command::NameCluster(id)).await {
+            true => tracing::info!(node = %self.node, %id, "named the cluster"),
+            false => tracing::info!(node = %self.node, "cannot name the cluster yet"),
         }
     }
 
@@ -199,6 +233,7 @@ impl MembershipManager {
                 votes: voters.contains(id),
                 silent: if me { Duration::ZERO } else { self.replies.silence(*id, since, now) },
                 is_current: me || (record.is_some() && replicated(id)),
+                leaves: map.is_leaving(NodeId(*id)),
             }
         };
         membership.nodes().map(|(id, _)| member(id)).collect()
@@ -210,13 +245,16 @@ impl MembershipManager {
                 let added = ChangeMembers::AddVoterIds([node.0].into());
                 self.change(added, true, &format!("{node} votes on the partition map now")).await;
             }
+            VoterChange::Demote(node) => {
+                let removed = ChangeMembers::RemoveVoters([node.0].into());
+                self.change(removed, true, &format!("{node} no longer votes on the partition map")).await;
+            }
             VoterChange::Replace { gone, by } => {
                 let membership = self.raft.metrics().borrow().membership_config.clone();
                 let mut voters: BTreeSet<u64> = membership.membership().voter_ids().collect();
                 voters.remove(&gone.0);
                 voters.insert(by.0);
-                let message =
-                    format!("{by} votes on the partition map in the place of {gone}, which is gone");
+                let message = format!("{by} votes on the partition map in the place of {gone}");
                 self.change(ChangeMembers::ReplaceAllVoters(voters), true, &message).await;
             }
         }

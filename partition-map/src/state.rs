@@ -1,7 +1,7 @@
 //! The replicated state: the map and the results of recent proposals. It is a pure function of the log.
 
 use crate::types::{LogId, MapProposal, Membership, ProposalId, ProposalResult};
-use quorate_model::{ClusterId, PartitionMap};
+use quorate_model::{ClusterId, PartitionMap, Roster};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,6 +14,8 @@ const FORMAT: u8 = 2;
 const FORMAT_WITH_CLUSTER: u8 = 3;
 /// The state, then an optional id, settings and facts. Those exist only once all nodes read this format.
 const FORMAT_WITH_FACTS: u8 = 4;
+/// The same, then the roster, which is empty until all nodes read this format.
+const FORMAT_WITH_ROSTER: u8 = 5;
 
 /// Results of recent proposals. A repeated proposal gets its first result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +58,11 @@ impl MapState {
 
     pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
         let map = &self.map;
+        let beside = (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts);
+        if map.roster != Roster::default() {
+            return postcard::to_extend(&(self, beside, &map.roster), vec![FORMAT_WITH_ROSTER]);
+        }
         if map.has_facts() {
-            let beside = (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts);
             return postcard::to_extend(&(self, beside), vec![FORMAT_WITH_FACTS]);
         }
         match map.cluster {
@@ -75,14 +80,17 @@ impl MapState {
                 Arc::make_mut(&mut state.map).cluster = Some(cluster);
                 Ok(state)
             }
-            Some((&FORMAT_WITH_FACTS, rest)) => {
-                let (mut state, beside): (MapState, _) =
-                    postcard::from_bytes(rest).map_err(|e| e.to_string())?;
+            Some((&format @ (FORMAT_WITH_FACTS | FORMAT_WITH_ROSTER), rest)) => {
+                let ((mut state, beside), rest): ((MapState, _), _) =
+                    postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
                 let map = Arc::make_mut(&mut state.map);
+                if format == FORMAT_WITH_ROSTER {
+                    map.roster = postcard::from_bytes(rest).map_err(|e| e.to_string())?;
+                }
                 (map.cluster, map.cluster_settings, map.node_facts, map.database_facts) = beside;
                 Ok(state)
             }
-            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_FACTS}")),
+            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_ROSTER}")),
             None => Err("an empty snapshot".to_owned()),
         }
     }
@@ -143,6 +151,10 @@ mod tests {
         map.cluster_settings = facts("cluster");
         map.node_facts.insert(NodeId(1), facts("node"));
         map.database_facts.insert(quorate_model::DatabaseId(2), facts("database"));
+        assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
+        // Release 0.3 reads it as long as the roster is empty.
+        assert_eq!(state.encode().unwrap()[0], 4);
+        Arc::make_mut(&mut state.map).roster.removed.insert(NodeId(9));
         assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
         assert!(MapState::decode(&[9, 0]).is_err());
         assert!(MapState::decode(&[]).is_err());

@@ -116,19 +116,17 @@ impl RaftSupervisor {
                 peers.clone(),
                 config.node,
                 config.voters.clone(),
-                config.nodes.clone(),
             ));
             let manager = MembershipManager {
                 raft: raft.clone(),
                 node: config.node,
                 incarnation: log.incarnation().unwrap_or_default(),
-                nodes: config.nodes.clone(),
                 map: shown.map.subscribe(),
                 replies: answers,
                 removals,
                 acknowledged,
                 peers: peers.clone(),
-                voter_count: config.voters.len(),
+                configured: (config.nodes.len(), config.voters.len()),
                 replace_after: config.replace_after,
             };
             tasks.spawn(manager.run());
@@ -192,7 +190,7 @@ impl RaftSupervisor {
         incarnation: u64,
     ) -> Running {
         let own = store.summary().await;
-        if let Some(cluster) = store.log.cluster() {
+        if let Some(cluster) = store.log.cluster().or(self.config.cluster) {
             self.peers.join(cluster);
         }
         self.register_responder(&store).await;
@@ -201,10 +199,7 @@ impl RaftSupervisor {
             voters.configs.push(self.config.voters.iter().map(|node| node.0).collect());
         }
         let me = self.config.node;
-        let all = voters.configs.iter().flatten().copied().map(NodeId).chain(self.config.nodes.clone());
-        let others = all.filter(|node| *node != me).collect();
-        let mut check =
-            StartupCheck { me, others, own, voters, peers: self.peers.as_ref(), fault: &self.fault };
+        let mut check = StartupCheck { me, own, voters, peers: self.peers.as_ref(), fault: &self.fault };
         let mut incarnation = incarnation.max(own.incarnation.map_or(0, |last| last + 1));
         if own.incarnation == Some(OUTDATED_INCARNATION) || !check.is_intact().await || store.has_gap().await
         {

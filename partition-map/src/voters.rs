@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// A node that replied this recently counts as reachable.
 const PRESENT: Duration = Duration::from_secs(2);
+/// A node that replied this recently has missed at most a few heartbeats.
+const ANSWERING: Duration = Duration::from_millis(400);
 
 /// A node of the group, as its leader sees it.
 #[derive(Clone, Debug)]
@@ -20,28 +22,47 @@ pub(crate) struct RaftMember {
     pub(crate) silent: Duration,
     /// It has nearly all of the log.
     pub(crate) is_current: bool,
+    /// An operator is removing it.
+    pub(crate) leaves: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VoterChange {
     Add(NodeId),
-    Replace { gone: NodeId, by: NodeId },
+    Replace {
+        gone: NodeId,
+        by: NodeId,
+    },
+    /// A leaving voter without a successor.
+    Demote(NodeId),
 }
 
-/// The next change towards `wanted` voters, replacing any that has been silent for `replace_after`.
+/// The next change towards `wanted` voters, replacing any that leaves or has been silent for `replace_after`.
 pub(crate) fn next(members: &[RaftMember], wanted: usize, replace_after: Duration) -> Option<VoterChange> {
-    let gone = members.iter().filter(|m| m.votes && m.silent >= replace_after).max_by_key(|m| m.silent);
-    let stay = members.iter().filter(|m| m.votes && gone.is_none_or(|gone| gone.node != m.node));
-    let domains: BTreeSet<&str> = stay.map(|m| m.fault_domain.as_str()).collect();
-    let newcomer = members
-        .iter()
-        .filter(|m| !m.votes && m.silent < PRESENT && m.is_current)
-        // Prefer another fault domain: voters that fail together add no tolerance.
-        .min_by_key(|m| (domains.contains(m.fault_domain.as_str()), m.node))?;
-    if let Some(gone) = gone {
-        return Some(VoterChange::Replace { gone: gone.node, by: newcomer.node });
+    let voters = || members.iter().filter(|m| m.votes);
+    let gone = voters().filter(|m| m.leaves || m.silent >= replace_after).max_by_key(|m| m.silent);
+    let stay: Vec<_> = voters().filter(|m| gone.is_none_or(|gone| gone.node != m.node)).collect();
+    let domains: BTreeSet<&str> = stay.iter().map(|m| m.fault_domain.as_str()).collect();
+    let fit = members.iter().filter(|m| !m.votes && !m.leaves && m.silent < PRESENT && m.is_current);
+    // Prefer another fault domain: voters that fail together add no tolerance.
+    let newcomer = fit.clone().min_by_key(|m| (domains.contains(m.fault_domain.as_str()), m.node));
+    match (gone, newcomer) {
+        (Some(gone), Some(by)) => Some(VoterChange::Replace { gone: gone.node, by: by.node }),
+        (Some(_), None) => {
+            // A change to voters that lack a majority could be neither committed nor undone.
+            let keeps_majority = |leaver: &&RaftMember| {
+                let rest = voters().filter(|m| m.node != leaver.node);
+                2 * rest.clone().filter(|m| m.silent < ANSWERING).count() > rest.count()
+            };
+            voters().filter(|m| m.leaves).find(keeps_majority).map(|m| VoterChange::Demote(m.node))
+        }
+        (None, Some(newcomer)) => {
+            // An even number tolerates no more losses than one less, and is only passed through.
+            let helps = stay.len() % 2 == 0 || stay.len() + 1 == wanted || fit.count() >= 2;
+            (stay.len() < wanted && helps).then_some(VoterChange::Add(newcomer.node))
+        }
+        (None, None) => None,
     }
-    (members.iter().filter(|m| m.votes).count() < wanted).then_some(VoterChange::Add(newcomer.node))
 }
 
 #[cfg(test)]
@@ -52,7 +73,8 @@ mod tests {
 
     fn member(node: u64, domain: &str, votes: bool, silent_s: u64) -> RaftMember {
         let silent = Duration::from_secs(silent_s);
-        RaftMember { node: NodeId(node), fault_domain: domain.to_owned(), votes, silent, is_current: true }
+        let fault_domain = domain.to_owned();
+        RaftMember { node: NodeId(node), fault_domain, votes, silent, is_current: true, leaves: false }
     }
 
     #[test]
@@ -75,6 +97,25 @@ mod tests {
     fn a_voter_that_is_down_for_a_while_stays() {
         let members = [member(1, "a", true, 299), member(2, "b", true, 0), member(4, "d", false, 0)];
         assert_eq!(next(&members, 2, AFTER), None);
+    }
+
+    #[test]
+    fn a_single_voter_waits_for_two_more() {
+        let mut members = vec![member(1, "a", true, 0), member(2, "b", false, 0)];
+        assert_eq!(next(&members, 3, AFTER), None);
+        members.push(member(3, "c", false, 0));
+        assert_eq!(next(&members, 3, AFTER), Some(VoterChange::Add(NodeId(2))));
+    }
+
+    #[test]
+    fn a_leaving_voter_goes_only_if_a_majority_stays() {
+        let leaver = RaftMember { leaves: true, ..member(3, "c", true, 0) };
+        let mut members = vec![member(1, "a", true, 0), member(2, "b", true, 1), leaver];
+        assert_eq!(next(&members, 3, AFTER), None);
+        members[1].silent = Duration::ZERO;
+        assert_eq!(next(&members, 3, AFTER), Some(VoterChange::Demote(NodeId(3))));
+        members.push(member(4, "d", false, 0));
+        assert_eq!(next(&members, 3, AFTER), Some(VoterChange::Replace { gone: NodeId(3), by: NodeId(4) }));
     }
 
     #[test]

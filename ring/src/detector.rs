@@ -61,6 +61,17 @@ impl Detector {
         }
     }
 
+    /// Forgets the nodes that are not among these.
+    pub fn keep_only(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.heard.retain(|node, _| nodes.contains(node));
+        self.watched.retain(|node, _| nodes.contains(node));
+    }
+
+    /// Gives nodes that were never seen the long window again, because one has just been added.
+    pub fn expect_newcomer(&mut self, now: BootTime) {
+        self.started = now;
+    }
+
     /// Records a datagram. Returns true if it ends this node's suspicion.
     pub fn heard(&mut self, now: BootTime, node: NodeId) -> bool {
         self.heard.insert(node, now);

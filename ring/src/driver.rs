@@ -110,7 +110,8 @@ impl<D: Datagrams> Driver<D> {
                 () = self.udp.readable() => {}
                 () = tokio::time::sleep(sleep) => {}
             }
-            self.check_clock();
+            let now = self.check_clock();
+            self.follow_nodes(now);
             self.read();
             if let Some(node) = doubt {
                 self.with_watch(|watch, now, out| watch.probe(now, node, out));
@@ -119,6 +120,20 @@ impl<D: Datagrams> Driver<D> {
         }
         self.leave();
         tracing::info!(%node, "ring stopped");
+    }
+
+    fn follow_nodes(&mut self, now: BootTime) {
+        let Some(mut others) = self.shared.next_nodes.lock().take() else { return };
+        others.remove(&self.config.node);
+        self.config.peers = others.iter().filter_map(|(node, address)| Some((*node, (*address)?))).collect();
+        self.sessions.retain(|node, _| others.contains_key(node));
+        for node in others.keys() {
+            self.sessions.entry(*node).or_default();
+        }
+        let nodes: BTreeSet<NodeId> = others.into_keys().chain([self.config.node]).collect();
+        self.gossip.set_nodes(nodes.clone());
+        self.watch.set_nodes(now, nodes);
+        self.snapshot(now);
     }
 
     fn next_deadline(&self) -> BootTime {
@@ -152,6 +167,7 @@ impl<D: Datagrams> Driver<D> {
             let Some(bytes) = self.udp.receive(&mut buffer) else { return };
             match self.codec.open(bytes) {
                 Ok((envelope, body)) => self.datagram(&envelope, &body),
+                Err(_) if self.shared.port_checks.lock().record(bytes) => {}
                 Err(error) => metric::dropped(reason(error)),
             }
         }

@@ -10,6 +10,7 @@ use foca::{
     AccumulatingRuntime, BroadcastHandler, Config, Foca, Identity, Invalidates, OwnedNotification,
     PeriodicParams, PostcardCodec, Timer,
 };
+use parking_lot::Mutex;
 use quorate_clock::{BootTime, nanos};
 use quorate_model::NodeId;
 use rand_for_foca::SeedableRng;
@@ -17,7 +18,7 @@ use rand_for_foca::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU8, NonZeroUsize};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// How often nodes that are not members are asked to join.
@@ -77,7 +78,8 @@ pub struct Gossip {
     timers: BTreeMap<(BootTime, u64), Timer<RingIdentity>>,
     timer_count: u64,
     verdicts: mpsc::Receiver<SuspicionReport>,
-    others: BTreeSet<NodeId>,
+    /// Shared with the handler, which foca owns.
+    nodes: Arc<Mutex<BTreeSet<NodeId>>>,
     members: BTreeSet<NodeId>,
     next_announce: BootTime,
 }
@@ -85,6 +87,7 @@ pub struct Gossip {
 impl Gossip {
     pub fn new(now: BootTime, node: NodeId, nodes: &BTreeSet<NodeId>, incarnation: u64, seed: u64) -> Self {
         let (verdict_tx, verdicts) = mpsc::sync_channel(INBOX);
+        let nodes = Arc::new(Mutex::new(nodes.clone()));
         let handler = Handler { nodes: nodes.clone(), newest: BTreeMap::new(), verdicts: verdict_tx };
         let me = RingIdentity { node, incarnation, renewals: 0 };
         let rng = StdRng::seed_from_u64(seed);
@@ -94,10 +97,15 @@ impl Gossip {
             timers: BTreeMap::new(),
             timer_count: 0,
             verdicts,
-            others: nodes.iter().copied().filter(|other| *other != node).collect(),
+            nodes,
             members: BTreeSet::new(),
             next_announce: now,
         }
+    }
+
+    /// Replaces the ring's nodes. foca forgets former ones by itself, since they no longer answer.
+    pub fn set_nodes(&mut self, nodes: BTreeSet<NodeId>) {
+        *self.nodes.lock() = nodes;
     }
 
     /// Processes another node's gossip packet.
@@ -119,7 +127,9 @@ impl Gossip {
     pub fn tick(&mut self, now: BootTime, out: &mut Vec<GossipOutput>) {
         if self.next_announce <= now {
             self.next_announce = now.saturating_add(nanos(ANNOUNCE_EVERY));
-            for node in self.others.difference(&self.members).copied().collect::<Vec<_>>() {
+            let mut absent = &*self.nodes.lock() - &self.members;
+            absent.remove(&self.foca.identity().node);
+            for node in absent {
                 let unknown_run = RingIdentity { node, incarnation: 0, renewals: 0 };
                 let result = self.foca.announce(unknown_run, &mut self.runtime);
                 self.collect_outputs(now, result, out);
@@ -204,7 +214,7 @@ fn config() -> Config {
 
 /// Decodes gossiped reports and decides which to relay.
 struct Handler {
-    nodes: BTreeSet<NodeId>,
+    nodes: Arc<Mutex<BTreeSet<NodeId>>>,
     /// The newest version seen, by subject and reporter.
     newest: BTreeMap<(NodeId, NodeId), (u64, u64)>,
     verdicts: mpsc::SyncSender<SuspicionReport>,
@@ -234,7 +244,7 @@ impl BroadcastHandler<RingIdentity> for Handler {
         let verdict: SuspicionReport = postcard::from_bytes(data)?;
         let pair = (verdict.subject, verdict.reporter);
         let version = verdict.version();
-        let is_known = self.nodes.contains(&pair.0) && self.nodes.contains(&pair.1);
+        let is_known = [pair.0, pair.1].iter().all(|node| self.nodes.lock().contains(node));
         if !is_known || self.newest.get(&pair).is_some_and(|newest| *newest >= version) {
             return Ok(None);
         }

@@ -18,6 +18,7 @@ pub mod lease;
 mod metric;
 mod neighbours;
 mod packet;
+pub mod port_check;
 mod ring;
 mod shared;
 mod state;

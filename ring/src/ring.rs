@@ -4,12 +4,14 @@ use crate::config::{RingConfig, check};
 use crate::driver::Driver;
 use crate::event::{RingEvent, RingMember};
 use crate::lease::LeaseAgent;
+use crate::port_check::PortCheckNonce;
 use crate::shared::RingShared;
 use crate::udp::{self, Datagrams, Udp};
 use quorate_clock::{boot_now, millis_between};
 use quorate_model::NodeId;
+use std::collections::BTreeMap;
 use std::io;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
@@ -101,6 +103,17 @@ impl Ring {
     /// Whether any credible reporter suspects the node.
     pub fn is_suspect(&self, node: NodeId) -> bool {
         self.shared.snapshot.lock().suspects.contains(&node)
+    }
+
+    /// Replaces the other nodes of the ring. One without an address is watched, and sent nothing.
+    pub fn set_nodes(&self, nodes: BTreeMap<NodeId, Option<SocketAddr>>) {
+        *self.shared.next_nodes.lock() = Some(nodes);
+        self.renew_now();
+    }
+
+    /// Whether the datagram of this [port check](crate::port_check) has arrived lately.
+    pub fn has_received(&self, nonce: &PortCheckNonce) -> bool {
+        self.shared.port_checks.lock().contains(nonce)
     }
 
     /// Requests leases immediately, for a gate that is about to open.

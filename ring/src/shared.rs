@@ -1,10 +1,12 @@
 //! State shared by the ring's driver and its handles.
 
 use crate::event::RingMember;
+use crate::port_check::PortChecks;
 use parking_lot::Mutex;
 use quorate_clock::BootTime;
 use quorate_model::NodeId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use tokio::sync::Notify;
 
 /// The state that the driver publishes to the handles.
@@ -20,4 +22,7 @@ pub(crate) struct RingShared {
     pub snapshot: Mutex<Snapshot>,
     /// Asks the driver to renew leases now.
     pub renew: Notify,
+    /// New nodes and addresses, which the driver takes at its next iteration.
+    pub next_nodes: Mutex<Option<BTreeMap<NodeId, Option<SocketAddr>>>>,
+    pub port_checks: Mutex<PortChecks>,
 }

@@ -81,6 +81,18 @@ impl RingState {
         watch
     }
 
+    /// Replaces the ring's nodes, which include this one.
+    pub fn set_nodes(&mut self, now: BootTime, nodes: BTreeSet<NodeId>) {
+        if !nodes.is_subset(&self.nodes) {
+            self.detector.expect_newcomer(now);
+        }
+        self.detector.keep_only(&nodes);
+        self.sent.retain(|node, _| nodes.contains(node));
+        self.suspicions.set_nodes(nodes.clone());
+        self.nodes = nodes;
+        self.update_neighbours(now);
+    }
+
     /// Processes a fresh datagram. Any kind counts as a heartbeat.
     pub fn receive(&mut self, now: BootTime, from: NodeId, body: &Body, out: &mut Vec<RingAction>) {
         if from == self.me || !self.nodes.contains(&from) {

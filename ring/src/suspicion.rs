@@ -86,6 +86,13 @@ impl SuspicionTable {
         SuspicionTable { me, nodes, lifetime, entries: BTreeMap::new(), cleared: BTreeMap::new() }
     }
 
+    /// Replaces the nodes, and forgets the reports by and about former ones.
+    pub fn set_nodes(&mut self, nodes: BTreeSet<NodeId>) {
+        self.entries.retain(|(subject, reporter), _| nodes.contains(subject) && nodes.contains(reporter));
+        self.cleared.retain(|node, _| nodes.contains(node));
+        self.nodes = nodes;
+    }
+
     /// Applies a report and returns the resulting change, if any.
     pub fn apply(
         &mut self,

@@ -34,7 +34,7 @@ pub(crate) async fn dial(
     let tcp = TcpStream::connect(address).await.map_err(|e| unreachable("connecting", &e))?;
     let is_shared = matches!(preface, Preface::Rpc(_) | Preface::Streams(_));
     tune(&tcp, is_shared).map_err(|e| unreachable("setting socket options", &e))?;
-    let tls = TlsConnector::from(identity.client())
+    let tls = TlsConnector::from(identity.credentials().client.clone())
         .connect(name, ReadAhead::new(tcp))
         .await
         .map_err(|e| unreachable("proving identities", &e))?;

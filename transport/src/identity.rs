@@ -1,7 +1,10 @@
 //! A node's certificate, key and trusted authority.
 
+use crate::certificate::{CertificateFacts, fingerprint, node_name};
+use crate::verify::{AnyNode, AnyTime, ENROLMENT_ALPN, provider};
+use parking_lot::Mutex;
+use quorate_model::roster::Fingerprint;
 use quorate_model::{ClusterId, NodeId};
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
@@ -9,40 +12,30 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-pub(crate) const CA_FILE: &str = "ca.pem";
-pub(crate) const CERTIFICATE_FILE: &str = "node.pem";
-pub(crate) const KEY_FILE: &str = "node.key";
-
-const DOMAIN: &str = "quorate";
-
-/// The name in the certificate of a node.
-pub(crate) fn node_name(node: NodeId) -> String {
-    format!("{node}.{DOMAIN}")
-}
-
-/// The inverse of [`node_name`].
-fn node_named(name: &str) -> Option<NodeId> {
-    let id = name.strip_suffix(DOMAIN)?.strip_suffix('.')?.strip_prefix('n')?.parse().ok().map(NodeId)?;
-    // Rejects other spellings, such as `n007`.
-    (node_name(id) == name).then_some(id)
-}
-
-/// Nodes talk only to each other, so one cipher suite is enough. It is the cheapest safe one, since every
-/// commit passes through it several times.
-fn provider() -> CryptoProvider {
-    let cipher_suites = vec![rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256];
-    CryptoProvider { cipher_suites, ..rustls::crypto::aws_lc_rs::default_provider() }
-}
+pub const CA_FILE: &str = "ca.pem";
+pub const CERTIFICATE_FILE: &str = "node.pem";
+pub const KEY_FILE: &str = "node.key";
 
 /// A node's client and server configuration for mutual TLS 1.3.
 pub struct Identity {
     node: NodeId,
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
+    dir: PathBuf,
+    credentials: Mutex<Arc<NodeCredentials>>,
     /// The node's cluster, once known.
     cluster: OnceLock<ClusterId>,
+}
+
+/// What one reading of the files gave.
+pub(crate) struct NodeCredentials {
+    pub(crate) client: Arc<ClientConfig>,
+    pub(crate) server: Arc<ServerConfig>,
+    pub(crate) enrolment_client: Arc<ClientConfig>,
+    pub(crate) enrolment_server: Arc<ServerConfig>,
+    certificate: CertificateFacts,
+    /// The node's chain, then the authorities.
+    all: Vec<CertificateDer<'static>>,
+    authority: Fingerprint,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -70,44 +63,36 @@ impl IdentityError {
 impl Identity {
     /// Loads what [`crate::authority::Authority::issue`] wrote into `dir`, and checks that it is this node's.
     pub fn load(node: NodeId, dir: &Path) -> Result<Arc<Identity>, IdentityError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(&dir.join(CA_FILE))? {
-            roots.add(certificate)?;
+        let credentials = Mutex::new(Arc::new(NodeCredentials::load(node, dir)?));
+        Ok(Arc::new(Identity { node, dir: dir.to_owned(), credentials, cluster: OnceLock::new() }))
+    }
+
+    /// Reads the files again, for new connections. Returns whether a certificate has changed; after an error the
+    /// former ones stay. Blocking.
+    pub fn reload(&self) -> Result<bool, IdentityError> {
+        let all = [certificates(&self.dir.join(CERTIFICATE_FILE))?, certificates(&self.dir.join(CA_FILE))?];
+        if all.concat() == self.credentials().all {
+            return Ok(false);
         }
-        let chain = certificates(&dir.join(CERTIFICATE_FILE))?;
-        match chain.first().and_then(node_of) {
-            Some(found) if found == node => {}
-            Some(found) => {
-                return Err(IdentityError::NotMine { expected: node, found: format!("node {found}") });
-            }
-            None => return Err(IdentityError::NotMine { expected: node, found: "no node".to_owned() }),
-        }
-        let key_path = dir.join(KEY_FILE);
-        let key = PrivateKeyDer::from_pem_file(&key_path).map_err(|e| pem_error(&key_path, &e))?;
-        let roots = Arc::new(roots);
-        let provider = Arc::new(provider());
-        let client = ClientConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])?
-            .with_root_certificates(roots.clone())
-            .with_client_auth_cert(chain.clone(), key.clone_key())?;
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()?;
-        let server = ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, key)?;
-        Ok(Arc::new(Identity {
-            node,
-            client: Arc::new(client),
-            server: Arc::new(server),
-            cluster: OnceLock::new(),
-        }))
+        let loaded = Arc::new(NodeCredentials::load(self.node, &self.dir)?);
+        *self.credentials.lock() = loaded;
+        Ok(true)
     }
 
     pub fn node(&self) -> NodeId {
         self.node
     }
 
-    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+    pub fn certificate(&self) -> CertificateFacts {
+        self.credentials().certificate.clone()
+    }
+
+    /// The hash of the public key of the authority that signed this node's chain.
+    pub fn authority(&self) -> Fingerprint {
+        self.credentials().authority
+    }
+
+    pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster.get().copied()
     }
 
@@ -116,12 +101,67 @@ impl Identity {
         self.cluster.set(cluster).is_ok()
     }
 
-    pub(crate) fn client(&self) -> Arc<ClientConfig> {
-        self.client.clone()
+    pub(crate) fn credentials(&self) -> Arc<NodeCredentials> {
+        self.credentials.lock().clone()
     }
+}
 
-    pub(crate) fn server(&self) -> Arc<ServerConfig> {
-        self.server.clone()
+impl NodeCredentials {
+    fn load(node: NodeId, dir: &Path) -> Result<NodeCredentials, IdentityError> {
+        let authorities = certificates(&dir.join(CA_FILE))?;
+        let mut roots = RootCertStore::empty();
+        for certificate in &authorities {
+            roots.add(certificate.clone())?;
+        }
+        let chain = certificates(&dir.join(CERTIFICATE_FILE))?;
+        let certificate = match CertificateFacts::of(&chain[0]) {
+            Some(facts) if facts.node == Some(node) => facts,
+            other => {
+                let found = other.and_then(|facts| facts.node);
+                let found = found.map_or("no node".to_owned(), |found| format!("node {found}"));
+                return Err(IdentityError::NotMine { expected: node, found });
+            }
+        };
+        let key_path = dir.join(KEY_FILE);
+        let key = PrivateKeyDer::from_pem_file(&key_path).map_err(|e| pem_error(&key_path, &e))?;
+        let roots = Arc::new(roots);
+        let client = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
+        let server = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
+        let all = [&chain[..], &authorities].concat();
+
+        let mut enrolment_client = client
+            .clone()
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(AnyNode::SignedBy(roots.clone())))
+            .with_client_auth_cert(chain.clone(), key.clone_key())?;
+        enrolment_client.alpn_protocols = vec![ENROLMENT_ALPN.to_vec()];
+        // With the authorities, which a joining machine knows only by their hash.
+        let mut enrolment_server = server
+            .clone()
+            .with_client_cert_verifier(Arc::new(AnyTime(verifier.clone().allow_unauthenticated().build()?)))
+            .with_single_cert(all.clone(), key.clone_key())?;
+        enrolment_server.alpn_protocols = vec![ENROLMENT_ALPN.to_vec()];
+        // Each call proves the key anew.
+        enrolment_server.send_tls13_tickets = 0;
+
+        let keys = authorities.iter().filter_map(|der| CertificateFacts::of(der));
+        let mut hashes = keys.map(|authority| fingerprint(&authority.public_key));
+        let signer = hashes.find(|hash| AnyNode::Pinned(*hash).check(&all[0], &all[1..]).is_ok());
+        Ok(NodeCredentials {
+            client: Arc::new(
+                client.with_root_certificates(roots).with_client_auth_cert(chain.clone(), key.clone_key())?,
+            ),
+            server: Arc::new(
+                server.with_client_cert_verifier(verifier.build()?).with_single_cert(chain, key)?,
+            ),
+            enrolment_client: Arc::new(enrolment_client),
+            enrolment_server: Arc::new(enrolment_server),
+            certificate,
+            all,
+            // Without one, the other nodes refuse this one and say why.
+            authority: signer.unwrap_or_default(),
+        })
     }
 }
 
@@ -130,22 +170,8 @@ pub(crate) fn server_name(node: NodeId) -> Option<ServerName<'static>> {
     ServerName::try_from(node_name(node)).ok()
 }
 
-/// The one node that a certificate names. The chain must have been verified before.
-pub(crate) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let names = parsed.subject_alternative_name().ok()??;
-    let mut nodes = names.value.general_names.iter().filter_map(|name| match name {
-        GeneralName::DNSName(name) => node_named(name),
-        _ => None,
-    });
-    // A certificate for two nodes would let one impersonate the other.
-    match (nodes.next(), nodes.next()) {
-        (Some(node), None) => Some(node),
-        _ => None,
-    }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+/// At least one.
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let found: Vec<_> =
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|e| pem_error(path, &e))?;
     if found.is_empty() {
@@ -156,25 +182,4 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, IdentityErr
 
 fn pem_error(path: &Path, error: &rustls::pki_types::pem::Error) -> IdentityError {
     IdentityError::Pem { path: path.to_owned(), reason: error.to_string() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_and_nodes_match_one_to_one() {
-        assert_eq!(node_named(&node_name(NodeId(12))), Some(NodeId(12)));
-        for wrong in [
-            "n012.quorate",
-            "n.quorate",
-            "12.quorate",
-            "n12",
-            "n12.quorate.",
-            "n12.quorate.org",
-            "n+1.quorate",
-        ] {
-            assert_eq!(node_named(wrong), None, "{wrong}");
-        }
-    }
 }

@@ -2,7 +2,8 @@
 //!
 //! The map, the agents, the proxy and admin statements all need calls with a deadline or private streams, and
 //! an authenticated peer. A peer is identified only by the subject alternative name `n<ID>.quorate` in a
-//! certificate signed by the cluster's authority, never by its address or its messages.
+//! certificate signed by the cluster's authority, never by its address or its messages. Only
+//! [`enrolment`] calls are taken from others.
 //!
 //! A call ends within its deadline, and at once if its connection breaks. Frames, queues and connections are
 //! bounded. The transport never retries a call, since only the caller knows whether that is safe. Nor does it
@@ -17,8 +18,11 @@
 //! ```
 
 pub mod authority;
+pub mod certificate;
 mod dial;
+pub mod enrolment;
 mod error;
+pub mod files;
 mod frame;
 mod handler;
 mod identity;
@@ -32,6 +36,7 @@ mod peers;
 mod read_ahead;
 mod service;
 mod stream;
+mod verify;
 
 #[cfg(test)]
 mod tests;
@@ -39,10 +44,11 @@ mod tests;
 pub use error::{CallError, RpcError};
 pub use frame::{MAX_FRAME_BYTES, decode, encode, read_frame, write_frame};
 pub use handler::{Handler, StreamHandler};
-pub use identity::{Identity, IdentityError};
+pub use identity::{CA_FILE, CERTIFICATE_FILE, Identity, IdentityError, KEY_FILE};
 pub use link::MAX_CALLS_IN_FLIGHT;
 pub use local::{LocalStream, is_silent};
 pub use network::PeerNetwork;
 pub use peers::Peers;
 pub use service::{Service, StreamKind};
 pub use stream::PeerStream;
+pub use verify::any_server;

@@ -3,6 +3,7 @@
 mod server;
 
 use crate::dial::dial;
+use crate::enrolment::EnrolmentHandler;
 use crate::frame::MAX_FRAME_BYTES;
 use crate::identity::Identity;
 use crate::message::{CALL_HEAD_BYTES, MAX_PREFACE_BYTES, Preface};
@@ -32,6 +33,9 @@ pub struct Peers {
     stream_pool: StreamPool,
     handlers: Mutex<BTreeMap<Service, Arc<dyn Handler>>>,
     stream_handlers: Mutex<BTreeMap<StreamKind, Arc<dyn StreamHandler>>>,
+    enrolment_handler: Mutex<Option<Arc<dyn EnrolmentHandler>>>,
+    /// Cancelled when the node is removed from the cluster.
+    removals: Mutex<BTreeMap<NodeId, CancellationToken>>,
 }
 
 impl Peers {
@@ -55,6 +59,8 @@ impl Peers {
             stream_pool: StreamPool::default(),
             handlers: Mutex::default(),
             stream_handlers: Mutex::default(),
+            enrolment_handler: Mutex::default(),
+            removals: Mutex::default(),
         })
     }
 
@@ -80,6 +86,13 @@ impl Peers {
             None => drop(slots.insert(node, PeerLink::new(node, address))),
         }
         drop(slots);
+        self.stream_pool.retire(node);
+    }
+
+    /// Forgets a node, closes its connections and refuses it from now on.
+    pub fn shut_out(&self, node: NodeId) {
+        self.removal_of(node).cancel();
+        self.links.lock().remove(&node);
         self.stream_pool.retire(node);
     }
 
@@ -164,6 +177,11 @@ impl Peers {
         self.stream_handlers.lock().insert(kind, handler);
     }
 
+    /// Installs the handler of [`crate::enrolment`] calls.
+    pub fn register_enrolment(&self, handler: Arc<dyn EnrolmentHandler>) {
+        *self.enrolment_handler.lock() = Some(handler);
+    }
+
     /// Serves other nodes until `stop`, then closes all incoming connections.
     pub async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
         server::serve(self, listener, stop).await;
@@ -171,6 +189,10 @@ impl Peers {
 
     pub(crate) fn identity(&self) -> &Identity {
         &self.context.identity
+    }
+
+    fn removal_of(&self, node: NodeId) -> CancellationToken {
+        self.removals.lock().entry(node).or_default().clone()
     }
 
     fn report_lost(&self, node: NodeId) {

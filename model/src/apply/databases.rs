@@ -33,9 +33,7 @@ impl PartitionMap {
         if placement.len() < 2 || placement.len() > MAX_REPLICAS {
             return Err(CommandError::Unsafe("a database needs at least two copies".to_owned()));
         }
-        if let Some(missing) = placement.iter().find(|n| !self.nodes.contains_key(n)) {
-            return Err(CommandError::NoSuchNode(missing.to_string()));
-        }
+        placement.iter().try_for_each(|node| self.check_takes_replicas(*node))?;
         let id = DatabaseId(self.next_id());
         let replicas: Vec<(ReplicaId, Replica)> = placement
             .iter()
@@ -107,9 +105,7 @@ impl PartitionMap {
         let mut next = self.database(id)?.clone();
         let mut applied = CommandResult::Version(version + 1);
         if let DatabaseChange::AllocateReplica { node } = change {
-            if !self.nodes.contains_key(&node) {
-                return Err(CommandError::NoSuchNode(node.to_string()));
-            }
+            self.check_takes_replicas(node)?;
             if next.phase == Phase::Dropping || next.phase == Phase::Creating {
                 return Err(wrong_phase(&next, "get another replica"));
             }

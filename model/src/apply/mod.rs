@@ -3,14 +3,16 @@
 mod databases;
 mod facts;
 mod names;
+mod nodes;
 mod operations;
 mod servers;
 mod transition;
 
+pub use names::check_node_name;
+
 use crate::map::MAX_EVENTS;
 use crate::{
-    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Epoch, Event, NodeRecord,
-    PartitionMap,
+    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Epoch, Event, PartitionMap,
 };
 
 impl PartitionMap {
@@ -70,6 +72,15 @@ impl PartitionMap {
                 self.create_with_facts(Command::CreateDatabase { server, name, placement, now_ms }, facts)
             }
             Command::SetClusterSettings(settings) => self.set_cluster_settings(settings),
+            Command::CreateToken { token, record, now_ms } => self.create_token(token, record, now_ms),
+            Command::DropToken(token) => {
+                self.roster.tokens.remove(&token);
+                Ok(CommandResult::Done)
+            }
+            Command::AdmitNode { applicant, now_ms } => self.admit_node(*applicant, now_ms),
+            Command::BeginRemoval(node) => self.begin_removal(node),
+            Command::CancelRemoval(node) => self.cancel_removal(node),
+            Command::EndRemoval(node) => self.end_removal(node),
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);
@@ -95,13 +106,5 @@ impl PartitionMap {
 
     fn database(&self, id: DatabaseId) -> Result<&Database, CommandError> {
         self.databases.get(&id).ok_or_else(|| CommandError::NoSuchDatabase(id.to_string()))
-    }
-
-    fn register_node(&mut self, record: NodeRecord) -> Result<CommandResult, CommandError> {
-        if self.nodes.values().any(|n| n.name == record.name && n.id != record.id) {
-            return Err(CommandError::AlreadyExists(format!("node \"{}\"", record.name)));
-        }
-        self.nodes.insert(record.id, record);
-        Ok(CommandResult::Done)
     }
 }

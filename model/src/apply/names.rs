@@ -1,4 +1,4 @@
-//! Validates the names of servers, logins and databases.
+//! Validates the names of servers, logins, databases and nodes.
 
 use crate::CommandError;
 use crate::map::MAX_NAME;
@@ -14,5 +14,16 @@ pub(super) fn check_name(what: &str, name: &str) -> Result<(), CommandError> {
     Err(CommandError::InvalidName(format!(
         "{what} name \"{name}\" is not usable: a lower-case letter or underscore, then up to {} lower-case letters, digits, \"_\" or \"-\"",
         MAX_NAME - 1
+    )))
+}
+
+/// A node is usually named after its host, so its name may also begin with a digit and contain dots.
+pub fn check_node_name(name: &str) -> Result<(), CommandError> {
+    let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-.".contains(c);
+    if (1..=MAX_NAME).contains(&name.len()) && name.chars().all(is_valid) && !name.starts_with(['-', '.']) {
+        return Ok(());
+    }
+    Err(CommandError::InvalidName(format!(
+        "node name \"{name}\" is not usable: up to {MAX_NAME} lower-case letters, digits, \"_\", \"-\" or \".\""
     )))
 }

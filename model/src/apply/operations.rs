@@ -205,7 +205,8 @@ impl PartitionMap {
     ) -> Result<CommandResult, CommandError> {
         let database = self.idle_database(id)?;
         let target = self.full_name(database);
-        let node = self.nodes.get(&to).ok_or_else(|| CommandError::NoSuchNode(to.to_string()))?;
+        self.check_takes_replicas(to)?;
+        let node = &self.nodes[&to];
         let moved = database
             .replicas_on(from)
             .next()

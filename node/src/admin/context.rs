@@ -1,8 +1,11 @@
 //! The interface between the admin port and the daemon. Tests implement it with a fake cluster.
 
 use super::error::AdminError;
+use crate::attendance::Attendance;
+use crate::token::JoinToken;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::MapError;
+use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +29,14 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>>;
     /// The settings that replicas run with, from every node that answers within a short deadline.
     async fn capacities(&self) -> CapacityReports;
-    /// The number of reachable nodes, including this one.
-    async fn reachable_nodes(&self) -> usize;
+    /// Like [`AdminContext::reports`], with an entry for each node that answers.
+    async fn reports_by_node(&self) -> ReportsByNode;
+    /// Which nodes answer within a short deadline.
+    async fn attendance(&self) -> Attendance;
+    /// The nodes that answer and have the authority's key.
+    async fn signers(&self) -> BTreeSet<NodeId>;
+    /// A new token with the addresses of some nodes. It is not valid until the map has it.
+    fn generate_token(&self) -> JoinToken;
     fn ring(&self) -> Vec<RingRow>;
     /// This node's pools for databases in transaction mode.
     fn pools(&self) -> Vec<PoolView>;

@@ -8,19 +8,22 @@ pub mod auth;
 pub mod context;
 mod error;
 mod identity;
-mod language;
+pub(crate) mod language;
 pub(crate) mod parser;
+pub(crate) mod removal;
 pub(crate) mod result;
 pub mod server;
 mod session;
+pub mod socket;
 pub(crate) mod statement;
 pub mod statements;
-mod timestamp;
+pub(crate) mod timestamp;
 
 pub use auth::AdminLogin;
 pub use context::AdminContext;
 pub use error::AdminError;
 pub use server::AdminServer;
+pub use statement::STALE_MAP;
 
 #[cfg(test)]
 mod tests;

@@ -9,6 +9,7 @@ use super::result::{StatementResult, fields};
 use super::statement::{AdminStatement, NOTICE_QUEUE, Notice, StatementContext};
 use async_trait::async_trait;
 use futures::{Sink, SinkExt};
+use pgwire::api::auth::noop::NoopStartupHandler;
 use pgwire::api::auth::sasl::SASLAuthStartupHandler;
 use pgwire::api::auth::sasl::scram::ScramAuth;
 use pgwire::api::auth::{DefaultServerParameterProvider, StartupHandler};
@@ -43,12 +44,14 @@ pub struct Handlers {
 }
 
 impl Handlers {
-    /// `authenticated` becomes true after the login. With `full`, the client is rejected with 53300.
+    /// `authenticated` becomes true after the login. With `full`, the client is rejected with 53300. A
+    /// `local_user` has been identified by the kernel and needs no password.
     pub fn new(
         context: Arc<dyn AdminContext>,
         operator: Arc<AdminLogin>,
         connections: Arc<ConnectionManager>,
         full: bool,
+        local_user: Option<String>,
         authenticated: watch::Sender<bool>,
     ) -> Self {
         let mut parameters = DefaultServerParameterProvider::default();
@@ -57,8 +60,9 @@ impl Handlers {
         let sasl = SASLAuthStartupHandler::new(Arc::new(parameters))
             .with_scram(ScramAuth::new(operator))
             .with_connection_manager(connections.clone());
+        let local = local_user.map(|user| LocalLogin { user, connections: connections.clone() });
         Handlers {
-            startup: Arc::new(LoginHandler { sasl, full, authenticated }),
+            startup: Arc::new(LoginHandler { sasl, local, full, authenticated }),
             statements: Arc::new(StatementHandler { context }),
             cancel: Arc::new(DefaultCancelHandler::new(connections)),
             errors: Arc::new(LoginErrorHandler),
@@ -90,8 +94,20 @@ impl PgWireServerHandlers for Handlers {
 
 struct LoginHandler {
     sasl: SASLAuthStartupHandler<DefaultServerParameterProvider>,
+    local: Option<LocalLogin>,
     full: bool,
     authenticated: watch::Sender<bool>,
+}
+
+struct LocalLogin {
+    user: String,
+    connections: Arc<ConnectionManager>,
+}
+
+impl NoopStartupHandler for LocalLogin {
+    fn connection_manager(&self) -> Option<Arc<ConnectionManager>> {
+        Some(self.connections.clone())
+    }
 }
 
 impl LoginHandler {
@@ -121,7 +137,14 @@ impl StartupHandler for LoginHandler {
         if let PgWireFrontendMessage::Startup(startup) = &message {
             self.admit(startup).map_err(|e| PgWireError::UserError(Box::new(e.into_info("FATAL"))))?;
         }
-        self.sasl.on_startup(client, message).await?;
+        match &self.local {
+            Some(local) => {
+                local.on_startup(client, message).await?;
+                // The log names who it is, not who it claims to be.
+                client.metadata_mut().insert(METADATA_USER.to_owned(), local.user.clone());
+            }
+            None => self.sasl.on_startup(client, message).await?,
+        }
         if matches!(client.state(), PgWireConnectionState::ReadyForQuery) {
             self.authenticated.send_replace(true);
             let user = client.metadata().get(METADATA_USER).map_or("", String::as_str);

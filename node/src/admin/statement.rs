@@ -6,6 +6,7 @@ use super::result::{Column, StatementResult};
 use quorate_model::disk::replica_disk;
 use quorate_model::postgres::CollationMismatch;
 use quorate_model::{Command, CommandResult, DiskState, NodeId, OperationId, PartitionMap};
+use quorate_partition_map::MapError;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -14,6 +15,8 @@ use tokio::sync::mpsc;
 
 /// How long a statement waits for a read barrier before it uses the local map.
 pub const READ_BARRIER_LIMIT: Duration = Duration::from_secs(2);
+/// Begins the warning of a result that no majority has confirmed.
+pub const STALE_MAP: &str = "no leader could be reached";
 /// Notices that may wait to be sent to one client.
 pub const NOTICE_QUEUE: usize = 16;
 
@@ -43,18 +46,38 @@ pub struct StatementContext {
 impl StatementContext {
     /// The map after a read barrier. Without a leader, warns and returns the local map.
     pub async fn fresh_map(&self) -> Arc<PartitionMap> {
-        let caught_up = tokio::time::timeout(READ_BARRIER_LIMIT, self.context.read_barrier()).await;
-        if !matches!(caught_up, Ok(Ok(()))) {
-            let node = self.context.node();
-            self.send_notice(Notice {
-                severity: "WARNING",
-                code: "01000",
-                message: format!("no leader could be reached; the state known to {node} may be stale"),
-                hint: None,
-            })
-            .await;
+        if !self.catch_up().await {
+            let node = self.context.map().name_of(self.context.node());
+            let why = self.shortfall().await;
+            self.warn(format!("{STALE_MAP}{why}; the state known to {node} may be stale")).await;
         }
         self.context.map()
+    }
+
+    /// The map after a read barrier, for a statement that must not decide by a stale one.
+    pub async fn current_map(&self) -> Result<Arc<PartitionMap>, AdminError> {
+        if !self.catch_up().await {
+            return Err(self.explain(MapError::NoLeader).await);
+        }
+        Ok(self.context.map())
+    }
+
+    async fn catch_up(&self) -> bool {
+        matches!(tokio::time::timeout(READ_BARRIER_LIMIT, self.context.read_barrier()).await, Ok(Ok(())))
+    }
+
+    /// Who is missing, as the end of a sentence.
+    async fn shortfall(&self) -> String {
+        self.context.attendance().await.shortfall().map(|text| format!(": {text}")).unwrap_or_default()
+    }
+
+    async fn explain(&self, error: MapError) -> AdminError {
+        let is_unavailable = matches!(error, MapError::NoLeader | MapError::Timeout(_));
+        let mut error = AdminError::from(error);
+        if is_unavailable {
+            error.message += &self.shortfall().await;
+        }
+        error
     }
 
     /// Nodes eligible for a new replica, and nodes whose disks are nearly full.
@@ -73,7 +96,10 @@ impl StatementContext {
 
     /// Proposes a command and writes the audit log line. `what` must not contain secrets.
     pub async fn propose(&self, what: &str, command: Command) -> Result<CommandResult, AdminError> {
-        let result = self.context.propose(command).await.map_err(AdminError::from);
+        let result = match self.context.propose(command).await {
+            Ok(applied) => Ok(applied),
+            Err(error) => Err(self.explain(error).await),
+        };
         match &result {
             Ok(_) => tracing::info!(user = %self.user, order = %what, "admin order carried out"),
             Err(e) => {
@@ -99,6 +125,10 @@ impl StatementContext {
 
     pub async fn notice(&self, message: String) {
         self.send_notice(Notice { severity: "NOTICE", code: "00000", message, hint: None }).await;
+    }
+
+    pub async fn warn(&self, message: String) {
+        self.send_notice(Notice { severity: "WARNING", code: "01000", message, hint: None }).await;
     }
 
     pub async fn warn_of(&self, mismatches: impl IntoIterator<Item = CollationMismatch>) {

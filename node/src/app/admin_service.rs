@@ -1,13 +1,19 @@
 //! The daemon's implementation of [`AdminContext`].
 
+use crate::address::{DEFAULT_PEER_PORT, HostPort};
 use crate::admin::AdminError;
 use crate::admin::context::{AdminContext, PoolView, RingRow};
+use crate::attendance::Attendance;
+use crate::enrolment::certificates::key_holders;
+use crate::enrolment::link::EnrolmentLink;
+use crate::token::{JoinToken, MAX_ADDRESSES};
 use futures::future::BoxFuture;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::PoolRow;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::coordinator::failpoint;
+use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use quorate_reconfig_agent::protocol::{
     AgentRequest, ask_capacities, ask_disks, ask_reports, collect_reports,
@@ -15,8 +21,8 @@ use quorate_reconfig_agent::protocol::{
 use quorate_ring::Ring;
 use quorate_transport::{Peers, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// SHOW omits reports that take longer.
@@ -26,9 +32,15 @@ const SUSPECT_DEADLINE: Duration = Duration::from_secs(2);
 pub struct AdminService {
     pub node: NodeId,
     pub map: MapHandle,
-    pub agent: Agent,
     pub ring: Ring,
     pub peers: Arc<Peers>,
+    pub link: EnrolmentLink,
+    /// Set once the map is read. The admin port answers before that, to tell what the node waits for.
+    pub serving: OnceLock<ServingParts>,
+}
+
+pub struct ServingParts {
+    pub agent: Agent,
     pub pools: PoolReporter,
     pub reconnect: Reconnecter,
 }
@@ -46,7 +58,7 @@ impl AdminContext for AdminService {
     }
 
     fn map(&self) -> Arc<PartitionMap> {
-        self.map.watch().borrow().clone()
+        self.map.last_known()
     }
 
     fn map_watch(&self) -> watch::Receiver<Arc<PartitionMap>> {
@@ -66,7 +78,7 @@ impl AdminContext for AdminService {
     }
 
     fn own_reports(&self) -> Vec<ReplicaReport> {
-        self.agent.reports()
+        self.serving.get().map(|parts| parts.agent.reports()).unwrap_or_default()
     }
 
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>> {
@@ -77,8 +89,31 @@ impl AdminContext for AdminService {
         ask_capacities(self.peers.as_ref(), &self.map(), REPORTS_DEADLINE).await
     }
 
-    async fn reachable_nodes(&self) -> usize {
-        ask_reports(self.peers.as_ref(), REPORTS_DEADLINE).await.len()
+    async fn reports_by_node(&self) -> ReportsByNode {
+        ask_reports(self.peers.as_ref(), REPORTS_DEADLINE).await
+    }
+
+    async fn attendance(&self) -> Attendance {
+        let nodes =
+            self.link.directory.addresses().into_iter().map(|(node, known)| (node, known.name)).collect();
+        Attendance { nodes, answering: self.map.answering(REPORTS_DEADLINE).await, voters: self.map.voters() }
+    }
+
+    async fn signers(&self) -> BTreeSet<NodeId> {
+        let mut nodes = key_holders(&self.link, &self.map);
+        nodes.retain(|node| !self.ring.is_suspect(*node));
+        self.link.signers(&nodes).await
+    }
+
+    fn generate_token(&self) -> JoinToken {
+        let mut nodes = Vec::from_iter(self.link.directory.addresses());
+        let map = self.map();
+        nodes.sort_by_key(|(node, _)| {
+            (self.ring.is_suspect(*node) || map.is_leaving(*node), *node != self.node)
+        });
+        let addresses =
+            nodes.iter().filter_map(|(_, known)| HostPort::parse(&known.address, DEFAULT_PEER_PORT).ok());
+        JoinToken::generate(addresses.take(MAX_ADDRESSES).collect(), self.link.identity.authority())
     }
 
     fn ring(&self) -> Vec<RingRow> {
@@ -98,7 +133,7 @@ impl AdminContext for AdminService {
     }
 
     fn pools(&self) -> Vec<PoolView> {
-        let (rows, pinned) = (self.pools)();
+        let (rows, pinned) = self.serving.get().map(|parts| (parts.pools)()).unwrap_or_default();
         let view = |row: PoolRow| PoolView {
             database: row.database,
             size: row.size,
@@ -116,7 +151,10 @@ impl AdminContext for AdminService {
     }
 
     async fn reconnect(&self, database: DatabaseId) -> Vec<NodeId> {
-        (self.reconnect)(database).await
+        match self.serving.get() {
+            Some(parts) => (parts.reconnect)(database).await,
+            None => self.peers.nodes(),
+        }
     }
 
     fn usable_nodes(&self) -> BTreeSet<NodeId> {
@@ -151,6 +189,6 @@ impl AdminContext for AdminService {
     }
 
     fn now_ms(&self) -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64)
+        crate::wall_clock::unix_ms()
     }
 }

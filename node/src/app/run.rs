@@ -1,20 +1,24 @@
-//! `quorate node`: opens the ports, starts the node and waits for a signal.
+//! `quorate node`: opens the ports, starts the node, and stops it on a signal.
 
-use super::{NodeSettings, disks, start};
-use crate::admin::{AdminLogin, AdminServer};
+use super::{AdminService, App, FirstDatabase, NodeSettings, Unserved, disks, handover, open};
+use crate::address::{DEFAULT_PEER_PORT, HostPort};
+use crate::admin::{AdminLogin, AdminServer, socket};
 use crate::config::Config;
+use crate::enrolment::certificates::CertificateKeeper;
+use crate::enrolment::greeter::Greeter;
 use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
-use crate::telemetry;
+use crate::wall_clock::unix_ms;
+use crate::{service_manager, telemetry};
 use anyhow::Context;
-use quorate_model::{Capacity, NodeId, NodeRecord};
-use quorate_proxy::{ClientTls, scram};
+use quorate_model::Capacity;
+use quorate_partition_map::StartError;
+use quorate_proxy::{ClientTls, Proxy, scram};
 use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::Timers;
 use quorate_reconfig_agent::instance::InstanceLimits;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use quorate_transport::{CERTIFICATE_FILE, KEY_FILE};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -22,25 +26,43 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Runs until SIGTERM or SIGINT.
-pub async fn run(config: Config) -> anyhow::Result<()> {
+/// Admin logins wait this long for a starting node, so that a script that starts one finds it serving.
+const ADMIN_DELAY: Duration = Duration::from_secs(2);
+
+/// An error that the next start would meet again.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Unstartable(String);
+
+/// Runs until SIGTERM or SIGINT, or until the node is removed from its cluster.
+pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyhow::Result<()> {
     failpoint::arm_from_environment().map_err(anyhow::Error::msg)?;
+    // `leave` begins the handover, and `stop` ends everything.
     let stop = CancellationToken::new();
-    tokio::spawn(cancel_on_signal(stop.clone())?);
+    let leave = stop.child_token();
+    tokio::spawn(cancel_on_signals(leave.clone(), stop.clone())?);
     let metrics = telemetry::init_metrics()?;
-    let (standing, seen) = watch::channel(Readiness::Starting);
+    let readiness = watch::Sender::new(Readiness::Starting(None));
+    let (warning, certificate_warning) = watch::channel(None);
     std::fs::create_dir_all(&config.data_dir)?;
     std::fs::create_dir_all(&config.run_dir)?;
     let disks = DiskMonitor::watch(disks::places(&config));
-    let health = HealthPage { node: config.name.clone(), readiness: seen, disks: disks.clone(), metrics };
-    let listener = bind(config.listen.http, "http").await?;
-    tokio::spawn(http::serve(listener, health, stop.clone()));
+    let node = config.name.clone();
+    let health = HealthPage {
+        node,
+        readiness: readiness.subscribe(),
+        disks: disks.clone(),
+        certificate_warning,
+        metrics,
+    };
+    tokio::spawn(http::serve(bind(config.listen.http, "http").await?, health, stop.clone()));
     tokio::spawn(crate::metrics::follow_disks(disks.clone(), stop.clone()));
     let admin = bind(config.listen.admin, "admin").await?;
-    let password = read_secret(&config.admin.password_file)?;
-    let verifier =
-        scram::ScramVerifier::parse(&scram::verifier(&password)).context("not a SCRAM-SHA-256 verifier")?;
-    let operator = AdminLogin { user: config.admin.user.clone(), verifier };
+    let verifier = scram::ScramVerifier::parse(&scram::verifier(&config.admin_password()?));
+    let login = AdminLogin {
+        user: config.admin.user.clone(),
+        verifier: verifier.context("not a SCRAM-SHA-256 verifier")?,
+    };
 
     // The pid file is informational, so a full disk must not prevent startup.
     if let Err(error) =
@@ -48,19 +70,138 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     {
         tracing::warn!(%error, "the pid file could not be written");
     }
-    let app = start(plan(&config, disks)?, stop.clone()).await?;
-    let server = AdminServer::new(app.operator.clone(), operator, Some(client_tls(&config.tls_dir)?));
-    tokio::spawn(server.serve(admin, stop.clone()));
-    tokio::spawn(crate::metrics::follow(app.operator.clone(), stop.clone()));
-    tokio::spawn(health::follow(app.operator.clone(), standing, stop.clone()));
-    tracing::info!(node = config.name, client = %config.listen.client, admin = %config.listen.admin, "serving");
-    stop.cancelled().await;
-    tracing::info!(node = config.name, "stopping");
+    let plan = plan(&config, disks)?;
+    let tls = plan.client_tls.clone();
+    let (app, unserved) =
+        open(&config, plan, stop.clone()).await.map_err(|error| match error.downcast_ref() {
+            Some(StartError::OtherCluster { .. }) => Unstartable(error.to_string()).into(),
+            _ => error,
+        })?;
+    let operator = app.operator.clone();
+    let server = AdminServer::new(operator.clone(), login, tls);
+    tokio::spawn(serve_admin(
+        server,
+        admin,
+        socket::bind(&config.run_dir),
+        readiness.subscribe(),
+        stop.clone(),
+    ));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(keep_membership(
+        config.clone(),
+        operator.clone(),
+        warning,
+    )));
+    handover::announce_when(leave.clone(), &operator.peers);
+    tokio::spawn(service_manager::follow(readiness.subscribe()));
+    let removed = operator.link.directory.removed.clone();
+    let (on_removal, stop_all) = (removed.clone().cancelled_owned(), stop.clone());
+    tokio::spawn(async move {
+        on_removal.await;
+        stop_all.cancel();
+    });
+
+    let proxy = start(&app, unserved, &readiness, &leave, &stop).await;
+    if matches!(proxy, Ok(Some(_))) {
+        tracing::info!(node = config.name, client = %config.listen.client, admin = %config.listen.admin, "serving");
+        tokio::spawn(crate::metrics::follow(operator.clone(), stop.clone()));
+        if let Some(first) = first_database {
+            tokio::spawn(leave.clone().run_until_cancelled_owned(first.create(operator.clone())));
+        }
+        leave.run_until_cancelled(health::follow(operator.as_ref(), &readiness)).await;
+        tracing::info!(node = config.name, "stopping");
+        readiness.send_replace(Readiness::Stopping);
+        hand_over(&operator, Duration::from_secs(config.timings.handover_s), &stop).await;
+    }
+    stop.cancel();
     app.finish().await;
-    Ok(())
+    if removed.is_cancelled() {
+        let (name, data) = (&config.name, config.data_dir.display());
+        let hint = format!(
+            "to use this machine again, delete its configuration, its keys and the contents of {data}, then join"
+        );
+        return Err(Unstartable(format!("node {name} was removed from its cluster; hint: {hint}")).into());
+    }
+    proxy.map(drop)
 }
 
-fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<impl Future<Output = ()>> {
+/// Returns `None` if the node is stopped first.
+async fn start(
+    app: &App,
+    unserved: Unserved,
+    readiness: &watch::Sender<Readiness>,
+    leave: &CancellationToken,
+    stop: &CancellationToken,
+) -> anyhow::Result<Option<Proxy>> {
+    // There is nothing to hand over yet. The start is not dropped, since it may have launched instances.
+    let stop_on_signal = async {
+        leave.run_until_cancelled(health::follow_start(app.operator.as_ref(), readiness)).await;
+        tracing::info!("stopping");
+        readiness.send_replace(Readiness::Stopping);
+        stop.cancel();
+        std::future::pending().await
+    };
+    let started = tokio::select! {
+        started = app.serve(unserved, stop.clone()) => started,
+        never = stop_on_signal => never,
+    };
+    started.map(Some).or_else(|error| if leave.is_cancelled() { Ok(None) } else { Err(error) })
+}
+
+async fn hand_over(operator: &AdminService, limit: Duration, stop: &CancellationToken) {
+    if limit.is_zero() {
+        return;
+    }
+    let handover = stop.run_until_cancelled(handover::run(&operator.map, &operator.peers, unix_ms));
+    if tokio::time::timeout(limit, handover).await.is_err() {
+        tracing::warn!(
+            "the handover takes longer than timings.handover_s; the remaining primaries fail over"
+        );
+    }
+}
+
+async fn serve_admin(
+    server: Arc<AdminServer>,
+    port: TcpListener,
+    socket: anyhow::Result<tokio::net::UnixListener>,
+    mut readiness: watch::Receiver<Readiness>,
+    stop: CancellationToken,
+) {
+    let _ = tokio::time::timeout(ADMIN_DELAY, readiness.wait_for(|now| *now == Readiness::Serving)).await;
+    match socket {
+        Ok(socket) => drop(tokio::spawn(server.clone().serve_socket(socket, stop.clone()))),
+        // As on a full disk. The port still works.
+        Err(error) => tracing::warn!("{error:#}"),
+    }
+    server.serve(port, stop).await;
+}
+
+/// Announces the node's address and renews its certificate. Neither needs a majority.
+async fn keep_membership(
+    config: Config,
+    operator: Arc<AdminService>,
+    warning: watch::Sender<Option<String>>,
+) {
+    let AdminService { link, map, ring, .. } = operator.as_ref();
+    let seeds = config.seeds.iter().filter_map(|seed| HostPort::parse(seed, DEFAULT_PEER_PORT).ok());
+    let seeds = seeds.map(|seed| seed.to_string()).collect();
+    let greeter = Greeter {
+        link: link.clone(),
+        map: map.clone(),
+        ring: ring.clone(),
+        seeds,
+        data_dir: config.data_dir,
+    };
+    let (tls_dir, lifetime_s) = (config.tls_dir, config.tls.node_lifetime_s);
+    let keeper = CertificateKeeper { link: link.clone(), map: map.clone(), tls_dir, lifetime_s, warning };
+    tokio::join!(greeter.run(), keeper.run());
+}
+
+/// A second Ctrl-C skips the handover. A second SIGTERM does not: some supervisors send one to the process and one to its
+/// group.
+fn cancel_on_signals(
+    leave: CancellationToken,
+    stop: CancellationToken,
+) -> anyhow::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     Ok(async move {
@@ -68,6 +209,8 @@ fn cancel_on_signal(stop: CancellationToken) -> anyhow::Result<impl Future<Outpu
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
+        leave.cancel();
+        interrupt.recv().await;
         stop.cancel();
     })
 }
@@ -76,45 +219,22 @@ async fn bind(address: std::net::SocketAddr, what: &str) -> anyhow::Result<TcpLi
     TcpListener::bind(address).await.with_context(|| format!("the {what} port {address} cannot be opened"))
 }
 
-/// Reads a password file, which only its owner may have access to.
-fn read_secret(path: &Path) -> anyhow::Result<String> {
-    let shown = path.display();
-    let mode = std::fs::metadata(path).with_context(|| format!("{shown}"))?.permissions().mode();
-    anyhow::ensure!(mode & 0o077 == 0, "{shown} can be read by others; hint: chmod 600 {shown}");
-    let text = std::fs::read_to_string(path).with_context(|| format!("{shown}"))?;
-    let password = text.trim_end_matches(['\r', '\n']);
-    anyhow::ensure!(!password.is_empty(), "{shown} is empty");
-    Ok(password.to_owned())
-}
-
-/// Clients are offered TLS with the node's certificate.
-fn client_tls(directory: &Path) -> anyhow::Result<Arc<ClientTls>> {
-    Ok(ClientTls::load(&directory.join("node.pem"), &directory.join("node.key"))?)
+fn client_tls(config: &Config) -> anyhow::Result<Arc<ClientTls>> {
+    let Some((certificate, key)) = config.tls.certificate.as_ref().zip(config.tls.key.as_ref()) else {
+        return Ok(ClientTls::load(&config.tls_dir.join(CERTIFICATE_FILE), &config.tls_dir.join(KEY_FILE))?);
+    };
+    ClientTls::load(certificate, key)
+        .map_err(|error| Unstartable(format!("tls.certificate and tls.key: {error}")).into())
 }
 
 fn plan(config: &Config, disks: Arc<DiskMonitor>) -> anyhow::Result<NodeSettings> {
-    let id = NodeId(config.id);
     let listen = &config.listen;
     let timings = &config.timings;
     let file_settings = config.limits.cluster_settings();
     Ok(NodeSettings {
-        record: NodeRecord {
-            id,
-            name: config.name.clone(),
-            fault_domain: config.fault_domain.clone(),
-            update_domain: config.update_domain.clone(),
-            region: config.region.clone(),
-            peer: listen.peer.to_string(),
-            client: listen.client.to_string(),
-            admin: listen.admin.to_string(),
-            http: listen.http.to_string(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        },
+        record: config.record(),
         peer_listen: listen.peer,
-        ring_listen: listen.peer,
         client_listen: listen.client,
-        peers: config.peers.iter().map(|p| (NodeId(p.id), p.peer.to_string())).collect(),
-        ring_peers: config.peers.iter().map(|p| (NodeId(p.id), p.peer)).collect(),
         tls_dir: config.tls_dir.clone(),
         cluster_key: config.cluster_key()?,
         data_dir: config.data_dir.clone(),
@@ -123,7 +243,7 @@ fn plan(config: &Config, disks: Arc<DiskMonitor>) -> anyhow::Result<NodeSettings
         disks,
         timers: Timers {
             shrink_after: timings.shrink_after_ms,
-            replace_after: timings.replace_after_s * 1_000,
+            replace_after: timings.replace_after_s.saturating_mul(1_000),
             drain: timings.drain_ms,
             ..Timers::default()
         },
@@ -146,6 +266,6 @@ fn plan(config: &Config, disks: Arc<DiskMonitor>) -> anyhow::Result<NodeSettings
             0 => quorate_proxy::default_workers(),
             workers => workers,
         },
-        client_tls: Some(client_tls(&config.tls_dir)?),
+        client_tls: Some(client_tls(config)?),
     })
 }

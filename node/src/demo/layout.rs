@@ -8,10 +8,11 @@
 //! DIR/demo.json           written when all is ready
 //! ```
 
-use crate::config::{AdminConfig, Config, LimitsConfig, Listen, Peer, Timings};
+use crate::config::{AdminConfig, Config, LimitsConfig, Listen, Peer, Timings, TlsConfig, hex};
+use crate::directory::stored::StoredMembers;
 use anyhow::{Context, bail, ensure};
 use quorate_model::NodeId;
-use quorate_transport::authority::Authority;
+use quorate_transport::authority::{Authority, CA_KEY_FILE};
 use rustix::fs::FlockOperation;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -76,9 +77,7 @@ impl Layout {
             builder.create(&authority_dir)?;
             Authority::create(&authority_dir)?
         };
-        write_once(&directory.join("cluster.key"), || {
-            rand::random::<[u8; 32]>().iter().map(|b| format!("{b:02x}")).collect()
-        })?;
+        write_once(&directory.join("cluster.key"), || hex(&rand::random::<[u8; 32]>()))?;
         write_once(&directory.join("admin.password"), || "admin".to_owned())?;
         let nodes: Vec<Config> = (1..=count).map(|i| node(directory, i, count, base_port)).collect();
         for config in &nodes {
@@ -89,6 +88,10 @@ impl Layout {
             }
             if !config.tls_dir.join("node.key").exists() {
                 authority.issue(NodeId(config.id), &config.tls_dir)?;
+                // So that other nodes can join. The nodes pass it on.
+                if config.id == 1 {
+                    fs::copy(authority_dir.join(CA_KEY_FILE), config.tls_dir.join(CA_KEY_FILE))?;
+                }
             }
             let path = home.join("node.toml");
             if path.exists() {
@@ -102,10 +105,14 @@ impl Layout {
             }
         }
         // Reload the files, which an operator may have edited.
-        let nodes = nodes
+        let mut nodes = nodes
             .iter()
             .map(|c| Config::load(&directory.join(&c.name).join("node.toml")))
             .collect::<Result<Vec<_>, _>>()?;
+        let removed: Vec<NodeId> =
+            nodes.iter().flat_map(|c| StoredMembers::load(&c.data_dir).book.removed).collect();
+        nodes.retain(|config| !removed.contains(&NodeId(config.id)));
+        ensure!(!nodes.is_empty(), "all nodes of this demo were removed; hint: give --fresh");
         Ok(Layout { directory: directory.to_owned(), nodes, _lock: lock })
     }
 
@@ -145,10 +152,7 @@ impl Layout {
     /// Reports a port conflict before any node starts.
     pub fn check_ports(&self) -> anyhow::Result<()> {
         for config in &self.nodes {
-            let l = &config.listen;
-            for (what, address) in
-                [("client", l.client), ("admin", l.admin), ("peer", l.peer), ("http", l.http)]
-            {
+            for (what, address) in config.listen.ports() {
                 if let Err(error) = TcpListener::bind(address) {
                     bail!(
                         "the {what} port {address} of {} cannot be opened: {error}; hint: give another --base-port",
@@ -170,6 +174,11 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
         fault_domain: format!("fd{i}"),
         update_domain: format!("ud{i}"),
         region: "local".to_owned(),
+        cluster: None,
+        cluster_name: None,
+        advertise: None,
+        seeds: Vec::new(),
+        tls: TlsConfig::default(),
         data_dir: home.join("data"),
         run_dir: run_dir(&home),
         tls_dir: home.join("tls"),
@@ -178,7 +187,7 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
         listen: Listen { client: at(0, i), admin: at(100, i), peer: at(200, i), http: at(300, i) },
         admin: AdminConfig { user: "admin".to_owned(), password_file: directory.join("admin.password") },
         peers: (1..=count)
-            .map(|n| Peer { id: u64::from(n), name: format!("n{n}"), peer: at(200, n) })
+            .map(|n| Peer { id: u64::from(n), name: format!("n{n}"), peer: at(200, n).to_string() })
             .collect(),
         timings: Timings { replace_after_s: 15, ..Timings::default() },
         limits: LimitsConfig { max_connections: Some(120), ..LimitsConfig::default() },

@@ -10,7 +10,7 @@ use anyhow::Context;
 use clap::Args;
 use layout::Layout;
 use nodes::DemoNodes;
-use quorate_reconfig_agent::instance::OsUser;
+use quorate_reconfig_agent::instance::{OsUser, Postgres};
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -43,6 +43,7 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
         None => layout::default_directory()?,
     };
     // Check before creating or deleting anything.
+    Postgres::locate(None)?;
     if let Some(there) = directory.ancestors().find(|ancestor| ancestor.is_dir()) {
         OsUser::for_instances()?.check_reaches(there)?;
     }

@@ -6,15 +6,9 @@ use crate::pid_file::pid_line;
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
-use std::net::SocketAddr;
 use std::process::Stdio;
-use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::sync::mpsc;
-
-const HTTP_LIMIT: Duration = Duration::from_secs(2);
 
 /// A node's process that ended by itself.
 pub struct NodeExit {
@@ -75,7 +69,7 @@ impl DemoNodes {
     /// Returns when every node's /healthz answers 200.
     pub async fn wait_ready(&mut self, layout: &Layout) -> anyhow::Result<()> {
         for config in &layout.nodes {
-            while !is_healthy(config.listen.http).await {
+            while !crate::http::get(config.listen.http, "/healthz").await.is_ok_and(|(is_ok, _)| is_ok) {
                 if let Ok(ended) = self.ends.try_recv() {
                     let log = layout.directory.join(&ended.name).join("log");
                     let text = fs::read_to_string(&log).unwrap_or_default();
@@ -169,16 +163,4 @@ impl DemoNodes {
             () = async { while ends.recv().await.is_some() {} } => {}
         }
     }
-}
-
-/// Whether a node's /healthz answers 200.
-async fn is_healthy(address: SocketAddr) -> bool {
-    let ask = async {
-        let mut stream = TcpStream::connect(address).await.ok()?;
-        stream.write_all(b"GET /healthz HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
-        let mut answer = Vec::new();
-        stream.take(4096).read_to_end(&mut answer).await.ok()?;
-        answer.starts_with(b"HTTP/1.0 200").then_some(())
-    };
-    matches!(tokio::time::timeout(HTTP_LIMIT, ask).await, Ok(Some(())))
 }

@@ -1,7 +1,7 @@
 //! The command line, from clap's help.
 
 use super::page::ReferencePage;
-use crate::cli::Cli;
+use crate::cli::{Cli, EXIT_CODES};
 use clap::CommandFactory;
 
 #[test]
@@ -17,8 +17,16 @@ fn page_is_current() {
         &["Filters the log on stderr, for example `warn` or `info,quorate_proxy=debug`."],
     );
     page.row("QUORATE_PG_BIN", &["Used as `pg_bin` if the configuration does not set it."]);
+    page.row(
+        "QUORATE_ADMIN_PASSWORD",
+        &["The admin port's password for `quorate init`. Unset, it is random."],
+    );
+    page.row("QUORATE_PASSWORD", &["The login's password for `quorate node --create-database`."]);
     page.heading("Exit status");
-    page.paragraph("0 after a clean stop, 2 for wrong arguments, 78 for an invalid configuration file, 1 for other errors.");
+    page.table(&["Status", "Meaning"]);
+    for (code, meaning) in EXIT_CODES {
+        page.row(&code.to_string(), &[meaning]);
+    }
     page.check("command-line.md");
 }
 

@@ -34,7 +34,6 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// The requesting side of the check.
 pub(crate) struct StartupCheck<'a> {
     pub(crate) me: NodeId,
-    pub(crate) others: BTreeSet<NodeId>,
     pub(crate) own: StoreSummary,
     pub(crate) voters: KnownVoters,
     pub(crate) peers: &'a dyn PeerNetwork,
@@ -79,6 +78,11 @@ impl StartupCheck<'_> {
         }
     }
 
+    /// Read anew for each round, because addresses are learned during the check.
+    fn others(&self) -> BTreeSet<NodeId> {
+        self.peers.nodes().into_iter().filter(|node| *node != self.me).collect()
+    }
+
     async fn query_peers(
         &self,
         is_enough: impl Fn(&BTreeMap<NodeId, PeerReport>) -> bool,
@@ -116,7 +120,7 @@ impl StartupCheck<'_> {
                 self.voters.exceed(|all| all / 2, |node| node == self.me || noted.contains_key(&node))
             };
             // Wait for all reachable peers: each one can detect a later loss of state.
-            let everybody = |noted: &BTreeMap<NodeId, ()>| noted.len() == self.others.len();
+            let everybody = |noted: &BTreeMap<NodeId, ()>| noted.len() == self.others().len();
             if is_enough(&self.ask(&MapRequest::Announce { incarnation }, read, everybody).await) {
                 return;
             }
@@ -178,7 +182,7 @@ impl StartupCheck<'_> {
     ) -> BTreeMap<NodeId, T> {
         let end = Instant::now() + ROUND;
         let mut asked = FuturesUnordered::new();
-        for &node in &self.others {
+        for node in self.others() {
             asked.push(ask(node).map(move |answer| (node, answer)));
         }
         let mut responses = BTreeMap::new();

@@ -30,7 +30,8 @@ use crate::state::MapState;
 use contents::{Log, StoreContents};
 use disk::MapFile;
 use machine::{CurrentSnapshot, SnapshotStatus};
-use quorate_model::NodeId;
+use openraft::EntryPayload;
+use quorate_model::{NodeId, PartitionMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -96,6 +97,22 @@ impl Store {
         let of_snapshot =
             loaded.snapshot.map(|s| s.meta.last_membership.membership().get_joint_config().clone());
         KnownVoters { as_of, configs: self.log.voter_configs().or(of_snapshot).unwrap_or_default() }
+    }
+
+    /// The map as of the last entry that this store knows to be committed.
+    pub(crate) async fn stored_map(&self) -> Arc<PartitionMap> {
+        let StoreContents { log, snapshot } = self.loaded().await;
+        let mut state = snapshot.and_then(|held| MapState::decode(&held.data).ok()).unwrap_or_default();
+        let (applied, committed) = (state.last_applied.map(|id| id.index), log.committed.map(|id| id.index));
+        for (index, held) in log.entries {
+            if let EntryPayload::Normal(proposals) = held.entry.payload
+                && applied < Some(index)
+                && Some(index) <= committed
+            {
+                proposals.0.into_iter().for_each(|proposal| drop(state.apply(proposal)));
+            }
+        }
+        state.map
     }
 
     async fn loaded(&self) -> StoreContents {

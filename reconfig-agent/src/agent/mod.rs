@@ -7,6 +7,7 @@
 //! After a start, no reconciler runs and no order is executed until one linearizable read of the map, so
 //! gates and tunnels stay closed (safety:closed-after-start).
 
+mod build_failures;
 mod capacity;
 mod disk;
 pub mod fencing;
@@ -39,6 +40,7 @@ pub use restored::mark_all_restored;
 use crate::coordinator::Coordinator;
 use crate::map::{Leader, MapAccess};
 use crate::protocol::{AgentRequest, AgentResponse};
+use build_failures::BuildFailures;
 use host::PrimaryTunnels;
 use parking_lot::RwLock;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
@@ -61,6 +63,7 @@ struct Inner {
     gates: Arc<dyn GateControl>,
     upstreams: Arc<dyn PrimaryTunnels>,
     replicas: RwLock<BTreeMap<ReplicaId, Arc<LocalReplica>>>,
+    build_failures: BuildFailures,
     /// Triggers a report to the coordinator.
     changed: Notify,
     coordinator: OnceLock<Coordinator>,
@@ -90,6 +93,7 @@ impl Agent {
             peers,
             gates,
             replicas: RwLock::default(),
+            build_failures: BuildFailures::default(),
             changed: Notify::new(),
             coordinator: OnceLock::new(),
             leader,

@@ -52,10 +52,12 @@ impl Agent {
                     }
                 }
             }
+            self.0.build_failures.follow(&map);
+            let mut all_open = true;
             for database in map.databases.values() {
                 for id in database.replicas_on(self.0.node) {
                     if self.replica(id).is_none() && database.phase != Phase::Dropping {
-                        self.adopt(database.id, id);
+                        all_open &= self.adopt(database.id, id);
                     }
                 }
             }
@@ -65,20 +67,24 @@ impl Agent {
             }
             tokio::select! {
                 changed = watch.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(LONGEST_PAUSE), if !all_open => {}
                 () = self.0.stop.cancelled() => return,
             }
         }
     }
 
-    fn adopt(&self, database: DatabaseId, id: ReplicaId) {
+    fn adopt(&self, database: DatabaseId, id: ReplicaId) -> bool {
         match self.assemble(database, id) {
             Ok(replica) => {
                 let replica = Arc::new(replica);
                 self.0.replicas.write().insert(id, replica.clone());
                 self.0.reconcilers.spawn(self.clone().run_reconciler(replica));
+                true
             }
             Err(error) => {
-                tracing::error!(%database, replica = %id, %error, "the replica cannot be opened")
+                tracing::error!(%database, replica = %id, %error, "the replica cannot be opened");
+                self.0.build_failures.record(&self.map(), database, id, &error.to_string(), Instant::now());
+                false
             }
         }
     }
@@ -132,6 +138,12 @@ impl Agent {
                 }
                 Err(error) => {
                     tracing::warn!(database = %replica.database, replica = %replica.id, %error, "trying again");
+                    let (failures, error) = (&self.0.build_failures, error.to_string());
+                    if failures.record(&self.map(), replica.database, replica.id, &error, Instant::now())
+                        && !replica.instance.process().borrow().is_live()
+                    {
+                        replica.set_run(RunState::Failed(error));
+                    }
                     let wait = pause;
                     pause = (pause * 2).min(LONGEST_PAUSE);
                     wait

@@ -44,7 +44,15 @@ impl Agent {
 
     /// The current state of every local replica, with its last sampled positions.
     pub fn reports(&self) -> Vec<ReplicaReport> {
-        self.replicas().iter().map(|replica| self.report(replica)).collect()
+        let mut reports: Vec<_> = self.replicas().iter().map(|replica| self.report(replica)).collect();
+        // A replica that could not even be opened has no reconciler.
+        for (database, replica, error) in self.0.build_failures.lasting() {
+            if self.replica(replica).is_none() {
+                let absent = ReplicaReport::absent(database, replica, self.0.node);
+                reports.push(ReplicaReport { run: RunState::Failed(error), ..absent });
+            }
+        }
+        reports
     }
 
     fn report(&self, replica: &Arc<LocalReplica>) -> ReplicaReport {

@@ -165,6 +165,8 @@ impl Actor {
     }
 
     fn recheck(&mut self) {
+        let map = self.watch.borrow().clone();
+        self.nodes.down.retain(|node, _| !map.roster.removed.contains(node));
         let down: Vec<(NodeId, NodeId, u64)> =
             self.nodes.down.iter().map(|(n, d)| (*n, d.reported_by, d.silent_ms)).collect();
         for (node, reporter, silent_ms) in down {

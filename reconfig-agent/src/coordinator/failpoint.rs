@@ -56,9 +56,16 @@ pub(super) fn hit(scope: &str, when: &str, step: &str) {
     if !is_armed() {
         return;
     }
-    let name = format!("coordinator::{}::{when}_{}", scope.replace(' ', "_"), step.replace(' ', "_"));
-    PASSED.lock().insert(name.clone());
-    if fail::eval(&name, |_| ()).is_some() {
+    hit_named(&format!("coordinator::{}::{when}_{}", scope.replace(' ', "_"), step.replace(' ', "_")));
+}
+
+/// Like [`hit`], for a point outside the coordinator.
+pub fn hit_named(name: &str) {
+    if !is_armed() {
+        return;
+    }
+    PASSED.lock().insert(name.to_owned());
+    if fail::eval(name, |_| ()).is_some() {
         tracing::warn!(name, "dying at a failpoint");
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
     }

@@ -9,6 +9,7 @@ pub mod failpoint;
 mod inbox;
 mod nodes;
 mod refusals;
+pub mod removal;
 pub mod rollout;
 mod step_timer;
 mod unix_time;

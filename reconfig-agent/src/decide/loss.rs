@@ -22,9 +22,17 @@ pub(super) fn lost(view: &ClusterView<'_>, database: &Database, replica: Replica
         && view.unhealthy_for(database, replica) >= view.timers.shrink_after
 }
 
+/// Whether a replica is lost with a node that an operator is removing. Nobody waits for its return.
+pub(super) fn is_abandoned(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
+    database.node_of(replica).is_some_and(|node| view.map.is_leaving(node))
+        && is_down(view, database, replica)
+        && lost(view, database, replica)
+}
+
 /// Whether a replica's data is unusable, or it has been unavailable for longer than a reboot takes.
 pub(super) fn is_lost_for_good(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     view.is_failed_or_divergent(replica)
+        || is_abandoned(view, database, replica)
         || (lost(view, database, replica)
             && view.unhealthy_for(database, replica) >= view.timers.replace_after)
 }
@@ -34,6 +42,7 @@ pub(super) fn needs_replacement(view: &ClusterView<'_>, database: &Database, rep
     let run = view.report(replica).map(|r| &r.run);
     match run {
         Some(RunState::Failed(_)) => return true,
+        _ if is_abandoned(view, database, replica) => return true,
         Some(RunState::Divergent) if !rewind::can_be_rewound(view, database, replica) => return true,
         // Commits are blocked, so there is no time to wait for an operator to free disk space.
         Some(RunState::Impaired(_)) if database.current.voters.iter().all(|r| lost(view, database, *r)) => {

@@ -2,7 +2,7 @@
 
 use super::allocation::{allocate, place};
 use super::decision::{Decision, EventDraft};
-use super::loss::{is_down, lost, needs_replacement};
+use super::loss::{is_abandoned, is_down, lost, needs_replacement};
 use super::view::{ClusterView, ReplicaHealth};
 use super::{ownership, rewind};
 use quorate_model::{
@@ -121,7 +121,7 @@ fn drop_unless_needed(view: &ClusterView<'_>, database: &Database, gone: Replica
         && database.node_of(gone).is_some_and(|n| view.map.missing_major(database.id, n).is_some());
     let successor_elsewhere = place(view, database, Some(gone)).is_some();
     let enough = database.copies().count() > database.copies as usize;
-    if node_is_down && !successor_elsewhere && !enough {
+    if node_is_down && !successor_elsewhere && !enough && !is_abandoned(view, database, gone) {
         return None;
     }
     // It may be the only other copy that can be reached, until its successor works.

@@ -58,6 +58,13 @@ fn failed(operation: &Operation, reason: impl Into<String>) -> Vec<Decision> {
     vec![end_operation(operation, OperationState::Failed(reason.into()), EventDraft::Nothing)]
 }
 
+/// The error with which a replica's node has given it up, also after the replica was dropped.
+fn failure_of(view: &ClusterView<'_>, replica: ReplicaId) -> Option<String> {
+    let report = &view.reports.get(&replica)?.report;
+    let RunState::Failed(error) = &report.run else { return None };
+    Some(format!("{replica} failed on {}: {error}", view.map.name_of(report.node)))
+}
+
 /// Creating: the nodes initialise and copy the instance without orders. Then follow the barrier, the gate and
 /// the record.
 pub fn creating(view: &ClusterView<'_>, database: &Database, progress: &TermProgress) -> Vec<Decision> {
@@ -67,6 +74,11 @@ pub fn creating(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         Ownership::Nothing => None,
     };
     let primary = database.current.primary;
+    if let Some(operation) = operation
+        && let Some(because) = database.copies().find_map(|replica| failure_of(view, replica))
+    {
+        return vec![Decision::Abort { operation: operation.id, attempt: operation.attempt, because }];
+    }
     let mut acts = Vec::new();
     let Some(report) = view.report(primary).filter(|r| r.is_healthy()) else {
         acts.extend(record_step(operation, OperationStep::Initialising { replica: primary }));
@@ -293,7 +305,9 @@ fn move_replica(
     built: ReplicaId,
 ) -> Option<Vec<Decision>> {
     if !database.replicas.contains_key(&built) {
-        return Some(failed(operation, format!("{built} was lost while it was built")));
+        let because =
+            failure_of(view, built).unwrap_or_else(|| format!("{built} was lost while it was built"));
+        return Some(failed(operation, because));
     }
     if from == database.current.primary {
         let because = format!("{from} became the primary meanwhile; switch over to another node first");

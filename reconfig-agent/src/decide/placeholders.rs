@@ -2,7 +2,7 @@
 //! replaced by new replicas, or given up by a forced recovery.
 
 use super::decision::{Decision, EventDraft};
-use super::loss::{has_failed, is_divergent, is_down, is_lost_for_good};
+use super::loss::{has_failed, is_abandoned, is_divergent, is_down, is_lost_for_good};
 use super::progress::{TermProgress, Trigger};
 use super::view::{ClusterView, ReplicaHealth};
 use super::{allocation, recovery};
@@ -44,7 +44,8 @@ pub(super) fn replace(view: &ClusterView<'_>, database: &Database, progress: &Te
     };
     let building = learners.iter().any(|r| !is_lost(*r) && !is_down(view, database, *r) && !is_stuck(*r));
     // A reboot is cheaper than a base backup, but it does not repair a divergent replica.
-    let may_return = database.copies().any(|r| r != candidate && !is_lost(r));
+    let may_return =
+        database.copies().any(|r| r != candidate && !is_lost(r) && !is_abandoned(view, database, r));
     if building || may_return && waited < view.timers.replace_after {
         return Vec::new();
     }

@@ -36,7 +36,7 @@ pub enum LocateError {
     #[error("{directory}: {reason}")]
     Unusable { directory: PathBuf, reason: String },
     #[error(
-        "no PostgreSQL {OLDEST_MAJOR} or newer was found in PATH or where packages put it (/usr/lib/postgresql/*/bin); hint: install one with scripts/setup, or set {VARIABLE} to the directory of its programs"
+        "no PostgreSQL {OLDEST_MAJOR} or newer was found in PATH or where packages put it (/usr/lib/postgresql/*/bin); hint: install the package postgresql (Debian, Ubuntu) or postgresql-server (Fedora, RHEL, SUSE), or set {VARIABLE} to the directory of its programs"
     )]
     NotFound,
 }
@@ -81,6 +81,11 @@ impl Postgres {
 
     pub(super) fn of_major(&self, major: u32) -> Option<&Installation> {
         self.installations.iter().find(|found| found.version.major == major)
+    }
+
+    /// The version of each installation, the preferred one first.
+    pub fn versions(&self) -> impl Iterator<Item = Version> {
+        self.installations.iter().map(|found| found.version)
     }
 
     /// What the node registers in the map. Blocking.

@@ -39,6 +39,8 @@ pub fn command(program: &Path, user: &OsUser, on_daemon_death: Signal) -> Comman
         }
     }
     command.env("LC_ALL", "C");
+    // A service manager may protect the daemon from the OOM killer. Postmasters inherit that; backends give it up.
+    command.env("PG_OOM_ADJUST_FILE", "/proc/self/oom_score_adj");
     if let Some((uid, gid)) = user.switch() {
         command.uid(uid).gid(gid);
     }

@@ -1,12 +1,13 @@
 //! Accepts and serves connections from other nodes.
 
 use crate::dial::tune;
+use crate::enrolment::{self, leaf};
 use crate::frame::{MAX_FRAME_BYTES, put_frame, read_frame, write_frame};
-use crate::identity::node_of;
 use crate::link::{BUFFER_BYTES, MAX_CALLS_IN_FLIGHT};
 use crate::message::{MAX_PREFACE_BYTES, Preface, RpcRequest, RpcResponse};
 use crate::mux::{Connection, MAX_STREAMS, Opened, drive};
 use crate::read_ahead::ReadAhead;
+use crate::verify::ENROLMENT_ALPN;
 use crate::{PeerStream, Peers, RpcError, StreamKind};
 use bytes::Bytes;
 use quorate_model::{ClusterId, NodeId};
@@ -17,8 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio::time::{Instant, timeout_at};
+use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use tokio_util::sync::CancellationToken;
 
 /// Limit of concurrent incoming connections of all kinds.
@@ -54,20 +55,38 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
         let peers = peers.clone();
         connections.spawn(async move {
             let _permit = permit;
-            serve_connection(&peers, tcp).await;
+            if let Err(error) = serve_connection(&peers, tcp).await {
+                tracing::info!(node = %peers.me(), %error, "refused a connection");
+            }
         });
     }
 }
 
-async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
-    let accepted = timeout(HANDSHAKE_TIMEOUT, handshake(peers, tcp)).await;
-    let (from, preface, mut stream) = match accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(accepted) => accepted,
-        Err(error) => {
-            tracing::info!(node = %peers.me(), %error, "refused a connection");
-            return;
-        }
-    };
+async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) -> io::Result<()> {
+    let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+    let (is_enrolment, stream) = timeout_at(deadline, accept_tls(peers, tcp)).await??;
+    let caller = leaf(stream.get_ref().1.peer_certificates());
+    if is_enrolment {
+        let handler = peers.enrolment_handler.lock().clone().ok_or(io::ErrorKind::Unsupported)?;
+        return enrolment::serve(handler.as_ref(), caller, stream).await;
+    }
+    let from = caller.and_then(|facts| facts.node);
+    let (from, preface, stream) = timeout_at(deadline, handshake(peers, from, stream)).await??;
+    peers.removal_of(from).run_until_cancelled(serve_node(peers, from, preface, stream)).await;
+    Ok(())
+}
+
+/// Also returns whether the connection is for an enrolment call, which has its own rules for certificates.
+async fn accept_tls(peers: &Peers, tcp: TcpStream) -> io::Result<(bool, TlsStream<ReadAhead>)> {
+    tune(&tcp, false)?;
+    let start = LazyConfigAcceptor::new(Default::default(), ReadAhead::new(tcp)).await?;
+    let is_enrolment = start.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == ENROLMENT_ALPN));
+    let credentials = peers.identity().credentials();
+    let config = if is_enrolment { &credentials.enrolment_server } else { &credentials.server };
+    Ok((is_enrolment, TlsStream::Server(start.into_stream(config.clone()).await?)))
+}
+
+async fn serve_node(peers: &Arc<Peers>, from: NodeId, preface: Preface, mut stream: TlsStream<ReadAhead>) {
     peers.reset_backoff(from);
     match preface {
         Preface::Rpc(_) => {
@@ -103,17 +122,18 @@ async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) {
     }
 }
 
-/// Authenticates the peer, reads its preface, and accepts or refuses it.
-async fn handshake(peers: &Peers, tcp: TcpStream) -> io::Result<(NodeId, Preface, TlsStream<ReadAhead>)> {
-    tune(&tcp, false)?;
-    let tls = TlsAcceptor::from(peers.identity().server()).accept(ReadAhead::new(tcp)).await?;
-    let from = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()).and_then(node_of);
-    let mut stream = TlsStream::Server(tls);
+/// Reads the peer's preface, and accepts or refuses it.
+async fn handshake(
+    peers: &Peers,
+    from: Option<NodeId>,
+    mut stream: TlsStream<ReadAhead>,
+) -> io::Result<(NodeId, Preface, TlsStream<ReadAhead>)> {
     let preface = read_frame(&mut stream, MAX_PREFACE_BYTES).await?;
     let verdict = match (from, Preface::decode(preface)) {
         (None, _) => Err("the certificate names no node".to_owned()),
         (_, Err(reason)) => Err(reason),
         (Some(from), Ok(preface)) => match &preface {
+            _ if peers.removal_of(from).is_cancelled() => Err(format!("{from} was removed from the cluster")),
             _ if is_other_cluster(preface.cluster(), peers.identity().cluster()) => Err(format!(
                 "this node belongs to another cluster than {from}: one of them has lost its copy of the partition map, or the data of a former cluster was left on it"
             )),

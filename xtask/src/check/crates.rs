@@ -18,6 +18,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "node",
         &["clock", "model", "transport", "ring", "throttle", "partition-map", "reconfig-agent", "proxy"],
     ),
+    ("quorate", &["node"]),
     // Runs the daemon's control plane in one process, on a simulated platform.
     ("sim", &["clock", "model", "transport", "ring", "partition-map", "reconfig-agent", "proxy", "node"]),
     // Looks at the daemon from outside, as its users do.

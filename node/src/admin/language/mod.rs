@@ -2,4 +2,5 @@
 
 pub mod cursor;
 pub mod lexer;
+pub mod quote;
 pub mod suggest;

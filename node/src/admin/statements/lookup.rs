@@ -61,5 +61,5 @@ fn with_suggestion<'a>(
 }
 
 pub fn node_name(map: &PartitionMap, node: NodeId) -> String {
-    map.nodes.get(&node).map_or_else(|| node.to_string(), |n| n.name.clone())
+    map.name_of(node)
 }

@@ -17,6 +17,7 @@ mod move_replica;
 mod option;
 mod reconnect;
 mod refresh_collation;
+mod remove_node;
 mod select;
 pub mod settings;
 mod show_cluster;
@@ -32,6 +33,7 @@ mod show_servers;
 mod show_version;
 mod suspect_node;
 mod switchover;
+mod tokens;
 mod transaction;
 mod wait_operation;
 
@@ -81,6 +83,11 @@ pub const STATEMENTS: &[StatementSpec] = &[
     force_recover::SPEC,
     drop_replica::SPEC,
     suspect_node::SPEC,
+    tokens::CREATE,
+    tokens::SHOW,
+    tokens::DROP,
+    remove_node::SPEC,
+    remove_node::CANCEL,
     failpoint::SPEC,
     failpoint::SHOW,
     select::SPEC,

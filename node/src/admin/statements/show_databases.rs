@@ -4,7 +4,10 @@ use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
-use quorate_model::{Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, postgres};
+use quorate_model::{
+    Database, GateReport, NodeId, PartitionMap, Phase, ReplicaId, ReplicaReport, placement, postgres,
+};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -33,7 +36,10 @@ const COLUMNS: &[Column] = &[
     int("pool_size", "Limit of pooled server connections per node."),
     int("postgres", "The PostgreSQL major. NULL until it is recorded."),
     text("collations", "The collation library versions recorded for the database."),
-    text("warning", "An untested major, or replicas on nodes with other collations. Otherwise NULL."),
+    text(
+        "warning",
+        "A lost replica that has no place, an untested major, or replicas on nodes with other collations. Otherwise NULL.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -47,8 +53,8 @@ impl AdminStatement for ShowDatabases {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
-        let reports = session.context.reports().await;
-        let rows = map.databases.values().map(|d| row(&map, d, &reports)).collect();
+        let (reports, (usable, _)) = tokio::join!(session.context.reports(), session.placement_candidates());
+        let rows = map.databases.values().map(|d| row(&map, d, &reports, &usable)).collect();
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
@@ -58,7 +64,12 @@ pub fn shown_primary(database: &Database) -> Option<ReplicaId> {
     database.primary().or((database.phase == Phase::Creating).then_some(database.current.primary))
 }
 
-fn row(map: &PartitionMap, database: &Database, reports: &[ReplicaReport]) -> ResultRow {
+fn row(
+    map: &PartitionMap,
+    database: &Database,
+    reports: &[ReplicaReport],
+    usable: &BTreeSet<NodeId>,
+) -> ResultRow {
     let name_of = |replica| database.node_of(replica).map(|n| lookup::node_name(map, n));
     let primary = shown_primary(database);
     let report = primary.and_then(|p| reports.iter().find(|r| r.replica == p));
@@ -83,12 +94,13 @@ fn row(map: &PartitionMap, database: &Database, reports: &[ReplicaReport]) -> Re
         u32::from(database.options.pool_size).into(),
         map.database_major(database.id).into(),
         map.database_collations(database.id).into(),
-        warning(map, database).into(),
+        warning(map, database, usable).into(),
     ]
 }
 
-fn warning(map: &PartitionMap, database: &Database) -> Option<String> {
-    let mut warnings = Vec::from_iter(map.database_major(database.id).and_then(postgres::untested));
+fn warning(map: &PartitionMap, database: &Database, usable: &BTreeSet<NodeId>) -> Option<String> {
+    let mut warnings = Vec::from_iter(placement::lack_of_place(map, usable, database));
+    warnings.extend(map.database_major(database.id).and_then(postgres::untested));
     warnings.extend(map.collation_mismatches(database).iter().map(ToString::to_string));
     (!warnings.is_empty()).then(|| warnings.join("; "))
 }

@@ -3,10 +3,12 @@
 use super::StatementSpec;
 use crate::admin::context::RingRow;
 use crate::admin::error::AdminError;
+use crate::admin::removal::progress;
 use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::disk::Size;
 use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, postgres};
+use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,6 +34,7 @@ const COLUMNS: &[Column] = &[
     text("postgres", "Installed PostgreSQL majors. NULL until every node runs 0.3 or later."),
     text("collations", "Collation library versions for each major."),
     text("settings", "ok, or the values in its file that the cluster's settings override."),
+    text("membership", "member; joining until its daemon has first started; or leaving, with the next step."),
 ];
 
 #[derive(Debug)]
@@ -45,8 +48,12 @@ impl AdminStatement for ShowNodes {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
-        let disks = session.context.disks().await;
-        let rows = rows(&map, &session.context.ring(), &disks, |node| session.context.raft_role(node));
+        let context = &session.context;
+        let reports = async {
+            if map.roster.leaving.is_empty() { ReportsByNode::new() } else { context.reports_by_node().await }
+        };
+        let (disks, reports) = tokio::join!(context.disks(), reports);
+        let rows = rows(&map, &context.ring(), &disks, &reports, |node| context.raft_role(node));
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
@@ -55,11 +62,18 @@ fn rows(
     map: &PartitionMap,
     ring: &[RingRow],
     disks: &BTreeMap<NodeId, Vec<DiskReport>>,
+    reports: &ReportsByNode,
     raft_role: impl Fn(NodeId) -> String,
 ) -> Vec<ResultRow> {
     map.nodes
         .values()
+        .chain(map.roster.joining.values().map(|node| &node.record))
         .map(|node| {
+            let membership = match map.nodes.contains_key(&node.id) {
+                true if map.is_leaving(node.id) => format!("leaving: {}", progress(map, node.id, reports)),
+                true => "member".to_owned(),
+                false => "joining".to_owned(),
+            };
             let state = ring.iter().find(|r| r.node == node.id).map_or("unknown", |r| r.state.as_str());
             let (primaries, secondaries) = replica_counts(map, node.id);
             vec![
@@ -77,6 +91,7 @@ fn rows(
                 map.installed_majors(node.id).map(postgres::list).into(),
                 collations(map, node.id).into(),
                 map.ignored_file_values(node.id).unwrap_or_else(|| "ok".to_owned()).into(),
+                membership.into(),
             ]
         })
         .collect()

@@ -3,9 +3,12 @@
 use crate::admin::auth::tests::admin_login;
 use crate::admin::context::{PoolView, RingRow};
 use crate::admin::{AdminContext, AdminError, AdminServer};
+use crate::attendance::Attendance;
+use crate::token::JoinToken;
 use parking_lot::Mutex;
 use quorate_model::*;
 use quorate_partition_map::MapError;
+use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -162,8 +165,23 @@ impl AdminContext for FakeCluster {
         CapacityReports::new()
     }
 
-    async fn reachable_nodes(&self) -> usize {
-        self.usable.lock().len()
+    async fn reports_by_node(&self) -> ReportsByNode {
+        let reports = self.reports.lock();
+        let of = |node| (node, reports.iter().filter(|report| report.node == node).cloned().collect());
+        self.usable_nodes().into_iter().map(of).collect()
+    }
+
+    async fn attendance(&self) -> Attendance {
+        let nodes = self.map().nodes.values().map(|node| (node.id, node.name.clone())).collect();
+        Attendance { nodes, answering: self.usable_nodes(), voters: (1..=3).map(NodeId).collect() }
+    }
+
+    async fn signers(&self) -> BTreeSet<NodeId> {
+        [NodeId(1)].into()
+    }
+
+    fn generate_token(&self) -> JoinToken {
+        JoinToken::generate(vec![SocketAddr::from(([127, 0, 0, 1], 6632)).into()], [7; 32])
     }
 
     fn ring(&self) -> Vec<RingRow> {

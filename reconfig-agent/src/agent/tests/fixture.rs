@@ -530,6 +530,7 @@ impl World {
         };
         let replica = Arc::new(LocalReplica::new(DATABASE, ME, parts, 0));
         let agent = Agent(Arc::new(Inner {
+            build_failures: Default::default(),
             node: node_of(ME),
             host: Arc::new(Nothing),
             watch: map.subscribe(),

@@ -1,0 +1,112 @@
+//! Who may join the cluster, and which nodes are on their way in or out. Since 0.4.
+//!
+//! ```text
+//! AdmitNode ─▶ joining ─ RegisterNode ─▶ member ─ BeginRemoval ─▶ leaving ─ EndRemoval ─▶ removed
+//! ```
+
+use crate::{CommandError, NodeId, NodeRecord, PartitionMap};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Tokens that may be valid at a time.
+pub const MAX_TOKENS: usize = 256;
+/// Nodes that may have joined without having started yet.
+pub const MAX_JOINING: usize = 256;
+
+/// A SHA-256 hash.
+pub type Fingerprint = [u8; 32];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roster {
+    /// By the hash of their secret. The secret itself is stored nowhere.
+    pub tokens: BTreeMap<Fingerprint, TokenRecord>,
+    /// Admitted nodes whose daemon has not registered yet.
+    pub joining: BTreeMap<NodeId, JoiningNode>,
+    /// Members that get no new replicas and are removed once they hold none.
+    pub leaving: BTreeSet<NodeId>,
+    /// Ids that are refused for ever, whatever certificate they show.
+    pub removed: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenRecord {
+    /// Unix milliseconds. `None`: never.
+    pub expires_ms: Option<u64>,
+    /// `None`: unlimited.
+    pub uses_left: Option<u32>,
+    pub created_by: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoiningNode {
+    pub record: NodeRecord,
+    /// Of its public key. A repeated request with the same key gets the same id.
+    pub key: Fingerprint,
+    pub token: Fingerprint,
+}
+
+/// What a machine asks for with a token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applicant {
+    /// Its `id` is the lowest that may be assigned: files may name nodes that the map does not know.
+    pub record: NodeRecord,
+    pub key: Fingerprint,
+    pub token: Fingerprint,
+    /// The node whose removal begins in the same step, and which gives up its name.
+    pub replaces: Option<NodeId>,
+}
+
+/// The name of a token in statements.
+pub fn token_id(token: &Fingerprint) -> String {
+    token[..4].iter().fold("t".to_owned(), |id, byte| format!("{id}{byte:02x}"))
+}
+
+impl Roster {
+    /// The node that was admitted with this key and has not started yet.
+    pub fn joining_with(&self, key: &Fingerprint) -> Option<&JoiningNode> {
+        self.joining.values().find(|node| node.key == *key)
+    }
+
+    /// A token that is used up still lets the machine that used it finish.
+    pub fn check_token(
+        &self,
+        token: &Fingerprint,
+        key: &Fingerprint,
+        now_ms: u64,
+    ) -> Result<(), CommandError> {
+        let refused = |why: &str| Err(CommandError::Unsafe(format!("the token {why}")));
+        let Some(record) = self.tokens.get(token) else {
+            return refused("is not known to the cluster: it is mistyped, expired or revoked");
+        };
+        if record.expires_ms.is_some_and(|end| end <= now_ms) {
+            return refused("has expired");
+        }
+        if record.uses_left == Some(0) && self.joining_with(key).is_none_or(|node| node.token != *token) {
+            return refused("is used up");
+        }
+        Ok(())
+    }
+}
+
+impl PartitionMap {
+    pub fn is_leaving(&self, node: NodeId) -> bool {
+        self.roster.leaving.contains(&node)
+    }
+
+    /// Whether a leaving node holds no replica any more.
+    pub fn is_vacated(&self, node: NodeId) -> bool {
+        self.is_leaving(node) && self.databases.values().all(|d| d.replicas_on(node).next().is_none())
+    }
+
+    /// A member, or a node that has joined and not started yet.
+    pub fn member_or_joining(&self, name: &str) -> Option<&NodeRecord> {
+        let mut joining = self.roster.joining.values().map(|node| &node.record);
+        self.node_named(name).or_else(|| joining.find(|record| record.name == name))
+    }
+
+    /// The name of a node, or its id if it has none.
+    pub fn name_of(&self, node: NodeId) -> String {
+        let record = self.nodes.get(&node).or_else(|| self.roster.joining.get(&node).map(|j| &j.record));
+        record.map_or_else(|| node.to_string(), |record| record.name.clone())
+    }
+}

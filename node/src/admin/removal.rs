@@ -1,0 +1,131 @@
+//! The checks before a node is removed or replaced, and the words for its progress.
+
+use super::context::AdminContext;
+use super::error::AdminError;
+use quorate_model::{Database, NodeId, PartitionMap, Release};
+use quorate_reconfig_agent::decide::handover::ReportsByNode;
+use quorate_reconfig_agent::decide::removal::{self, RemovalStep, last_safe_copy};
+use std::collections::BTreeSet;
+
+/// Databases that a message names before it only counts the rest.
+const MAX_NAMED: usize = 5;
+
+/// Refuses while a node could not read the commands of 0.4. `except` is never going to read the map again.
+pub fn check_release(map: &PartitionMap, except: Option<NodeId>) -> Result<(), AdminError> {
+    let is_old =
+        |id: NodeId| Some(id) != except && !map.is_leaving(id) && !map.understands(id, Release::V0_4);
+    match map.nodes.values().find(|node| is_old(node.id)) {
+        Some(old) => Err(AdminError::new(
+            "55000",
+            format!("{} runs release {}, and this needs 0.4", old.name, old.version),
+        )
+        .with_hint("Upgrade every node first; SHOW NODES shows their versions.")),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a removal that would lose data or could not end. Returns a warning if redundancy will suffer.
+pub async fn check_removal(
+    context: &dyn AdminContext,
+    map: &PartitionMap,
+    node: NodeId,
+    usable: &BTreeSet<NodeId>,
+) -> Result<Option<String>, AdminError> {
+    let (attendance, reports, signers) =
+        tokio::join!(context.attendance(), context.reports_by_node(), context.signers());
+    let name = map.name_of(node);
+    let refused = |why: String, hint: &str| {
+        Err(AdminError::new("55000", format!("{name} cannot be removed: {why}")).with_hint(hint))
+    };
+    let runs = attendance.answering.contains(&node);
+    check_release(map, Some(node).filter(|_| !runs))?;
+    check_copies(map, node, &reports)?;
+    let stays = |other: &&NodeId| **other != node && !map.is_leaving(**other);
+    let voters: BTreeSet<NodeId> = attendance.voters.iter().filter(stays).copied().collect();
+    let missing = &voters - &attendance.answering;
+    let has_successor =
+        attendance.answering.iter().filter(stays).any(|other| !attendance.voters.contains(other));
+    if !missing.is_empty() && 2 * missing.len() >= voters.len() + usize::from(has_successor) {
+        let why = format!(
+            "without it the partition map has no majority, because {} is down",
+            attendance.names(&missing)
+        );
+        return refused(why, "Start or remove that node first.");
+    }
+    if signers.contains(&node) && !signers.iter().any(|other| stays(&other)) {
+        return refused(
+            "it is the only node that has the authority's key".to_owned(),
+            "Other nodes fetch it within a minute.",
+        );
+    }
+    let homeless = held(map, node).filter(|database| {
+        let others = database.copies().filter(|id| database.node_of(*id) != Some(node)).count();
+        others < database.copies as usize && removal::successor(map, database, node, usable).is_none()
+    });
+    match listed(homeless.map(|database| map.full_name(database)).collect(), ", ") {
+        Some(names) if runs => refused(
+            format!("no other node can take its replica of {names}"),
+            "Join a node in a fault domain that these databases do not use otherwise. Or stop this node and repeat the \
+             statement, to go on with fewer replicas.",
+        ),
+        names => Ok(names.map(|names| {
+            format!("no other node can take the replica of {names}; it is built when one joins")
+        })),
+    }
+}
+
+/// Refuses to let a joining machine take the place of a node that runs or is needed.
+pub async fn check_replacement(
+    context: &dyn AdminContext,
+    map: &PartitionMap,
+    node: NodeId,
+) -> Result<(), AdminError> {
+    if context.attendance().await.answering.contains(&node) {
+        let name = map.name_of(node);
+        return Err(AdminError::new("55000", format!("{name} is running, so it is not replaced")).with_hint(
+            format!("stop it first, or join under another name and then run \"quorate remove {name}\""),
+        ));
+    }
+    check_copies(map, node, &context.reports_by_node().await)
+}
+
+fn check_copies(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> Result<(), AdminError> {
+    let reason =
+        |database| Some(format!("{} {}", map.full_name(database), last_safe_copy(database, node, reports)?));
+    match listed(held(map, node).filter_map(reason).collect(), "; ") {
+        Some(reasons) => {
+            let message =
+                format!("{} may hold the last safe copy of a database: {reasons}", map.name_of(node));
+            Err(AdminError::new("55000", message).with_hint(
+                "EXPLAIN FAILOVER shows what the database waits for. Bring its replicas back, or give them up with \
+                 FORCE RECOVER.",
+            ))
+        }
+        None => Ok(()),
+    }
+}
+
+/// What the removal of a leaving node is doing or waiting for.
+pub fn progress(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> String {
+    let usable = reports.keys().copied().collect();
+    let Some(database) = held(map, node).min_by_key(|database| database.operation.is_none()) else {
+        return "no replica is left; it is being taken out of the partition map".to_owned();
+    };
+    let doing = match removal::next_step(map, database, node, reports, &usable) {
+        RemovalStep::Switchover(to) => format!("its primary goes to {}", map.name_of(to)),
+        RemovalStep::Move(to) => format!("its replica goes to {}", map.name_of(to)),
+        RemovalStep::Wait(why) => why,
+    };
+    format!("{} left; {}: {doing}", held(map, node).count(), map.full_name(database))
+}
+
+fn held(map: &PartitionMap, node: NodeId) -> impl Iterator<Item = &Database> {
+    map.databases.values().filter(move |database| database.replicas_on(node).next().is_some())
+}
+
+fn listed(mut items: Vec<String>, separator: &str) -> Option<String> {
+    let more = items.len().saturating_sub(MAX_NAMED);
+    items.truncate(MAX_NAMED);
+    items.extend((more > 0).then(|| format!("and {more} more")));
+    (!items.is_empty()).then(|| items.join(separator))
+}

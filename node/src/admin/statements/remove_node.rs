@@ -1,0 +1,123 @@
+//! `REMOVE NODE` and `CANCEL REMOVAL`. The map's leader carries a removal out, so it goes on without the session.
+
+use super::{StatementSpec, lookup};
+use crate::admin::error::AdminError;
+use crate::admin::removal::{check_release, check_removal, progress};
+use crate::admin::result::{Column, StatementResult, text};
+use crate::admin::statement::{AdminStatement, StatementContext};
+use quorate_model::{Command, CommandError, NodeId, PartitionMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["REMOVE", "NODE"],
+    syntax: "REMOVE NODE node [NOWAIT]",
+    help: "moves or rebuilds a node's replicas elsewhere, then removes it for good, with a notice for each step",
+    example: "REMOVE NODE n3",
+    parse: |cursor| {
+        let name = cursor.name("the name of a node")?;
+        Ok(Arc::new(RemoveNode { name, waits: !cursor.accept("NOWAIT") }))
+    },
+};
+
+pub const CANCEL: StatementSpec = StatementSpec {
+    words: &["CANCEL", "REMOVAL"],
+    syntax: "CANCEL REMOVAL node",
+    help: "keeps a node that is being removed, without moving its replicas back",
+    example: "CANCEL REMOVAL n3",
+    parse: |cursor| Ok(Arc::new(CancelRemoval { name: cursor.name("the name of a node")? })),
+};
+
+const COLUMNS: &[Column] = &[
+    text("node", "The node's name."),
+    text(
+        "membership",
+        "removed; leaving with `NOWAIT`, and on the node itself, which cannot see its last step.",
+    ),
+];
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+struct RemoveNode {
+    name: String,
+    waits: bool,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for RemoveNode {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.current_map().await?;
+        let node = find(&map, &self.name)?;
+        if !map.is_leaving(node) {
+            let usable = session.placement_candidates().await.0;
+            let warning = check_removal(session.context.as_ref(), &map, node, &usable).await?;
+            session.propose(&format!("remove node {}", self.name), Command::BeginRemoval(node)).await?;
+            if let Some(warning) = warning {
+                session.warn(warning).await;
+            }
+        }
+        let is_removed = self.waits && self.wait(session, node).await?;
+        let row = vec![self.name.as_str().into(), if is_removed { "removed" } else { "leaving" }.into()];
+        Ok(StatementResult::Rows { tag: "REMOVE NODE", columns: COLUMNS, rows: vec![row] })
+    }
+}
+
+impl RemoveNode {
+    /// Returns whether the end was seen.
+    async fn wait(&self, session: &StatementContext, node: NodeId) -> Result<bool, AdminError> {
+        let mut told = String::new();
+        // The local map may not show the beginning yet.
+        let mut map = session.current_map().await?;
+        while !map.roster.removed.contains(&node) {
+            if !map.is_leaving(node) {
+                return Err(AdminError::new("57014", format!("the removal of {} was cancelled", self.name)));
+            }
+            let now = progress(&map, node, &session.context.reports_by_node().await);
+            if now != told {
+                session.notice(format!("{}: {now}", self.name)).await;
+                told = now;
+            }
+            if node == session.context.node() && map.is_vacated(node) {
+                return Ok(false);
+            }
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            map = session.context.map();
+        }
+        Ok(true)
+    }
+}
+
+#[derive(Debug)]
+struct CancelRemoval {
+    name: String,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for CancelRemoval {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.current_map().await?;
+        let node = find(&map, &self.name)?;
+        if !map.is_leaving(node) {
+            return Err(CommandError::WrongPhase(format!("{} is not being removed", self.name)).into());
+        }
+        // A node of an earlier release cannot read the entries since its removal began.
+        let mut kept = PartitionMap::clone(&map);
+        kept.roster.leaving.remove(&node);
+        check_release(&kept, None)?;
+        session.propose(&format!("cancel removal of {}", self.name), Command::CancelRemoval(node)).await?;
+        Ok(StatementResult::Done("CANCEL REMOVAL"))
+    }
+}
+
+fn find(map: &PartitionMap, name: &str) -> Result<NodeId, AdminError> {
+    map.member_or_joining(name).map_or_else(|| lookup::node(map, name), Ok).map(|record| record.id)
+}

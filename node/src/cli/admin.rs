@@ -1,0 +1,126 @@
+//! The commands that are statements of the admin port.
+
+use super::client::{AdminConnection, ClientArgs};
+use super::exit;
+use super::machine::write_token;
+use super::output::OutputTable;
+use crate::admin::language::quote;
+use crate::token::DEFAULT_VALIDITY;
+use anyhow::Context;
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+#[derive(Args)]
+pub struct AdminArgs {
+    /// One or more statements, separated by semicolons.
+    #[arg(required = true)]
+    pub statements: Vec<String>,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+#[derive(Args)]
+pub struct RemoveArgs {
+    /// The node's name.
+    node: String,
+    /// Return once the removal has begun.
+    #[arg(long)]
+    detach: bool,
+    /// Keep a node that is being removed.
+    #[arg(long, conflicts_with = "detach")]
+    cancel: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Subcommand)]
+pub enum TokenCommand {
+    /// Make a token and print it. Whoever has it can make a machine a node, with access to all data.
+    Create {
+        /// How long it is valid, as in 30m or 7d, or forever.
+        #[arg(long, default_value = DEFAULT_VALIDITY, value_name = "TIME")]
+        valid: String,
+        /// How many machines may join with it. Default: any number.
+        #[arg(long, value_name = "N")]
+        uses: Option<u32>,
+        /// Write it to this file instead of printing it.
+        #[arg(long, value_name = "FILE")]
+        token_file: Option<PathBuf>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// List the tokens that have not expired.
+    List(ClientArgs),
+    /// Make a token invalid. Nodes that have joined with it stay.
+    Revoke {
+        /// The token's id, as the list shows it.
+        id: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+}
+
+pub async fn run(args: &ClientArgs, query: &str) -> anyhow::Result<()> {
+    let output = &args.common.output;
+    let print = |table: OutputTable| match table.columns.is_empty() {
+        true => Ok(output.record("done", &[("done", true.into())])?),
+        false => Ok(output.table(&table)?),
+    };
+    AdminConnection::open(args).await?.run(query, print).await
+}
+
+pub async fn token(command: TokenCommand) -> anyhow::Result<()> {
+    match command {
+        TokenCommand::List(client) => run(&client, "SHOW TOKENS").await,
+        TokenCommand::Revoke { id, client } => {
+            run(&client, &format!("DROP TOKEN {}", quote::name(id.trim()))).await
+        }
+        TokenCommand::Create { valid, uses, token_file, client } => {
+            let uses = uses.map(|uses| format!(" USES {uses}")).unwrap_or_default();
+            let print = |table: OutputTable| {
+                let [token, id, ..] = table.rows.first().map_or(&[][..], Vec::as_slice) else {
+                    anyhow::bail!("the node has answered without a token")
+                };
+                let text = token.as_str().context("the token is no text")?;
+                let Some(path) = &token_file else {
+                    return Ok(client
+                        .common
+                        .output
+                        .record(text, &[("token", token.clone()), ("id", id.clone())])?);
+                };
+                write_token(path, text)?;
+                Ok(client
+                    .common
+                    .output
+                    .record(&format!("the token is in {}", path.display()), &[("id", id.clone())])?)
+            };
+            let statement = format!("CREATE TOKEN VALID {}{uses}", quote::text(&valid));
+            AdminConnection::open(&client).await?.run(&statement, print).await
+        }
+    }
+}
+
+pub async fn remove(RemoveArgs { node, detach, cancel, client }: RemoveArgs) -> anyhow::Result<()> {
+    let (node, output) = (node.trim(), &client.common.output);
+    if cancel {
+        return run(&client, &format!("CANCEL REMOVAL {}", quote::name(node))).await;
+    }
+    let print = |table: OutputTable| {
+        let membership = table.rows.first().and_then(|row| row.get(1)).cloned().unwrap_or_default();
+        let text = match membership.as_str() {
+            Some("removed") => format!("{node} was removed"),
+            _ if detach => format!("{node} is leaving; \"quorate nodes\" shows the progress"),
+            _ => format!("{node} holds no replica any more; its daemon ends when the others have removed it"),
+        };
+        Ok(output.record(&text, &[("node", node.into()), ("membership", membership)])?)
+    };
+    let statement = format!("REMOVE NODE {}{}", quote::name(node), if detach { " NOWAIT" } else { "" });
+    let connection = AdminConnection::open(&client).await?;
+    tokio::select! {
+        outcome = connection.run(&statement, print) => outcome,
+        _ = tokio::signal::ctrl_c() => Err(exit::with(
+            exit::UNKNOWN_OUTCOME,
+            format!("interrupted; a removal that has begun goes on; hint: repeat the command to follow it, or add --cancel to keep {node}"),
+        )),
+    }
+}

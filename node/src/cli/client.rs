@@ -1,0 +1,223 @@
+//! The command line's connection to an admin port.
+
+use super::output::{OutputTable, say};
+use super::{CommonArgs, exit};
+use crate::admin::result::ColumnType;
+use crate::admin::{STALE_MAP, parser, socket};
+use crate::config::{Config, DEFAULT_RUN_DIR};
+use anyhow::{Context, anyhow, bail};
+use clap::Args;
+use futures::{StreamExt, TryStreamExt};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, ServerName};
+use serde_json::Value;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
+use tokio_rustls::TlsConnector;
+
+/// For each node. A daemon that has just started takes a few seconds.
+const LOGIN_LIMIT: Duration = Duration::from_secs(8);
+const DEFAULT_ADMIN_PORT: u16 = 6532;
+/// PostgreSQL's SSLRequest.
+const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
+#[derive(Args)]
+#[command(next_help_heading = "Common options")]
+pub struct ClientArgs {
+    /// Admin ports to try in turn, as in postgresql://admin@db1:6532,db2:6532. The password may be in it or in
+    /// PGPASSWORD. Default: the socket of this machine's node, which root and the group quorate may use.
+    #[arg(long, env = "QUORATE_URL", hide_env_values = true)]
+    url: Option<String>,
+    /// Verify the certificate and host name of --url against the authorities in this file. Without it, the
+    /// connection is encrypted but the server is not verified.
+    #[arg(long, env = "QUORATE_CA_FILE", value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub common: CommonArgs,
+}
+
+pub struct AdminConnection {
+    client: Client,
+    /// A result came from a node without a majority.
+    is_stale: Arc<AtomicBool>,
+}
+
+impl AdminConnection {
+    pub async fn open(args: &ClientArgs) -> anyhow::Result<AdminConnection> {
+        match args.url.as_deref().map(str::trim).filter(|url| !url.is_empty()) {
+            Some(url) => AdminConnection::open_url(url, args.ca_file.as_deref()).await,
+            None => AdminConnection::open_socket(&args.common.config).await,
+        }
+    }
+
+    async fn open_socket(config: &Path) -> anyhow::Result<AdminConnection> {
+        // A member of the group may be unable to read the configuration.
+        let run_dir = Config::load(config).map_or(DEFAULT_RUN_DIR.into(), |config| config.run_dir);
+        let path = socket::path(&run_dir);
+        let unreached = |why: &dyn std::fmt::Display, hint: &str| {
+            exit::with(exit::UNREACHED, format!("no node answers at {}: {why}; hint: {hint}", path.display()))
+        };
+        let stream = UnixStream::connect(&path).await.map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied => {
+                unreached(&error, "use sudo, or become a member of the group quorate")
+            }
+            _ => {
+                unreached(&error, "start this machine's node with \"systemctl start quorate\", or give --url")
+            }
+        })?;
+        let mut login = tokio_postgres::Config::new();
+        login.user("local");
+        let opened = timeout(LOGIN_LIMIT, AdminConnection::log_in(login, stream)).await;
+        opened.map_err(|error| unreached(&error, "look at the daemon's log"))?.map_err(explain)
+    }
+
+    async fn open_url(url: &str, ca_file: Option<&Path>) -> anyhow::Result<AdminConnection> {
+        // The parser's error could repeat the password.
+        let mut login: tokio_postgres::Config = url.parse().map_err(|_| {
+            exit::with(exit::USAGE, "--url is not valid; hint: write postgresql://admin@HOST:6532, and use --ca-file to verify the server")
+        })?;
+        if login.get_user().is_none() {
+            login.user("admin");
+        }
+        if let (None, Ok(password)) = (login.get_password(), std::env::var("PGPASSWORD")) {
+            login.password(password);
+        }
+        if login.get_password().is_none() {
+            let hint = "set PGPASSWORD; it is in /etc/quorate/admin.password on the nodes";
+            return Err(exit::with(
+                exit::USAGE,
+                format!("--url needs the admin port's password; hint: {hint}"),
+            ));
+        }
+        let tls = TlsConnector::from(Arc::new(tls_config(ca_file)?));
+        let mut errors = Vec::new();
+        for (at, host) in login.get_hosts().iter().enumerate() {
+            let Host::Tcp(host) = host else { bail!("--url takes hosts, not socket directories") };
+            // The parser fills in PostgreSQL's port where none is given.
+            let port = login.get_ports().get(at).or(login.get_ports().first()).copied();
+            let port =
+                port.filter(|port| *port != 5432 || url.contains("5432")).unwrap_or(DEFAULT_ADMIN_PORT);
+            let attempt = async {
+                let mut tcp = TcpStream::connect((host.as_str(), port)).await?;
+                tcp.write_all(&TLS_REQUEST).await?;
+                anyhow::ensure!(tcp.read_u8().await? == b'S', "it is no admin port: it offers no TLS");
+                let stream = tls.connect(ServerName::try_from(host.clone())?, tcp).await?;
+                Ok(AdminConnection::log_in(login.clone(), stream).await)
+            };
+            match timeout(LOGIN_LIMIT, attempt).await.unwrap_or_else(|_| Err(anyhow!("no answer"))) {
+                Ok(Ok(connection)) => return Ok(connection),
+                // A refused login would be refused by every node.
+                Ok(Err(error)) if error.code().is_some_and(|code| code.code() != "53300") => {
+                    return Err(explain(error));
+                }
+                Ok(Err(error)) => errors.push(format!("{host}:{port}: {}", explain(error))),
+                Err(error) => errors.push(format!("{host}:{port}: {error}")),
+            }
+        }
+        Err(exit::with(exit::UNREACHED, format!("no node was reached: {}", errors.join("; "))))
+    }
+
+    async fn log_in(
+        mut login: tokio_postgres::Config,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<AdminConnection, tokio_postgres::Error> {
+        let (client, mut connection) =
+            login.dbname("quorate").ssl_mode(SslMode::Disable).connect_raw(stream, NoTls).await?;
+        let is_stale = Arc::new(AtomicBool::new(false));
+        let stale = is_stale.clone();
+        tokio::spawn(async move {
+            let mut messages = futures::stream::poll_fn(|context| connection.poll_message(context));
+            while let Some(Ok(AsyncMessage::Notice(notice))) = messages.next().await {
+                stale.fetch_or(notice.message().starts_with(STALE_MAP), Ordering::Relaxed);
+                let prefix = if notice.severity() == "WARNING" { "warning: " } else { "" };
+                say(&format!("{prefix}{}", notice.message()));
+                notice.hint().inspect(|hint| say(&format!("hint: {hint}")));
+            }
+        });
+        Ok(AdminConnection { client, is_stale })
+    }
+
+    /// Passes on each statement's result as it arrives. One without rows has no columns.
+    pub async fn run(
+        &self,
+        query: &str,
+        mut each: impl FnMut(OutputTable) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        // The simple protocol hides the types, so they are taken from this release's table of statements.
+        let mut statements = parser::parse(query).unwrap_or_default().into_iter();
+        let mut known = statements.next().map_or(&[][..], |statement| statement.columns());
+        let mut messages = std::pin::pin!(self.client.simple_query_raw(query).await.map_err(explain)?);
+        let mut table = OutputTable::default();
+        while let Some(message) = messages.try_next().await.map_err(explain)? {
+            match message {
+                SimpleQueryMessage::RowDescription(columns) => {
+                    table.columns = columns.iter().map(|column| column.name().to_owned()).collect();
+                }
+                SimpleQueryMessage::Row(row) => {
+                    let kind = |name: &str| {
+                        known.iter().find(|column| column.name == name).map(|column| column.kind)
+                    };
+                    let values =
+                        table.columns.iter().enumerate().map(|(at, name)| typed(row.get(at), kind(name)));
+                    table.rows.push(values.collect());
+                }
+                _ => {
+                    each(std::mem::take(&mut table))?;
+                    known = statements.next().map_or(&[][..], |statement| statement.columns());
+                }
+            }
+        }
+        if self.is_stale.load(Ordering::Relaxed) { Err(exit::with(exit::NO_MAJORITY, "")) } else { Ok(()) }
+    }
+}
+
+fn typed(text: Option<&str>, kind: Option<ColumnType>) -> Value {
+    match (text, kind) {
+        (None, _) => Value::Null,
+        (Some(text), Some(ColumnType::Bool)) => Value::Bool(text.starts_with('t')),
+        (Some(text), Some(ColumnType::Int | ColumnType::Float)) => {
+            text.parse().unwrap_or_else(|_| text.into())
+        }
+        (Some(text), _) => text.into(),
+    }
+}
+
+fn explain(error: tokio_postgres::Error) -> anyhow::Error {
+    let Some(refusal) = error.as_db_error() else {
+        let hint = "what was begun goes on; \"quorate nodes\" and SHOW OPERATIONS show the outcome";
+        return exit::with(exit::UNKNOWN_OUTCOME, format!("the connection was lost: {error}; hint: {hint}"));
+    };
+    let code = match refusal.code().code() {
+        "57P03" => exit::NO_MAJORITY,
+        "08007" | "57P01" => exit::UNKNOWN_OUTCOME,
+        _ => exit::FAILED,
+    };
+    let hint = refusal.hint().map(|hint| format!("; hint: {hint}")).unwrap_or_default();
+    exit::with(code, format!("{} ({}){hint}", refusal.message(), refusal.code().code()))
+}
+
+fn tls_config(ca_file: Option<&Path>) -> anyhow::Result<rustls::ClientConfig> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = rustls::ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])?;
+    let Some(path) = ca_file else {
+        return Ok(builder
+            .dangerous()
+            .with_custom_certificate_verifier(quorate_transport::any_server())
+            .with_no_client_auth());
+    };
+    let mut roots = rustls::RootCertStore::empty();
+    for certificate in CertificateDer::pem_file_iter(path).with_context(|| path.display().to_string())? {
+        roots.add(certificate.with_context(|| path.display().to_string())?)?;
+    }
+    anyhow::ensure!(!roots.is_empty(), "{} has no PEM certificate", path.display());
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+}

@@ -1,0 +1,35 @@
+//! Exit statuses. Scripts depend on them.
+
+pub const FAILED: u8 = 1;
+pub const USAGE: u8 = 2;
+pub const NO_MAJORITY: u8 = 3;
+pub const UNREACHED: u8 = 4;
+pub const UNKNOWN_OUTCOME: u8 = 5;
+/// EX_CONFIG of sysexits.
+pub const BAD_CONFIG: u8 = 78;
+
+/// For the reference and the man page.
+pub const EXIT_CODES: [(u8, &str); 7] = [
+    (0, "Done, healthy, or stopped cleanly."),
+    (FAILED, "Refused or failed."),
+    (USAGE, "Wrong arguments."),
+    (NO_MAJORITY, "The cluster has no majority, or the node does not serve. What was printed may be stale."),
+    (UNREACHED, "No node was reached."),
+    (UNKNOWN_OUTCOME, "The outcome is unknown; what was begun goes on."),
+    (
+        BAD_CONFIG,
+        "The daemon cannot run, and a restart will not help: its configuration is invalid, or it was removed.",
+    ),
+];
+
+/// An error with another status than [`FAILED`]. Its text is empty if the output has said it all.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct ExitError {
+    pub code: u8,
+    text: String,
+}
+
+pub fn with(code: u8, text: impl std::fmt::Display) -> anyhow::Error {
+    ExitError { code, text: format!("{text:#}") }.into()
+}

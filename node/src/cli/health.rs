@@ -1,0 +1,37 @@
+//! `quorate health`: a health check for images that have no HTTP client.
+
+use super::output::say;
+use super::{CommonArgs, exit, node};
+use crate::{address, http};
+use clap::Args;
+use serde_json::Value;
+
+#[derive(Args)]
+pub struct HealthArgs {
+    /// Succeed as long as the daemon answers, also without a majority.
+    #[arg(long)]
+    live: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
+    let config = node::load(&args.common.config).map_err(|error| exit::with(exit::UNREACHED, error))?;
+    let port = address::local(config.listen.http);
+    let (is_ok, body) =
+        http::get(port, if args.live { "/livez" } else { "/healthz" }).await.map_err(|error| {
+            let hint = "start it with \"systemctl start quorate\"; \"journalctl -u quorate\" shows its log";
+            exit::with(
+                exit::UNREACHED,
+                format!("the daemon does not answer at {port}: {error}; hint: {hint}"),
+            )
+        })?;
+    let body: Value = serde_json::from_str(&body).unwrap_or_default();
+    let state = body["reason"].as_str().unwrap_or(if args.live { "alive" } else { "serving" });
+    let fields = ["node", "status", "reason", "warnings"].map(|name| (name, body[name].clone()));
+    args.common.output.record(&format!("{}: {state}", config.name), &fields)?;
+    for warning in body["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        say(&format!("warning: {warning}"));
+    }
+    if is_ok { Ok(()) } else { Err(exit::with(exit::NO_MAJORITY, "")) }
+}

@@ -1,0 +1,116 @@
+//! The command line. Doc comments become the help text and the man pages.
+
+mod admin;
+mod applicant;
+mod client;
+mod exit;
+mod health;
+mod init;
+mod join;
+mod machine;
+mod manual;
+mod node;
+mod output;
+mod port_checks;
+mod remains;
+
+use crate::{demo, telemetry};
+use clap::{Args, CommandFactory, Parser, Subcommand};
+use exit::ExitError;
+use output::{OutputArgs, say};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+pub use exit::EXIT_CODES;
+
+/// Replicated PostgreSQL databases on a handful of machines.
+#[derive(Parser)]
+#[command(name = "quorate", version, arg_required_else_help = true)]
+pub struct Cli {
+    #[command(subcommand)]
+    pub command: CliCommand,
+}
+
+#[derive(Subcommand)]
+pub enum CliCommand {
+    /// Make this machine the first node of a new cluster.
+    Init(init::InitArgs),
+    /// Add this machine to a cluster, or let it replace a lost one.
+    Join(join::JoinArgs),
+    /// Run this machine's node until SIGTERM.
+    Node(node::NodeArgs),
+    /// Create, list and revoke the tokens with which machines join.
+    #[command(subcommand)]
+    Token(admin::TokenCommand),
+    /// Take a node out of the cluster for good, with its replicas moved or rebuilt elsewhere.
+    Remove(admin::RemoveArgs),
+    /// List the nodes, as SHOW NODES does.
+    Nodes(client::ClientArgs),
+    /// Run statements of the admin port; "SHOW HELP" lists them.
+    Admin(admin::AdminArgs),
+    /// Tell whether this machine's node serves, in one line and by the exit status.
+    Health(health::HealthArgs),
+    /// Run a cluster on this machine, with a sample database.
+    Demo(demo::DemoArgs),
+    /// Write the man pages into a directory.
+    Man {
+        /// The directory, which is created if it is missing.
+        directory: PathBuf,
+    },
+    /// Print a shell's completion script.
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+}
+
+/// The options that every command about a node has.
+#[derive(Args)]
+#[command(next_help_heading = "Common options")]
+pub struct CommonArgs {
+    /// The node's configuration file.
+    #[arg(long, env = "QUORATE_CONFIG", default_value = crate::config::DEFAULT_PATH, value_name = "FILE")]
+    config: PathBuf,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub fn main() -> ExitCode {
+    let Err(error) = run(Cli::parse().command) else { return ExitCode::SUCCESS };
+    let text = format!("{error:#}");
+    match text.split_once("; hint: ") {
+        Some((message, hint)) => say(&format!("error: {message}\nhint: {hint}")),
+        None if text.is_empty() => {}
+        None => say(&format!("error: {text}")),
+    }
+    ExitCode::from(error.downcast_ref::<ExitError>().map_or(exit::FAILED, |error| error.code))
+}
+
+fn run(command: CliCommand) -> anyhow::Result<()> {
+    match command {
+        CliCommand::Node(args) => node::run(args),
+        CliCommand::Demo(args) => {
+            telemetry::init();
+            node::raise_descriptor_limit();
+            block_on(demo::run(args))
+        }
+        CliCommand::Init(args) => block_on(init::run(args)),
+        CliCommand::Join(args) => block_on(join::run(args)),
+        CliCommand::Token(command) => block_on(admin::token(command)),
+        CliCommand::Remove(args) => block_on(admin::remove(args)),
+        CliCommand::Nodes(args) => block_on(admin::run(&args, "SHOW NODES")),
+        CliCommand::Admin(args) => block_on(admin::run(&args.client, &args.statements.join(" "))),
+        CliCommand::Health(args) => block_on(health::run(args)),
+        CliCommand::Man { directory } => manual::write_pages(Cli::command(), &directory),
+        CliCommand::Completions { shell } => manual::print_completions(Cli::command(), shell),
+    }
+}
+
+/// Single-threaded: the demo's nodes get their parent-death signal when the thread that spawned them exits.
+fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let outcome = runtime.block_on(work);
+    // A lookup of a name may still hang.
+    runtime.shutdown_background();
+    outcome
+}

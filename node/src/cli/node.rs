@@ -1,0 +1,62 @@
+//! `quorate node`.
+
+use super::exit::{self, BAD_CONFIG};
+use super::remains::unfinished_marker;
+use crate::app::{self, FirstDatabase, Unstartable};
+use crate::config::{Config, DEFAULT_PATH};
+use crate::exclusive::ExclusiveUse;
+use crate::telemetry;
+use clap::Args;
+use rustix::process::{Resource, Rlimit};
+use std::path::{Path, PathBuf};
+
+#[derive(Args)]
+pub struct NodeArgs {
+    /// Path of the node's TOML configuration file.
+    #[arg(long, env = "QUORATE_CONFIG", default_value = DEFAULT_PATH)]
+    config: PathBuf,
+    /// Create this logical server and database as soon as three fault domains run, if the cluster has never had one.
+    /// The login's password is taken from QUORATE_PASSWORD.
+    #[arg(long, env = "QUORATE_DATABASE", value_name = "SERVER.DATABASE")]
+    create_database: Option<String>,
+    /// The login of that server. Default: the server's name.
+    #[arg(long, env = "QUORATE_USER", value_name = "NAME")]
+    create_user: Option<String>,
+}
+
+pub fn run(args: NodeArgs) -> anyhow::Result<()> {
+    telemetry::init();
+    raise_descriptor_limit();
+    let config = load(&args.config).map_err(|error| exit::with(BAD_CONFIG, error))?;
+    let password = std::env::var("QUORATE_PASSWORD").ok();
+    let first = args
+        .create_database
+        .filter(|name| !name.is_empty())
+        .map(|name| FirstDatabase::new(&name, args.create_user.as_deref(), password.as_deref()));
+    let first = first.transpose().map_err(|error| exit::with(BAD_CONFIG, error))?;
+    let _held = ExclusiveUse::acquire(&config)?;
+    let outcome =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(app::run(config, first));
+    outcome.map_err(|error| if error.is::<Unstartable>() { exit::with(BAD_CONFIG, error) } else { error })
+}
+
+/// The configuration, or what to do if there is none.
+pub fn load(path: &Path) -> anyhow::Result<Config> {
+    if matches!(path.try_exists(), Ok(false)) {
+        let hint = match unfinished_marker(path).exists() {
+            true => "an init or join on this machine is unfinished; repeat that command",
+            false => "\"quorate init\" makes a cluster, and \"quorate join\" adds this machine to one",
+        };
+        anyhow::bail!("{} does not exist; hint: {hint}", path.display());
+    }
+    Ok(Config::load(path)?)
+}
+
+/// Raises the descriptor limit to its maximum, because each client needs a descriptor.
+pub fn raise_descriptor_limit() {
+    let limit = rustix::process::getrlimit(Resource::Nofile);
+    let wanted = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    if let Err(error) = rustix::process::setrlimit(Resource::Nofile, wanted) {
+        tracing::warn!(%error, "the limit of open descriptors could not be raised");
+    }
+}

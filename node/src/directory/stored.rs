@@ -1,0 +1,34 @@
+//! `members.json` in `data_dir`: what a node remembers of the others' addresses. It is a cache; a node without it
+//! asks its seeds, or waits to be greeted.
+
+use super::book::AddressBook;
+use quorate_transport::files::{self, Secrecy};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+pub const MEMBERS_FILE: &str = "members.json";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoredMembers {
+    /// Names the cluster when this directory is found on a machine that is to join one.
+    pub cluster_name: Option<String>,
+    pub book: AddressBook,
+    /// The last address of each name, which serves while the resolver is down.
+    pub resolved: BTreeMap<String, SocketAddr>,
+}
+
+impl StoredMembers {
+    /// Empty if the file is missing or damaged.
+    pub fn load(data_dir: &Path) -> StoredMembers {
+        let bytes = std::fs::read(data_dir.join(MEMBERS_FILE)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    pub fn store(&self, data_dir: &Path) -> io::Result<()> {
+        files::replace(&data_dir.join(MEMBERS_FILE), &serde_json::to_vec_pretty(self)?, Secrecy::Public)
+    }
+}

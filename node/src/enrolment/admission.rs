@@ -1,0 +1,182 @@
+//! The cluster's side of `quorate join`.
+
+use super::certificates::key_holders;
+use super::link::EnrolmentLink;
+use super::wire::{
+    ClusterOutline, EnrolmentOutcome, EnrolmentRefusal, EnrolmentRequest, EnrolmentResponse, JoinStep,
+    MemberOutline, Welcome,
+};
+use crate::address::{self, DEFAULT_PEER_PORT, HostPort};
+use crate::admin::{AdminContext, AdminError, removal};
+use crate::config::Config;
+use crate::wall_clock::unix_ms;
+use EnrolmentRefusal::{Refused, Unavailable, Unfinished};
+use quorate_model::roster::{Applicant, Fingerprint, token_id};
+use quorate_model::{Command, CommandResult, NodeId, NodeRecord, PartitionMap};
+use quorate_partition_map::{MapError, MapHandle};
+use quorate_ring::Ring;
+use quorate_ring::port_check::{self, PortCheckNonce};
+use quorate_transport::CA_FILE;
+use quorate_transport::authority::SigningRequest;
+use quorate_transport::certificate::fingerprint;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{sleep, timeout};
+
+const BARRIER_LIMIT: Duration = Duration::from_secs(3);
+const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+/// Datagrams may be lost, so each side sends several.
+const DATAGRAM_ROUNDS: std::ops::RangeInclusive<u32> = 3..=40;
+const DATAGRAM_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) struct Admission {
+    pub config: Config,
+    pub link: EnrolmentLink,
+    pub map: MapHandle,
+    pub ring: Ring,
+    pub context: Arc<dyn AdminContext>,
+}
+
+impl Admission {
+    pub async fn answer(&self, token: Fingerprint, public_key: Vec<u8>, step: JoinStep) -> EnrolmentOutcome {
+        let key = fingerprint(&public_key);
+        let is_current = matches!(timeout(BARRIER_LIMIT, self.map.read_barrier()).await, Ok(Ok(())));
+        let map = self.map.last_known();
+        let checked = map.roster.check_token(&token, &key, unix_ms());
+        if !is_current {
+            // Only a token's holder is told the names of nodes.
+            let who = if checked.is_ok() { self.context.attendance().await.shortfall() } else { None };
+            let why = who.unwrap_or_else(|| "it is starting, or has no majority".to_owned());
+            return Err(Unavailable(format!("the cluster cannot take a node now: {why}")));
+        }
+        checked.map_err(|refusal| {
+            tracing::warn!(token = token_id(&token), %refusal, "refused a join");
+            Refused(format!("{refusal}; hint: \"quorate token create\" on any node makes a new one"))
+        })?;
+        match step {
+            JoinStep::Inspect => self.outline(&map, &key).await,
+            JoinStep::CheckPorts { address, nonce } => Ok(self.check_ports(&address, &nonce).await),
+            JoinStep::Admit { record, replaces } => {
+                self.admit(&map, Applicant { record: *record, key, token, replaces }, public_key).await
+            }
+        }
+    }
+
+    async fn outline(&self, map: &PartitionMap, key: &Fingerprint) -> EnrolmentOutcome {
+        let id = map.cluster.ok_or_else(|| Unavailable("the cluster has no id yet".to_owned()))?;
+        let (answering, addresses) =
+            (self.context.attendance().await.answering, self.link.directory.addresses());
+        let holders = &key_holders(&self.link, &self.map) & &answering;
+        if self.link.signers(&holders).await.is_empty() {
+            return Err(Refused(
+                "no running node has the authority's key, so no certificate can be signed; hint: if you made the \
+                 certificates yourself, put ca.key into tls_dir of a node and wait a minute"
+                    .to_owned(),
+            ));
+        }
+        let records = map.nodes.values().chain(map.roster.joining.values().map(|node| &node.record));
+        let outline = |record: &NodeRecord| MemberOutline {
+            record: NodeRecord {
+                peer: addresses.get(&record.id).map_or(&record.peer, |known| &known.address).clone(),
+                ..record.clone()
+            },
+            answers: answering.contains(&record.id),
+            majors: map.installed_majors(record.id).unwrap_or_default(),
+        };
+        let majors: BTreeSet<u32> = map.databases.keys().filter_map(|id| map.database_major(*id)).collect();
+        Ok(EnrolmentResponse::Cluster(ClusterOutline {
+            name: self.config.cluster_name.clone().unwrap_or_else(|| id.to_string()),
+            id,
+            members: records.map(outline).collect(),
+            majors_in_use: majors.into_iter().collect(),
+            settings: self.config.shared_settings().to_string(),
+            admitted_as: map.roster.joining_with(key).map(|node| node.record.id),
+            now_ms: unix_ms(),
+        }))
+    }
+
+    async fn check_ports(&self, address: &str, nonce: &PortCheckNonce) -> EnrolmentResponse {
+        let datagram = port_check::datagram(nonce);
+        let to = address::resolve(address, self.config.listen.peer.ip()).await;
+        let by_tcp = async {
+            let to = to.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
+            timeout(CONNECT_LIMIT, TcpStream::connect(to)).await??.write_all(&datagram).await
+        };
+        let by_udp = async {
+            for round in 1..=*DATAGRAM_ROUNDS.end() {
+                // From a port of its own: a firewall would let a reply to the joiner's datagram pass.
+                if let Ok(to) = to
+                    && let Ok(socket) = UdpSocket::bind(address::any_like(to)).await
+                {
+                    let _ = socket.send_to(&datagram, to).await;
+                }
+                if round >= *DATAGRAM_ROUNDS.start() && self.ring.has_received(nonce) {
+                    return true;
+                }
+                sleep(DATAGRAM_PAUSE).await;
+            }
+            false
+        };
+        let (connected, udp_arrived) = tokio::join!(by_tcp, by_udp);
+        EnrolmentResponse::Ports { tcp_error: connected.err().map(|error| error.to_string()), udp_arrived }
+    }
+
+    async fn admit(
+        &self,
+        map: &PartitionMap,
+        mut applicant: Applicant,
+        public_key: Vec<u8>,
+    ) -> EnrolmentOutcome {
+        let host = HostPort::parse(&applicant.record.peer, DEFAULT_PEER_PORT).map_err(Refused)?.host;
+        if let Some(old) = applicant.replaces.filter(|_| map.roster.joining_with(&applicant.key).is_none()) {
+            removal::check_replacement(self.context.as_ref(), map, old).await.map_err(refused)?;
+        }
+        // Read first: a failure must not leave an admission behind.
+        let unreadable = |error: anyhow::Error| {
+            Unavailable(format!("{} cannot pass on its keys: {error:#}", self.config.name))
+        };
+        let authorities = std::fs::read_to_string(self.config.tls_dir.join(CA_FILE));
+        let authorities = authorities.map_err(|error| unreadable(error.into()))?;
+        let cluster_key = self.config.cluster_key().map_err(unreadable)?;
+        let admin_password = self.config.admin_password().map_err(unreadable)?;
+
+        let highest = self.link.directory.addresses().into_keys().max().unwrap_or_default();
+        applicant.record.id = NodeId(highest.0 + 1);
+        let (name, token) = (applicant.record.name.clone(), token_id(&applicant.token));
+        let id = match self
+            .map
+            .propose(Command::AdmitNode { applicant: Box::new(applicant), now_ms: unix_ms() })
+            .await
+        {
+            Ok(CommandResult::Node(id)) => id,
+            Err(MapError::Refused(refusal)) => return Err(Refused(refusal.to_string())),
+            Ok(_) | Err(_) => return Err(Unfinished("the partition map did not answer in time".to_owned())),
+        };
+        tracing::info!(name, %id, token, "admitted a node");
+        let lifetime_s = self.config.tls.node_lifetime_s;
+        let request = EnrolmentRequest::SignJoining(SigningRequest {
+            node: id,
+            public_key,
+            hosts: vec![host],
+            lifetime_s,
+        });
+        let certificate = self.link.ask_for_pem(&key_holders(&self.link, &self.map), &request).await;
+        Ok(EnrolmentResponse::Admitted(Box::new(Welcome {
+            id,
+            certificate: certificate
+                .ok_or_else(|| Unfinished("no node has signed the certificate".to_owned()))?,
+            authorities,
+            cluster_key: crate::config::hex(&cluster_key),
+            admin_user: self.config.admin.user.clone(),
+            admin_password,
+        })))
+    }
+}
+
+fn refused(error: AdminError) -> EnrolmentRefusal {
+    Refused(error.hint.map_or(error.message.clone(), |hint| format!("{}; hint: {hint}", error.message)))
+}

@@ -1,0 +1,152 @@
+//! Keeps this node's certificate current, and the authority's key on the nodes that are to hold it.
+
+use super::link::EnrolmentLink;
+use super::wire::EnrolmentRequest;
+use crate::admin::timestamp::iso8601;
+use crate::metrics::record_certificate_end;
+use crate::wall_clock::unix_ms;
+use anyhow::Context;
+use quorate_model::NodeId;
+use quorate_partition_map::MapHandle;
+use quorate_transport::CERTIFICATE_FILE;
+use quorate_transport::authority::{self, Authority, CA_KEY_FILE};
+use quorate_transport::files::{self, Secrecy};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+const TICK: Duration = Duration::from_secs(1);
+/// A cluster whose authority is the operator's has no key to find.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// A certificate that cannot be renewed is warned of this long before its end.
+const WARN_BEFORE_S: u64 = 30 * 24 * 3600;
+/// With fewer voters, every node holds the authority's key.
+const FEWEST_HOLDERS: usize = 3;
+
+pub struct CertificateKeeper {
+    pub link: EnrolmentLink,
+    pub map: MapHandle,
+    pub tls_dir: PathBuf,
+    pub lifetime_s: u64,
+    /// For `/healthz`.
+    pub warning: watch::Sender<Option<String>>,
+}
+
+/// The nodes that are to hold the authority's key: the map's voters.
+pub fn key_holders(link: &EnrolmentLink, map: &MapHandle) -> BTreeSet<NodeId> {
+    let voters = map.voters();
+    if voters.len() >= FEWEST_HOLDERS { voters } else { link.directory.addresses().into_keys().collect() }
+}
+
+impl CertificateKeeper {
+    /// Runs until it is dropped.
+    pub async fn run(self) {
+        tokio::join!(self.keep_certificate(), self.keep_authority_key());
+    }
+
+    async fn keep_certificate(&self) {
+        let mut next_attempt = Instant::now();
+        let mut renewal_error = None;
+        loop {
+            let mut unusable = self.reload().await.err();
+            let end = self.link.identity.certificate().not_after;
+            let left_s = end.saturating_sub(unix_ms() / 1000);
+            record_certificate_end(end);
+            if left_s > self.lifetime_s / 3 {
+                renewal_error = None;
+            } else if unusable.is_none() && Instant::now() >= next_attempt {
+                // A node whose clock is far ahead finds each new certificate due again.
+                next_attempt = Instant::now() + Duration::from_secs(left_s / 100).clamp(TICK, LONGEST_PAUSE);
+                renewal_error = self.renew().await.err();
+                unusable = self.reload().await.err();
+            }
+            let ending = renewal_error.as_ref().filter(|_| left_s < WARN_BEFORE_S).map(|error| {
+                let ends = if left_s == 0 { "expired" } else { "expires" };
+                format!(
+                    "this node's certificate {ends} on {} and cannot be renewed: {error:#}",
+                    iso8601(end * 1000)
+                )
+            });
+            let warning =
+                unusable.map(|e| format!("the changed certificate files are not used: {e:#}")).or(ending);
+            if let Some(text) = warning.as_ref().filter(|_| warning != *self.warning.borrow()) {
+                tracing::warn!("{text}");
+            }
+            self.warning.send_replace(warning);
+            sleep(TICK).await;
+        }
+    }
+
+    async fn reload(&self) -> anyhow::Result<()> {
+        let identity = self.link.identity.clone();
+        if tokio::task::spawn_blocking(move || identity.reload()).await?? {
+            let until = iso8601(self.link.identity.certificate().not_after * 1000);
+            tracing::info!(until, "this node uses a new certificate");
+        }
+        Ok(())
+    }
+
+    async fn renew(&self) -> anyhow::Result<()> {
+        let request = EnrolmentRequest::Renew { lifetime_s: self.lifetime_s };
+        // After a long absence the voters may be others.
+        let nodes = self.link.directory.addresses().into_keys().collect();
+        let pem = self.link.ask_for_pem(&nodes, &request).await.context(
+            "no node that has the authority's key answers; hint: start the map's voters, or, if the authority is \
+             your own, replace node.pem in tls_dir",
+        )?;
+        self.write(CERTIFICATE_FILE, pem, Secrecy::Public).await
+    }
+
+    async fn keep_authority_key(&self) {
+        let (mut pause, mut next_attempt, mut known) = (TICK, Instant::now(), BTreeSet::new());
+        loop {
+            let holders = key_holders(&self.link, &self.map);
+            if holders != known {
+                (pause, next_attempt, known) = (TICK / 4, Instant::now(), holders);
+            }
+            if Instant::now() >= next_attempt {
+                if let Err(error) = self.move_authority_key(&known).await {
+                    tracing::warn!(
+                        error = format!("{error:#}"),
+                        "the authority's key could not be passed on"
+                    );
+                }
+                next_attempt = Instant::now() + pause;
+                pause = (pause * 3 / 2).min(LONGEST_PAUSE);
+            }
+            sleep(TICK / 4).await;
+        }
+    }
+
+    async fn move_authority_key(&self, holders: &BTreeSet<NodeId>) -> anyhow::Result<()> {
+        let path = self.tls_dir.join(CA_KEY_FILE);
+        match (holders.contains(&self.link.identity.node()), tokio::fs::try_exists(&path).await?) {
+            (true, false) => {
+                let nodes = self.link.directory.addresses().into_keys().collect();
+                if let Some(key) = self.link.ask_for_pem(&nodes, &EnrolmentRequest::AuthorityKey).await {
+                    Authority::with_key(&self.tls_dir, &key)?;
+                    self.write(CA_KEY_FILE, key, Secrecy::Secret).await?;
+                    tracing::info!("this node holds the authority's key now");
+                }
+            }
+            // Only by a current map, and only if all holders have it: the last copy must never go.
+            (false, true)
+                if self.map.read_barrier().await.is_ok()
+                    && self.link.signers(holders).await == *holders
+                    && key_holders(&self.link, &self.map) == *holders =>
+            {
+                tokio::task::spawn_blocking(move || files::remove(&path)).await??;
+                tracing::info!("the map's voters hold the authority's key; this node has deleted its copy");
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn write(&self, file: &'static str, pem: String, secrecy: Secrecy) -> anyhow::Result<()> {
+        let directory = self.tls_dir.clone();
+        Ok(tokio::task::spawn_blocking(move || authority::write(&directory, file, &pem, secrecy)).await??)
+    }
+}

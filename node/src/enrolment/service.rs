@@ -1,0 +1,137 @@
+//! Answers enrolment calls, and decides what each kind of caller may ask.
+
+use super::admission::Admission;
+use super::certificates::key_holders;
+use super::wire::{EnrolmentOutcome, EnrolmentRefusal, EnrolmentRequest, EnrolmentResponse};
+use crate::admin::AdminContext;
+use crate::config::Config;
+use crate::directory::book::AddressBook;
+use crate::enrolment::link::EnrolmentLink;
+use crate::wall_clock::unix_ms;
+use EnrolmentRefusal::{Refused, Unavailable};
+use bytes::Bytes;
+use quorate_model::NodeId;
+use quorate_partition_map::MapHandle;
+use quorate_ring::Ring;
+use quorate_transport::authority::{Authority, CA_KEY_FILE, SigningRequest};
+use quorate_transport::certificate::{CertificateFacts, fingerprint};
+use quorate_transport::enrolment::EnrolmentHandler;
+use quorate_transport::{decode, encode};
+use std::sync::Arc;
+use std::time::SystemTime;
+use tokio::sync::Semaphore;
+
+/// Requests with a token, right or wrong, that are served at a time.
+const JOINS_AT_ONCE: usize = 64;
+
+pub struct EnrolmentService {
+    admission: Admission,
+    joins: Semaphore,
+}
+
+#[async_trait::async_trait]
+impl EnrolmentHandler for EnrolmentService {
+    async fn call(&self, caller: Option<CertificateFacts>, body: Bytes) -> Bytes {
+        encode(&match decode(&body) {
+            Ok(request) => self.answer(caller, request).await,
+            Err(_) => Err(Refused(format!("release {} does not understand the request", crate::VERSION))),
+        })
+    }
+}
+
+impl EnrolmentService {
+    pub fn new(
+        config: Config,
+        link: EnrolmentLink,
+        map: MapHandle,
+        ring: Ring,
+        context: Arc<dyn AdminContext>,
+    ) -> Arc<EnrolmentService> {
+        let admission = Admission { config, link, map, ring, context };
+        Arc::new(EnrolmentService { admission, joins: Semaphore::new(JOINS_AT_ONCE) })
+    }
+
+    async fn answer(&self, caller: Option<CertificateFacts>, request: EnrolmentRequest) -> EnrolmentOutcome {
+        let Admission { link, map, .. } = &self.admission;
+        if let EnrolmentRequest::Join { secret, public_key, step } = request {
+            let _turn =
+                self.joins.try_acquire().map_err(|_| Unavailable("too many machines are joining".into()))?;
+            return self.admission.answer(fingerprint(&secret), public_key, step).await;
+        }
+        let Some((node, certificate)) = caller.and_then(|facts| Some((facts.node?, facts))) else {
+            return Err(Refused("this needs the certificate of a node".to_owned()));
+        };
+        if link.directory.is_removed(node) {
+            // This is how the node learns of it.
+            return Ok(EnrolmentResponse::Book(AddressBook {
+                removed: [node].into(),
+                ..AddressBook::default()
+            }));
+        }
+        match request {
+            EnrolmentRequest::Greet { cluster, own } => {
+                if cluster.zip(link.identity.cluster()).is_some_and(|(theirs, ours)| theirs != ours) {
+                    return Err(Refused("it belongs to another cluster".to_owned()));
+                }
+                let address = own.address.clone();
+                link.directory.merge(AddressBook { nodes: [(node, own)].into(), ..AddressBook::default() });
+                // The node has just started, so its name may have a new address.
+                let directory = link.directory.clone();
+                tokio::spawn(async move { directory.resolve(&address).await });
+                Ok(EnrolmentResponse::Book(link.directory.stored().book))
+            }
+            EnrolmentRequest::Renew { lifetime_s } => {
+                let CertificateFacts { public_key, hosts, .. } = certificate;
+                self.sign(SigningRequest { node, public_key, hosts, lifetime_s }).await
+            }
+            _ if certificate.not_after < unix_ms() / 1000 => {
+                Err(Refused("the certificate has expired".to_owned()))
+            }
+            EnrolmentRequest::CanSign => Ok(EnrolmentResponse::CanSign(self.authority().await.is_ok())),
+            EnrolmentRequest::AuthorityKey if key_holders(link, map).contains(&node) => {
+                Ok(EnrolmentResponse::Pem(self.authority().await?.1))
+            }
+            EnrolmentRequest::SignJoining(request)
+                if self.is_admitted(request.node, &request.public_key).await =>
+            {
+                self.sign(request).await
+            }
+            _ => Err(Refused(format!("{node} may not ask for this"))),
+        }
+    }
+
+    async fn is_admitted(&self, node: NodeId, public_key: &[u8]) -> bool {
+        let map = &self.admission.map;
+        map.read_barrier().await.is_ok()
+            && map
+                .last_known()
+                .roster
+                .joining
+                .get(&node)
+                .is_some_and(|known| known.key == fingerprint(public_key))
+    }
+
+    async fn sign(&self, request: SigningRequest) -> EnrolmentOutcome {
+        let (authority, _) = self.authority().await?;
+        let pem = authority.sign(&request, SystemTime::now()).map_err(|error| Refused(error.to_string()))?;
+        tracing::info!(of = %request.node, "signed a node's certificate");
+        Ok(EnrolmentResponse::Pem(pem))
+    }
+
+    /// With its key as PEM. Read for each use, since the key comes and goes.
+    async fn authority(&self) -> Result<(Authority, String), EnrolmentRefusal> {
+        let directory = self.admission.config.tls_dir.clone();
+        let load = move || {
+            let key = std::fs::read_to_string(directory.join(CA_KEY_FILE)).ok()?;
+            let authority = Authority::with_key(&directory, &key);
+            Some((
+                authority
+                    .inspect_err(|error| tracing::warn!(%error, "the authority's key is unusable"))
+                    .ok()?,
+                key,
+            ))
+        };
+        let loaded = tokio::task::spawn_blocking(load).await.ok().flatten();
+        loaded.ok_or_else(|| Unavailable("this node does not have the authority's key".to_owned()))
+    }
+}

@@ -1,0 +1,105 @@
+//! The enrolment calls. Since 0.4. Secrets are in them, so nothing here implements `Debug`.
+
+use crate::directory::book::{AddressBook, Announcement};
+use crate::token::TokenSecret;
+use quorate_model::{ClusterId, NodeId, NodeRecord};
+use quorate_ring::port_check::PortCheckNonce;
+use quorate_transport::authority::SigningRequest;
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+pub enum EnrolmentRequest {
+    /// From a node, even if its certificate has expired: here I am, where are the others?
+    Greet { cluster: Option<ClusterId>, own: Announcement },
+    /// From a node, even if its certificate has expired: the same key and names with a new date.
+    Renew { lifetime_s: u64 },
+    /// From a node: whether the receiver has the authority's key.
+    CanSign,
+    /// From a node that is to keep the authority's key.
+    AuthorityKey,
+    /// From the node that has admitted another.
+    SignJoining(SigningRequest),
+    /// From a machine with a token.
+    Join { secret: TokenSecret, public_key: Vec<u8>, step: JoinStep },
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum JoinStep {
+    /// Changes nothing.
+    Inspect,
+    /// Changes nothing. The receiver sends the nonce to the address by TCP and UDP, and waits for it at its ring.
+    CheckPorts {
+        address: String,
+        nonce: PortCheckNonce,
+    },
+    Admit {
+        record: Box<NodeRecord>,
+        replaces: Option<NodeId>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum EnrolmentResponse {
+    Book(AddressBook),
+    /// A certificate or a key.
+    Pem(String),
+    CanSign(bool),
+    Cluster(ClusterOutline),
+    Ports {
+        tcp_error: Option<String>,
+        udp_arrived: bool,
+    },
+    Admitted(Box<Welcome>),
+}
+
+pub type EnrolmentOutcome = Result<EnrolmentResponse, EnrolmentRefusal>;
+
+/// What a joining machine checks itself against.
+#[derive(Serialize, Deserialize)]
+pub struct ClusterOutline {
+    pub name: String,
+    pub id: ClusterId,
+    /// Unix milliseconds by the clock of the node that answers.
+    pub now_ms: u64,
+    pub members: Vec<MemberOutline>,
+    /// The PostgreSQL majors of the databases.
+    pub majors_in_use: Vec<u32>,
+    /// The settings that every node takes over, as TOML.
+    pub settings: String,
+    /// The id that this key was admitted with before.
+    pub admitted_as: Option<NodeId>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct MemberOutline {
+    /// Its `peer` is the address as the answering node knows it.
+    pub record: NodeRecord,
+    pub answers: bool,
+    /// Empty if unknown.
+    pub majors: Vec<u32>,
+}
+
+/// What an admitted node needs in order to start.
+#[derive(Serialize, Deserialize)]
+pub struct Welcome {
+    pub id: NodeId,
+    pub certificate: String,
+    pub authorities: String,
+    pub cluster_key: String,
+    pub admin_user: String,
+    pub admin_password: String,
+}
+
+/// The texts may end with `; hint: …`.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+pub enum EnrolmentRefusal {
+    /// Nothing has changed.
+    #[error("{0}")]
+    Refused(String),
+    /// Nothing has changed, and another node may be able to help.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The request may have been carried out. It can be repeated.
+    #[error("{0}")]
+    Unfinished(String),
+}
