@@ -391,13 +391,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the node answers and the others see it.
+    /// Waits until the node serves and the others see it.
     pub async fn wait_alive(&self, name: &str) -> anyhow::Result<()> {
         let (node, others) = (self.node(name)?, self.others(name));
         wait::until(&format!("{name} alive again"), START_LIMIT, async || {
             let rows = AdminClient::open(&others).await?.nodes().await?;
             let state = rows.into_iter().find(|r| r.node == name).map(|r| r.state);
-            let answers = AdminClient::endpoint(node.admin).connect().await.is_ok();
+            let answers = crate::driver::http_get(node.http, "/healthz").await?.0 == 200;
             Ok(if state.as_deref() == Some("alive") && answers { Ok(()) } else { Err((state, answers)) })
         })
         .await
@@ -497,7 +497,7 @@ impl Drop for Cluster {
 }
 
 /// Starts a program with its output in `log`. It gets SIGTERM if the test is killed.
-fn spawn(mut command: Command, log: &Path) -> anyhow::Result<Child> {
+pub(crate) fn spawn(mut command: Command, log: &Path) -> anyhow::Result<Child> {
     let out = File::create(log).with_context(|| format!("creating {}", log.display()))?;
     let err = out.try_clone()?;
     command.stdin(Stdio::null()).stdout(out).stderr(err);

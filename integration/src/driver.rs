@@ -10,6 +10,8 @@ use tokio::process::Command;
 #[derive(Clone, Debug)]
 pub struct ProgramOutput {
     pub success: bool,
+    /// `None` if a signal ended it.
+    pub code: Option<i32>,
     pub out: String,
     pub err: String,
 }
@@ -53,6 +55,7 @@ pub async fn run(mut command: Command, input: &str, limit: Duration) -> anyhow::
     let output = output.with_context(|| format!("{shown} did not end within {limit:?}"))??;
     Ok(ProgramOutput {
         success: output.status.success(),
+        code: output.status.code(),
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
     })

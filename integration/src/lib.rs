@@ -17,6 +17,7 @@ pub mod failpoints;
 pub mod faults;
 pub mod gaps;
 pub mod harness;
+pub mod joined;
 pub mod ledger;
 pub mod leftovers;
 pub mod links;

@@ -48,12 +48,19 @@ pub struct JoiningNode {
 /// What a machine asks for with a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applicant {
-    /// Its `id` is the lowest that may be assigned: files may name nodes that the map does not know.
+    /// It gets the `id` in it, unless the map has ever had that one.
     pub record: NodeRecord,
     pub key: Fingerprint,
     pub token: Fingerprint,
     /// The node whose removal begins in the same step, and which gives up its name.
     pub replaces: Option<NodeId>,
+}
+
+/// The id that reads like this name, if there is one. Logs name nodes by their ids, so a node that is called n4 should be
+/// node 4 in whichever order the machines join.
+pub fn id_like(name: &str) -> Option<NodeId> {
+    let id = NodeId(name.strip_prefix('n')?.parse::<u32>().ok()?.into());
+    (id.0 >= 1 && id.to_string() == name).then_some(id)
 }
 
 /// The name of a token in statements.

@@ -52,7 +52,13 @@ impl HostPort {
 
 impl From<SocketAddr> for HostPort {
     fn from(address: SocketAddr) -> HostPort {
-        HostPort { host: address.ip().to_string(), port: address.port() }
+        let host = match address {
+            SocketAddr::V6(scoped) if scoped.scope_id() != 0 => {
+                format!("{}%{}", scoped.ip(), scoped.scope_id())
+            }
+            _ => address.ip().to_string(),
+        };
+        HostPort { host, port: address.port() }
     }
 }
 
@@ -112,6 +118,12 @@ mod tests {
         {
             assert!(HostPort::parse(wrong, 7).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_link_local_address_keeps_its_interface() {
+        let literal: SocketAddr = "[fe80::1%2]:80".parse().unwrap();
+        assert_eq!(HostPort::from(literal).to_string().parse(), Ok(literal));
     }
 
     proptest! {

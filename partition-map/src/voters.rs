@@ -56,13 +56,26 @@ pub(crate) fn next(members: &[RaftMember], wanted: usize, replace_after: Duratio
             };
             voters().filter(|m| m.leaves).find(keeps_majority).map(|m| VoterChange::Demote(m.node))
         }
+        (None, Some(_)) if stay.len() >= wanted => spread(&stay, fit),
         (None, Some(newcomer)) => {
             // An even number tolerates no more losses than one less, and is only passed through.
-            let helps = stay.len() % 2 == 0 || stay.len() + 1 == wanted || fit.count() >= 2;
-            (stay.len() < wanted && helps).then_some(VoterChange::Add(newcomer.node))
+            let helps = stay.len() % 2 == 0 || stay.len() + 1 == wanted || fit.clone().count() >= 2;
+            helps.then_some(VoterChange::Add(newcomer.node)).or_else(|| spread(&stay, fit))
         }
         (None, None) => None,
     }
+}
+
+/// Moves a vote from the fullest fault domain to the emptiest. Machines often join rack by rack, and the loss of one rack
+/// must not take the majority.
+fn spread<'a>(voters: &[&RaftMember], fit: impl Iterator<Item = &'a RaftMember>) -> Option<VoterChange> {
+    let votes_beside =
+        |member: &RaftMember| voters.iter().filter(|m| m.fault_domain == member.fault_domain).count();
+    let by = fit.min_by_key(|m| (votes_beside(m), m.node))?;
+    // The leader is never silent, so it comes last.
+    let gone = voters.iter().max_by_key(|m| (votes_beside(m), m.silent))?;
+    let is_better = votes_beside(gone) >= votes_beside(by) + 2 && voters.iter().all(|m| m.silent < ANSWERING);
+    is_better.then_some(VoterChange::Replace { gone: gone.node, by: by.node })
 }
 
 #[cfg(test)]
@@ -97,6 +110,25 @@ mod tests {
     fn a_voter_that_is_down_for_a_while_stays() {
         let members = [member(1, "a", true, 299), member(2, "b", true, 0), member(4, "d", false, 0)];
         assert_eq!(next(&members, 2, AFTER), None);
+    }
+
+    #[test]
+    fn votes_spread_over_the_fault_domains_in_whichever_order_nodes_join() {
+        for (domains, wanted, most) in [("aabc", 3, 1), ("aaabbbccc", 5, 2), ("aaaab", 3, 2)] {
+            let mut members: Vec<_> = (1..)
+                .zip(domains.chars())
+                .map(|(id, domain)| member(id, &domain.to_string(), id <= wanted, 0))
+                .collect();
+            for round in 0.. {
+                let Some(VoterChange::Replace { gone, by }) = next(&members, wanted as usize, AFTER) else {
+                    break;
+                };
+                assert!(round < wanted, "{domains}: it does not end");
+                (members[gone.0 as usize - 1].votes, members[by.0 as usize - 1].votes) = (false, true);
+            }
+            let votes = |domain| members.iter().filter(|m| m.votes && m.fault_domain == domain).count();
+            assert_eq!(["a", "b", "c"].map(votes).into_iter().max(), Some(most), "{domains}");
+        }
     }
 
     #[test]

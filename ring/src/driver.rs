@@ -95,7 +95,7 @@ impl<D: Datagrams> Driver<D> {
 
     pub async fn run(mut self, mut doubts: mpsc::Receiver<NodeId>, stop: CancellationToken) {
         let node = self.config.node;
-        tracing::info!(%node, nodes = self.config.peers.len(), "ring started");
+        tracing::info!(%node, "ring started");
         loop {
             let now = self.check_clock();
             let due = self.next_deadline().max(now);

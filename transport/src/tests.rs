@@ -1,6 +1,7 @@
 //! Real sockets and real certificates, on loopback.
 #![allow(clippy::unwrap_used)]
 
+mod enrolment;
 mod shared;
 
 use crate::authority::Authority;

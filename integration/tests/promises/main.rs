@@ -7,6 +7,8 @@
 
 mod admin;
 mod alter_cluster;
+mod certificates;
+mod cold_start;
 mod commit;
 mod confirm;
 mod coordinator_loss;
@@ -21,6 +23,7 @@ mod lose_disk;
 mod lose_node;
 mod lose_postmaster;
 mod majors;
+mod membership;
 mod moves;
 mod operations;
 mod ordinary_user;

@@ -63,8 +63,10 @@ impl PartitionMap {
             }
         }
         let roster = &mut self.roster;
-        let used = self.nodes.keys().chain(roster.joining.keys()).chain(&roster.removed).max();
-        let id = known.unwrap_or_else(|| record.id.max(NodeId(used.map_or(1, |last| last.0 + 1))));
+        let used = self.nodes.keys().chain(roster.joining.keys()).chain(&roster.removed);
+        let is_free = record.id.0 >= 1 && used.clone().all(|id| *id != record.id);
+        let next = NodeId(used.max().map_or(1, |last| last.0.saturating_add(1)));
+        let id = known.unwrap_or(if is_free { record.id } else { next });
         if known.is_none()
             && let Some(left) = roster.tokens.get_mut(&token).and_then(|token| token.uses_left.as_mut())
         {
@@ -139,7 +141,8 @@ mod tests {
     }
 
     fn admit(name: &str, key: u8, replaces: Option<u64>, now_ms: u64) -> Command {
-        let record = NodeRecord { name: name.to_owned(), ..NodeRecord::default() };
+        let id = crate::roster::id_like(name).unwrap_or_default();
+        let record = NodeRecord { id, name: name.to_owned(), ..NodeRecord::default() };
         let applicant = Applicant { record, key: [key; 32], token: TOKEN, replaces: replaces.map(NodeId) };
         Command::AdmitNode { applicant: Box::new(applicant), now_ms }
     }
@@ -182,6 +185,7 @@ mod tests {
         map.apply(Command::BeginRemoval(NodeId(4))).unwrap();
         assert!(refused(&mut map, Command::RegisterNode(NodeRecord::sample(NodeId(3)))).contains("removed"));
         assert_eq!(map.apply(admit("n3", 7, None, 0)), Ok(CommandResult::Node(NodeId(5))));
+        assert_eq!(map.apply(admit("n9", 8, None, 0)), Ok(CommandResult::Node(NodeId(9))));
     }
 
     #[test]

@@ -184,12 +184,14 @@ impl PartitionMap {
             }
             if database.primary_node() == Some(node) {
                 return Err(CommandError::Unsafe(format!(
-                    "{node} already holds the primary of \"{target}\""
+                    "{} already holds the primary of \"{target}\"",
+                    self.name_of(node)
                 )));
             }
             if !database.replicas_on(node).any(|r| database.current.voters.contains(&r)) {
                 return Err(CommandError::Unsafe(format!(
-                    "{node} holds no voter of \"{target}\", so it cannot become its primary"
+                    "{} holds no voter of \"{target}\", so it cannot become its primary",
+                    self.name_of(node)
                 )));
             }
         }
@@ -207,16 +209,19 @@ impl PartitionMap {
         let target = self.full_name(database);
         self.check_takes_replicas(to)?;
         let node = &self.nodes[&to];
-        let moved = database
-            .replicas_on(from)
-            .next()
-            .ok_or_else(|| CommandError::Unsafe(format!("{from} holds no replica of \"{target}\"")))?;
+        let moved = database.replicas_on(from).next().ok_or_else(|| {
+            CommandError::Unsafe(format!("{} holds no replica of \"{target}\"", self.name_of(from)))
+        })?;
         if database.replicas_on(to).next().is_some() {
-            return Err(CommandError::Unsafe(format!("{to} already holds a replica of \"{target}\"")));
+            return Err(CommandError::Unsafe(format!(
+                "{} already holds a replica of \"{target}\"",
+                self.name_of(to)
+            )));
         }
         if moved == database.current.primary {
             return Err(CommandError::Unsafe(format!(
-                "{from} holds the primary of \"{target}\"; switch over to another node first"
+                "{} holds the primary of \"{target}\"; switch over to another node first",
+                self.name_of(from)
             )));
         }
         let clash = database.copies().filter(|id| *id != moved).any(|id| {
@@ -225,8 +230,8 @@ impl PartitionMap {
         });
         if clash {
             return Err(CommandError::Unsafe(format!(
-                "fault domain \"{}\" of {to} already holds a replica of \"{target}\"",
-                node.fault_domain
+                "fault domain \"{}\" of {} already holds a replica of \"{target}\"",
+                node.fault_domain, node.name
             )));
         }
         let built = ReplicaId(self.next_id());
@@ -253,7 +258,10 @@ impl PartitionMap {
                 return Err(CommandError::NoSuchNode(node.to_string()));
             }
             if database.replicas_on(node).next().is_none() {
-                return Err(CommandError::Unsafe(format!("{node} holds no replica of \"{target}\"")));
+                return Err(CommandError::Unsafe(format!(
+                    "{} holds no replica of \"{target}\"",
+                    self.name_of(node)
+                )));
             }
         }
         let same = database.operation.and_then(|o| self.operations.get(&o));

@@ -23,6 +23,7 @@ use streams::StreamRuntime;
 
 use crate::config::Config;
 use crate::directory::Directory;
+use crate::directory::stored::StoredMembers;
 use crate::enrolment::link::EnrolmentLink;
 use crate::enrolment::service::EnrolmentService;
 use crate::wall_clock::unix_ms;
@@ -109,7 +110,7 @@ pub async fn open(
 
     let streams = StreamRuntime::start(plan.workers)?;
     let peers = Peers::with_streams(identity.clone(), BTreeMap::new(), streams.handle());
-    let directory = Directory::load(config, peers.clone(), unix_ms());
+    let directory = Directory::new(config, peers.clone(), unix_ms());
     let listener = TcpListener::bind(plan.peer_listen).await?;
     // Outlives `stop`: while instances stop, their walsenders still ship the end of the log.
     let transport_stop = CancellationToken::new();
@@ -126,6 +127,8 @@ pub async fn open(
     };
     let map = MapHandle::start(map_config, peers.clone()).await?;
     plan.disks.watch_map_fault(map.fault());
+    directory
+        .restore(StoredMembers::load(&plan.data_dir).of(config.cluster_id().or(map.last_known().cluster)));
     directory.follow(map.last_known());
 
     let leases = Arc::new(LeaseBridge::default());

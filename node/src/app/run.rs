@@ -4,7 +4,7 @@ use super::{AdminService, App, FirstDatabase, NodeSettings, Unserved, disks, han
 use crate::address::{DEFAULT_PEER_PORT, HostPort};
 use crate::admin::{AdminLogin, AdminServer, socket};
 use crate::config::Config;
-use crate::enrolment::certificates::CertificateKeeper;
+use crate::enrolment::certificates::{CertificateKeeper, give_up_authority_key};
 use crate::enrolment::greeter::Greeter;
 use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
@@ -115,6 +115,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     stop.cancel();
     app.finish().await;
     if removed.is_cancelled() {
+        give_up_authority_key(&operator.link, &config.tls_dir).await;
         let (name, data) = (&config.name, config.data_dir.display());
         let hint = format!(
             "to use this machine again, delete its configuration, its keys and the contents of {data}, then join"

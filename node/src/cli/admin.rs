@@ -14,9 +14,12 @@ use std::path::PathBuf;
 pub struct AdminArgs {
     /// One or more statements, separated by semicolons.
     #[arg(required = true)]
-    pub statements: Vec<String>,
+    statements: Vec<String>,
+    /// Afterwards, follow each operation that they have begun to its end.
+    #[arg(long)]
+    wait: bool,
     #[command(flatten)]
-    pub client: ClientArgs,
+    client: ClientArgs,
 }
 
 #[derive(Args)]
@@ -61,12 +64,45 @@ pub enum TokenCommand {
 }
 
 pub async fn run(args: &ClientArgs, query: &str) -> anyhow::Result<()> {
-    let output = &args.common.output;
-    let print = |table: OutputTable| match table.columns.is_empty() {
-        true => Ok(output.record("done", &[("done", true.into())])?),
-        false => Ok(output.table(&table)?),
+    AdminConnection::open(args).await?.run(query, |table| print(args, &table)).await
+}
+
+pub async fn admin(AdminArgs { statements, wait, client }: AdminArgs) -> anyhow::Result<()> {
+    let connection = AdminConnection::open(&client).await?;
+    let mut operations = Vec::new();
+    let print_or_note = |table: OutputTable| {
+        if !wait || table.columns != ["operation"] {
+            return print(&client, &table);
+        }
+        operations.extend(table.rows.concat().iter().filter_map(|id| id.as_str().map(quote::text)));
+        Ok(())
     };
-    AdminConnection::open(args).await?.run(query, print).await
+    connection.run(&statements.join(" "), print_or_note).await?;
+    for operation in operations {
+        let statement = format!("WAIT OPERATION {operation}");
+        let hint = format!("{statement} follows it, and CANCEL OPERATION {operation} takes it back");
+        interruptible(connection.run(&statement, |table| print(&client, &table)), &hint).await?;
+    }
+    Ok(())
+}
+
+fn print(args: &ClientArgs, table: &OutputTable) -> anyhow::Result<()> {
+    let output = &args.common.output;
+    Ok(if table.columns.is_empty() {
+        output.record("done", &[("done", true.into())])
+    } else {
+        output.table(table)
+    }?)
+}
+
+/// Ctrl-C ends the waiting, not the work.
+async fn interruptible(waiting: impl Future<Output = anyhow::Result<()>>, hint: &str) -> anyhow::Result<()> {
+    tokio::select! {
+        outcome = waiting => outcome,
+        _ = tokio::signal::ctrl_c() => {
+            Err(exit::with(exit::UNKNOWN_OUTCOME, format!("interrupted; what has begun goes on; hint: {hint}")))
+        }
+    }
 }
 
 pub async fn token(command: TokenCommand) -> anyhow::Result<()> {
@@ -108,19 +144,15 @@ pub async fn remove(RemoveArgs { node, detach, cancel, client }: RemoveArgs) -> 
     let print = |table: OutputTable| {
         let membership = table.rows.first().and_then(|row| row.get(1)).cloned().unwrap_or_default();
         let text = match membership.as_str() {
-            Some("removed") => format!("{node} was removed"),
+            Some("removed") => format!(
+                "{node} was removed. It knew the admin password and the cluster key, so wipe its disk"
+            ),
             _ if detach => format!("{node} is leaving; \"quorate nodes\" shows the progress"),
             _ => format!("{node} holds no replica any more; its daemon ends when the others have removed it"),
         };
         Ok(output.record(&text, &[("node", node.into()), ("membership", membership)])?)
     };
     let statement = format!("REMOVE NODE {}{}", quote::name(node), if detach { " NOWAIT" } else { "" });
-    let connection = AdminConnection::open(&client).await?;
-    tokio::select! {
-        outcome = connection.run(&statement, print) => outcome,
-        _ = tokio::signal::ctrl_c() => Err(exit::with(
-            exit::UNKNOWN_OUTCOME,
-            format!("interrupted; a removal that has begun goes on; hint: repeat the command to follow it, or add --cancel to keep {node}"),
-        )),
-    }
+    let hint = format!("repeat the command to follow it, or add --cancel to keep {node}");
+    interruptible(AdminConnection::open(&client).await?.run(&statement, print), &hint).await
 }

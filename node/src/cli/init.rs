@@ -13,6 +13,7 @@ use crate::token::{DEFAULT_VALIDITY, JoinToken, parse_validity};
 use crate::wall_clock::unix_ms;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
+use quorate_model::roster::id_like;
 use quorate_model::{ClusterId, Command, NodeId};
 use quorate_partition_map::{MapConfig, MapHandle};
 use quorate_transport::authority::{self, Authority, CA_KEY_FILE, NodeKey, SigningRequest};
@@ -22,8 +23,6 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
-
-const FIRST_NODE: NodeId = NodeId(1);
 
 #[derive(Args)]
 pub struct InitArgs {
@@ -43,13 +42,14 @@ pub struct InitArgs {
 pub async fn run(args: InitArgs) -> anyhow::Result<()> {
     let valid = parse_validity(&args.token_valid)
         .map_err(|why| exit::with(exit::USAGE, format!("--token-valid: {why}")))?;
-    let machine = EmptyMachine::claim(&args.machine.common.config).await?;
+    let machine = EmptyMachine::claim(&args.machine.common.config, "init").await?;
     let cluster = ClusterId(rand::random());
     let name = args
         .name
         .map_or_else(|| format!("quorate-{}", &cluster.to_string()[..6]), |name| name.trim().to_owned());
     let advertise = args.machine.advertised(own_address)?;
-    let keys = toml::toml! { id = 1 cluster = (cluster.to_string()) cluster_name = (name.clone()) };
+    let id = id_like(&args.machine.name()?).unwrap_or(NodeId(1));
+    let keys = toml::toml! { id = (i64::try_from(id.0)?) cluster = (cluster.to_string()) cluster_name = (name.clone()) };
     let draft = args.machine.draft(&advertise, &args.machine.seeds()?, keys)?;
     let config = &draft.config;
     let postgres = machine.check(config)?;
@@ -105,13 +105,13 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
 
 /// Replaces the keys of an unfinished attempt, which nobody else has seen.
 fn make_keys(config: &Config) -> anyhow::Result<Arc<Identity>> {
-    let directory = &config.tls_dir;
+    let (node, directory) = (NodeId(config.id), &config.tls_dir);
     [CA_KEY_FILE, CA_FILE].iter().try_for_each(|file| files::remove(&directory.join(file)))?;
     let authority = Authority::create(directory)?;
     let key = NodeKey::load_or_generate(directory)?;
     key.store(directory)?;
     let request = SigningRequest {
-        node: FIRST_NODE,
+        node,
         public_key: key.public_key(),
         hosts: vec![config.peer_address().host],
         lifetime_s: config.tls.node_lifetime_s,
@@ -129,18 +129,18 @@ fn make_keys(config: &Config) -> anyhow::Result<Arc<Identity>> {
         &given.unwrap_or_else(|| hex(&rand::random::<[u8; 16]>())),
         Secrecy::Secret,
     )?;
-    Ok(Identity::load(FIRST_NODE, directory)?)
+    Ok(Identity::load(node, directory)?)
 }
 
 async fn make_map(config: &Config, identity: Arc<Identity>, commands: [Command; 3]) -> anyhow::Result<()> {
-    let directory = config.data_dir.join("map");
+    let (node, directory) = (NodeId(config.id), config.data_dir.join("map"));
     // Of an unfinished attempt. The directory itself may be a mount point.
     for entry in std::fs::read_dir(&directory).into_iter().flatten() {
         files::remove(&entry?.path())?;
     }
     // A node calls itself without the network.
-    let peers = Peers::new(identity, [(FIRST_NODE, config.listen.peer.to_string())].into());
-    let map = MapHandle::start(MapConfig::new(FIRST_NODE, directory, [FIRST_NODE].into()), peers).await?;
+    let peers = Peers::new(identity, [(node, config.listen.peer.to_string())].into());
+    let map = MapHandle::start(MapConfig::new(node, directory, [node].into()), peers).await?;
     let mut outcome = Ok(());
     for command in commands {
         if outcome.is_ok() {

@@ -59,7 +59,7 @@ struct Sponsor {
 
 pub async fn run(mut args: JoinArgs) -> anyhow::Result<()> {
     failpoint::arm_from_environment().map_err(anyhow::Error::msg)?;
-    let machine = EmptyMachine::claim(&args.machine.common.config).await?;
+    let machine = EmptyMachine::claim(&args.machine.common.config, "join").await?;
     let token = read_token(args.token.take(), args.token_file.as_deref())?;
     let mut seeds = [token.addresses.clone(), args.machine.seeds()?].concat();
     // With stand-ins for what only the cluster knows.

@@ -1,7 +1,7 @@
 //! What `init` and `join` share: the options that describe a machine, its local checks, and its files.
 
 use super::output::say;
-use super::remains::{check_empty, check_unconfigured, unfinished_marker};
+use super::remains::{check_empty, check_unconfigured, check_unfinished, unfinished_marker};
 use super::{CommonArgs, exit};
 use crate::address::{DEFAULT_PEER_PORT, HostPort};
 use crate::config::{Config, DEFAULT_DATA_DIR, DEFAULT_RUN_DIR};
@@ -188,7 +188,9 @@ fn usage<T>(option: &str, parsed: Result<T, String>) -> anyhow::Result<T> {
 /// A machine without a configuration, locked against another `init` or `join`.
 pub struct EmptyMachine {
     config_file: PathBuf,
-    /// An earlier command has left files.
+    /// `init` or `join`.
+    command: &'static str,
+    /// An earlier run of that command has left files.
     pub is_resumed: bool,
     /// The directories that this command has created, innermost first.
     created: Vec<PathBuf>,
@@ -196,7 +198,7 @@ pub struct EmptyMachine {
 }
 
 impl EmptyMachine {
-    pub async fn claim(config_file: &Path) -> anyhow::Result<EmptyMachine> {
+    pub async fn claim(config_file: &Path, command: &'static str) -> anyhow::Result<EmptyMachine> {
         let config_file = std::path::absolute(config_file)?;
         check_unconfigured(&config_file)?;
         let directory = config_file.parent().context("--config names no file")?;
@@ -209,8 +211,8 @@ impl EmptyMachine {
         }
         check_unconfigured(&config_file)?;
         check_writable(directory)?;
-        let is_resumed = unfinished_marker(&config_file).exists();
-        Ok(EmptyMachine { config_file, is_resumed, created, _lock: lock })
+        let is_resumed = check_unfinished(&config_file, command)?;
+        Ok(EmptyMachine { config_file, command, is_resumed, created, _lock: lock })
     }
 
     /// The checks that need no other node. They change nothing.
@@ -247,11 +249,8 @@ impl EmptyMachine {
 
     /// Comes before any other write.
     pub fn begin(&self, config: &Config) -> anyhow::Result<()> {
-        write(
-            &unfinished_marker(&self.config_file),
-            "# An init or join has begun. Repeat it to finish.",
-            Secrecy::Public,
-        )?;
+        let text = format!("# {} has begun. Repeat it to finish.", self.command);
+        write(&unfinished_marker(&self.config_file), &text, Secrecy::Public)?;
         make_directory(&config.data_dir).map(drop)
     }
 
@@ -266,7 +265,7 @@ impl EmptyMachine {
     /// The last write. It makes the machine a node in one step.
     pub fn finish(&self, draft: &ConfigDraft) -> anyhow::Result<()> {
         let marker = unfinished_marker(&self.config_file);
-        let heading = "# The daemon reads this file at its start. The manual's reference lists all keys.";
+        let heading = format!("# {} has written this file. The daemon reads it at its start.", self.command);
         write(
             &marker,
             &format!("{heading}\n{}", toml::to_string(&draft.table)?.trim_end()),

@@ -99,7 +99,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Token(command) => block_on(admin::token(command)),
         CliCommand::Remove(args) => block_on(admin::remove(args)),
         CliCommand::Nodes(args) => block_on(admin::run(&args, "SHOW NODES")),
-        CliCommand::Admin(args) => block_on(admin::run(&args.client, &args.statements.join(" "))),
+        CliCommand::Admin(args) => block_on(admin::admin(args)),
         CliCommand::Health(args) => block_on(health::run(args)),
         CliCommand::Man { directory } => manual::write_pages(Cli::command(), &directory),
         CliCommand::Completions { shell } => manual::print_completions(Cli::command(), shell),

@@ -13,6 +13,19 @@ pub fn unfinished_marker(config: &Path) -> PathBuf {
     path.into()
 }
 
+/// Whether `command` was interrupted here. Refuses if the other one was. The marker's first word tells which.
+pub fn check_unfinished(config: &Path, command: &str) -> anyhow::Result<bool> {
+    let marker = unfinished_marker(config);
+    let Ok(text) = std::fs::read_to_string(&marker) else { return Ok(false) };
+    match text.split_whitespace().nth(1) {
+        Some(other) if other != command => bail!(
+            "\"quorate {other}\" is unfinished on this machine; hint: repeat it, or delete {} and the keys beside it to start anew",
+            marker.display()
+        ),
+        _ => Ok(true),
+    }
+}
+
 /// Refuses a machine that has a configuration file.
 pub fn check_unconfigured(path: &Path) -> anyhow::Result<()> {
     if !path.exists() {

@@ -40,8 +40,8 @@ struct DirectoryState {
 }
 
 impl Directory {
-    /// Tells the transport what the file and the disk know.
-    pub fn load(config: &Config, peers: Arc<Peers>, now_ms: u64) -> Arc<Directory> {
+    /// Tells the transport what the configuration says.
+    pub fn new(config: &Config, peers: Arc<Peers>, now_ms: u64) -> Arc<Directory> {
         let (name, address) = (config.name.clone(), config.peer_address().to_string());
         let entry = |name: &str, address: &str| NodeAddress { name: name.into(), address: address.into() };
         let directory = Directory {
@@ -57,11 +57,13 @@ impl Directory {
             state: Mutex::default(),
             removed: CancellationToken::new(),
         };
-        directory.change(|state| {
-            state.stored = StoredMembers::load(&config.data_dir);
-            state.stored.cluster_name.clone_from(&config.cluster_name);
-        });
+        directory.change(|state| state.stored.cluster_name.clone_from(&config.cluster_name));
         Arc::new(directory)
+    }
+
+    /// Takes over what an earlier run has stored.
+    pub fn restore(&self, stored: StoredMembers) {
+        self.change(|state| (state.stored.book, state.stored.resolved) = (stored.book, stored.resolved));
     }
 
     pub fn attach(&self, ring: Ring) {
@@ -72,6 +74,9 @@ impl Directory {
         self.change(|state| {
             let removed = map.roster.removed.clone();
             state.stored.book.merge(AddressBook { removed, ..AddressBook::default() });
+            if let Some(cluster) = map.cluster {
+                state.stored.cluster = Some(cluster.to_string());
+            }
             state.map = map;
         });
     }

@@ -11,7 +11,7 @@ use crate::admin::{AdminContext, AdminError, removal};
 use crate::config::Config;
 use crate::wall_clock::unix_ms;
 use EnrolmentRefusal::{Refused, Unavailable, Unfinished};
-use quorate_model::roster::{Applicant, Fingerprint, token_id};
+use quorate_model::roster::{Applicant, Fingerprint, id_like, token_id};
 use quorate_model::{Command, CommandResult, NodeId, NodeRecord, PartitionMap};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_ring::Ring;
@@ -144,8 +144,11 @@ impl Admission {
         let cluster_key = self.config.cluster_key().map_err(unreadable)?;
         let admin_password = self.config.admin_password().map_err(unreadable)?;
 
-        let highest = self.link.directory.addresses().into_keys().max().unwrap_or_default();
-        applicant.record.id = NodeId(highest.0 + 1);
+        // Files may name nodes that the map does not know.
+        let known = self.link.directory.addresses();
+        let next = NodeId(known.keys().max().map_or(1, |last| last.0.saturating_add(1)));
+        applicant.record.id =
+            id_like(&applicant.record.name).filter(|id| !known.contains_key(id)).unwrap_or(next);
         let (name, token) = (applicant.record.name.clone(), token_id(&applicant.token));
         let id = match self
             .map

@@ -10,9 +10,11 @@ use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
 use quorate_transport::CERTIFICATE_FILE;
 use quorate_transport::authority::{self, Authority, CA_KEY_FILE};
-use quorate_transport::files::{self, Secrecy};
+use quorate_transport::certificate::CertificateFacts;
+use quorate_transport::files::Secrecy;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -40,6 +42,25 @@ pub fn key_holders(link: &EnrolmentLink, map: &MapHandle) -> BTreeSet<NodeId> {
     if voters.len() >= FEWEST_HOLDERS { voters } else { link.directory.addresses().into_keys().collect() }
 }
 
+/// For a node that was removed. It keeps the key unless a member confirms that it has one.
+pub async fn give_up_authority_key(link: &EnrolmentLink, tls_dir: &Path) {
+    let path = tls_dir.join(CA_KEY_FILE);
+    let members = link.directory.addresses().into_keys().collect();
+    if path.exists()
+        && (link.signers(&members).await.is_empty() || tokio::fs::remove_file(&path).await.is_err())
+    {
+        tracing::warn!(
+            "{} can sign certificates for any node of the cluster; hint: delete it",
+            path.display()
+        );
+    }
+}
+
+/// The seconds that a certificate still serves. One that was signed by a clock that was far ahead does not serve yet.
+fn usable_for(validity: Range<u64>, now: u64) -> u64 {
+    if validity.contains(&now) { validity.end - now } else { 0 }
+}
+
 impl CertificateKeeper {
     /// Runs until it is dropped.
     pub async fn run(self) {
@@ -51,8 +72,8 @@ impl CertificateKeeper {
         let mut renewal_error = None;
         loop {
             let mut unusable = self.reload().await.err();
-            let end = self.link.identity.certificate().not_after;
-            let left_s = end.saturating_sub(unix_ms() / 1000);
+            let CertificateFacts { not_before, not_after: end, .. } = self.link.identity.certificate();
+            let left_s = usable_for(not_before..end, unix_ms() / 1000);
             record_certificate_end(end);
             if left_s > self.lifetime_s / 3 {
                 renewal_error = None;
@@ -63,11 +84,9 @@ impl CertificateKeeper {
                 unusable = self.reload().await.err();
             }
             let ending = renewal_error.as_ref().filter(|_| left_s < WARN_BEFORE_S).map(|error| {
-                let ends = if left_s == 0 { "expired" } else { "expires" };
-                format!(
-                    "this node's certificate {ends} on {} and cannot be renewed: {error:#}",
-                    iso8601(end * 1000)
-                )
+                let (from, to) = (iso8601(not_before * 1000), iso8601(end * 1000));
+                let state = if left_s == 0 { "is not valid now" } else { "expires soon" };
+                format!("this node's certificate {state} ({from} to {to}) and cannot be renewed: {error:#}")
             });
             let warning =
                 unusable.map(|e| format!("the changed certificate files are not used: {e:#}")).or(ending);
@@ -91,8 +110,14 @@ impl CertificateKeeper {
     async fn renew(&self) -> anyhow::Result<()> {
         let request = EnrolmentRequest::Renew { lifetime_s: self.lifetime_s };
         // After a long absence the voters may be others.
-        let nodes = self.link.directory.addresses().into_keys().collect();
-        let pem = self.link.ask_for_pem(&nodes, &request).await.context(
+        let (own, others) =
+            self.link.directory.addresses().into_keys().partition(|n| *n == self.link.identity.node());
+        // The others first: it is their clocks that the certificate must satisfy.
+        let pem = match self.link.ask_for_pem(&others, &request).await {
+            None => self.link.ask_for_pem(&own, &request).await,
+            pem => pem,
+        };
+        let pem = pem.context(
             "no node that has the authority's key answers; hint: start the map's voters, or, if the authority is \
              your own, replace node.pem in tls_dir",
         )?;
@@ -121,8 +146,10 @@ impl CertificateKeeper {
     }
 
     async fn move_authority_key(&self, holders: &BTreeSet<NodeId>) -> anyhow::Result<()> {
-        let path = self.tls_dir.join(CA_KEY_FILE);
-        match (holders.contains(&self.link.identity.node()), tokio::fs::try_exists(&path).await?) {
+        let directory = self.tls_dir.clone();
+        // A damaged key is replaced like a missing one.
+        let has_key = tokio::task::spawn_blocking(move || Authority::load(&directory).is_ok()).await?;
+        match (holders.contains(&self.link.identity.node()), has_key) {
             (true, false) => {
                 let nodes = self.link.directory.addresses().into_keys().collect();
                 if let Some(key) = self.link.ask_for_pem(&nodes, &EnrolmentRequest::AuthorityKey).await {
@@ -137,7 +164,7 @@ impl CertificateKeeper {
                     && self.link.signers(holders).await == *holders
                     && key_holders(&self.link, &self.map) == *holders =>
             {
-                tokio::task::spawn_blocking(move || files::remove(&path)).await??;
+                tokio::fs::remove_file(self.tls_dir.join(CA_KEY_FILE)).await?;
                 tracing::info!("the map's voters hold the authority's key; this node has deleted its copy");
             }
             _ => {}
@@ -148,5 +175,13 @@ impl CertificateKeeper {
     async fn write(&self, file: &'static str, pem: String, secrecy: Secrecy) -> anyhow::Result<()> {
         let directory = self.tls_dir.clone();
         Ok(tokio::task::spawn_blocking(move || authority::write(&directory, file, &pem, secrecy)).await??)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_certificate_from_the_future_is_as_due_as_an_expired_one() {
+        assert_eq!([99, 100, 150, 201].map(|now| super::usable_for(100..200, now)), [0, 100, 50, 0]);
     }
 }

@@ -61,18 +61,19 @@ impl EnrolmentService {
         let Some((node, certificate)) = caller.and_then(|facts| Some((facts.node?, facts))) else {
             return Err(Refused("this needs the certificate of a node".to_owned()));
         };
-        if link.directory.is_removed(node) {
-            // This is how the node learns of it.
-            return Ok(EnrolmentResponse::Book(AddressBook {
-                removed: [node].into(),
-                ..AddressBook::default()
-            }));
-        }
         match request {
-            EnrolmentRequest::Greet { cluster, own } => {
-                if cluster.zip(link.identity.cluster()).is_some_and(|(theirs, ours)| theirs != ours) {
-                    return Err(Refused("it belongs to another cluster".to_owned()));
-                }
+            // Clusters that share an authority share ids too, so this comes before all that concerns an id.
+            EnrolmentRequest::Greet { cluster: Some(theirs), .. }
+                if link.identity.cluster().is_some_and(|ours| ours != theirs) =>
+            {
+                Err(Refused("it belongs to another cluster".to_owned()))
+            }
+            EnrolmentRequest::CanSign => Ok(EnrolmentResponse::CanSign(self.authority().await.is_ok())),
+            // This is how the node learns of it.
+            _ if link.directory.is_removed(node) => {
+                Ok(EnrolmentResponse::Book(AddressBook { removed: [node].into(), ..AddressBook::default() }))
+            }
+            EnrolmentRequest::Greet { own, .. } => {
                 let address = own.address.clone();
                 link.directory.merge(AddressBook { nodes: [(node, own)].into(), ..AddressBook::default() });
                 // The node has just started, so its name may have a new address.
@@ -87,7 +88,6 @@ impl EnrolmentService {
             _ if certificate.not_after < unix_ms() / 1000 => {
                 Err(Refused("the certificate has expired".to_owned()))
             }
-            EnrolmentRequest::CanSign => Ok(EnrolmentResponse::CanSign(self.authority().await.is_ok())),
             EnrolmentRequest::AuthorityKey if key_holders(link, map).contains(&node) => {
                 Ok(EnrolmentResponse::Pem(self.authority().await?.1))
             }

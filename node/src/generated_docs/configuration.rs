@@ -19,7 +19,8 @@ struct Field {
 #[test]
 fn page_is_current() {
     let mut page = ReferencePage::new("Configuration", "the doc comments in node/src/config.rs");
-    page.paragraph("`quorate node --config FILE` reads one TOML file at startup. Unknown keys are errors. A minimal file:");
+    page.paragraph("`quorate node --config FILE` reads one TOML file at startup. `quorate init` and `quorate join` write it. Unknown keys are\n\
+         errors. A minimal file for a cluster that is [set up by hand](../install-by-hand.md):");
     page.code("toml", MINIMAL);
     page.heading("Top level");
     let parsed = Value::try_from(toml::from_str::<Config>(MINIMAL).unwrap()).unwrap();
@@ -71,6 +72,7 @@ fn key_row(page: &mut ReferencePage, field: &Field, required: bool, value: Optio
     let kind = match field.rust_type {
         "u16" | "u32" | "u64" | "usize" => "integer",
         "bool" => "boolean",
+        "String" if value.is_some_and(Value::is_array) => "strings",
         "String" => "string",
         "PathBuf" => "path",
         "SocketAddr" => "address",

@@ -66,6 +66,13 @@ impl StartupCheck<'_> {
                             "{} of the partition map's voters have lost their copies of it, and too few intact copies remain",
                             emptied.len()
                         ));
+                    } else if begun.elapsed() >= REPORT_AFTER
+                        && self.voters.configs.iter().all(BTreeSet::is_empty)
+                    {
+                        self.report_fault(
+                            "this node is new or has lost its copy of the partition map, and no node that has one answers"
+                                .to_owned(),
+                        );
                     } else if begun.elapsed() >= REPORT_AFTER {
                         self.report_fault(
                             "the partition map has not been read yet: most of its voters are down, unreachable or in another cluster"

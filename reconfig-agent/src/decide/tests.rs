@@ -7,6 +7,7 @@ use quorate_model::position::{Relation, relate};
 use quorate_model::*;
 use std::collections::{BTreeMap, BTreeSet};
 
+mod departures;
 mod disks;
 mod explanations;
 mod majors;

@@ -288,3 +288,26 @@ fn a_probe_finds_a_dead_node_in_half_the_time_and_spares_a_live_one() {
     net.run(5_000);
     assert_eq!(net.accused(), set(&[3]));
 }
+
+#[test]
+fn a_node_is_watched_once_it_is_added_and_forgotten_once_it_is_removed() {
+    let mut net = Net::new(3);
+    net.run(10_000);
+    let set_nodes = |net: &mut Net, ids: &[u64]| {
+        net.ids = ids.iter().copied().map(NodeId).collect();
+        net.nodes.values_mut().for_each(|node| node.set_nodes(net.now, net.ids.clone()));
+    };
+    set_nodes(&mut net, &[1, 2, 3, 4]);
+    net.run(1_000);
+    net.start(4);
+    net.run(5_000);
+    assert_eq!(net.events, [], "a newcomer has time to start");
+    net.kill(4);
+    net.run(1_000);
+    assert_eq!(net.suspects(2), [4]);
+    set_nodes(&mut net, &[1, 2, 3]);
+    net.events.clear();
+    net.run(10_000);
+    assert!(net.events.is_empty() && net.flying.iter().all(|(_, to, _)| to.0 != 4), "{:?}", net.events);
+    assert_eq!(net.nodes[&NodeId(1)].view(net.now, &BTreeSet::new()).len(), 3);
+}

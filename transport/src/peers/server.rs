@@ -12,6 +12,7 @@ use crate::{PeerStream, Peers, RpcError, StreamKind};
 use bytes::Bytes;
 use quorate_model::{ClusterId, NodeId};
 use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
@@ -55,8 +56,11 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
         let peers = peers.clone();
         connections.spawn(async move {
             let _permit = permit;
-            if let Err(error) = serve_connection(&peers, tcp).await {
-                tracing::info!(node = %peers.me(), %error, "refused a connection");
+            match serve_connection(&peers, tcp).await {
+                Ok(()) => {}
+                // Callers ask several nodes at once and hang up on the slower ones.
+                Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {}
+                Err(error) => tracing::info!(node = %peers.me(), %error, "refused a connection"),
             }
         });
     }

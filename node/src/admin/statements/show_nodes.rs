@@ -34,6 +34,7 @@ const COLUMNS: &[Column] = &[
     text("postgres", "Installed PostgreSQL majors. NULL until every node runs 0.3 or later."),
     text("collations", "Collation library versions for each major."),
     text("settings", "ok, or the values in its file that the cluster's settings override."),
+    text("id", "Its id, by which the log names it. A machine that replaces it gets another."),
     text("membership", "member; joining until its daemon has first started; or leaving, with the next step."),
 ];
 
@@ -91,6 +92,7 @@ fn rows(
                 map.installed_majors(node.id).map(postgres::list).into(),
                 collations(map, node.id).into(),
                 map.ignored_file_values(node.id).unwrap_or_else(|| "ok".to_owned()).into(),
+                node.id.to_string().into(),
                 membership.into(),
             ]
         })

@@ -4,5 +4,6 @@
 
 mod fake;
 mod majors;
+mod membership;
 mod protocol;
 mod statements;

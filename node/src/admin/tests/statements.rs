@@ -31,7 +31,7 @@ async fn columns_are_as_promised() {
     for (statement, promised) in [
         (
             "SHOW NODES",
-            "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings",
+            "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership",
         ),
         (
             "SHOW DATABASES",
@@ -53,6 +53,9 @@ async fn columns_are_as_promised() {
             "replica, node, role, state, position, counts_in, would_cover, could_lead, why",
         ),
         ("SHOW FAILPOINTS", "name"),
+        ("SHOW TOKENS", "id, expires, uses_left, created_by"),
+        ("CREATE TOKEN", "token, id"),
+        ("REMOVE NODE n1", "node, membership"),
         ("CREATE DATABASE a.b", "operation"),
         ("DROP DATABASE a.b", "operation"),
         ("SWITCHOVER DATABASE a.b", "operation"),

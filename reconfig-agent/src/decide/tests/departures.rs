@@ -1,0 +1,101 @@
+//! Nodes that stop or are removed.
+
+use super::*;
+use crate::decide::handover::{self, HandoverStep, ReportsByNode};
+use crate::decide::removal::{self, RemovalStep, last_safe_copy};
+
+fn idle(nodes: u64) -> World {
+    let mut world = World::new(nodes);
+    world.run_until("idle", |w| w.db().operation.is_none());
+    world
+}
+
+fn reports(world: &mut World) -> ReportsByNode {
+    let running = world.map.nodes.keys().filter(|node| !world.down.contains_key(node));
+    let mut all: ReportsByNode = running.map(|node| (*node, Vec::new())).collect();
+    for latest in world.reports().into_values() {
+        all.entry(latest.report.node).or_default().push(latest.report);
+    }
+    all
+}
+
+fn is_needed(world: &mut World, node: u64) -> bool {
+    let reports = reports(world);
+    last_safe_copy(world.db(), NodeId(node), &reports).is_some()
+}
+
+#[test]
+fn a_primary_goes_only_to_a_node_that_stays() {
+    let mut world = idle(4);
+    let mut reports = reports(&mut world);
+    let step = |me, reports: &_| handover::next_step(&world.map, world.db(), NodeId(me), reports);
+    assert_eq!([step(2, &reports), step(4, &reports)], [HandoverStep::Done, HandoverStep::Done]);
+    assert_eq!(step(1, &reports), HandoverStep::Switchover(NodeId(2)));
+    reports.remove(&NodeId(2));
+    assert_eq!(step(1, &reports), HandoverStep::Switchover(NodeId(3)));
+    reports.remove(&NodeId(3));
+    assert!(matches!(step(1, &reports), HandoverStep::Impossible(_)));
+}
+
+#[test]
+fn the_primary_of_a_leaving_node_is_switched_and_then_moved() {
+    let mut world = idle(4);
+    let (leaver, database, now_ms) = (NodeId(1), world.id, world.now);
+    world.map.apply(Command::BeginRemoval(leaver)).unwrap();
+    for _ in 0..2 {
+        let reports = reports(&mut world);
+        let command = match removal::next_step(
+            &world.map,
+            world.db(),
+            leaver,
+            &reports,
+            &reports.keys().copied().collect(),
+        ) {
+            RemovalStep::Switchover(to) => Command::BeginSwitchover { database, to: Some(to), now_ms },
+            RemovalStep::Move(to) => Command::BeginMove { database, from: leaver, to, now_ms },
+            RemovalStep::Wait(why) => panic!("{why}"),
+        };
+        world.map.apply(command).unwrap();
+        world.run_until("whole", |w| w.db().operation.is_none() && w.is_whole());
+        assert!(world.commit());
+    }
+    assert!(world.map.is_vacated(leaver));
+}
+
+#[test]
+fn the_replica_of_a_lost_node_is_given_up_without_the_usual_delay() {
+    for nodes in [3, 4] {
+        let mut world = idle(nodes);
+        world.lose_node(3);
+        let lost_at = world.now;
+        assert!(!is_needed(&mut world, 3));
+        world.map.apply(Command::BeginRemoval(NodeId(3))).unwrap();
+        world.run_until("vacated", |w| {
+            w.map.is_vacated(NodeId(3)) && w.db().replicas.len() as u64 == nodes - 1
+        });
+        assert!(world.now - lost_at < world.timers.replace_after);
+        assert!(world.commit());
+    }
+}
+
+/// The removal may have begun before the second loss.
+#[test]
+fn a_replica_that_an_election_needs_stays() {
+    let mut world = idle(5);
+    assert!(world.commit());
+    world.map.apply(Command::BeginRemoval(NodeId(2))).unwrap();
+    world.lose_node(1);
+    world.lose_node(2);
+    world.run_for(2 * world.timers.replace_after);
+    assert!(!world.map.is_vacated(NodeId(2)));
+    assert_eq!([1, 2, 3, 4].map(|node| is_needed(&mut world, node)), [true, true, true, false]);
+}
+
+#[test]
+fn a_primary_without_a_follower_is_the_last_safe_copy() {
+    let mut world = idle(3);
+    assert!(!is_needed(&mut world, 1));
+    world.lose_node(2);
+    world.lose_node(3);
+    assert_eq!([1, 2].map(|node| is_needed(&mut world, node)), [true, false]);
+}
