@@ -28,6 +28,7 @@ SEEDS ?= 100
 FROM ?= 1
 
 .PHONY: help setup build demo test test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
+.PHONY: up down chaos
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -44,6 +45,13 @@ demo: ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR
 	@scripts/setup --no-python
 	$(CARGO) build --release --workspace --bin quorate
 	@echo; exec $(QUORATE) demo $(ARGS)
+
+up: ## five nodes in containers; prints how to connect (ARGS=--offline: never ask a registry)
+	@docker/make-image $(ARGS)
+	@docker/up
+
+down: ## remove the containers and keep their data (ARGS=-v: delete it too)
+	@docker/compose --profile spare down $(ARGS)
 
 test: ## everything: unit and cluster tests, and beside them the model, fuzzing, simulation and lints
 	@scripts/setup --build-only
@@ -77,6 +85,13 @@ faults: ## N random faults against a real cluster, with a ledger of what clients
 	@scripts/setup --no-python
 	$(CARGO) build --workspace --bins
 	$(CARGO_TARGET_DIR)/debug/faults $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+chaos: ## N random faults against the containers of docker/, with the same ledger (N=22 or MINUTES=30, SEED=7; RECORD=1: to docs/benchmarks.md)
+	@scripts/setup --build-only --containers
+	$(CARGO) build --workspace --bin chaos $(if $(QUORATE_BIN),,--bin quorate)
+	$(CARGO_TARGET_DIR)/debug/chaos $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
+		$(if $(RECORD),--document integration/benchmarks/chaos.md) $(ARGS)
+	$(if $(RECORD),$(CARGO) xtask docs)
 
 sessions: ## SEEDS programs of random sessions, through Quorate and on plain PostgreSQL (SEEDS=100 FROM=1 ARGS='--mode session')
 	@scripts/setup --no-python

@@ -11,9 +11,7 @@ ARG DEBIAN=debian:bookworm-slim
 FROM ${BASE} AS offline
 COPY docker/entrypoint target/release/quorat[e] /usr/local/bin/
 ENV QUORATE_CONFIG=/var/lib/quorate/config/node.toml QUORATE_DATA_DIR=/var/lib/quorate/data
-EXPOSE 6432 6532 6632 6632/udp 6732
 ENTRYPOINT ["entrypoint"]
-CMD ["node"]
 
 FROM ${RUST} AS build
 WORKDIR /src
@@ -30,6 +28,4 @@ RUN mkdir -p /etc/postgresql-common \
 COPY docker/entrypoint /usr/local/bin/
 COPY --from=build /quorate /usr/local/bin/
 ENV QUORATE_CONFIG=/var/lib/quorate/config/node.toml QUORATE_DATA_DIR=/var/lib/quorate/data LANG=C.UTF-8
-EXPOSE 6432 6532 6632 6632/udp 6732
 ENTRYPOINT ["entrypoint"]
-CMD ["node"]

@@ -32,9 +32,10 @@ x-node: &node
   cap_drop: [ALL]
   cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID, SYS_PTRACE]
   security_opt: ["no-new-privileges:true"]
-  # The name of a stopped container must fail at once, and not be asked for outside.
-  dns: ${QUORATE_DNS:-127.0.0.1}
+  # The name of a stopped container must fail at once. With ndots set, Docker does not ask for such a name outside.
+  dns_opt: ["ndots:1"]
   dns_search: .
+  dns: ${QUORATE_DNS:-127.0.0.1}
   logging:
     driver: json-file
     options: { max-size: 20m, max-file: "3" }

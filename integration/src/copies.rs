@@ -12,6 +12,10 @@ use tokio_postgres::{Client, Config, Error, NoTls};
 /// Limit for secondaries to finish replay after writes have stopped.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
 
+/// The ledger's row count and checksum, as one text.
+pub const LEDGER_DIGEST: &str = "SELECT count(*) || ' rows, hash ' || \
+    coalesce(sum(hashint8(client * 1000000000::bigint + seq)), 0) FROM ledger";
+
 /// Waits until all replicas return the same text for `sql`. Writes must have stopped.
 pub async fn agree(view: &DatabaseView, sql: &str) -> anyhow::Result<String> {
     wait::until("all replicas are equal", CATCH_UP_LIMIT, async || {
@@ -30,8 +34,7 @@ pub async fn agree(view: &DatabaseView, sql: &str) -> anyhow::Result<String> {
 
 /// Compares the ledger table across replicas by row count and checksum.
 pub async fn ledgers_agree(view: &DatabaseView) -> anyhow::Result<String> {
-    agree(view, "SELECT count(*) || ' rows, hash ' || coalesce(sum(hashint8(client * 1000000000::bigint + seq)), 0) FROM ledger")
-        .await
+    agree(view, LEDGER_DIGEST).await
 }
 
 /// Waits for a healthy database, ends the ledger, verifies it and compares the replicas.

@@ -6,8 +6,10 @@
 
 pub mod admin;
 pub mod binaries;
+pub mod chaos;
 pub mod cluster;
 pub mod cluster_settings;
+pub mod containers;
 pub mod copies;
 pub mod disks;
 pub mod document;

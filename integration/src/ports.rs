@@ -30,7 +30,7 @@ pub fn free_one() -> anyhow::Result<u16> {
     free_base(1)
 }
 
-fn is_free(port: u16) -> bool {
+pub fn is_free(port: u16) -> bool {
     let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
     TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
 }

@@ -166,7 +166,7 @@ struct Window {
 impl Window {
     fn outcome(self, verdict: &LedgerVerdict) -> FaultTiming {
         FaultTiming {
-            kind: self.kind,
+            kind: self.kind.name(),
             gap: verdict.acks.longest(self.from, self.until).duration(),
             healed_after: self.healed_after,
         }

@@ -1,6 +1,5 @@
 //! The summary of a fault run.
 
-use super::ClusterFaultKind;
 use crate::gaps::Distribution;
 use crate::ledger::LedgerVerdict;
 use comfy_table::{CellAlignment, Table, presets};
@@ -10,7 +9,7 @@ use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct FaultTiming {
-    pub kind: ClusterFaultKind,
+    pub kind: &'static str,
     /// The longest time without an acknowledged commit.
     pub gap: Duration,
     /// From the end of the fault until the database was healthy.
@@ -30,7 +29,7 @@ pub struct FaultReport {
     pub missed: usize,
     /// How often an audit met a standby that streamed while it refused SQL.
     pub without_sql: usize,
-    by_kind: BTreeMap<ClusterFaultKind, (Distribution, Distribution)>,
+    by_kind: BTreeMap<&'static str, (Distribution, Distribution)>,
 }
 
 impl FaultReport {
@@ -48,10 +47,9 @@ impl FaultReport {
             heals.record(outcome.healed_after);
         }
     }
-}
 
-impl fmt::Display for FaultReport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Gaps and recovery times by kind, in Markdown.
+    pub fn table(&self) -> Table {
         let mut table = Table::new();
         table.load_preset(presets::ASCII_MARKDOWN);
         table.set_header(["fault", "times", "gap p50", "gap p99", "gap max", "healed p50", "healed max"]);
@@ -60,7 +58,7 @@ impl fmt::Display for FaultReport {
         }
         for (kind, (gaps, heals)) in &self.by_kind {
             table.add_row([
-                kind.name().to_owned(),
+                (*kind).to_owned(),
                 gaps.count().to_string(),
                 ms(gaps.quantile(0.5)),
                 ms(gaps.quantile(0.99)),
@@ -69,13 +67,22 @@ impl fmt::Display for FaultReport {
                 ms(heals.max()),
             ]);
         }
-        writeln!(f, "{table}")?;
-        writeln!(f, "attempts repeated {}, standbys audited without SQL {}", self.missed, self.without_sql)?;
-        write!(
-            f,
+        table
+    }
+
+    pub fn totals(&self) -> String {
+        format!(
             "faults {}, acknowledged {}, lost {}, stale {} of {} reads, failed {}, unknown {}",
             self.faults, self.acknowledged, self.lost, self.stale, self.reads, self.failed, self.unknown
         )
+    }
+}
+
+impl fmt::Display for FaultReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.table())?;
+        writeln!(f, "attempts repeated {}, standbys audited without SQL {}", self.missed, self.without_sql)?;
+        f.write_str(&self.totals())
     }
 }
 

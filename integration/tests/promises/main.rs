@@ -9,6 +9,7 @@ mod admin;
 mod alter_cluster;
 mod commit;
 mod confirm;
+mod containers;
 mod coordinator_loss;
 mod cut_node;
 mod drivers;

@@ -1,0 +1,93 @@
+//! Runs Docker's command line, and reads the state of a container.
+
+use crate::binaries;
+use anyhow::{Context, ensure};
+use serde_json::Value;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+
+/// Longer than the compose file's `stop_grace_period`.
+pub const COMMAND_LIMIT: Duration = Duration::from_secs(180);
+
+/// Why containers cannot be tested on this machine, if so.
+pub fn obstacle() -> Option<&'static str> {
+    let works = |program: &str, arguments: &[&str]| {
+        let output = std::process::Command::new(program).args(arguments).output();
+        output.is_ok_and(|output| output.status.success())
+    };
+    if !works("timeout", &["60", "docker", "info"]) {
+        Some("no Docker engine answers")
+    } else if !binaries::is_root() && !works("sudo", &["-n", "true"]) {
+        Some("making the base image and cutting networks need root, or sudo without a password")
+    } else {
+        None
+    }
+}
+
+/// Returns the trimmed standard output of a command that must succeed.
+pub async fn output(command: &mut Command, limit: Duration) -> anyhow::Result<String> {
+    let plain = command.as_std();
+    let words: Vec<_> =
+        [plain.get_program()].into_iter().chain(plain.get_args()).map(|w| w.to_string_lossy()).collect();
+    let line = words.join(" ");
+    let ended = tokio::time::timeout(limit, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    let ended = ended.with_context(|| format!("{line}: no end within {limit:?}"))?.context(line.clone())?;
+    let (stdout, stderr) = (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    ensure!(ended.status.success(), "{line}: {}\n{stdout}{stderr}", ended.status);
+    Ok(stdout.trim().to_owned())
+}
+
+pub async fn docker(arguments: &[&str]) -> anyhow::Result<String> {
+    output(Command::new("docker").args(arguments), COMMAND_LIMIT).await
+}
+
+/// A container's log, both streams together. `tail` is a number of lines, or `all`.
+pub async fn log(container: &str, tail: &str) -> anyhow::Result<String> {
+    let script = r#"exec docker logs --tail "$1" "$0" 2>&1"#;
+    output(Command::new("sh").args(["-c", script, container, tail]), COMMAND_LIMIT).await
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ContainerState {
+    pub id: String,
+    /// The compose file's service, which is also the node's name.
+    pub node: String,
+    /// `running`, `paused`, `exited` and so on.
+    pub status: String,
+    /// The health check's verdict.
+    pub health: String,
+    pub exit_code: i64,
+    pub pid: i64,
+    pub started_at: String,
+    /// By the restart policy, since the last start by a command.
+    pub restarts: i64,
+    /// Empty unless it runs.
+    pub address: String,
+}
+
+pub async fn inspect(containers: &[&str]) -> anyhow::Result<Vec<ContainerState>> {
+    if containers.is_empty() {
+        return Ok(Vec::new());
+    }
+    let listed = docker(&[&["container", "inspect"], containers].concat()).await?;
+    Ok(serde_json::from_str::<Vec<Value>>(&listed)?.iter().map(state).collect())
+}
+
+fn state(container: &Value) -> ContainerState {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let number = |value: &Value| value.as_i64().unwrap_or_default();
+    let state = &container["State"];
+    let network = container["NetworkSettings"]["Networks"].as_object().and_then(|all| all.values().next());
+    ContainerState {
+        id: text(&container["Id"]),
+        node: text(&container["Config"]["Labels"]["com.docker.compose.service"]),
+        status: text(&state["Status"]),
+        health: text(&state["Health"]["Status"]),
+        exit_code: number(&state["ExitCode"]),
+        pid: number(&state["Pid"]),
+        started_at: text(&state["StartedAt"]),
+        restarts: number(&container["RestartCount"]),
+        address: network.map(|network| text(&network["IPAddress"])).unwrap_or_default(),
+    }
+}

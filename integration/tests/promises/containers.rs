@@ -1,0 +1,167 @@
+//! Promise: the compose file leads to an open database. Its containers keep their identity and data when they are
+//! recreated, more can be added, and no fault of `make chaos` loses a commit.
+
+use anyhow::{Context, ensure};
+use futures::future::try_join_all;
+use quorate_integration::chaos::{self, ChaosKind, ChaosOptions};
+use quorate_integration::containers::engine::{self, docker};
+use quorate_integration::containers::{ComposeCluster, EMPTY_VOLUME, HEAL_LIMIT, NODES, REPLACE_NODE, SPARE};
+use quorate_integration::faults::FaultReport;
+use quorate_integration::ledger::LedgerPlan;
+use quorate_integration::{Ledger, binaries, harness, wait};
+use std::time::{Duration, Instant};
+
+/// With the start and the end of the containers, about three minutes.
+const SMOKE: Duration = Duration::from_secs(150);
+const ADD_NODE: &str = "docker compose up -d n6";
+const REMOVE_NODE: [&str; 3] = [
+    "docker compose exec -T n1 quorate remove n6",
+    "docker compose rm --stop --force n6",
+    "docker volume rm quorate_n6",
+];
+
+fn with_containers(body: impl AsyncFnOnce(&ComposeCluster) -> anyhow::Result<()>) {
+    if let Some(obstacle) = engine::obstacle() {
+        eprintln!("left out: {obstacle}");
+        return;
+    }
+    let outcome = harness::block_on(async {
+        let cluster = ComposeCluster::build().await?;
+        let steps = async {
+            let printed = step("up to the first login", cluster.up()).await?;
+            ensure!(printed.contains(&cluster.app("n1").url()), "no connection string in: {printed}");
+            body(&cluster).await
+        };
+        let outcome = steps.await;
+        cluster.finish(outcome).await
+    });
+    if let Err(error) = outcome {
+        panic!("{error:#}");
+    }
+}
+
+async fn step<T>(name: &'static str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let began = Instant::now();
+    let value = work.await.context(name)?;
+    eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f64());
+    Ok(value)
+}
+
+#[test]
+fn the_manual_has_the_commands_that_are_tested() {
+    let manual = std::fs::read_to_string(binaries::sources().join("../docs/containers.md")).unwrap();
+    for command in EMPTY_VOLUME.into_iter().chain([REPLACE_NODE, ADD_NODE]).chain(REMOVE_NODE) {
+        assert!(manual.lines().any(|line| line.split("  #").next().unwrap().trim() == command), "{command}");
+    }
+}
+
+#[test]
+fn containers_keep_their_identity_and_data() {
+    with_containers(async |cluster| {
+        cluster.wait_whole(&NODES).await?;
+        let domains: Vec<String> =
+            cluster.admin("n1").await?.nodes().await?.into_iter().map(|n| n.fault_domain).collect();
+        ensure!((1..=5).all(|n| domains.contains(&format!("fd{n}"))), "{domains:?}");
+        let ids = node_ids(cluster).await?;
+
+        let rows = step("stop of the primary", a_stop_is_a_switchover(cluster)).await?;
+        let is_as_before = async || {
+            cluster.wait_whole(&NODES).await?;
+            ensure!(node_ids(cluster).await? == ids, "the ids were {ids:?}");
+            ensure!(cluster.ledgers_agree(&NODES).await? == rows, "the ledger had {rows}");
+            Ok(())
+        };
+        step("a majority at other addresses", async {
+            eprintln!("{:?}", cluster.recreate_elsewhere(&["n1", "n3", "n5"]).await?);
+            is_as_before().await
+        })
+        .await?;
+        step("down and up", async {
+            cluster.ensure_no_panics().await?;
+            cluster.compose(&["--profile", "spare", "down"]).await?;
+            ensure!(cluster.containers().await?.is_empty(), "containers are left");
+            cluster.up().await?;
+            is_as_before().await
+        })
+        .await?;
+        step("a sixth container", a_sixth_comes_and_goes(cluster)).await?;
+        step("an emptied founder", an_emptied_founder_waits(cluster)).await
+    });
+}
+
+async fn node_ids(cluster: &ComposeCluster) -> anyhow::Result<Vec<i64>> {
+    try_join_all(NODES.map(|node| cluster.node_id(node))).await
+}
+
+/// Returns the digest of the rows that were written meanwhile.
+async fn a_stop_is_a_switchover(cluster: &ComposeCluster) -> anyhow::Result<String> {
+    let primary = cluster.wait_whole(&NODES).await?.primary()?.node.clone();
+    let other = NODES.into_iter().find(|node| *node != primary).unwrap();
+    let ledger = Ledger::begin(LedgerPlan::over(&[cluster.app(other)], 2)).await?;
+    let admin = cluster.admin(other).await?;
+    let earlier = admin.rows("SHOW EVENTS").await?;
+
+    let container = cluster.container(&primary).await?;
+    docker(&["stop", &container.id]).await?;
+    let stopped = cluster.expect_status(&primary, "exited").await?;
+    ensure!(stopped.exit_code == 0, "{stopped:?}");
+    ledger.progress(20, HEAL_LIMIT).await?;
+    let first = wait::until("a new primary's event", HEAL_LIMIT, async || {
+        let mut events = admin.rows("SHOW EVENTS").await?;
+        events.retain(|row| !earlier.contains(row));
+        events.sort_by_key(|row| row.number::<u64>("id").unwrap());
+        let mut kinds = events.iter().map(|row| row.text("event").unwrap());
+        Ok(kinds.find(|kind| kind == "switchover" || kind == "failover").ok_or(events.clone()))
+    });
+    ensure!(first.await? == "switchover", "the stop was a failover");
+
+    docker(&["start", &container.id]).await?;
+    cluster.wait_whole(&NODES).await?;
+    ledger.end(&cluster.app(other)).await?.verify()?;
+    cluster.ledgers_agree(&NODES).await
+}
+
+async fn a_sixth_comes_and_goes(cluster: &ComposeCluster) -> anyhow::Result<()> {
+    cluster.as_in_manual(ADD_NODE, SPARE).await?;
+    cluster.wait_whole(&[&NODES[..], &[SPARE]].concat()).await?;
+    wait::until("the health checks", HEAL_LIMIT, async || {
+        let containers = cluster.containers().await?;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        Ok(if containers.iter().all(|c| c.health == "healthy") { Ok(()) } else { Err(containers) })
+    })
+    .await?;
+    for line in REMOVE_NODE {
+        cluster.as_in_manual(line, SPARE).await?;
+    }
+    cluster.wait_whole(&NODES).await.map(drop)
+}
+
+/// n1 must not found a second cluster, and SIGTERM must end its wait.
+async fn an_emptied_founder_waits(cluster: &ComposeCluster) -> anyhow::Result<()> {
+    cluster.empty_volume("n1").await?;
+    ensure!(cluster.node_id("n1").await.is_err(), "the emptied n1 has a configuration");
+    docker(&["stop", &cluster.container("n1").await?.id]).await?;
+    let stopped = cluster.expect_status("n1", "exited").await?;
+    ensure!(stopped.exit_code == 0, "{stopped:?}");
+    Ok(())
+}
+
+#[test]
+fn chaos_of_every_kind_loses_nothing_and_a_planted_loss_is_caught() {
+    let seed = std::env::var("SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(rand::random);
+    eprintln!("SEED={seed}");
+    with_containers(async |cluster| {
+        let kinds = ChaosKind::all().to_vec();
+        let smoke = ChaosOptions { seed, count: kinds.len(), kinds, time: SMOKE, plant_loss: false };
+        let mut report = FaultReport::default();
+        chaos::run(cluster, &smoke, &mut report).await?;
+        eprintln!("{}\n{}", report.table(), report.totals());
+
+        let kinds = vec![ChaosKind::PauseOther];
+        let planted = ChaosOptions { seed, count: 1, kinds, time: Duration::ZERO, plant_loss: true };
+        let outcome = chaos::run(cluster, &planted, &mut report).await;
+        let error = outcome.err().context("the planted loss was not noticed")?;
+        ensure!(error.to_string().contains("acknowledged rows are lost"), "{error:#}");
+        Ok(())
+    });
+}
