@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 /// With the start and the end of the containers, about three minutes.
 const SMOKE: Duration = Duration::from_secs(150);
+const NEW_TOKEN: &str = "docker compose exec -T n2 quorate token create --valid forever --token-file /var/lib/quorate-token/token";
 const ADD_NODE: &str = "docker compose up -d n6";
 const REMOVE_NODE: [&str; 3] = [
     "docker compose exec -T n1 quorate remove n6",
@@ -50,7 +51,7 @@ async fn step<T>(name: &'static str, work: impl Future<Output = anyhow::Result<T
 #[test]
 fn the_manual_has_the_commands_that_are_tested() {
     let manual = std::fs::read_to_string(binaries::sources().join("../docs/containers.md")).unwrap();
-    for command in EMPTY_VOLUME.into_iter().chain([REPLACE_NODE, ADD_NODE]).chain(REMOVE_NODE) {
+    for command in EMPTY_VOLUME.into_iter().chain([REPLACE_NODE, NEW_TOKEN, ADD_NODE]).chain(REMOVE_NODE) {
         assert!(manual.lines().any(|line| line.split("  #").next().unwrap().trim() == command), "{command}");
     }
 }
@@ -122,6 +123,7 @@ async fn a_stop_is_a_switchover(cluster: &ComposeCluster) -> anyhow::Result<Stri
 }
 
 async fn a_sixth_comes_and_goes(cluster: &ComposeCluster) -> anyhow::Result<()> {
+    cluster.as_in_manual(NEW_TOKEN, SPARE).await?;
     cluster.as_in_manual(ADD_NODE, SPARE).await?;
     cluster.wait_whole(&[&NODES[..], &[SPARE]].concat()).await?;
     wait::until("the health checks", HEAL_LIMIT, async || {
