@@ -11,6 +11,7 @@ mod certificates;
 mod cold_start;
 mod commit;
 mod confirm;
+mod containers;
 mod coordinator_loss;
 mod cut_node;
 mod drivers;
