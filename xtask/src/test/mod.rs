@@ -18,7 +18,7 @@ use std::time::Instant;
 
 const FUZZ_SECONDS: &str = "30";
 const SIM_SECONDS: &str = "150";
-const SETUP_FOR_CLUSTERS: [&str; 2] = ["--drivers", "--majors"];
+const SETUP_FOR_CLUSTERS: [&str; 3] = ["--drivers", "--majors", "--containers"];
 
 pub fn run(selection: &[&str]) -> anyhow::Result<()> {
     let began = Instant::now();
