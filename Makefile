@@ -40,6 +40,10 @@ build: ## compile the daemon
 	$(CARGO) build --release --workspace --bin quorate
 	-@[ $(QUORATE) -ef $(DAEMON_LINK) ] || { mkdir -p $(dir $(DAEMON_LINK)) && ln -sf $(abspath $(QUORATE)) $(DAEMON_LINK); }
 
+.PHONY: packages
+packages: $(if $(QUORATE_BIN),,build) ## a .deb and an .rpm in target/packages (QUORATE_BIN=FILE: of that daemon, without a build)
+	@packages/build $(or $(QUORATE_BIN),$(QUORATE)) $(CARGO_TARGET_DIR)/packages
+
 demo: ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR --fresh')
 	@scripts/setup --no-python
 	$(CARGO) build --release --workspace --bin quorate
