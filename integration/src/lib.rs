@@ -22,6 +22,7 @@ pub mod leftovers;
 pub mod links;
 pub mod logs;
 pub mod long_records;
+pub mod machines;
 pub mod nemesis;
 mod node;
 pub mod operations;

@@ -16,6 +16,7 @@ mod false_alarm;
 mod faults;
 mod force_recover;
 mod idle_sessions;
+mod install;
 mod ledger;
 mod lose_disk;
 mod lose_node;
