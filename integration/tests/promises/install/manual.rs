@@ -26,7 +26,7 @@ fn every_command_of_the_manual_works() {
         add_and_move(&mut reader).await?;
         restart(&mut reader).await?;
         change_address(&mut reader).await?;
-        settings(&mut reader).await?;
+        reader.follow("Cluster settings").await?;
         lost_quorum(&mut reader).await?;
         replace_founder(&mut reader).await?;
         remove(&mut reader).await?;
@@ -146,17 +146,8 @@ async fn change_address(reader: &mut Reader<'_>) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    reader.check_data().await.map(drop)
-}
-
-async fn settings(reader: &mut Reader<'_>) -> anyhow::Result<()> {
-    reader.follow("Cluster settings").await?;
-    eventually("the settings are applied", async || {
-        let settings = lines(reader.desk, "SHOW CLUSTER", &["state", "setting", "detail"]).await?;
-        ensure!(settings.iter().all(|line| line.starts_with("applied")), "{settings:?}");
-        Ok(())
-    })
-    .await?;
+    // Before its restart, n2 heard nobody and suspected all.
+    wait_members(reader.desk, &FOUR).await?;
     reader.check_data().await.map(drop)
 }
 

@@ -41,7 +41,7 @@ impl<'a> Reader<'a> {
                     self.desk.put("statement", statement.as_bytes())?;
                     let reply = self.desk.run("sudo quorate admin \"$(cat statement)\"").await?;
                     eprintln!("{statement}\n{reply}");
-                    self.wait_operations().await?;
+                    self.wait_changes().await?;
                 }
             }
             ManualBlock::Toml(lines) => {
@@ -71,12 +71,16 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    async fn wait_operations(&self) -> anyhow::Result<()> {
-        let operations = eventually("the operations end", async || {
+    /// Waits until no operation runs and the cluster's settings are applied.
+    async fn wait_changes(&self) -> anyhow::Result<()> {
+        let operations = eventually("the changes end", async || {
             let operations =
                 cluster_view::lines(self.desk, "SHOW OPERATIONS", &["state", "kind", "step", "error"])
                     .await?;
             ensure!(!operations.iter().any(|line| line.starts_with("running")), "{operations:?}");
+            let settings =
+                cluster_view::lines(self.desk, "SHOW CLUSTER", &["state", "setting", "detail"]).await?;
+            ensure!(settings.iter().all(|line| line.starts_with("applied")), "{settings:?}");
             Ok(operations)
         })
         .await?;

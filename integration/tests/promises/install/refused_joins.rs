@@ -109,7 +109,7 @@ impl Scene<'_> {
         refused(&format!("{start}.{secret}"), "token").await
     }
 
-    /// Closes the peer port of the joiner, and of a member that the token does not name, to the other.
+    /// Closes the peer port in each direction between the joiner and a member that the token does not name.
     async fn closed_ports(&self) -> anyhow::Result<()> {
         for (closed, other) in [(self.joiner, self.member), (self.member, self.joiner)] {
             for protocol in ["tcp", "udp"] {
