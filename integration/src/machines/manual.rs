@@ -18,8 +18,10 @@ pub enum ManualBlock {
     Console(Vec<ManualCommand>),
     /// Statements for the admin port, one a line.
     Sql(Vec<String>),
-    /// Lines to add to node.toml.
+    /// Lines of node.toml.
     Toml(String),
+    /// A shell script without prompts.
+    Script(String),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -73,7 +75,8 @@ impl ManualBlock {
             "console" => ManualBlock::Console(commands(lines)?),
             "sql" => ManualBlock::Sql(lines.iter().map(|line| line.to_string()).collect()),
             "toml" => ManualBlock::Toml(lines.join("\n")),
-            other => bail!("a block of {other:?} cannot be run; use console, sql or toml"),
+            "sh" => ManualBlock::Script(lines.join("\n")),
+            other => bail!("a block of {other:?} cannot be run; use console, sql, toml or sh"),
         })
     }
 }
@@ -135,7 +138,7 @@ mod tests {
         page.take("A")?;
         assert!(page.take("A").is_err() && page.verify_all_taken().is_err());
         page.take("B")?;
-        assert!(ManualPage::parse("p", "```sh\nls\n```").is_err());
+        assert!(ManualPage::parse("p", "```bash\nls\n```").is_err());
         page.verify_all_taken()
     }
 }

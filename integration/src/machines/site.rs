@@ -2,7 +2,7 @@
 
 use super::machine::TestMachine;
 use super::shell::on_host;
-use super::tree;
+use super::{packages, tree};
 use crate::{binaries, harness};
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
@@ -108,6 +108,16 @@ impl MachineSite {
     /// A directory outside the machines that is deleted with them.
     pub fn scratch(&self) -> PathBuf {
         self.directory.path().join("scratch")
+    }
+
+    /// Installs the daemon under test on every machine.
+    pub async fn install_package(&self) -> anyhow::Result<()> {
+        let deb = packages::build("deb", 1, &self.scratch()).await?;
+        let install = async |machine: &TestMachine| {
+            machine.put_package(&deb).await?;
+            machine.run("sudo apt-get install -y ./quorate_*.deb").await
+        };
+        futures::future::try_join_all(self.machines.iter().map(install)).await.map(drop)
     }
 
     async fn show_logs(&self) {

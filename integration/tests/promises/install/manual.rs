@@ -25,6 +25,7 @@ fn every_command_of_the_manual_works() {
         power_cut(&mut reader).await?;
         add_and_move(&mut reader).await?;
         restart(&mut reader).await?;
+        crash(&mut reader).await?;
         change_address(&mut reader).await?;
         reader.follow("Cluster settings").await?;
         lost_quorum(&mut reader).await?;
@@ -137,6 +138,19 @@ async fn restart(reader: &mut Reader<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The instances die with their daemon, and systemd starts it again.
+async fn crash(reader: &mut Reader<'_>) -> anyhow::Result<()> {
+    let n1 = reader.site.machine("n1")?;
+    n1.run(&format!("sudo kill -KILL {}", n1.unit("MainPID").await?)).await?;
+    eventually("systemd restarts the daemon", async || {
+        ensure!(n1.unit("NRestarts").await? == "1", "no restart");
+        n1.run("quorate health").await
+    })
+    .await?;
+    wait_members(reader.desk, &FOUR).await?;
+    reader.check_data().await.map(drop)
+}
+
 async fn change_address(reader: &mut Reader<'_>) -> anyhow::Result<()> {
     reader.site.machine("n2")?.readdress("10.0.0.12").await?;
     reader.follow("Change an address").await?;
@@ -175,6 +189,9 @@ async fn lost_quorum(reader: &mut Reader<'_>) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
+    let removal = reader.desk.attempt(&format!("sudo quorate remove {} --detach", nodes[0])).await?;
+    eprintln!("{}", removal.shown());
+    ensure!(removal.code == Some(1) && removal.stderr.contains("acme.shop"), "a needed node: {removal:?}");
     reader.follow("Recover from a lost quorum").await?;
     try_join_all(lost.map(TestMachine::power_on)).await?;
     let replicas = lines(reader.desk, "SHOW REPLICAS", &["state", "replica"]).await?;

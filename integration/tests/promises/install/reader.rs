@@ -1,7 +1,7 @@
 //! Someone who follows the manual: types its blocks, and keeps count of the rows that the database has acknowledged.
 
 use super::cluster_view::{self, eventually};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use quorate_integration::machines::{
     MachineSite, ManualBlock, ManualCommand, ManualPage, TestMachine, packages,
 };
@@ -37,13 +37,17 @@ impl<'a> Reader<'a> {
                 }
             }
             ManualBlock::Sql(statements) => {
-                for statement in statements {
+                for (index, statement) in statements.iter().enumerate() {
+                    if index > 0 {
+                        cluster_view::wait_whole(self.desk).await?;
+                    }
                     self.desk.put("statement", statement.as_bytes())?;
                     let reply = self.desk.run("sudo quorate admin \"$(cat statement)\"").await?;
                     eprintln!("{statement}\n{reply}");
                     self.wait_changes().await?;
                 }
             }
+            ManualBlock::Script(_) => bail!("{heading}: a script names no machine; use a console block"),
             ManualBlock::Toml(lines) => {
                 for machine in self.site.machines() {
                     machine.put("lines", format!("\n{lines}\n").as_bytes())?;

@@ -2,8 +2,7 @@
 
 use super::cluster_view::{eventually, lines, wait_members};
 use anyhow::{Context, ensure};
-use futures::future::try_join_all;
-use quorate_integration::machines::{TestMachine, packages, with_machines};
+use quorate_integration::machines::{TestMachine, with_machines};
 use std::time::Duration;
 
 struct Scene<'a> {
@@ -16,12 +15,7 @@ struct Scene<'a> {
 #[test]
 fn mistakes_are_named_and_change_nothing() {
     with_machines(&["n1", "n2", "n3"], async |site| {
-        let deb = packages::build("deb", 1, &site.scratch()).await?;
-        try_join_all(site.machines().iter().map(async |machine| {
-            machine.put_package(&deb).await?;
-            machine.run("sudo apt-get install -y ./quorate_*.deb").await
-        }))
-        .await?;
+        site.install_package().await?;
         let (founder, member, joiner) = (site.machine("n1")?, site.machine("n2")?, site.machine("n3")?);
         let token = init(founder, "--name prod-1").await?;
         founder.run("sudo systemctl start quorate").await?;
@@ -33,6 +27,7 @@ fn mistakes_are_named_and_change_nothing() {
         scene.closed_ports().await?;
         scene.wrong_clocks().await?;
         scene.refused(joiner, &scene.join("--node-name n2"), 1, &["n2", "--replace"]).await?;
+        scene.refused(joiner, &scene.join("--replace n2"), 1, &["n2 is running"]).await?;
         scene.refused(founder, "sudo quorate init", 1, &["prod-1"]).await?;
         scene.refused(member, "sudo quorate init --name prod-2", 1, &["prod-1"]).await?;
         scene.half_finished_join().await
