@@ -14,7 +14,7 @@ struct Scene<'a> {
 
 #[test]
 fn mistakes_are_named_and_change_nothing() {
-    with_machines(&["n1", "n2", "n3"], async |site| {
+    with_machines(&["n1", "n2", "n3", "n4"], async |site| {
         site.install_package().await?;
         let (founder, member, joiner) = (site.machine("n1")?, site.machine("n2")?, site.machine("n3")?);
         let token = init(founder, "--name prod-1").await?;
@@ -30,7 +30,12 @@ fn mistakes_are_named_and_change_nothing() {
         scene.refused(joiner, &scene.join("--replace n2"), 1, &["n2 is running"]).await?;
         scene.refused(founder, "sudo quorate init", 1, &["prod-1"]).await?;
         scene.refused(member, "sudo quorate init --name prod-2", 1, &["prod-1"]).await?;
-        scene.half_finished_join().await
+        scene.half_finished_join().await?;
+
+        // A new cluster would leave the first one with a node that never comes.
+        let scene = Scene { joiner: site.machine("n4")?, ..scene };
+        scene.interrupt_join().await?;
+        scene.refused(scene.joiner, "sudo quorate init", 1, &["join"]).await
     });
 }
 
@@ -134,20 +139,23 @@ impl Scene<'_> {
         Ok(())
     }
 
-    async fn half_finished_join(&self) -> anyhow::Result<()> {
+    async fn interrupt_join(&self) -> anyhow::Result<()> {
         let dying = self.join("").replacen("sudo", "sudo FAILPOINTS=join::after_admission=return", 1);
         ensure!(self.joiner.attempt(&dying).await?.code != Some(0), "the join did not die");
         self.joiner
             .run("sudo test -e /etc/quorate/node.toml.unfinished -a ! -e /etc/quorate/node.toml")
             .await?;
-        eventually("the cluster has admitted n3", async || {
+        eventually("the cluster has admitted the node", async || {
             let nodes = lines(self.founder, "SHOW NODES", &["node", "membership"]).await?;
-            ensure!(nodes.iter().any(|line| line == "n3 joining"), "{nodes:?}");
+            ensure!(nodes.iter().any(|line| *line == format!("{} joining", self.joiner.name)), "{nodes:?}");
             Ok(())
         })
-        .await?;
+        .await
+    }
+
+    async fn half_finished_join(&self) -> anyhow::Result<()> {
+        self.interrupt_join().await?;
         self.refused(self.joiner, "sudo quorate node", 78, &["unfinished", "join"]).await?;
-        self.refused(self.joiner, "sudo quorate init", 1, &["join"]).await?;
 
         let finished = self.joiner.attempt(&self.join("")).await?.succeeded()?.shown();
         eprintln!("{finished}");
