@@ -90,6 +90,12 @@ pub fn local(listen: SocketAddr) -> SocketAddr {
     }
 }
 
+/// Whether `host` is an IP address that no interface of this machine has.
+pub fn is_foreign(host: &str) -> bool {
+    let is_missing = |ip| if_addrs::get_if_addrs().is_ok_and(|own| own.iter().all(|own| own.ip() != ip));
+    host.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback() && is_missing(ip))
+}
+
 /// A socket address from which `to` can be reached, with any port.
 pub fn any_like(to: SocketAddr) -> SocketAddr {
     let ip: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -118,6 +124,11 @@ mod tests {
         {
             assert!(HostPort::parse(wrong, 7).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn only_an_address_of_no_interface_is_foreign() {
+        assert_eq!(["203.0.113.254", "127.0.0.2", "db1"].map(is_foreign), [true, false, false]);
     }
 
     #[test]

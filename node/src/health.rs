@@ -55,7 +55,7 @@ impl Readiness {
 /// Problems that need an operator but do not affect readiness.
 pub fn warnings(disks: &[DiskReport], map_fault: Option<&str>) -> Vec<String> {
     let map = map_fault.map(|fault| {
-        format!("this node's copy of the partition map does not work: {fault}; hint: it is opened again by itself, as soon as its disk can be written and a majority of intact voters answers")
+        format!("this node's copy of the partition map does not work: {fault}; hint: it is opened again by itself, as soon as a majority of intact voters answers and its disk can be written; delete nothing")
     });
     let disks = disks.iter().filter_map(|disk| {
         let hint = match disk.state {

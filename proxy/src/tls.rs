@@ -6,7 +6,7 @@
 use crate::certificate::AnyCertificate;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoClientAuth;
 use rustls::server::danger::ClientCertVerifier;
@@ -51,8 +51,8 @@ struct Loaded {
     served: Arc<Served>,
     stamps: [Stamp; 2],
     checked_at: Instant,
-    /// Avoids logging the same unusable files twice.
-    logged_unusable: Option<[Stamp; 2]>,
+    /// The files that were refused last, and why. They are not read or logged twice.
+    refused: Option<([Stamp; 2], String)>,
 }
 
 /// A chain of certificates and its key, in PEM files.
@@ -65,8 +65,7 @@ pub struct ClientTls {
 impl ClientTls {
     pub fn load(chain: &Path, key: &Path) -> Result<Arc<ClientTls>, TlsError> {
         let stamps = stamps(chain, key)?;
-        let loaded =
-            Loaded { served: serve(chain, key)?, stamps, checked_at: Instant::now(), logged_unusable: None };
+        let loaded = Loaded { served: serve(chain, key)?, stamps, checked_at: Instant::now(), refused: None };
         Ok(Arc::new(ClientTls { chain: chain.to_owned(), key: key.to_owned(), loaded: Mutex::new(loaded) }))
     }
 
@@ -85,20 +84,27 @@ impl ClientTls {
         Arc::clone(&self.current().config)
     }
 
+    /// Why the files' present content is not in use.
+    pub fn unusable_change(&self) -> Option<String> {
+        self.current();
+        self.loaded.lock().refused.as_ref().map(|(_, why)| why.clone())
+    }
+
     fn reload_if_changed(&self, loaded: &mut Loaded) {
         // A file that is being replaced may be missing for a moment.
         let Ok(stamps) = stamps(&self.chain, &self.key) else { return };
-        if stamps == loaded.stamps || loaded.logged_unusable == Some(stamps) {
+        loaded.refused.take_if(|(refused, _)| *refused != stamps);
+        if stamps == loaded.stamps || loaded.refused.is_some() {
             return;
         }
         match serve(&self.chain, &self.key) {
             Ok(served) => {
                 tracing::info!(chain = %self.chain.display(), "clients are shown a new certificate");
-                (loaded.served, loaded.stamps, loaded.logged_unusable) = (served, stamps, None);
+                (loaded.served, loaded.stamps) = (served, stamps);
             }
             Err(error) => {
                 tracing::warn!(%error, "the new certificate is not used; the former one is");
-                loaded.logged_unusable = Some(stamps);
+                loaded.refused = Some((stamps, error.to_string()));
             }
         }
     }
@@ -118,7 +124,17 @@ fn serve(chain: &Path, key: &Path) -> Result<Arc<Served>, TlsError> {
     let certificates: Vec<CertificateDer<'static>> = CertificateDer::pem_file_iter(chain)
         .and_then(Iterator::collect)
         .map_err(|e| file(chain, e.to_string()))?;
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|e| file(key, e.to_string()))?;
+    if certificates.is_empty() {
+        let reason = "it has no certificate in PEM form; hint: convert DER with \"openssl x509 -inform der\"";
+        return Err(file(chain, reason.to_owned()));
+    }
+    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| match error {
+        pem::Error::NoItemsFound => file(
+            key,
+            "it has no unencrypted key in PEM form; hint: \"openssl pkey\" removes a passphrase".to_owned(),
+        ),
+        error => file(key, error.to_string()),
+    })?;
     let end_point = certificates.first().and_then(|c| end_point(c));
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = |verifier: Arc<dyn ClientCertVerifier>| {
@@ -129,7 +145,12 @@ fn serve(chain: &Path, key: &Path) -> Result<Arc<Served>, TlsError> {
         config.alpn_protocols = vec![ALPN.to_vec()];
         Ok::<_, rustls::Error>(Arc::new(config))
     };
-    let plain = config(Arc::new(NoClientAuth))?;
+    let plain = config(Arc::new(NoClientAuth)).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            file(key, format!("it is not the key of the first certificate in {}", chain.display()))
+        }
+        error => error.into(),
+    })?;
     Ok(Arc::new(Served { config: plain, asking: config(AnyCertificate::new())?, end_point }))
 }
 
@@ -179,9 +200,17 @@ mod tests {
         std::fs::write(&chain, "no certificate").unwrap();
         std::thread::sleep(RELOAD_INTERVAL);
         assert!(Arc::ptr_eq(&first, &tls.current()), "the former one goes on");
+        assert!(tls.unusable_change().unwrap().contains("no certificate in PEM form"));
         authority.issue(NodeId(2), directory.path()).unwrap();
         std::thread::sleep(RELOAD_INTERVAL);
         let second = tls.current();
         assert_ne!(first.end_point, second.end_point);
+        assert_eq!(tls.unusable_change(), None);
+
+        let refusal = |key: &Path| ClientTls::load(&chain, key).err().unwrap().to_string();
+        assert!(refusal(&chain).contains("no unencrypted key"));
+        assert!(
+            refusal(&directory.path().join("ca/ca.key")).contains("not the key of the first certificate")
+        );
     }
 }

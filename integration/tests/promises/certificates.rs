@@ -1,6 +1,7 @@
 //! Promise: node certificates renew themselves, also after they have expired, and clients can verify the server by a
 //! certificate of the operator's. Neither takes a restart.
 
+use crate::membership::refused;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::joined::{JoinedCluster, with_joined};
@@ -92,7 +93,7 @@ async fn issue(directory: &Path, name: &str) -> anyhow::Result<()> {
         "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout db.key -out db.pem".split(' '),
     );
     command
-        .args(["-subj", &format!("/CN={name}"), "-addext", "subjectAltName=DNS:db.example.org"])
+        .args(["-subj", &format!("/CN={name}"), "-addext", "subjectAltName=DNS:db.example.org,DNS:localhost"])
         .current_dir(directory);
     let output = driver::run(command, "", HEAL_LIMIT).await?;
     ensure!(output.success, "{}", output.err);
@@ -120,6 +121,21 @@ async fn verified_clients(cluster: &JoinedCluster) -> anyhow::Result<()> {
         });
         accepted.await.with_context(|| login.clone())?;
     }
+    // Without a new key, the former pair stays, and the node says so.
+    std::fs::copy(home.join("first"), home.join("db.pem"))?;
+    wait::until("a warning", HEAL_LIMIT, async || {
+        let health = cluster.run(4, &["health"]).await?;
+        Ok(if health.err.contains("not the key of the first certificate") { Ok(()) } else { Err(health) })
+    })
+    .await?;
+    let url = format!("postgresql://admin:admin@localhost:{}", node.admin);
+    let ask = async |url: &str, authority: &str| {
+        cluster.run(4, &["nodes", "--url", url, "--ca-file", &home.join(authority).to_string_lossy()]).await
+    };
+    let output = ask(&url, "second").await?;
+    ensure!(output.success, "{}", output.err);
+    refused(ask(&url, "first").await?, 4, "invalid peer certificate")?;
+    refused(ask(&url.replace("localhost", "127.0.0.1"), "second").await?, 4, "not valid for name")?;
     // Without one of the operator's, the node's own has its advertised name.
     let plain = format!("port={} user=demo password=demo dbname=app", cluster.node(2).client);
     let output = log_in(&plain, "localhost", "tls/ca.pem").await?;

@@ -137,6 +137,46 @@ fn an_operation_that_keeps_failing_on_a_node_ends_with_the_error() {
         .await?;
         let explained = cluster.run(1, &["admin", "EXPLAIN FAILOVER demo.app"]).await?;
         ensure!(explained.err.contains("warning: 2 of 3 replicas, and no place"), "{}", explained.err);
+        let removed = cluster.run(1, &["remove", "m3"]).await?;
+        ensure!(removed.success && removed.err.contains("warning: two nodes remain"), "{removed:?}");
+        refused(cluster.run(1, &["remove", "m3"]).await?, 1, "removed already")
+    });
+}
+
+#[test]
+fn mishaps_at_the_command_line_are_explained() {
+    with_joined(SETTINGS, async |cluster| {
+        let tokens = async || anyhow::Ok(cluster.admin(1).await?.rows("SHOW TOKENS").await?.len());
+        let (before, nowhere) = (tokens().await?, cluster.home(1).join("node.toml/token"));
+        let create = ["token", "create", "--token-file", &nowhere.to_string_lossy()];
+        refused(cluster.run(1, &create).await?, 1, "cannot be written")?;
+        ensure!(tokens().await? == before, "a token that nobody has is valid");
+
+        let url = format!("postgresql://admin:admin@127.0.0.1:{}", cluster.node(1).client);
+        refused(cluster.run(1, &["nodes", "--url", &url]).await?, 4, "port for applications")?;
+
+        let config = cluster.node(3).config;
+        let text = std::fs::read_to_string(&config)?;
+        std::fs::write(&config, format!("half = \"an edit\n{text}"))?;
+        let probe = cluster.run(3, &["health", "--live"]).await?;
+        ensure!(probe.success && probe.out.starts_with("m3: alive"), "{probe:?}");
+        ensure!(probe.err.contains("the next start would fail"), "{probe:?}");
+
+        // Files in the places of the new replica's directory keep the move running.
+        cluster.add(4).await?;
+        for id in 4..20 {
+            std::fs::write(cluster.node(4).data_dir.join(format!("replicas/r{id}")), "")?;
+        }
+        let view = cluster.healthy(&[1]).await?;
+        let name = view.secondaries().next().context("no secondary")?.node.clone();
+        ensure!(cluster.run(4, &["remove", &name, "--detach"]).await?.success);
+        wait::until("the move", HEAL_LIMIT, async || {
+            let shown = cluster.run(4, &["admin", "SHOW OPERATIONS"]).await?;
+            Ok(if shown.out.contains("move replica") { Ok(()) } else { Err(shown) })
+        })
+        .await?;
+        let kept = cluster.run(4, &["remove", &name, "--cancel"]).await?;
+        ensure!(kept.success && kept.err.contains(&format!("still moves demo.app off {name}")), "{kept:?}");
         Ok(())
     });
 }

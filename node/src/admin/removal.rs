@@ -24,13 +24,13 @@ pub fn check_release(map: &PartitionMap, except: Option<NodeId>) -> Result<(), A
     }
 }
 
-/// Refuses a removal that would lose data or could not end. Returns a warning if redundancy will suffer.
+/// Refuses a removal that would lose data or could not end. Returns warnings if redundancy will suffer.
 pub async fn check_removal(
     context: &dyn AdminContext,
     map: &PartitionMap,
     node: NodeId,
     usable: &BTreeSet<NodeId>,
-) -> Result<Option<String>, AdminError> {
+) -> Result<Vec<String>, AdminError> {
     let (attendance, reports, signers) =
         tokio::join!(context.attendance(), context.reports_by_node(), context.signers());
     let name = map.name_of(node);
@@ -68,9 +68,15 @@ pub async fn check_removal(
             "Join a node in a fault domain that these databases do not use otherwise. Or stop this node and repeat the \
              statement, to go on with fewer replicas.",
         ),
-        names => Ok(names.map(|names| {
-            format!("no other node can take the replica of {names}; it is built when one joins")
-        })),
+        names => {
+            let unplaced = names.map(|names| {
+                format!("no other node can take the replica of {names}; it is built when one joins")
+            });
+            let pair = (map.nodes.keys().filter(stays).count() == 2).then(|| {
+                "two nodes remain; until a third joins, the loss of either stops the cluster".to_owned()
+            });
+            Ok(unplaced.into_iter().chain(pair).collect())
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! `quorate node`: opens the ports, starts the node, and stops it on a signal.
 
 use super::{AdminService, App, FirstDatabase, NodeSettings, Unserved, disks, handover, open};
-use crate::address::{DEFAULT_PEER_PORT, HostPort};
+use crate::address::{self, DEFAULT_PEER_PORT, HostPort};
 use crate::admin::{AdminLogin, AdminServer, socket};
 use crate::config::Config;
 use crate::enrolment::certificates::{CertificateKeeper, give_up_authority_key};
@@ -78,7 +78,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
             _ => error,
         })?;
     let operator = app.operator.clone();
-    let server = AdminServer::new(operator.clone(), login, tls);
+    let server = AdminServer::new(operator.clone(), login, tls.clone());
     tokio::spawn(serve_admin(
         server,
         admin,
@@ -89,6 +89,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     tokio::spawn(stop.clone().run_until_cancelled_owned(keep_membership(
         config.clone(),
         operator.clone(),
+        tls,
         warning,
     )));
     handover::announce_when(leave.clone(), &operator.peers);
@@ -180,11 +181,19 @@ async fn serve_admin(
 async fn keep_membership(
     config: Config,
     operator: Arc<AdminService>,
+    client_tls: Option<Arc<ClientTls>>,
     warning: watch::Sender<Option<String>>,
 ) {
     let AdminService { link, map, ring, .. } = operator.as_ref();
     let seeds = config.seeds.iter().filter_map(|seed| HostPort::parse(seed, DEFAULT_PEER_PORT).ok());
     let seeds = seeds.map(|seed| seed.to_string()).collect();
+    let host = config.advertise.is_some().then(|| config.peer_address().host);
+    if let Some(host) = host.as_deref().filter(|host| address::is_foreign(host)) {
+        tracing::warn!(
+            "advertise is {host}, which is no address of this machine; hint: unless that address is forwarded here, \
+             correct it and restart"
+        );
+    }
     let greeter = Greeter {
         link: link.clone(),
         map: map.clone(),
@@ -193,7 +202,15 @@ async fn keep_membership(
         data_dir: config.data_dir,
     };
     let (tls_dir, lifetime_s) = (config.tls_dir, config.tls.node_lifetime_s);
-    let keeper = CertificateKeeper { link: link.clone(), map: map.clone(), tls_dir, lifetime_s, warning };
+    let keeper = CertificateKeeper {
+        link: link.clone(),
+        map: map.clone(),
+        tls_dir,
+        lifetime_s,
+        host,
+        client_tls,
+        warning,
+    };
     tokio::join!(greeter.run(), keeper.run());
 }
 

@@ -8,6 +8,7 @@ use crate::admin::language::quote;
 use crate::token::DEFAULT_VALIDITY;
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use serde_json::Value;
 use std::path::PathBuf;
 
 #[derive(Args)]
@@ -113,27 +114,34 @@ pub async fn token(command: TokenCommand) -> anyhow::Result<()> {
         }
         TokenCommand::Create { valid, uses, token_file, client } => {
             let uses = uses.map(|uses| format!(" USES {uses}")).unwrap_or_default();
-            let print = |table: OutputTable| {
-                let [token, id, ..] = table.rows.first().map_or(&[][..], Vec::as_slice) else {
-                    anyhow::bail!("the node has answered without a token")
-                };
-                let text = token.as_str().context("the token is no text")?;
-                let Some(path) = &token_file else {
-                    return Ok(client
-                        .common
-                        .output
-                        .record(text, &[("token", token.clone()), ("id", id.clone())])?);
-                };
-                write_token(path, text)?;
-                Ok(client
-                    .common
-                    .output
-                    .record(&format!("the token is in {}", path.display()), &[("id", id.clone())])?)
-            };
-            let statement = format!("CREATE TOKEN VALID {}{uses}", quote::text(&valid));
-            AdminConnection::open(&client).await?.run(&statement, print).await
+            create_token(&format!("CREATE TOKEN VALID {}{uses}", quote::text(&valid)), token_file, &client)
+                .await
         }
     }
+}
+
+async fn create_token(statement: &str, file: Option<PathBuf>, client: &ClientArgs) -> anyhow::Result<()> {
+    let (connection, output) = (AdminConnection::open(client).await?, &client.common.output);
+    let mut row = Vec::new();
+    let keep = |table: OutputTable| {
+        row.extend(table.rows.concat());
+        Ok(())
+    };
+    connection.run(statement, keep).await?;
+    let [Value::String(token), Value::String(id), ..] = row.as_slice() else {
+        anyhow::bail!("the node has answered without a token")
+    };
+    let id_field = ("id", id.as_str().into());
+    let Some(path) = file else {
+        return Ok(output.record(token, &[("token", token.as_str().into()), id_field])?);
+    };
+    if let Err(error) = write_token(&path, token) {
+        // Nobody has the token, so it would only clutter the list.
+        let revoked = connection.run(&format!("DROP TOKEN {}", quote::name(id)), |_| Ok(())).await;
+        revoked.with_context(|| format!("{error}; the token {id} could not be revoked"))?;
+        return Err(error);
+    }
+    Ok(output.record(&format!("the token is in {}", path.display()), &[id_field])?)
 }
 
 pub async fn remove(RemoveArgs { node, detach, cancel, client }: RemoveArgs) -> anyhow::Result<()> {

@@ -1,15 +1,15 @@
 //! The command line's connection to an admin port.
 
 use super::output::{OutputTable, say};
+use super::trust::tls_config;
 use super::{CommonArgs, exit};
 use crate::admin::result::ColumnType;
 use crate::admin::{STALE_MAP, parser, socket};
 use crate::config::{Config, DEFAULT_RUN_DIR};
-use anyhow::{Context, anyhow, bail};
+use anyhow::{anyhow, bail};
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::ServerName;
 use serde_json::Value;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 use tokio_rustls::TlsConnector;
 
@@ -114,6 +115,9 @@ impl AdminConnection {
             };
             match timeout(LOGIN_LIMIT, attempt).await.unwrap_or_else(|_| Err(anyhow!("no answer"))) {
                 Ok(Ok(connection)) => return Ok(connection),
+                Ok(Err(error)) if error.code() == Some(&SqlState::INVALID_CATALOG_NAME) => errors.push(format!(
+                    "{host}:{port}: it is the port for applications; the admin port is usually {DEFAULT_ADMIN_PORT}"
+                )),
                 // A refused login would be refused by every node.
                 Ok(Err(error)) if error.code().is_some_and(|code| code.code() != "53300") => {
                     return Err(explain(error));
@@ -202,22 +206,4 @@ fn explain(error: tokio_postgres::Error) -> anyhow::Error {
     };
     let hint = refusal.hint().map(|hint| format!("; hint: {hint}")).unwrap_or_default();
     exit::with(code, format!("{} ({}){hint}", refusal.message(), refusal.code().code()))
-}
-
-fn tls_config(ca_file: Option<&Path>) -> anyhow::Result<rustls::ClientConfig> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = rustls::ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])?;
-    let Some(path) = ca_file else {
-        return Ok(builder
-            .dangerous()
-            .with_custom_certificate_verifier(quorate_transport::any_server())
-            .with_no_client_auth());
-    };
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path).with_context(|| path.display().to_string())? {
-        roots.add(certificate.with_context(|| path.display().to_string())?)?;
-    }
-    anyhow::ensure!(!roots.is_empty(), "{} has no PEM certificate", path.display());
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }

@@ -5,6 +5,8 @@ use super::{CommonArgs, exit, node};
 use crate::{address, http};
 use clap::Args;
 use serde_json::Value;
+use std::net::SocketAddr;
+use std::path::Path;
 
 #[derive(Args)]
 pub struct HealthArgs {
@@ -16,8 +18,7 @@ pub struct HealthArgs {
 }
 
 pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
-    let config = node::load(&args.common.config).map_err(|error| exit::with(exit::UNREACHED, error))?;
-    let port = address::local(config.listen.http);
+    let port = address::local(http_port(&args.common.config)?);
     let (is_ok, body) =
         http::get(port, if args.live { "/livez" } else { "/healthz" }).await.map_err(|error| {
             let hint = "start it with \"systemctl start quorate\"; \"journalctl -u quorate\" shows its log";
@@ -29,9 +30,24 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
     let body: Value = serde_json::from_str(&body).unwrap_or_default();
     let state = body["reason"].as_str().unwrap_or(if args.live { "alive" } else { "serving" });
     let fields = ["node", "status", "reason", "warnings"].map(|name| (name, body[name].clone()));
-    args.common.output.record(&format!("{}: {state}", config.name), &fields)?;
+    args.common
+        .output
+        .record(&format!("{}: {state}", body["node"].as_str().unwrap_or("the node")), &fields)?;
     for warning in body["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         say(&format!("warning: {warning}"));
     }
     if is_ok { Ok(()) } else { Err(exit::with(exit::NO_MAJORITY, "")) }
+}
+
+/// A probe must not restart a healthy daemon because its file is being edited, so a single valid line suffices.
+fn http_port(config: &Path) -> anyhow::Result<SocketAddr> {
+    node::load(config).map(|config| config.listen.http).or_else(|error| {
+        let port_in = |line: &str| line.parse::<toml::Table>().ok()?.get("http")?.as_str()?.parse().ok();
+        let text = std::fs::read_to_string(config).unwrap_or_default();
+        let Some(port) = text.lines().find_map(port_in) else {
+            return Err(exit::with(exit::UNREACHED, error));
+        };
+        say(&format!("warning: the next start would fail: {error:#}"));
+        Ok(port)
+    })
 }

@@ -13,6 +13,7 @@ mod node;
 mod output;
 mod port_checks;
 mod remains;
+mod trust;
 
 use crate::{demo, telemetry};
 use clap::{Args, CommandFactory, Parser, Subcommand};

@@ -8,6 +8,7 @@ use crate::wall_clock::unix_ms;
 use anyhow::Context;
 use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
+use quorate_proxy::ClientTls;
 use quorate_transport::CERTIFICATE_FILE;
 use quorate_transport::authority::{self, Authority, CA_KEY_FILE};
 use quorate_transport::certificate::CertificateFacts;
@@ -15,6 +16,7 @@ use quorate_transport::files::Secrecy;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -32,6 +34,9 @@ pub struct CertificateKeeper {
     pub map: MapHandle,
     pub tls_dir: PathBuf,
     pub lifetime_s: u64,
+    /// The host of `advertise`, by which clients verify this node.
+    pub host: Option<String>,
+    pub client_tls: Option<Arc<ClientTls>>,
     /// For `/healthz`.
     pub warning: watch::Sender<Option<String>>,
 }
@@ -75,7 +80,7 @@ impl CertificateKeeper {
             let CertificateFacts { not_before, not_after: end, .. } = self.link.identity.certificate();
             let left_s = usable_for(not_before..end, unix_ms() / 1000);
             record_certificate_end(end);
-            if left_s > self.lifetime_s / 3 {
+            if left_s > self.lifetime_s / 3 && self.unnamed_host().is_none() {
                 renewal_error = None;
             } else if unusable.is_none() && Instant::now() >= next_attempt {
                 // A node whose clock is far ahead finds each new certificate due again.
@@ -88,14 +93,31 @@ impl CertificateKeeper {
                 let state = if left_s == 0 { "is not valid now" } else { "expires soon" };
                 format!("this node's certificate {state} ({from} to {to}) and cannot be renewed: {error:#}")
             });
+            let unusable = unusable.map(|error| format!("{error:#}")).or(self.unusable_for_clients().await);
             let warning =
-                unusable.map(|e| format!("the changed certificate files are not used: {e:#}")).or(ending);
+                unusable.map(|why| format!("the changed certificate files are not used: {why}")).or(ending);
             if let Some(text) = warning.as_ref().filter(|_| warning != *self.warning.borrow()) {
                 tracing::warn!("{text}");
             }
             self.warning.send_replace(warning);
             sleep(TICK).await;
         }
+    }
+
+    /// The advertised host, if the certificate lacks it, as after a change of address.
+    fn unnamed_host(&self) -> Option<String> {
+        let named = self.link.identity.certificate().hosts;
+        // The authority leaves out names that could be taken for a node's.
+        let can_be_named = |host: &String| !host.trim_end_matches('.').ends_with(".quorate");
+        self.host
+            .clone()
+            .filter(can_be_named)
+            .filter(|host| !named.iter().any(|n| n.eq_ignore_ascii_case(host)))
+    }
+
+    async fn unusable_for_clients(&self) -> Option<String> {
+        let tls = self.client_tls.clone()?;
+        tokio::task::spawn_blocking(move || tls.unusable_change()).await.ok()?
     }
 
     async fn reload(&self) -> anyhow::Result<()> {
@@ -108,7 +130,7 @@ impl CertificateKeeper {
     }
 
     async fn renew(&self) -> anyhow::Result<()> {
-        let request = EnrolmentRequest::Renew { lifetime_s: self.lifetime_s };
+        let request = EnrolmentRequest::Renew { lifetime_s: self.lifetime_s, host: self.unnamed_host() };
         // After a long absence the voters may be others.
         let (own, others) =
             self.link.directory.addresses().into_keys().partition(|n| *n == self.link.identity.node());

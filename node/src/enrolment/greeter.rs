@@ -71,8 +71,24 @@ impl Greeter {
             if let Some(error) = error.as_ref().filter(|_| error != contact.error) {
                 tracing::info!(address, error, "no node answers a greeting");
             }
+            if let Some((node, _)) = outcome.as_ref().ok().filter(|now| Some(**now) != contact.greeted) {
+                self.warn_of_stranger(&address, *node);
+            }
             *contact =
                 Contact { in_flight: false, ended: Some(Instant::now()), greeted: outcome.ok(), error };
+        }
+    }
+
+    /// Machines that get their addresses from DHCP may have exchanged them.
+    fn warn_of_stranger(&self, address: &str, answering: NodeId) {
+        let nodes = self.link.directory.addresses();
+        let Some(found) = nodes.get(&answering).filter(|known| known.address != address) else { return };
+        for expected in nodes.values().filter(|known| known.address == address) {
+            tracing::warn!(
+                "{} answers at {address}, the address of {}; hint: correct advertise on both, and restart them",
+                found.name,
+                expected.name
+            );
         }
     }
 

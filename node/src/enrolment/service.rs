@@ -23,6 +23,8 @@ use tokio::sync::Semaphore;
 
 /// Requests with a token, right or wrong, that are served at a time.
 const JOINS_AT_ONCE: usize = 64;
+/// Names in a certificate. A node that keeps changing its address loses the oldest.
+const MAX_HOSTS: usize = 100;
 
 pub struct EnrolmentService {
     admission: Admission,
@@ -81,8 +83,12 @@ impl EnrolmentService {
                 tokio::spawn(async move { directory.resolve(&address).await });
                 Ok(EnrolmentResponse::Book(link.directory.stored().book))
             }
-            EnrolmentRequest::Renew { lifetime_s } => {
-                let CertificateFacts { public_key, hosts, .. } = certificate;
+            EnrolmentRequest::Renew { lifetime_s, host } => {
+                let CertificateFacts { public_key, mut hosts, .. } = certificate;
+                if let Some(host) = host {
+                    hosts.drain(..(hosts.len() + 1).saturating_sub(MAX_HOSTS));
+                    hosts.push(host);
+                }
                 self.sign(SigningRequest { node, public_key, hosts, lifetime_s }).await
             }
             _ if certificate.not_after < unix_ms() / 1000 => {

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 pub enum EnrolmentRequest {
     /// From a node, even if its certificate has expired: here I am, where are the others?
     Greet { cluster: Option<ClusterId>, own: Announcement },
-    /// From a node, even if its certificate has expired: the same key and names with a new date.
-    Renew { lifetime_s: u64 },
+    /// From a node, even if its certificate has expired: the same key and names with a new date, and `host` too.
+    Renew { lifetime_s: u64, host: Option<String> },
     /// From a node: whether the receiver has the authority's key.
     CanSign,
     /// From a node that is to keep the authority's key.

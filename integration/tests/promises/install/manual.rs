@@ -162,6 +162,12 @@ async fn change_address(reader: &mut Reader<'_>) -> anyhow::Result<()> {
     .await?;
     // Before its restart, n2 heard nobody and suspected all.
     wait_members(reader.desk, &FOUR).await?;
+    eventually("its certificate names the address", async || {
+        let check =
+            "sudo openssl x509 -in /etc/quorate/tls/node.pem -noout -ext subjectAltName | grep -F 10.0.0.12";
+        reader.site.machine("n2")?.run(check).await.map(drop)
+    })
+    .await?;
     reader.check_data().await.map(drop)
 }
 

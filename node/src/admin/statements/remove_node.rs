@@ -1,11 +1,11 @@
 //! `REMOVE NODE` and `CANCEL REMOVAL`. The map's leader carries a removal out, so it goes on without the session.
 
-use super::{StatementSpec, lookup};
+use super::StatementSpec;
 use crate::admin::error::AdminError;
 use crate::admin::removal::{check_release, check_removal, progress};
 use crate::admin::result::{Column, StatementResult, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, CommandError, NodeId, PartitionMap};
+use quorate_model::{Command, CommandError, NodeId, Operation, OperationKind, PartitionMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,9 +55,9 @@ impl AdminStatement for RemoveNode {
         let node = find(&map, &self.name)?;
         if !map.is_leaving(node) {
             let usable = session.placement_candidates().await.0;
-            let warning = check_removal(session.context.as_ref(), &map, node, &usable).await?;
+            let warnings = check_removal(session.context.as_ref(), &map, node, &usable).await?;
             session.propose(&format!("remove node {}", self.name), Command::BeginRemoval(node)).await?;
-            if let Some(warning) = warning {
+            for warning in warnings {
                 session.warn(warning).await;
             }
         }
@@ -114,10 +114,25 @@ impl AdminStatement for CancelRemoval {
         kept.roster.leaving.remove(&node);
         check_release(&kept, None)?;
         session.propose(&format!("cancel removal of {}", self.name), Command::CancelRemoval(node)).await?;
+        // It may as well be an operator's own move.
+        let map = session.fresh_map().await;
+        let running = map.databases.values().filter_map(|database| map.operations.get(&database.operation?));
+        for Operation { id, target, kind, .. } in running {
+            if matches!(kind, OperationKind::MoveReplica { from_node, .. } if *from_node == node) {
+                let name = &self.name;
+                let text =
+                    format!("{id} still moves {target} off {name}; CANCEL OPERATION {id} takes it back");
+                session.warn(text).await;
+            }
+        }
         Ok(StatementResult::Done("CANCEL REMOVAL"))
     }
 }
 
+/// Suggests no similar name: that would propose to remove another node.
 fn find(map: &PartitionMap, name: &str) -> Result<NodeId, AdminError> {
-    map.member_or_joining(name).map_or_else(|| lookup::node(map, name), Ok).map(|record| record.id)
+    map.member_or_joining(name).map(|record| record.id).ok_or_else(|| {
+        AdminError::from(CommandError::NoSuchNode(name.to_owned()))
+            .with_hint("It may have been removed already; SHOW NODES lists the members.")
+    })
 }
