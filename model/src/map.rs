@@ -93,4 +93,25 @@ impl PartitionMap {
         let server = self.servers.get(&database.server).map_or("?", |s| s.name.as_str());
         format!("{server}.{}", database.name)
     }
+
+    pub fn is_leaving(&self, node: NodeId) -> bool {
+        self.roster.leaving.contains(&node)
+    }
+
+    /// Whether a leaving node holds no replica any more.
+    pub fn is_vacated(&self, node: NodeId) -> bool {
+        self.is_leaving(node) && self.databases.values().all(|d| d.replicas_on(node).next().is_none())
+    }
+
+    /// A member, or a node that has joined and not started yet.
+    pub fn member_or_joining(&self, name: &str) -> Option<&NodeRecord> {
+        let mut joining = self.roster.joining.values().map(|node| &node.record);
+        self.node_named(name).or_else(|| joining.find(|record| record.name == name))
+    }
+
+    /// The name of a node, or its id if it has none.
+    pub fn name_of(&self, node: NodeId) -> String {
+        let record = self.nodes.get(&node).or_else(|| self.roster.joining.get(&node).map(|j| &j.record));
+        record.map_or_else(|| node.to_string(), |record| record.name.clone())
+    }
 }

@@ -4,7 +4,7 @@
 //! AdmitNode ─▶ joining ─ RegisterNode ─▶ member ─ BeginRemoval ─▶ leaving ─ EndRemoval ─▶ removed
 //! ```
 
-use crate::{CommandError, NodeId, NodeRecord, PartitionMap};
+use crate::{NodeId, NodeRecord};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,48 +72,5 @@ impl Roster {
     /// The node that was admitted with this key and has not started yet.
     pub fn joining_with(&self, key: &Fingerprint) -> Option<&JoiningNode> {
         self.joining.values().find(|node| node.key == *key)
-    }
-
-    /// A token that is used up still lets the machine that used it finish.
-    pub fn check_token(
-        &self,
-        token: &Fingerprint,
-        key: &Fingerprint,
-        now_ms: u64,
-    ) -> Result<(), CommandError> {
-        let refused = |why: &str| Err(CommandError::Unsafe(format!("the token {why}")));
-        let Some(record) = self.tokens.get(token) else {
-            return refused("is not known to the cluster: it is mistyped, expired or revoked");
-        };
-        if record.expires_ms.is_some_and(|end| end <= now_ms) {
-            return refused("has expired");
-        }
-        if record.uses_left == Some(0) && self.joining_with(key).is_none_or(|node| node.token != *token) {
-            return refused("is used up");
-        }
-        Ok(())
-    }
-}
-
-impl PartitionMap {
-    pub fn is_leaving(&self, node: NodeId) -> bool {
-        self.roster.leaving.contains(&node)
-    }
-
-    /// Whether a leaving node holds no replica any more.
-    pub fn is_vacated(&self, node: NodeId) -> bool {
-        self.is_leaving(node) && self.databases.values().all(|d| d.replicas_on(node).next().is_none())
-    }
-
-    /// A member, or a node that has joined and not started yet.
-    pub fn member_or_joining(&self, name: &str) -> Option<&NodeRecord> {
-        let mut joining = self.roster.joining.values().map(|node| &node.record);
-        self.node_named(name).or_else(|| joining.find(|record| record.name == name))
-    }
-
-    /// The name of a node, or its id if it has none.
-    pub fn name_of(&self, node: NodeId) -> String {
-        let record = self.nodes.get(&node).or_else(|| self.roster.joining.get(&node).map(|j| &j.record));
-        record.map_or_else(|| node.to_string(), |record| record.name.clone())
     }
 }

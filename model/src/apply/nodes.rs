@@ -2,9 +2,31 @@
 
 use super::names::check_node_name;
 use crate::roster::{Applicant, Fingerprint, JoiningNode, MAX_JOINING, MAX_TOKENS, TokenRecord};
-use crate::{CommandError, CommandResult, NodeId, NodeRecord, PartitionMap};
+use crate::{CommandError, CommandResult, NodeId, NodeRecord, PartitionMap, Roster};
 
 type Applied = Result<CommandResult, CommandError>;
+
+impl Roster {
+    /// A token that is used up still lets the machine that used it finish.
+    pub fn check_token(
+        &self,
+        token: &Fingerprint,
+        key: &Fingerprint,
+        now_ms: u64,
+    ) -> Result<(), CommandError> {
+        let refused = |why: &str| Err(CommandError::Unsafe(format!("the token {why}")));
+        let Some(record) = self.tokens.get(token) else {
+            return refused("is not known to the cluster: it is mistyped, expired or revoked");
+        };
+        if record.expires_ms.is_some_and(|end| end <= now_ms) {
+            return refused("has expired");
+        }
+        if record.uses_left == Some(0) && self.joining_with(key).is_none_or(|node| node.token != *token) {
+            return refused("is used up");
+        }
+        Ok(())
+    }
+}
 
 impl PartitionMap {
     pub(super) fn register_node(&mut self, mut record: NodeRecord) -> Applied {
