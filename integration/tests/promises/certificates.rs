@@ -136,6 +136,8 @@ async fn verified_clients(cluster: &JoinedCluster) -> anyhow::Result<()> {
     ensure!(output.success, "{}", output.err);
     refused(ask(&url, "first").await?, 4, "invalid peer certificate")?;
     refused(ask(&url.replace("localhost", "127.0.0.1"), "second").await?, 4, "not valid for name")?;
+    // A node does not start with an unusable pair.
+    std::fs::copy(home.join("second"), home.join("db.pem"))?;
     // Without one of the operator's, the node's own has its advertised name.
     let plain = format!("port={} user=demo password=demo dbname=app", cluster.node(2).client);
     let output = log_in(&plain, "localhost", "tls/ca.pem").await?;
