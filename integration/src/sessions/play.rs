@@ -242,6 +242,8 @@ impl Play<'_, '_> {
         }
         let wanted = answer.status().context("a session that goes on")?;
         let way: &[&str] = match (pair.status, wanted) {
+            // A lost transaction takes its savepoints along, and the settings that were made before them.
+            ('T' | 'E', 'E') if loss == ReportedLoss::Transaction => &["ROLLBACK AND CHAIN", "SELECT 1/0"],
             ('T', 'E') => &["SELECT 1/0"],
             ('I', 'E') => &["BEGIN", "SELECT 1/0"],
             ('T' | 'E', 'I') => &["ROLLBACK"],

@@ -280,7 +280,15 @@ fn switchover(
         // A new coordinator may lack reports, and after a takeover the target may have just lost its primary.
         let unheard =
             database.current.voters.iter().any(|r| view.health(database, *r) == ReplicaHealth::Unknown);
-        if (unheard || operation.attempt > 1) && held_for(view, operation) < RETURN_MS {
+        // The last report of a running target may be from just before it began to follow.
+        let last = target.and_then(|r| view.report(r));
+        let runs = last.is_some_and(|report| matches!(report.run, RunState::Running | RunState::Starting));
+        let patience = match (unheard || operation.attempt > 1, runs) {
+            (true, _) => RETURN_MS,
+            (false, true) => view.timers.report_stale,
+            (false, false) => 0,
+        };
+        if held_for(view, operation) < patience {
             return None;
         }
         let because = "the target does not follow the primary closely; see SHOW REPLICAS";

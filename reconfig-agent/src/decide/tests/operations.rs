@@ -161,6 +161,25 @@ fn a_switchover_is_not_given_up_for_want_of_a_report() {
 }
 
 #[test]
+fn a_switchover_waits_briefly_for_a_target_that_has_just_started() {
+    for follows_soon in [true, false] {
+        let mut world = idle();
+        let target = world.db().replicas_on(NodeId(3)).next().unwrap();
+        world.recovering.insert(target);
+        let id = switching(&mut world);
+        for _ in 0..10 {
+            world.step();
+        }
+        assert_eq!(world.operation(id).state, OperationState::Running);
+        if follows_soon {
+            world.recovering.clear();
+        }
+        world.run_until("ended", |w| w.operation(id).state.is_over());
+        assert_eq!(world.operation(id).state == OperationState::Done, follows_soon);
+    }
+}
+
+#[test]
 fn a_failover_to_the_target_fulfils_a_switchover() {
     let mut world = idle();
     let (database, to, now_ms) = (world.id, Some(NodeId(2)), world.now);
