@@ -28,7 +28,7 @@ SEEDS ?= 100
 FROM ?= 1
 
 .PHONY: help setup build demo test test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
-.PHONY: up down chaos
+.PHONY: up down chaos bench-throttle
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -120,4 +120,11 @@ bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to docs/ben
 	@scripts/setup --no-python --proxies
 	$(CARGO) build --release --workspace --bins
 	$(CARGO_TARGET_DIR)/release/bench-proxy $(if $(T),--seconds $(T),--document integration/benchmarks/proxy.md) $(ARGS)
+	$(if $(T),,$(CARGO) xtask docs)
+
+bench-throttle: ## a report: quiet tenants beside a noisy one, with and without throttling, to docs/benchmarks.md (T=10: seconds a run, only shown)
+	@scripts/setup --no-python --proxies
+	$(CARGO) build --release --workspace --bin quorate --bin bench-throttle --example turn_cost
+	$(CARGO_TARGET_DIR)/release/examples/turn_cost
+	$(CARGO_TARGET_DIR)/release/bench-throttle $(if $(T),--seconds $(T),--document integration/benchmarks/throttle.md) $(ARGS)
 	$(if $(T),,$(CARGO) xtask docs)

@@ -14,6 +14,12 @@ pub fn boot_now() -> BootTime {
     seconds.saturating_mul(1_000_000_000).saturating_add(nanos)
 }
 
+/// The wall clock, for dates that people and certificates use. No guarantee depends on it.
+pub fn unix_ms() -> u64 {
+    let now = clock_gettime(ClockId::Realtime);
+    u64::try_from(now.tv_sec * 1_000 + now.tv_nsec / 1_000_000).unwrap_or(0)
+}
+
 /// A duration in the unit of [`BootTime`].
 pub const fn nanos(duration: Duration) -> u64 {
     let nanos = duration.as_nanos();

@@ -240,6 +240,17 @@ impl Cluster {
         Ok(())
     }
 
+    /// Restarts the cluster with these values in every node's file.
+    pub async fn configure(&mut self, values: &[(&str, &str)]) -> anyhow::Result<()> {
+        self.stop_demo().await?;
+        for node in &self.nodes {
+            let text = std::fs::read_to_string(&node.config)?;
+            let text = values.iter().try_fold(text, |text, (name, value)| set_number(&text, name, value))?;
+            std::fs::write(&node.config, text)?;
+        }
+        self.start_demo().await
+    }
+
     pub fn demo_dir(&self) -> PathBuf {
         self.directory.join("demo")
     }
@@ -510,8 +521,8 @@ pub(crate) fn spawn(mut command: Command, log: &Path) -> anyhow::Result<Child> {
     command.spawn().with_context(|| format!("starting {command:?}"))
 }
 
-/// Changes one number in a node's configuration.
-pub fn set_number(text: &str, name: &str, value: u64) -> anyhow::Result<String> {
+/// Changes one value in a node's configuration.
+pub fn set_number(text: &str, name: &str, value: impl std::fmt::Display) -> anyhow::Result<String> {
     let mut found = false;
     let lines = text.lines().map(|line| {
         if line.split('=').next().map(str::trim) == Some(name) {

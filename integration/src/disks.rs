@@ -55,7 +55,7 @@ fn run(command: &mut Command) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn free(place: &Path) -> anyhow::Result<u64> {
+pub fn free(place: &Path) -> anyhow::Result<u64> {
     let stats = rustix::fs::statvfs(place)?;
     Ok(stats.f_bavail * stats.f_frsize)
 }
@@ -65,6 +65,14 @@ fn free(place: &Path) -> anyhow::Result<u64> {
 pub struct DiskFiller(PathBuf);
 
 impl DiskFiller {
+    /// Takes all but `left` bytes.
+    pub fn leave(place: &Path, left: u64) -> anyhow::Result<DiskFiller> {
+        let filler = DiskFiller(place.join(FILLER));
+        let size = free(place)?.checked_sub(left).context("the disk has less free space already")?;
+        rustix::fs::fallocate(File::create(&filler.0)?, rustix::fs::FallocateFlags::empty(), 0, size)?;
+        Ok(filler)
+    }
+
     pub fn fill(place: &Path) -> anyhow::Result<DiskFiller> {
         let full = DiskFiller(place.join(FILLER));
         let mut file = OpenOptions::new().create(true).append(true).open(&full.0)?;

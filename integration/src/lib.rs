@@ -37,6 +37,7 @@ pub mod process;
 pub mod service;
 pub mod sessions;
 pub mod sql;
+pub mod throttling;
 pub mod wait;
 
 pub use admin::AdminClient;

@@ -27,7 +27,12 @@ pub struct PlainCluster {
 impl PlainCluster {
     /// Every instance gets the PostgreSQL `settings`.
     pub async fn start(settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
-        let cluster = PlainCluster::alone(settings)?;
+        PlainCluster::start_in(Path::new("/tmp"), settings).await
+    }
+
+    /// The same in a new directory below `parent`.
+    pub async fn start_in(parent: &Path, settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
+        let cluster = PlainCluster::alone_in(parent, settings)?;
         for standby in STANDBYS {
             cluster.make_standby(standby)?;
         }
@@ -44,7 +49,11 @@ impl PlainCluster {
 
     /// Starts only the primary, to compare results rather than speed.
     pub fn alone(settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
-        let directory = tempfile::Builder::new().prefix("qp-").tempdir_in("/tmp")?.keep();
+        PlainCluster::alone_in(Path::new("/tmp"), settings)
+    }
+
+    fn alone_in(parent: &Path, settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
+        let directory = tempfile::Builder::new().prefix("qp-").tempdir_in(parent)?.keep();
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
         if binaries::is_root() {
             run(Command::new("chown").arg(ACCOUNT).arg(&directory))?;
@@ -89,7 +98,7 @@ impl PlainCluster {
         self.append(&data.join("postgresql.conf"), &config)?;
         self.append(
             &data.join("pg_hba.conf"),
-            "host app demo 127.0.0.1/32 scram-sha-256\nlocal app demo scram-sha-256\nlocal all quorate trust\nlocal replication quorate trust\n\
+            "host app demo 127.0.0.1/32 scram-sha-256\nlocal all demo scram-sha-256\nlocal all quorate trust\nlocal replication quorate trust\n\
              host replication quorate 127.0.0.1/32 scram-sha-256\n",
         )?;
         // initdb's lines come first and would trust every TCP client.

@@ -3,7 +3,8 @@
 use crate::roster::{Applicant, Fingerprint, TokenRecord};
 use crate::{
     ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, HistoryEntry, NodeId, NodeRecord,
-    OperationId, OperationState, OperationStep, ReplicaId, ReplicaState, ServerId, ServerOption,
+    ObjectiveOwner, OperationId, OperationState, OperationStep, ReplicaId, ReplicaState, ServerId,
+    ServerOption,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -153,6 +154,16 @@ pub enum Command {
     CancelRemoval(NodeId),
     /// Refused while the node holds a replica (safety:removal-keeps-data).
     EndRemoval(NodeId),
+    /// Sets the named values and keeps the others. An empty value removes one. Since 0.5, like the commands below.
+    SetObjective {
+        owner: ObjectiveOwner,
+        changes: Facts,
+    },
+    CreateTier {
+        name: String,
+        values: Facts,
+    },
+    DropTier(String),
 }
 
 /// A change of one database's record, compare-and-set on its version.
@@ -265,4 +276,12 @@ pub enum CommandError {
     Unsafe(String),
     #[error("{0}")]
     LimitReached(String),
+    #[error("tier \"{0}\" does not exist")]
+    NoSuchTier(String),
+    /// The values of an objective do not go together.
+    #[error("{0}")]
+    Contradictory(String),
+    /// A node lacks what an objective promises.
+    #[error("{0}")]
+    Unpromisable(String),
 }

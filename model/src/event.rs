@@ -40,9 +40,16 @@ pub enum EventKind {
     Dropped,
     /// A copy is placed on a node whose collation libraries are not the database's. Since 0.3.
     CollationsDiffer,
+    /// A database reached a limit, or a node restricts it. Since 0.5, like the next.
+    Throttled,
+    Unthrottled,
 }
 
 impl EventKind {
+    pub fn is_throttling(self) -> bool {
+        matches!(self, EventKind::Throttled | EventKind::Unthrottled)
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             EventKind::Created => "created",
@@ -58,6 +65,8 @@ impl EventKind {
             EventKind::RolledBack => "taken back",
             EventKind::Dropped => "dropped",
             EventKind::CollationsDiffer => "collations differ",
+            EventKind::Throttled => "throttled",
+            EventKind::Unthrottled => "unthrottled",
         }
     }
 }

@@ -2,14 +2,16 @@
 //! [`PartitionMap::apply`] changes it.
 
 use crate::{
-    ClusterId, Database, DatabaseId, Event, Facts, NodeId, NodeRecord, Operation, OperationId, Roster,
-    Server, ServerId,
+    ClusterId, Database, DatabaseId, Event, Facts, NodeId, NodeRecord, Objectives, Operation, OperationId,
+    Roster, Server, ServerId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Events kept in the map, newest last.
 pub const MAX_EVENTS: usize = 512;
+/// Those among them that tell of throttling, so that no tenant can push the failovers out.
+pub const MAX_THROTTLING_EVENTS: usize = 128;
 /// Operations kept after they ended, newest last.
 pub const MAX_ENDED_OPERATIONS: usize = 256;
 /// Databases one map holds.
@@ -49,6 +51,9 @@ pub struct PartitionMap {
     /// Since 0.4, and stored beside the map too.
     #[serde(skip)]
     pub roster: Roster,
+    /// Since 0.5, likewise.
+    #[serde(skip)]
+    pub objectives: Objectives,
 }
 
 impl PartitionMap {

@@ -75,6 +75,10 @@ pub struct Config {
     /// until `ALTER CLUSTER` sets one.
     #[serde(default)]
     pub limits: LimitsConfig,
+    /// How this machine is shared and protected: see [Throttle](../throttle.md). A resource is pressed beyond its soft
+    /// threshold, and in danger beyond its hard one.
+    #[serde(default)]
+    pub throttle: ThrottleConfig,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -245,6 +249,96 @@ impl LimitsConfig {
     }
 }
 
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ThrottleConfig {
+    /// Whether instances get CPU groups once a database on this node has an objective.
+    pub shares: bool,
+    /// The processors that promises are checked against; detected if unset.
+    pub processors: Option<u32>,
+    /// Milliseconds that a statement waits for its turn before it is refused. At most 600000.
+    pub queue_wait_ms: u64,
+    /// Whether the throttling cycle protects the machine. Objectives apply either way.
+    pub cycle: bool,
+    /// Seconds of one cycle, the least that throttling lasts. 1 to 600.
+    pub cycle_s: u64,
+    /// Free space on the replicas' disk, in percent, or in as many GB if that is less.
+    pub disk_soft_percent: u64,
+    /// Likewise.
+    pub disk_hard_percent: u64,
+    /// Available memory, in percent.
+    pub memory_soft_percent: u64,
+    /// Likewise.
+    pub memory_hard_percent: u64,
+    /// Milliseconds that more than one in ten flushes of a cycle take.
+    pub flush_soft_ms: u64,
+    /// Likewise.
+    pub flush_hard_ms: u64,
+    /// The time in which some process waits for a disk, in percent, from `/proc/pressure/io`.
+    pub io_soft_percent: u64,
+    /// Likewise.
+    pub io_hard_percent: u64,
+    /// Use of all processors, in percent.
+    pub cpu_soft_percent: u64,
+    /// The hard threshold of the processors: milliseconds by which most of the daemon's timers in a cycle are late.
+    pub late_hard_ms: u64,
+}
+
+impl Default for ThrottleConfig {
+    fn default() -> Self {
+        ThrottleConfig {
+            shares: true,
+            processors: None,
+            queue_wait_ms: 5_000,
+            cycle: true,
+            cycle_s: 10,
+            disk_soft_percent: 15,
+            disk_hard_percent: 5,
+            memory_soft_percent: 10,
+            memory_hard_percent: 5,
+            flush_soft_ms: 50,
+            flush_hard_ms: 500,
+            io_soft_percent: 40,
+            io_hard_percent: 80,
+            cpu_soft_percent: 90,
+            late_hard_ms: 100,
+        }
+    }
+}
+
+impl ThrottleConfig {
+    pub fn cycle_ms(&self) -> u64 {
+        self.cycle_s * 1_000
+    }
+
+    fn faults(&self) -> impl Iterator<Item = String> {
+        let is_ordered = |low, high, most| low <= high && high <= most;
+        let rules = [
+            (self.processors != Some(0), "processors: must be 1 or more"),
+            (self.queue_wait_ms <= 600_000, "queue_wait_ms: must be at most 600000"),
+            ((1..=600).contains(&self.cycle_s), "cycle_s: must be between 1 and 600"),
+            (
+                is_ordered(self.disk_hard_percent, self.disk_soft_percent, 100),
+                "disk_soft_percent: must be between disk_hard_percent and 100",
+            ),
+            (
+                is_ordered(self.memory_hard_percent, self.memory_soft_percent, 100),
+                "memory_soft_percent: must be between memory_hard_percent and 100",
+            ),
+            (
+                is_ordered(self.flush_soft_ms, self.flush_hard_ms, 600_000),
+                "flush_hard_ms: must be between flush_soft_ms and 600000",
+            ),
+            (
+                is_ordered(self.io_soft_percent, self.io_hard_percent, 100),
+                "io_hard_percent: must be between io_soft_percent and 100",
+            ),
+            (self.cpu_soft_percent <= 100, "cpu_soft_percent: must be at most 100"),
+        ];
+        rules.into_iter().filter(|(holds, _)| !holds).map(|(_, fault)| format!("throttle.{fault}"))
+    }
+}
+
 fn default_region() -> String {
     "local".to_owned()
 }
@@ -271,7 +365,7 @@ impl Config {
 
     /// Validates the values, without accessing files or the network.
     pub fn faults(&self) -> Vec<String> {
-        let mut faults = Vec::new();
+        let mut faults: Vec<String> = self.throttle.faults().collect();
         let mut require = |ok: bool, fault: &str| {
             if !ok {
                 faults.push(fault.to_owned());

@@ -31,6 +31,8 @@ pub struct HealthPage {
     pub readiness: watch::Receiver<Readiness>,
     pub disks: Arc<DiskMonitor>,
     pub certificate_warning: watch::Receiver<Option<String>>,
+    /// Why the machine is overloaded.
+    pub busy: watch::Receiver<Option<String>>,
     pub metrics: PrometheusHandle,
 }
 
@@ -49,7 +51,7 @@ pub async fn serve(listener: TcpListener, health: HealthPage, stop: Cancellation
 
 async fn index(State(health): State<HealthPage>) -> String {
     format!(
-        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops or is cut off) 503 and why; with warnings of its disks and certificate\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
+        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off or busy) 503 and why; with warnings of its disks and certificate\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
         crate::VERSION,
         health.node
     )
@@ -57,14 +59,27 @@ async fn index(State(health): State<HealthPage>) -> String {
 
 async fn healthz(State(health): State<HealthPage>) -> Response {
     let fault = health.disks.map_fault();
-    let reason = health.readiness.borrow().reason(fault.as_deref());
+    let unready = health.readiness.borrow().reason(fault.as_deref());
+    let busy = health
+        .busy
+        .borrow()
+        .as_ref()
+        .map(|why| format!("busy: {why}; hint: SHOW THROTTLE tells who is throttled; it ends by itself"));
+    let word = if unready.is_some() {
+        "unavailable"
+    } else if busy.is_some() {
+        "busy"
+    } else {
+        "ok"
+    };
+    let reason = unready.or(busy);
     let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let mut warnings = warnings(&health.disks.reports(), fault.as_deref());
     warnings.extend(health.certificate_warning.borrow().clone());
     let body = serde_json::json!({
         "node": health.node,
         "version": crate::VERSION,
-        "status": if reason.is_none() { "ok" } else { "unavailable" },
+        "status": word,
         "reason": reason,
         "warnings": warnings,
     });

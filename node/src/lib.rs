@@ -15,6 +15,7 @@ pub mod enrolment;
 pub mod exclusive;
 #[cfg(test)]
 mod generated_docs;
+pub mod governor;
 pub mod health;
 pub mod http;
 pub mod metrics;
@@ -22,6 +23,5 @@ mod pid_file;
 mod service_manager;
 pub mod telemetry;
 pub mod token;
-mod wall_clock;
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,7 +1,7 @@
 //! The replicated state: the map and the results of recent proposals. It is a pure function of the log.
 
 use crate::types::{LogId, MapProposal, Membership, ProposalId, ProposalResult};
-use quorate_model::{ClusterId, PartitionMap, Roster};
+use quorate_model::{ClusterId, Objectives, PartitionMap, Roster};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,6 +16,8 @@ const FORMAT_WITH_CLUSTER: u8 = 3;
 const FORMAT_WITH_FACTS: u8 = 4;
 /// The same, then the roster, which is empty until all nodes read this format.
 const FORMAT_WITH_ROSTER: u8 = 5;
+/// The same, then tiers and objectives, likewise.
+const FORMAT_WITH_OBJECTIVES: u8 = 6;
 
 /// Results of recent proposals. A repeated proposal gets its first result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +61,12 @@ impl MapState {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
         let map = &self.map;
         let beside = (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts);
+        if map.objectives != Objectives::default() {
+            return postcard::to_extend(
+                &(self, beside, &map.roster, &map.objectives),
+                vec![FORMAT_WITH_OBJECTIVES],
+            );
+        }
         if map.roster != Roster::default() {
             return postcard::to_extend(&(self, beside, &map.roster), vec![FORMAT_WITH_ROSTER]);
         }
@@ -80,17 +88,19 @@ impl MapState {
                 Arc::make_mut(&mut state.map).cluster = Some(cluster);
                 Ok(state)
             }
-            Some((&format @ (FORMAT_WITH_FACTS | FORMAT_WITH_ROSTER), rest)) => {
+            Some((&format @ (FORMAT_WITH_FACTS..=FORMAT_WITH_OBJECTIVES), rest)) => {
                 let ((mut state, beside), rest): ((MapState, _), _) =
                     postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
                 let map = Arc::make_mut(&mut state.map);
                 if format == FORMAT_WITH_ROSTER {
                     map.roster = postcard::from_bytes(rest).map_err(|e| e.to_string())?;
+                } else if format == FORMAT_WITH_OBJECTIVES {
+                    (map.roster, map.objectives) = postcard::from_bytes(rest).map_err(|e| e.to_string())?;
                 }
                 (map.cluster, map.cluster_settings, map.node_facts, map.database_facts) = beside;
                 Ok(state)
             }
-            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_ROSTER}")),
+            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_OBJECTIVES}")),
             None => Err("an empty snapshot".to_owned()),
         }
     }
@@ -155,6 +165,10 @@ mod tests {
         // Release 0.3 reads it as long as the roster is empty.
         assert_eq!(state.encode().unwrap()[0], 4);
         Arc::make_mut(&mut state.map).roster.removed.insert(NodeId(9));
+        assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
+        // Release 0.4 reads it as long as there are no tiers or objectives.
+        assert_eq!(state.encode().unwrap()[0], 5);
+        Arc::make_mut(&mut state.map).objectives.tiers.insert("gold".to_owned(), facts("tier"));
         assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
         assert!(MapState::decode(&[9, 0]).is_err());
         assert!(MapState::decode(&[]).is_err());

@@ -43,7 +43,8 @@ mod tls;
 pub use config::{ProxyConfig, default_workers};
 pub use entry::InMemoryProxy;
 pub use gate::{
-    Commits, DrainResult, Gate, GateView, Gates, NotOpen, QuorumChecks, Reads, SessionPermit, read_catalog,
+    BackendActivity, Commits, DrainResult, Gate, GateView, Gates, InstanceActivity, Interruption, NotOpen,
+    QuorumChecks, Reads, SessionPermit, read_catalog,
 };
 pub use known_catalog::{DdlGuard, KnownCatalog};
 pub use listener::Proxy;

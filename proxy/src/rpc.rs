@@ -4,6 +4,7 @@ use crate::config::XACT_STATUS_BARRIER_DEADLINE;
 use crate::gate::queries::{RoleRecord, XactStatus};
 use crate::gate::{Gate, Gates, OpenGate};
 use quorate_model::{DatabaseId, Epoch};
+use quorate_throttle::Verdict;
 use quorate_transport::{RpcError, decode, encode};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -21,6 +22,10 @@ pub enum ProxyRequest {
     XactStatus { database: DatabaseId, epoch: Epoch, since: Epoch, id: u64 },
     /// Replaces this node's server connections to the database.
     Reconnect { database: DatabaseId },
+    /// [`ProxyRequest::Role`] for a login that counts against the database's limits. Since 0.5, like the next.
+    Login { database: DatabaseId, role: String, name: String, session: u64 },
+    /// Asks for the database's sessions that entered here.
+    Sessions { database: DatabaseId },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,6 +35,9 @@ pub enum ProxyResponse {
     NotOpen(String),
     Done,
     XactStatus(XactStatus),
+    Throttled(Verdict),
+    /// Each with whether its login was admitted.
+    Sessions(Vec<(u64, bool)>),
 }
 
 impl ProxyResponse {
@@ -42,7 +50,10 @@ impl ProxyResponse {
 /// Answers from the local primary. Like any result, the answer needs a lease or confirmation.
 pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
     let database = match &question {
-        ProxyRequest::Role { database, .. } | ProxyRequest::XactStatus { database, .. } => *database,
+        ProxyRequest::Role { database, .. }
+        | ProxyRequest::Login { database, .. }
+        | ProxyRequest::XactStatus { database, .. } => *database,
+        ProxyRequest::Sessions { database } => return ProxyResponse::Sessions(gates.sessions.of(*database)),
         ProxyRequest::Cancel { .. } | ProxyRequest::CancelBackend { .. } | ProxyRequest::Reconnect { .. } => {
             return ProxyResponse::Done;
         }
@@ -71,7 +82,7 @@ async fn ask(gate: &Gate, passing: OpenGate, question: ProxyRequest) -> Result<P
         "the server does not answer".to_owned()
     };
     match question {
-        ProxyRequest::Role { role, name, .. } => gate
+        ProxyRequest::Role { role, name, .. } | ProxyRequest::Login { role, name, .. } => gate
             .queries
             .role(generation, &socket, &role, &name)
             .await
@@ -91,9 +102,10 @@ async fn ask(gate: &Gate, passing: OpenGate, question: ProxyRequest) -> Result<P
             }
             Ok(ProxyResponse::XactStatus(fate))
         }
-        ProxyRequest::Cancel { .. } | ProxyRequest::CancelBackend { .. } | ProxyRequest::Reconnect { .. } => {
-            Ok(ProxyResponse::Done)
-        }
+        ProxyRequest::Cancel { .. }
+        | ProxyRequest::CancelBackend { .. }
+        | ProxyRequest::Reconnect { .. }
+        | ProxyRequest::Sessions { .. } => Ok(ProxyResponse::Done),
     }
 }
 

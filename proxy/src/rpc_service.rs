@@ -19,7 +19,7 @@ pub struct ProxyService {
 
 #[async_trait]
 impl Handler for ProxyService {
-    async fn call(&self, _from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
+    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
         let reply = match decode(&body)? {
             ProxyRequest::Cancel { pid, secret } => {
                 self.cancels.cancel_here(pid, &secret).await;
@@ -37,7 +37,10 @@ impl Handler for ProxyService {
                 }
                 ProxyResponse::Done
             }
-            question => answer(&self.gates, question).await,
+            question => match self.shared.upgrade() {
+                Some(shared) => shared.answer(from, question).await,
+                None => answer(&self.gates, question).await,
+            },
         };
         Ok(encode(&reply))
     }

@@ -3,8 +3,9 @@
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, NodeId};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::task::Waker;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::task::{Wake, Waker};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackendId {
@@ -31,6 +32,12 @@ pub struct SessionHandle {
     backend: Mutex<Option<BackendId>>,
     /// Why a pooled session is pinned to its backend.
     pinned: Mutex<Option<Box<str>>>,
+    /// The request that the gate has cancelled or ended, and the error that says why.
+    interruption: Mutex<Option<(Activity, Box<[u8]>)>>,
+    /// The backend was seen writing, which its command tags may not show.
+    writes: AtomicBool,
+    /// The request in flight was admitted under a mode that restricts writes.
+    restricted: AtomicBool,
 }
 
 /// A session's request number and whether that request is in flight.
@@ -53,8 +60,37 @@ const IS_CANCELLED: u32 = 2;
 impl SessionHandle {
     /// Marks the session as waiting for a backend until the value is dropped.
     pub fn waiting(&self) -> BackendWait<'_> {
-        self.waiting.store(WAITS, Ordering::SeqCst);
+        self.set_waiting(true);
         BackendWait(self)
+    }
+
+    /// Whether a request waits in the proxy, where a cancel must find it.
+    pub fn set_waiting(&self, waits: bool) {
+        self.waiting.store(if waits { WAITS } else { 0 }, Ordering::SeqCst);
+    }
+
+    pub fn interrupt(&self, activity: Activity, error: Vec<u8>) {
+        *self.interruption.lock() = Some((activity, error.into()));
+    }
+
+    pub fn take_interruption(&self) -> Option<(Activity, Box<[u8]>)> {
+        self.interruption.lock().take()
+    }
+
+    pub fn set_writes(&self) {
+        self.writes.store(true, Ordering::Relaxed);
+    }
+
+    pub fn take_writes(&self) -> bool {
+        self.writes.swap(false, Ordering::Relaxed)
+    }
+
+    pub fn set_restricted(&self, restricted: bool) {
+        self.restricted.store(restricted, Ordering::Relaxed);
+    }
+
+    pub fn is_restricted(&self) -> bool {
+        self.restricted.load(Ordering::Relaxed)
     }
 
     /// Cancels a request that waits for a server. False: none does.
@@ -141,11 +177,17 @@ impl SessionHandle {
     }
 }
 
+impl Wake for SessionHandle {
+    fn wake(self: Arc<Self>) {
+        self.waker.wake();
+    }
+}
+
 pub struct BackendWait<'a>(&'a SessionHandle);
 
 impl Drop for BackendWait<'_> {
     fn drop(&mut self) {
-        self.0.waiting.store(0, Ordering::SeqCst);
+        self.0.set_waiting(false);
     }
 }
 

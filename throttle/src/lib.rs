@@ -1,12 +1,30 @@
-//! Limits on a tenant's use of a node: concurrent sessions, login rate, and fair queueing for shared
-//! resources.
+//! Keeps tenants from hurting each other and their machine, in four layers, the mildest first:
 //!
-//! The decisions need no I/O, clock or randomness. The proxy enforces them.
+//! 1. shares of the processors ([`cgroup`]),
+//! 2. a queue for statements ([`Workers`]),
+//! 3. limits that hit only who exceeds them ([`Allowance`], [`SessionLimiter`], [`LoginRateLimiter`]),
+//! 4. the throttling [`cycle`], when the machine itself is in danger.
+//!
+//! Only [`cgroup`] and [`process`] perform I/O; everything else is given its time. The proxy enforces the decisions, and
+//! the node's governor measures for them.
 
 mod admission;
+mod allowance;
+mod budget;
+pub mod cgroup;
+mod code;
+pub mod cycle;
 mod fair_queue;
 mod login_rate;
+pub mod process;
+mod verdict;
+mod workers;
 
 pub use admission::{Permit, Scope, SessionLimitReached, SessionLimiter};
+pub use allowance::{Allowance, Terms};
+pub use budget::RateBudget;
+pub use code::{Level, Mode, Resource};
 pub use fair_queue::FairQueue;
 pub use login_rate::{LoginRateExceeded, LoginRateLimiter};
+pub use verdict::{ThrottleError, Verdict};
+pub use workers::{Lane, Ticket, Turn, Workers};

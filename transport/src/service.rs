@@ -16,11 +16,13 @@ pub enum Service {
     Proxy = 4,
     /// Admin requests to another node.
     Admin = 5,
+    /// Whom a node throttles, and what its replicas use. Since 0.5.
+    Throttle = 6,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 5] =
-        [Service::Raft, Service::Map, Service::Agent, Service::Proxy, Service::Admin];
+    pub(crate) const ALL: [Service; 6] =
+        [Service::Raft, Service::Map, Service::Agent, Service::Proxy, Service::Admin, Service::Throttle];
 
     pub(crate) fn from_wire(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|s| *s as u8 == number)

@@ -44,6 +44,7 @@ mod session_state;
 mod strict;
 mod switchover;
 mod switchover_loss;
+mod throttle;
 mod torn_log;
 mod upgrade;
 

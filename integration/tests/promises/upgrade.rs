@@ -39,7 +39,7 @@ fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
                 let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
                 cluster.admin().await?.run_operation(&order, operations::OPERATION_LIMIT).await?;
                 ensure!(versions(cluster).await?.len() == 2, "two releases run");
-                let (code, _) = cluster.admin().await?.expect_error("CREATE TOKEN").await?;
+                let (code, _) = cluster.admin().await?.expect_error("CREATE TIER t").await?;
                 ensure!(
                     code == "55000",
                     "a command that the old release cannot read was refused with {code}"
@@ -48,7 +48,7 @@ fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
         }
         let now = versions(cluster).await?;
         ensure!(now.len() == 1 && now != former, "only the new release runs: {now:?} after {former:?}");
-        cluster.admin().await?.rows("CREATE TOKEN").await?;
+        cluster.admin().await?.rows("CREATE TIER t").await?;
         wait::until("the database's major is recorded", HEAL_LIMIT, async || {
             let row = cluster.admin().await?.rows("SHOW DATABASES").await?.remove(0);
             Ok(row.number::<u32>("postgres")?.ok_or(row))

@@ -1,7 +1,7 @@
 //! The commands that set facts and cluster settings.
 
 use crate::facts::MAX_FACTS_BYTES;
-use crate::{Command, CommandError, CommandResult, DatabaseId, Facts, NodeId, PartitionMap};
+use crate::{CommandError, CommandResult, DatabaseId, Facts, NodeId, PartitionMap};
 
 impl PartitionMap {
     pub(super) fn set_node_facts(
@@ -33,11 +33,11 @@ impl PartitionMap {
 
     pub(super) fn create_with_facts(
         &mut self,
-        create: Command,
+        create: impl FnOnce(&mut PartitionMap) -> Result<CommandResult, CommandError>,
         facts: Facts,
     ) -> Result<CommandResult, CommandError> {
         let facts = merged(None, facts)?;
-        let applied = self.apply(create)?;
+        let applied = create(self)?;
         if let CommandResult::Operation { database, .. } = applied {
             self.database_facts.insert(database, facts);
         }
@@ -46,7 +46,7 @@ impl PartitionMap {
 }
 
 /// `changes` on top of `known`. An empty value removes its name.
-fn merged(known: Option<&Facts>, changes: Facts) -> Result<Facts, CommandError> {
+pub(super) fn merged(known: Option<&Facts>, changes: Facts) -> Result<Facts, CommandError> {
     let mut facts = known.cloned().unwrap_or_default();
     facts.extend(changes);
     facts.retain(|_, value| !value.is_empty());

@@ -4,15 +4,17 @@ mod databases;
 mod facts;
 mod names;
 mod nodes;
+mod objectives;
 mod operations;
 mod servers;
 mod transition;
 
 pub use names::check_node_name;
 
-use crate::map::MAX_EVENTS;
+use crate::map::{MAX_EVENTS, MAX_THROTTLING_EVENTS};
 use crate::{
-    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Epoch, Event, PartitionMap,
+    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Epoch, Event, Facts,
+    PartitionMap,
 };
 
 impl PartitionMap {
@@ -24,7 +26,8 @@ impl PartitionMap {
             Command::DropServer { name } => self.drop_server(&name),
             Command::SetServerOption { server, option } => self.set_server_option(&server, option),
             Command::CreateDatabase { server, name, placement, now_ms } => {
-                self.create_database(&server, name, &placement, now_ms)
+                let create = |map: &mut Self| map.create_database(&server, name, &placement, now_ms);
+                self.create_promising(&server, &Facts::new(), create)
             }
             Command::DropDatabase { server, name, now_ms } => self.drop_database(&server, &name, now_ms),
             Command::BeginSwitchover { database, to, now_ms } => self.begin_switchover(database, to, now_ms),
@@ -68,9 +71,13 @@ impl PartitionMap {
             },
             Command::SetNodeFacts { node, facts } => self.set_node_facts(node, facts),
             Command::SetDatabaseFacts { database, facts } => self.set_database_facts(database, facts),
-            Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts } => {
-                self.create_with_facts(Command::CreateDatabase { server, name, placement, now_ms }, facts)
-            }
+            Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts } => self
+                .create_promising(&server, &facts, |map| {
+                    map.create_with_facts(
+                        |map| map.create_database(&server, name, &placement, now_ms),
+                        facts.clone(),
+                    )
+                }),
             Command::SetClusterSettings(settings) => self.set_cluster_settings(settings),
             Command::CreateToken { token, record, now_ms } => self.create_token(token, record, now_ms),
             Command::DropToken(token) => {
@@ -81,6 +88,9 @@ impl PartitionMap {
             Command::BeginRemoval(node) => self.begin_removal(node),
             Command::CancelRemoval(node) => self.cancel_removal(node),
             Command::EndRemoval(node) => self.end_removal(node),
+            Command::SetObjective { owner, changes } => self.set_objective(owner, changes),
+            Command::CreateTier { name, values } => self.create_tier(name, values),
+            Command::DropTier(name) => self.drop_tier(&name),
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);
@@ -94,6 +104,10 @@ impl PartitionMap {
         self.last_event += 1;
         event.id = self.last_event;
         self.events.push_back(event);
+        let throttling = self.events.iter().enumerate().filter(|(_, event)| event.kind.is_throttling());
+        if let Some((oldest, _)) = throttling.rev().nth(MAX_THROTTLING_EVENTS) {
+            self.events.remove(oldest);
+        }
         while self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }

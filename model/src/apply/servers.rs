@@ -32,6 +32,7 @@ impl PartitionMap {
             return Err(CommandError::ServerNotEmpty(name.to_owned()));
         }
         self.servers.remove(&id);
+        self.objectives.servers.remove(&id);
         Ok(CommandResult::Done)
     }
 

@@ -2,6 +2,7 @@
 
 use super::error::AdminError;
 use crate::attendance::Attendance;
+use crate::governor::exchange::ThrottleReport;
 use crate::token::JoinToken;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::MapError;
@@ -31,6 +32,8 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn capacities(&self) -> CapacityReports;
     /// Like [`AdminContext::reports`], with an entry for each node that answers.
     async fn reports_by_node(&self) -> ReportsByNode;
+    /// From every node that answers within a short deadline.
+    async fn throttles(&self, with_databases: bool) -> BTreeMap<NodeId, ThrottleReport>;
     /// Which nodes answer within a short deadline.
     async fn attendance(&self) -> Attendance;
     /// The nodes that answer and have the authority's key.

@@ -74,6 +74,13 @@ impl From<CommandError> for AdminError {
             }
             CommandError::Unsafe(_) => ("55000", None),
             CommandError::LimitReached(_) => ("53400", None),
+            CommandError::NoSuchTier(_) => ("42704", Some("SHOW TIERS lists them.".to_owned())),
+            CommandError::Contradictory(_) => ("22023", Some("Set both in one statement.".to_owned())),
+            CommandError::Unpromisable(_) => {
+                let hint = "Give a lower value in the same statement, as in SET (tier = 'premium', storage = '20GB'), or \
+                    make room: SHOW NODES lists what each node promises.";
+                ("53000", Some(hint.to_owned()))
+            }
         };
         AdminError { hint, ..AdminError::new(code, refusal.to_string()) }
     }

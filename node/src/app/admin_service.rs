@@ -6,6 +6,7 @@ use crate::admin::context::{AdminContext, PoolView, RingRow};
 use crate::attendance::Attendance;
 use crate::enrolment::certificates::key_holders;
 use crate::enrolment::link::EnrolmentLink;
+use crate::governor::exchange::{self, ThrottleReport};
 use crate::token::{JoinToken, MAX_ADDRESSES};
 use futures::future::BoxFuture;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
@@ -91,6 +92,10 @@ impl AdminContext for AdminService {
 
     async fn reports_by_node(&self) -> ReportsByNode {
         ask_reports(self.peers.as_ref(), REPORTS_DEADLINE).await
+    }
+
+    async fn throttles(&self, with_databases: bool) -> BTreeMap<NodeId, ThrottleReport> {
+        exchange::ask(&self.peers, &self.map(), with_databases, REPORTS_DEADLINE).await
     }
 
     async fn attendance(&self) -> Attendance {
@@ -189,6 +194,6 @@ impl AdminContext for AdminService {
     }
 
     fn now_ms(&self) -> u64 {
-        crate::wall_clock::unix_ms()
+        quorate_clock::unix_ms()
     }
 }

@@ -13,6 +13,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) fn collect(plan: &NodeSettings, postgres: &Postgres) -> Facts {
     let mut facts = postgres.facts();
     facts.extend(plan.file_settings.iter().map(|(setting, value)| (setting.file_fact(), value.to_string())));
+    facts.extend(crate::governor::machine::facts(&plan.throttle, &plan.data_dir.join("replicas")));
     facts
 }
 

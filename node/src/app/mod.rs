@@ -21,12 +21,13 @@ pub use first_database::FirstDatabase;
 pub use run::{Unstartable, run};
 use streams::StreamRuntime;
 
-use crate::config::Config;
+use crate::config::{Config, ThrottleConfig};
 use crate::directory::Directory;
 use crate::directory::stored::StoredMembers;
 use crate::enrolment::link::EnrolmentLink;
 use crate::enrolment::service::EnrolmentService;
-use crate::wall_clock::unix_ms;
+use crate::governor::{self, GovernorParts};
+use quorate_clock::unix_ms;
 use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord};
 use quorate_partition_map::{MapConfig, MapHandle};
 use quorate_proxy::{ClientTls, Gates, Proxy, ProxyConfig};
@@ -72,6 +73,9 @@ pub struct NodeSettings {
     pub max_pooled: usize,
     pub workers: usize,
     pub client_tls: Option<Arc<ClientTls>>,
+    pub throttle: ThrottleConfig,
+    /// Why a balancer should spare this node.
+    pub busy: tokio::sync::watch::Sender<Option<String>>,
 }
 
 /// A node whose peer port, map and ring run. It may still be waiting for a majority.
@@ -174,7 +178,7 @@ impl App {
             run_dir: plan.run_dir,
             postgres,
             user,
-            limits: plan.limits,
+            limits: plan.limits.clone(),
             disks: plan.disks,
             map: map.watch(),
         };
@@ -190,6 +194,18 @@ impl App {
             host: PostgresHost::new(host_config, peers.clone()),
         };
         let agent = control::start(platform, stop.clone()).await?;
+        let governed = GovernorParts {
+            node,
+            config: plan.throttle,
+            limits: plan.limits,
+            replicas_dir: plan.data_dir.join("replicas"),
+            map: map.clone(),
+            peers: peers.clone(),
+            agent: agent.clone(),
+            gates: gates.clone(),
+            busy: plan.busy,
+        };
+        governor::start(governed, &stop);
         facts::register(map, node, facts, &stop).await;
         tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(
             map.clone(),

@@ -8,9 +8,9 @@ use crate::enrolment::certificates::{CertificateKeeper, give_up_authority_key};
 use crate::enrolment::greeter::Greeter;
 use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
-use crate::wall_clock::unix_ms;
 use crate::{service_manager, telemetry};
 use anyhow::Context;
+use quorate_clock::unix_ms;
 use quorate_model::Capacity;
 use quorate_partition_map::StartError;
 use quorate_proxy::{ClientTls, Proxy, scram};
@@ -48,7 +48,9 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     std::fs::create_dir_all(&config.run_dir)?;
     let disks = DiskMonitor::watch(disks::places(&config));
     let node = config.name.clone();
+    let busy = watch::Sender::new(None);
     let health = HealthPage {
+        busy: busy.subscribe(),
         node,
         readiness: readiness.subscribe(),
         disks: disks.clone(),
@@ -70,7 +72,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     {
         tracing::warn!(%error, "the pid file could not be written");
     }
-    let plan = plan(&config, disks)?;
+    let plan = plan(&config, disks, busy)?;
     let tls = plan.client_tls.clone();
     let (app, unserved) =
         open(&config, plan, stop.clone()).await.map_err(|error| match error.downcast_ref() {
@@ -245,7 +247,11 @@ fn client_tls(config: &Config) -> anyhow::Result<Arc<ClientTls>> {
         .map_err(|error| Unstartable(format!("tls.certificate and tls.key: {error}")).into())
 }
 
-fn plan(config: &Config, disks: Arc<DiskMonitor>) -> anyhow::Result<NodeSettings> {
+fn plan(
+    config: &Config,
+    disks: Arc<DiskMonitor>,
+    busy: watch::Sender<Option<String>>,
+) -> anyhow::Result<NodeSettings> {
     let listen = &config.listen;
     let timings = &config.timings;
     let file_settings = config.limits.cluster_settings();
@@ -285,5 +291,7 @@ fn plan(config: &Config, disks: Arc<DiskMonitor>) -> anyhow::Result<NodeSettings
             workers => workers,
         },
         client_tls: Some(client_tls(config)?),
+        throttle: config.throttle.clone(),
+        busy,
     })
 }

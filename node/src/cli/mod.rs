@@ -47,6 +47,8 @@ pub enum CliCommand {
     Remove(admin::RemoveArgs),
     /// List the nodes, as SHOW NODES does.
     Nodes(client::ClientArgs),
+    /// List what databases use of their limits and who is throttled, as SHOW THROTTLE does.
+    Throttle(client::ClientArgs),
     /// Run statements of the admin port; "SHOW HELP" lists them.
     Admin(admin::AdminArgs),
     /// Tell whether this machine's node serves, in one line and by the exit status.
@@ -100,6 +102,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Token(command) => block_on(admin::token(command)),
         CliCommand::Remove(args) => block_on(admin::remove(args)),
         CliCommand::Nodes(args) => block_on(admin::run(&args, "SHOW NODES")),
+        CliCommand::Throttle(args) => block_on(admin::run(&args, "SHOW THROTTLE")),
         CliCommand::Admin(args) => block_on(admin::admin(args)),
         CliCommand::Health(args) => block_on(health::run(args)),
         CliCommand::Man { directory } => manual::write_pages(Cli::command(), &directory),

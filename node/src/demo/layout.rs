@@ -8,7 +8,9 @@
 //! DIR/demo.json           written when all is ready
 //! ```
 
-use crate::config::{AdminConfig, Config, LimitsConfig, Listen, Peer, Timings, TlsConfig, hex};
+use crate::config::{
+    AdminConfig, Config, LimitsConfig, Listen, Peer, ThrottleConfig, Timings, TlsConfig, hex,
+};
 use crate::directory::stored::StoredMembers;
 use anyhow::{Context, bail, ensure};
 use quorate_model::NodeId;
@@ -191,6 +193,7 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
             .collect(),
         timings: Timings { replace_after_s: 15, ..Timings::default() },
         limits: LimitsConfig { max_connections: Some(120), ..LimitsConfig::default() },
+        throttle: ThrottleConfig::default(),
         name,
     }
 }

@@ -9,8 +9,8 @@ use super::wire::{
 use crate::address::{self, DEFAULT_PEER_PORT, HostPort};
 use crate::admin::{AdminContext, AdminError, removal};
 use crate::config::Config;
-use crate::wall_clock::unix_ms;
 use EnrolmentRefusal::{Refused, Unavailable, Unfinished};
+use quorate_clock::unix_ms;
 use quorate_model::roster::{Applicant, Fingerprint, id_like, token_id};
 use quorate_model::{Command, CommandResult, NodeId, NodeRecord, PartitionMap};
 use quorate_partition_map::{MapError, MapHandle};

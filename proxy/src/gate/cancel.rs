@@ -32,6 +32,9 @@ impl Gate {
                 .is_some_and(|b| b.database == self.database() && b.pid == pid && b.secret == secret)
         };
         let Some(slot) = self.slots().into_iter().find(|slot| is_there(slot)) else { return };
+        if slot.cancel_waiting() {
+            return;
+        }
         let asked_for = slot.activity();
         let until = Instant::now() + HOLD;
         while asked_for.is_busy() && slot.activity() == asked_for && is_there(&slot) && Instant::now() < until

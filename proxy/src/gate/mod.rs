@@ -8,9 +8,11 @@
 //! began after the output was received (safety:fresh-reads). A new gate has no lease. Terms never decrease
 //! (safety:one-primary).
 
+mod activity;
 pub mod audit;
 mod cancel;
 mod catalog;
+mod census;
 mod definitions;
 mod permit;
 pub mod postmaster;
@@ -19,6 +21,8 @@ mod quorum_checks;
 mod registry;
 mod shared_checks;
 
+pub use activity::{BackendActivity, InstanceActivity, Interruption};
+pub use census::{LocalSession, LocalSessions};
 pub use definitions::read_catalog;
 pub use permit::SessionPermit;
 pub use quorum_checks::{Commits, QuorumChecks, Reads};
@@ -32,6 +36,7 @@ use postmaster::ProbeCache;
 use queries::GateQueries;
 use quorate_clock::{BootTime, boot_now};
 use quorate_model::{DatabaseId, Epoch, GateReport};
+use quorate_throttle::Allowance;
 use shared_checks::SharedChecks;
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -125,6 +130,8 @@ pub struct Gate {
     pub(crate) queries: GateQueries,
     pub(crate) postmaster: ProbeCache,
     pub catalog: Arc<KnownCatalog>,
+    pub allowance: Arc<Allowance>,
+    census: tokio::sync::Mutex<census::Census>,
     /// Notified when the gate opens.
     opened: Arc<Notify>,
 }
@@ -141,6 +148,7 @@ impl Gate {
         database: DatabaseId,
         source: Arc<OnceLock<Arc<dyn QuorumChecks>>>,
         opened: Arc<Notify>,
+        allowance: Allowance,
     ) -> Arc<Gate> {
         Arc::new(Gate {
             database,
@@ -167,6 +175,8 @@ impl Gate {
             queries: GateQueries::default(),
             postmaster: ProbeCache::default(),
             catalog: Arc::default(),
+            allowance: Arc::new(allowance),
+            census: tokio::sync::Mutex::default(),
             opened,
         })
     }
@@ -283,8 +293,13 @@ impl Gate {
     pub fn set_lease(&self, until: BootTime) {
         self.lease_until.store(until, Ordering::SeqCst);
         if self.waiting.load(Ordering::SeqCst) > 0 {
-            self.inner.lock().sessions.values().for_each(|slot| slot.wake());
+            self.wake_sessions();
         }
+    }
+
+    /// Makes every session look at its allowance again.
+    pub fn wake_sessions(&self) {
+        self.inner.lock().sessions.values().for_each(|slot| slot.wake());
     }
 
     pub fn drop_lease(&self) {

@@ -1,6 +1,6 @@
 //! The gate's own SQL: roles, wait events, transaction status and barriers.
 //!
-//! Barriers have a separate connection, because logins must not queue behind a quorum wait. Both connections
+//! Barriers have a separate connection, because logins must not queue behind a quorum wait. All connections
 //! open on demand, once per generation. Every query has a deadline.
 
 use crate::pipe::simulated::instances;
@@ -77,6 +77,8 @@ pub enum XactStatus {
 pub struct GateQueries {
     questions: Mutex<Option<GateConnection>>,
     barriers: Mutex<Option<GateConnection>>,
+    /// For [`super::activity`], which must not queue behind a storm of logins.
+    pub(super) observations: Mutex<Option<GateConnection>>,
 }
 
 pub(super) struct GateConnection {
@@ -166,8 +168,17 @@ impl GateQueries {
         socket: &Path,
         question: impl AsyncFnOnce(&Client) -> Result<T, tokio_postgres::Error>,
     ) -> Result<T, GateQueryError> {
+        GateQueries::ask_on(&self.questions, generation, socket, question).await
+    }
+
+    pub(super) async fn ask_on<T>(
+        line: &Mutex<Option<GateConnection>>,
+        generation: u64,
+        socket: &Path,
+        question: impl AsyncFnOnce(&Client) -> Result<T, tokio_postgres::Error>,
+    ) -> Result<T, GateQueryError> {
         let asking = async {
-            let mut held = self.questions.lock().await;
+            let mut held = line.lock().await;
             let line = connection(&mut held, generation, socket).await?;
             Ok(question(&line.client).await?)
         };
@@ -175,7 +186,7 @@ impl GateQueries {
             Ok(answer) => answer,
             Err(_) => {
                 // The next query must not queue behind a reply that may never come.
-                if let Ok(mut held) = self.questions.try_lock() {
+                if let Ok(mut held) = line.try_lock() {
                     *held = None;
                 }
                 Err(GateQueryError::late())

@@ -1,24 +1,28 @@
 //! The gates of this node, by database.
 
-use super::{Gate, QuorumChecks};
+use super::{Gate, LocalSessions, QuorumChecks};
 use parking_lot::Mutex;
 use quorate_model::DatabaseId;
+use quorate_throttle::{Allowance, Workers};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// One gate per database with a replica on this node.
-#[derive(Default)]
 pub struct Gates {
     gates: Mutex<BTreeMap<DatabaseId, Arc<Gate>>>,
     evidence: Arc<OnceLock<Arc<dyn QuorumChecks>>>,
     /// Wakes the audit when a gate opens.
     pub(super) opened: Arc<Notify>,
+    pub workers: Arc<Workers>,
+    /// The sessions that entered at this node, wherever their gates are.
+    pub sessions: Arc<LocalSessions>,
 }
 
 impl Gates {
     pub fn new() -> Arc<Gates> {
-        Arc::default()
+        let (gates, evidence, opened, sessions) = Default::default();
+        Arc::new(Gates { gates, evidence, opened, workers: Workers::new(quorate_clock::boot_now), sessions })
     }
 
     /// Sets the source of confirmations and evidence for all gates. Later calls are ignored.
@@ -28,7 +32,14 @@ impl Gates {
 
     /// The gate of that database; a new one is closed.
     pub fn gate(&self, database: DatabaseId) -> Arc<Gate> {
-        let new = || Gate::new(database, Arc::clone(&self.evidence), Arc::clone(&self.opened));
+        let new = || {
+            Gate::new(
+                database,
+                Arc::clone(&self.evidence),
+                Arc::clone(&self.opened),
+                Allowance::new(&self.workers),
+            )
+        };
         Arc::clone(self.gates.lock().entry(database).or_insert_with(new))
     }
 

@@ -7,7 +7,7 @@ const FIRST: Epoch = Epoch::new(0, 1, 0);
 const SECOND: Epoch = Epoch::new(0, 2, 0);
 
 fn open_gate() -> Arc<Gate> {
-    let gate = Gate::new(DatabaseId(1), Arc::default(), Arc::default());
+    let gate = Gate::new(DatabaseId(1), Arc::default(), Arc::default(), unlimited());
     gate.open(FIRST, "/a".into());
     gate
 }
@@ -120,7 +120,7 @@ impl QuorumChecks for Voters {
 #[tokio::test]
 async fn a_confirmation_covers_earlier_output_and_needs_no_lease() {
     let (source, voters) = (Arc::<OnceLock<Arc<dyn QuorumChecks>>>::default(), Arc::new(Voters::default()));
-    let gate = Gate::new(DatabaseId(1), Arc::clone(&source), Arc::default());
+    let gate = Gate::new(DatabaseId(1), Arc::clone(&source), Arc::default(), unlimited());
     gate.open(FIRST, "/a".into());
     gate.set_reads(Reads::Confirm);
     let (mut pass, _) = entered(&gate).await;
@@ -152,4 +152,8 @@ async fn a_confirmation_covers_earlier_output_and_needs_no_lease() {
     assert_eq!(voters.asked.load(Ordering::SeqCst), asked, "nobody waits, so nobody is asked");
     gate.hold();
     assert_eq!(pass.releasable_until(25), 0, "confirmed or not, a held gate lets nothing out");
+}
+
+fn unlimited() -> Allowance {
+    Allowance::new(&quorate_throttle::Workers::new(boot_now))
 }

@@ -19,7 +19,7 @@ impl Wake for WakeFlag {
 
     fn wake_by_ref(self: &Arc<Self>) {
         self.woken.store(true, Ordering::Release);
-        self.slot.wake();
+        SessionHandle::wake(&self.slot);
     }
 }
 

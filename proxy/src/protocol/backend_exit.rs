@@ -1,7 +1,7 @@
 //! Recognises the messages with which a backend exits. They are withheld, because the session may outlive it.
 
 use crate::codec::header::{HEADER_BYTES, peek};
-use crate::codec::reply::{field, is_fatal};
+use crate::codec::reply::{amended, field, is_fatal};
 
 /// What the client has seen of its backend's exit.
 #[derive(Debug, Default)]
@@ -20,7 +20,23 @@ pub fn ends_backend(body: &[u8]) -> bool {
 
 /// Whether the backend exits for a shutdown or termination, which the session may survive.
 pub fn ends_only_backend(body: &[u8]) -> bool {
-    is_fatal(body) && matches!(field(body, b'C'), Some(b"57P01" | b"57P02" | b"57P03"))
+    is_fatal(body)
+        && (matches!(field(body, b'C'), Some(b"57P01" | b"57P02" | b"57P03"))
+            || field(body, b'R') == Some(BY_LIMIT))
+}
+
+/// The routine of an exit message that a gate has reworded, because it ended the backend for exceeding a limit.
+const BY_LIMIT: &[u8] = b"QuorateLimit";
+
+/// The exit message that stands for this ErrorResponse.
+pub fn exit_by_limit(error: &[u8]) -> Vec<u8> {
+    amended(&error[HEADER_BYTES..], &[(b'S', b"FATAL"), (b'V', b"FATAL"), (b'R', BY_LIMIT)])
+}
+
+/// The reverse, for a session that goes on without its transaction.
+pub fn limit_behind(exit: &[u8]) -> Option<Vec<u8>> {
+    let body = exit.get(HEADER_BYTES..).filter(|body| field(body, b'R') == Some(BY_LIMIT))?;
+    Some(amended(body, &[(b'S', b"ERROR"), (b'V', b"ERROR")]))
 }
 
 /// Searches withheld output. The message may leave without a lease, because it reveals no data.

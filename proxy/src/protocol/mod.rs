@@ -15,6 +15,7 @@ pub mod prepared;
 pub mod replay;
 pub mod requests;
 pub mod restore;
+pub mod restriction;
 pub mod session_state;
 pub mod settings;
 pub mod startup_settings;

@@ -194,6 +194,11 @@ impl RequestTracker {
         self.status == b'I' && self.is_quiet()
     }
 
+    /// The server waits for the client's copy data.
+    pub fn is_copying_in(&self) -> bool {
+        self.copy_in
+    }
+
     pub fn status(&self) -> u8 {
         self.status
     }

@@ -166,6 +166,14 @@ pub struct ServerStatements {
 }
 
 impl ServerStatements {
+    /// The text of the statement that has this name on the server.
+    pub fn text_of(&self, name: &[u8]) -> Option<&[u8]> {
+        self.prepared
+            .values()
+            .find(|prepared| prepared.serial.name() == name)
+            .map(|found| found.statement.body())
+    }
+
     /// The server's copy for these settings, if it was prepared at `since` or later.
     pub fn find(
         &mut self,

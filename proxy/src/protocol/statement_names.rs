@@ -136,6 +136,11 @@ impl StatementNames {
         }
     }
 
+    /// The statements that the current server has.
+    pub fn on_server(&self) -> &ServerStatements {
+        &self.server
+    }
+
     #[inline]
     pub fn set_plan_settings(&mut self, settings: &SessionSettings, style: &ReadingStyle) {
         if self.settings != *settings || self.plan_settings.style != *style {

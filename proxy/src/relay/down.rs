@@ -62,7 +62,7 @@ impl Relay {
                     continue;
                 }
             }
-            if !self.down.has_space() {
+            if !self.down.has_space() || self.waits_for_output_budget() {
                 return step;
             }
             let Some(server) = &mut self.server else { return step };
@@ -75,6 +75,7 @@ impl Relay {
                     if self.down.has_unprocessed()
                         && server.postmaster.as_ref().is_none_or(|postmaster| postmaster.is_alive())
                         && (self.evidence.holds_reply
+                            || self.throttle.as_ref().is_some_and(|throttle| throttle.holds_reply())
                             || server.permit.as_ref().is_some_and(|p| p.holds_back(received)))
                     {
                         return step;
@@ -111,6 +112,12 @@ impl Relay {
                     self.from_server.dropping &= !self.down.at_boundary();
                 }
                 NextMessage::Part(bytes) => self.down.pass(bytes),
+                NextMessage::Whole(header) | NextMessage::Large(header)
+                    if self.is_reply_to_restriction(header) =>
+                {
+                    // Such replies are short.
+                    self.down.remove(header.total)
+                }
                 NextMessage::Whole(header) if self.consume_own_reply(header, header.total) => {
                     self.down.remove(header.total)
                 }
@@ -176,7 +183,7 @@ impl Relay {
     /// Processes a whole message unless it waits for evidence. Returns false to stop processing.
     fn release_server_message(&mut self, header: Header) -> bool {
         self.evidence.holds_reply = matches!(header.tag, b'C' | b'Z') && self.waits_for_evidence(header);
-        if self.evidence.holds_reply {
+        if self.evidence.holds_reply || header.tag == b'C' && self.waits_for_log_budget(header) {
             return false;
         }
         match self.process_server_message(header, header.total) {
@@ -213,7 +220,13 @@ impl Relay {
         }
         if header.tag == b'E' {
             self.tracker.request_failed();
+            if matches!(judged, MessageAction::Pass)
+                && let Some(action) = self.reword_for_throttle(seen)
+            {
+                return action;
+            }
         }
+        let body = &self.down.unprocessed()[HEADER_BYTES..seen];
         match header.tag {
             b'Z' if self.entry_reports.is_due() => {
                 // Insert the report, then process ReadyForQuery again.
@@ -228,6 +241,7 @@ impl Relay {
                 if self.tracker.is_quiet() {
                     self.replay.on_quiet();
                     self.guard.on_quiet();
+                    self.end_turn();
                 }
                 if status == b'I' && (self.params.before_transaction.is_some() || self.failed_block.restored)
                 {
@@ -246,6 +260,7 @@ impl Relay {
             b'1' => {
                 self.parse_complete();
             }
+            b'H' => self.note_copy_out(),
             b'G' => self.tracker.copy_in_response(),
             b'K' if let Some((pid, secret)) = backend_key(body) => self.note_backend(pid, secret),
             b'S' if self.role != RelaySide::Entry => {

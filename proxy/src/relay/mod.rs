@@ -19,8 +19,11 @@ mod failed_block;
 mod params;
 mod pooling;
 mod replay;
+mod restriction;
 mod session_state;
 mod sockets;
+mod throttle;
+mod turns;
 mod up;
 mod vanished;
 
@@ -123,6 +126,8 @@ pub struct Relay {
     pub backend_exit: BackendExit,
     failed_block: FailedBlock,
     pub params: ClientParams,
+    /// Some from the first request that meets a limit or a verdict, until the backend is detached.
+    throttle: Option<Box<throttle::Throttled>>,
 }
 
 enum Step {
@@ -166,6 +171,7 @@ impl Relay {
             backend_exit: BackendExit::default(),
             failed_block: FailedBlock::default(),
             params: ClientParams::default(),
+            throttle: None,
             busy_poll: BusyPoll::default(),
         }
     }
@@ -192,6 +198,7 @@ impl Relay {
         self.down.discard_unprocessed();
         self.up.discard_unsent();
         self.guard.on_quiet();
+        self.end_throttling();
         self.state_query = StateQuerySchedule::default();
         self.forget_open_block();
         self.draining = false;
@@ -215,10 +222,12 @@ impl Relay {
         self.server.take()
     }
 
-    /// The backend's unprocessed output. None if it is too long or starts inside a message.
+    /// The backend's unprocessed output. None if it is too long, starts inside a message, or may hold replies that
+    /// the tracker does not expect.
     pub fn rest(&self) -> Option<Vec<u8>> {
         let rest = self.down.unprocessed();
-        (self.down.at_boundary() && rest.len() <= MAX_REST_BYTES).then(|| rest.to_vec())
+        (self.down.at_boundary() && !self.hides_replies() && rest.len() <= MAX_REST_BYTES)
+            .then(|| rest.to_vec())
     }
 
     /// Relays until the next event.
@@ -246,10 +255,17 @@ impl Relay {
                     moved = true;
                     self.note_activity();
                 }
-                Step::Stuck if self.poll_state_query(cx) || self.poll_open_block() => {}
+                Step::Stuck
+                    if self.poll_state_query(cx)
+                        || self.poll_open_block()
+                        || self.poll_throttle_timer(cx) => {}
                 Step::Stuck => {
                     self.note_activity();
-                    match if moved { self.busy_poll_sockets() } else { PollResult::Nothing } {
+                    match if moved && !self.is_paused_by_throttle() {
+                        self.busy_poll_sockets()
+                    } else {
+                        PollResult::Nothing
+                    } {
                         PollResult::Read => {}
                         PollResult::Nothing if self.is_left_by_client(cx) => {
                             return Poll::Ready(RelayEvent::ClientClosed);
@@ -287,6 +303,9 @@ impl Relay {
     fn note_backend(&self, pid: i32, secret: u32) {
         if let RelaySide::Gate { node, database } = self.role {
             self.handle.set_backend(Some(BackendId { node, database, pid, secret }));
+            if let Some(pass) = self.server.as_ref().and_then(|server| server.permit.as_ref()) {
+                pass.gate().limit_memory_of(pid);
+            }
         }
     }
 }

@@ -44,6 +44,9 @@ impl ReadSide {
 impl Relay {
     /// Ready: nothing is left to be written.
     pub(super) fn poll_write_server(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.is_restricted() {
+            return self.poll_write_restricted(cx);
+        }
         while self.up.has_unsent() {
             let Some(server) = &mut self.server else {
                 self.up.discard_unsent();

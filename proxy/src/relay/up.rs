@@ -140,6 +140,9 @@ impl Relay {
                     if self.begins_nothing() || self.tracker.is_overfull() || self.is_being_cancelled() {
                         return;
                     }
+                    if !self.admits(header, false) {
+                        return;
+                    }
                     if self.pooling.startup_settings.may_be_reset() && !self.restores_start(header.tag) {
                         return;
                     }
@@ -151,6 +154,9 @@ impl Relay {
                 }
                 NextMessage::Whole(header) => {
                     if self.begins_nothing() || self.tracker.is_overfull() || self.is_being_cancelled() {
+                        return;
+                    }
+                    if !self.admits(header, true) {
                         return;
                     }
                     if self.pooling.startup_settings.may_be_reset() && !self.restores_start(header.tag) {
@@ -178,6 +184,9 @@ impl Relay {
         {
             self.malformed("the statement's name is reserved");
             return false;
+        }
+        if self.refuse_for_want_of_turn(header) {
+            return true;
         }
         let asked = self.outcomes && self.send_xid_query(header);
         let body = &self.up.unprocessed()[HEADER_BYTES..header.total];

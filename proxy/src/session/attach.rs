@@ -88,6 +88,9 @@ impl ProxyContext {
             wait_until_releasable(pass, until).await?;
         }
         self.note_backend(slot, target, primary, answer.pid, answer.secret);
+        if let Some(pass) = &server.permit {
+            pass.gate().limit_memory_of(answer.pid);
+        }
         server.reports = answer.reports;
         let entered = server.permit.as_ref().map(SessionPermit::epoch).or(answer.entered);
         let primary = Primary { entered: entered.unwrap_or(primary.epoch), ..primary };

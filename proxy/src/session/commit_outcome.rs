@@ -57,9 +57,12 @@ impl ProxyContext {
                     "the transaction has not ended".to_owned()
                 }
                 Ok(ProxyResponse::NotOpen(why)) | Err(why) => why,
-                Ok(ProxyResponse::Role(_) | ProxyResponse::Done) => {
-                    "the primary's node gave no answer".to_owned()
-                }
+                Ok(
+                    ProxyResponse::Role(_)
+                    | ProxyResponse::Done
+                    | ProxyResponse::Throttled(_)
+                    | ProxyResponse::Sessions(_),
+                ) => "the primary's node gave no answer".to_owned(),
             };
             if let Err(error) = follow.again(why).await {
                 return unknown(error);

@@ -8,7 +8,7 @@ use crate::neighbours::ProxyPeers;
 use crate::pipe::buffer::BUFFER_BYTES;
 use crate::pool::Pools;
 use crate::route::{Primary, PrimaryLocation, locate_primary};
-use crate::rpc::{ProxyRequest, ProxyResponse, answer};
+use crate::rpc::{ProxyRequest, ProxyResponse};
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, NodeId, OutcomeTracking, PartitionMap, ServerId};
 use quorate_throttle::{LoginRateLimiter, SessionLimiter};
@@ -116,7 +116,7 @@ impl ProxyContext {
     /// Asks the gate of a primary, on this node or another one. The error says why there is no answer.
     pub async fn ask(&self, node: NodeId, question: ProxyRequest) -> Result<ProxyResponse, String> {
         if node == self.config.node {
-            return Ok(answer(&self.gates, question).await);
+            return Ok(self.answer(node, question).await);
         }
         let answer = self.peers.call(node, Service::Proxy, encode(&question), CALL_DEADLINE).await;
         let answer = answer.map_err(|_| "the primary's node cannot be reached".to_owned())?;

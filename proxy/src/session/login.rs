@@ -30,6 +30,7 @@ use crate::session_handle::SessionHandle;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_clock::boot_now;
+use quorate_model::Release;
 use rustls::pki_types::UnixTime;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -52,7 +53,12 @@ enum Refusal {
     Gone,
     /// The ErrorResponse to send.
     Error(Vec<u8>),
+    /// The same after [`THROTTLED_PAUSE`].
+    Throttled(Vec<u8>),
 }
+
+/// A client that tries again at once would cost the node as much as one that is let in.
+const THROTTLED_PAUSE: Duration = Duration::from_millis(500);
 
 impl From<ErrorReply> for Refusal {
     fn from(reply: ErrorReply) -> Self {
@@ -108,6 +114,11 @@ async fn begin(
             end(relay.client, &error).await;
             None
         }
+        Err(Refusal::Throttled(error)) => {
+            let _ = timeout(THROTTLED_PAUSE, relay.client_gone()).await;
+            end(relay.client, &error).await;
+            None
+        }
     }
 }
 
@@ -137,10 +148,12 @@ async fn log_in(
     })?;
     let needs_password = check_certificate(shared, &target, channel)?;
     let until = Instant::now() + shared.config.hold;
+    let counted = shared.gates.sessions.begin(target.database);
     let record = tokio::select! {
-        record = role(shared, &target, until) => record?,
+        record = role(shared, &target, counted.id(), until) => record?,
         () = relay.client_gone() => return Err(Refusal::Gone),
     };
+    counted.admitted();
     let refused = record.as_ref().and_then(|record| refused_by_role(record, &target));
     let defaults = record.as_ref().map(|record| record.settings.clone()).unwrap_or_default();
     if needs_password {
@@ -216,7 +229,7 @@ async fn log_in(
     }
     relay.outcomes = shared.tracks_outcomes(target.database);
     relay.evidence.on_startup(crate::sql::guard::hides_warnings(&startup.parameters));
-    Ok(super::LoginResult { target, parameters, primary, key, entry, permit, member })
+    Ok(super::LoginResult { target, parameters, primary, key, entry, permit: (permit, counted), member })
 }
 
 /// Applies a pooled client's startup settings. A rejected value is the client's error.
@@ -317,17 +330,23 @@ fn check_certificate(
     })
 }
 
-/// Fetches the role from the primary.
+/// Fetches the role from the primary, whose gate applies the database's limits.
 async fn role(
     shared: &ProxyContext,
     target: &Target,
+    session: u64,
     until: Instant,
-) -> Result<Option<RoleRecord>, ClientError> {
+) -> Result<Option<RoleRecord>, Refusal> {
     let mut follow = PrimaryWatcher::new(shared, target, until);
     loop {
         let primary = follow.primary().await?;
         let (role, name) = (target.user.clone(), target.name.clone());
-        let question = ProxyRequest::Role { database: target.database, role, name };
+        let (database, is_understood) =
+            (target.database, shared.map.borrow().understands(primary.node, Release::V0_5));
+        let question = match is_understood {
+            true => ProxyRequest::Login { database, role, name, session },
+            false => ProxyRequest::Role { database, role, name },
+        };
         let reply = tokio::select! {
             reply = shared.ask(primary.node, question) => reply,
             () = follow.moved(primary) => Err("the primary moved".to_owned()),
@@ -335,7 +354,12 @@ async fn role(
         match reply {
             Ok(ProxyResponse::Role(record)) => return Ok(record),
             Ok(ProxyResponse::NotOpen(why)) | Err(why) => follow.again(why).await?,
-            Ok(ProxyResponse::Done | ProxyResponse::XactStatus(_)) => {
+            Ok(ProxyResponse::Throttled(verdict)) => {
+                return Err(Refusal::Throttled(
+                    ErrorReply { severity: "FATAL", ..(&verdict).into() }.bytes(),
+                ));
+            }
+            Ok(ProxyResponse::Done | ProxyResponse::XactStatus(_) | ProxyResponse::Sessions(_)) => {
                 follow.again("the primary's node gave no answer".to_owned()).await?
             }
         }

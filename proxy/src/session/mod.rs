@@ -4,6 +4,7 @@
 //! transaction that cannot have committed fails with 40001. A commit in flight is resolved at the next
 //! primary. State that cannot be restored ends the session with a reason.
 
+mod admission;
 mod attach;
 pub mod commit_outcome;
 pub mod context;
@@ -22,8 +23,8 @@ use crate::codec::gate_message::{GateMessage, StreamEnd};
 use crate::codec::header::HEADER_BYTES;
 use crate::codec::reply::{ErrorReply, amended, command_complete, field, ready_for_query};
 use crate::config::{FINAL_REPORT_WAIT, FINAL_WRITE_DEADLINE, LISTEN_PAUSE, RETRY_PAUSE};
-use crate::gate::GateView;
-use crate::protocol::backend_exit::find_exit_message;
+use crate::gate::{GateView, LocalSession};
+use crate::protocol::backend_exit::{find_exit_message, limit_behind};
 use crate::protocol::params::Params;
 use crate::protocol::requests::LossEffect;
 use crate::protocol::restore::{failing, steps};
@@ -48,7 +49,7 @@ pub struct LoginResult {
     pub primary: Primary,
     pub key: CancelKey,
     pub entry: Registration,
-    pub permit: Permit,
+    pub permit: (Permit, LocalSession),
     /// Some if the session is pooled.
     pub member: Option<PoolMember>,
 }
@@ -69,7 +70,7 @@ pub struct ClientSession {
     // Released when the session ends.
     _key: CancelKey,
     _entry: Registration,
-    _permit: Permit,
+    _permit: (Permit, LocalSession),
 }
 
 const MOVED: &str = "another replica has become the primary";
@@ -278,7 +279,8 @@ impl ClientSession {
                 Flow::Continue
             }
             LossEffect::Aborted => {
-                self.relay.abort_with(aborted(why).bytes());
+                let limit = limit_behind(&self.relay.backend_exit.withheld);
+                self.relay.abort_with(limit.unwrap_or_else(|| aborted(why).bytes()));
                 Flow::Continue
             }
             LossEffect::State(kept) => self.lost_state(why, &kept).await,

@@ -5,6 +5,7 @@
 //! triggers, views, policies, defaults, operators). After any other statement, the proxy queries the backend
 //! for the session's state.
 
+pub mod access;
 mod catalog;
 mod dependencies;
 mod effects;

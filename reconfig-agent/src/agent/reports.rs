@@ -2,10 +2,11 @@
 
 use super::Agent;
 use super::replica::LocalReplica;
-use crate::instance::PostmasterState;
+use crate::instance::{Instance, PostmasterState};
 use crate::protocol::AgentRequest;
 use quorate_model::{
-    GateReport, InstanceRole, Lsn, NodeId, Position, Release, ReplicaReport, RunState, Timeline,
+    DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, Release, ReplicaId, ReplicaReport, RunState,
+    Timeline,
 };
 use quorate_transport::{Service, encode};
 use std::sync::Arc;
@@ -53,6 +54,21 @@ impl Agent {
             }
         }
         reports
+    }
+
+    /// The local replicas' PostgreSQL instances.
+    pub fn instances(&self) -> Vec<Instance> {
+        self.replicas().iter().filter_map(|replica| replica.instance.real().cloned()).collect()
+    }
+
+    /// How far a local primary's WAL has reached any standby. Newer than a report, and costs no query.
+    pub fn acknowledged(&self, database: DatabaseId) -> Option<Lsn> {
+        self.0.upstreams.flushes(database).into_values().max()
+    }
+
+    /// How far a local standby has acknowledged its primary's WAL.
+    pub fn received(&self, replica: ReplicaId) -> Option<Lsn> {
+        Some(self.replica(replica)?.downstream.status().acknowledged)
     }
 
     fn report(&self, replica: &Arc<LocalReplica>) -> ReplicaReport {

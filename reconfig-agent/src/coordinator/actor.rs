@@ -9,11 +9,11 @@ use super::inbox::{CoordinatorEvent, FailpointSite, PendingProposal};
 use super::nodes::NodeMonitor;
 use super::refusals::Refusals;
 use super::step_timer::StepTimer;
-use super::unix_time::unix_ms;
 use crate::decide::{self, ClusterView, Decision, LastReport, OperationClaim, TermProgress, Timers, Trigger};
 use crate::map::{Leader, MapAccess, ProposeError};
 use parking_lot::Mutex;
 use proposals::failpoint_name;
+use quorate_clock::unix_ms;
 use quorate_model::{
     Command, CommandResult, Database, DatabaseChange, DatabaseId, GateReport, NodeId, OperationId,
     PartitionMap, ReplicaId, ReplicaReport, RunState,

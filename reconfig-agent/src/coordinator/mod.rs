@@ -12,7 +12,6 @@ mod refusals;
 pub mod removal;
 pub mod rollout;
 mod step_timer;
-mod unix_time;
 
 use crate::decide::Timers;
 use crate::map::{Leader, MapAccess};

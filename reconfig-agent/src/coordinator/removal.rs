@@ -1,10 +1,10 @@
 //! Carries out [`crate::decide::removal`] on the map's leader. Each step is an ordinary operation and follows from the
 //! map, so another leader continues where this one stopped.
 
-use super::unix_time::unix_ms;
 use crate::decide::removal::{RemovalStep, next_step};
 use crate::map::{Leader, MapAccess};
 use crate::protocol::{ask_disks, ask_reports};
+use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
 use quorate_model::{Command, Database, DatabaseId, NodeId, PartitionMap};
 use quorate_transport::PeerNetwork;

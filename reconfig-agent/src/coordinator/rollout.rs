@@ -1,10 +1,10 @@
 //! Carries out [`crate::decide::rollout`] on the map's leader. It stores no progress: each step follows from what the
 //! instances run with, so another leader continues where this one stopped.
 
-use super::unix_time::unix_ms;
 use crate::decide::rollout::{RolloutStep, next_step};
 use crate::map::{Leader, MapAccess};
 use crate::protocol::{AgentRequest, AgentResponse, CapacityAction, CapacityOrder, ask_capacities};
+use quorate_clock::unix_ms;
 use quorate_model::{Capacity, CapacityGoal, Command, Database, DatabaseId, ReplicaId};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::BTreeMap;

@@ -131,6 +131,7 @@ impl Inner {
             replica: self.replica,
             limits: &self.limits,
             capacity: self.capacity(),
+            temp_file_bytes: *self.temp_file_bytes.lock(),
             version: self.pg.version(),
             sync_names,
         }

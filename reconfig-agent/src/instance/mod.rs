@@ -43,6 +43,7 @@ mod settings;
 mod spawn;
 mod stall;
 mod sync_names;
+mod temp_files;
 #[cfg(test)]
 mod tests;
 mod tool;
@@ -101,6 +102,8 @@ struct Inner {
     replica: ReplicaId,
     paths: Paths,
     limits: InstanceLimits,
+    /// See [`temp_files`].
+    temp_file_bytes: Mutex<Option<u64>>,
     start_values: Mutex<capacity::StartValues>,
     /// See [`impairment`].
     replay_fault: Mutex<Option<&'static str>>,
@@ -147,6 +150,7 @@ impl Instance {
             sessions: session::SqlSessionPool::new(paths.sockets.clone()),
             paths,
             limits,
+            temp_file_bytes: Mutex::default(),
             start_values: Mutex::default(),
             replay_fault: Mutex::default(),
             lifecycle: tokio::sync::Mutex::new(()),

@@ -32,6 +32,7 @@ pub struct InstanceSettings<'a> {
     pub replica: ReplicaId,
     pub limits: &'a InstanceLimits,
     pub capacity: Capacity,
+    pub temp_file_bytes: Option<u64>,
     pub version: Version,
     /// Never empty (safety:explicit-sync-names).
     pub sync_names: &'a str,
@@ -73,6 +74,9 @@ impl InstanceSettings<'_> {
         }
         set("superuser_reserved_connections", &l.reserved_connections.to_string());
         set("shared_buffers", &format!("{}MB", l.shared_buffers_mib));
+        if let Some(bytes) = self.temp_file_bytes {
+            set("temp_file_limit", &format!("{}kB", bytes >> 10));
+        }
 
         set("wal_level", "replica");
         set("fsync", "on");
@@ -170,6 +174,7 @@ mod tests {
             replica: ReplicaId(9),
             limits: &InstanceLimits::default(),
             capacity: Capacity::default(),
+            temp_file_bytes: None,
             version: Version { major: 15, minor: 0 },
             sync_names: SENTINEL_SYNC_NAMES,
         };

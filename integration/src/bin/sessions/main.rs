@@ -29,6 +29,9 @@ struct Args {
     /// Stops after this many failures.
     #[arg(long, default_value_t = 10)]
     failures: usize,
+    /// Gives the database an objective first, as in "tier = 'premium', storage = '5GB'".
+    #[arg(long)]
+    objective: Option<String>,
     /// Checks the test itself by comparing two plain PostgreSQL instances.
     #[arg(long)]
     control: bool,
@@ -58,6 +61,9 @@ async fn run(args: Args) -> anyhow::Result<()> {
         return Ok(());
     }
     let mut cluster = Cluster::start(ClusterOptions::default()).await.context("starting the cluster")?;
+    if let Some(objective) = &args.objective {
+        cluster.admin().await?.rows(&format!("ALTER SERVER demo SET ({objective})")).await?;
+    }
     match played(&cluster, &plan).await {
         Ok(report) => {
             println!("{report}");

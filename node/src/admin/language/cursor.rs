@@ -98,6 +98,29 @@ impl<'a> TokenCursor<'a> {
         self.text(what)
     }
 
+    /// A value in quotes, a word, or a number with its decimals and its unit, as in `1.5GB` or `10 MB/s`.
+    pub fn quantity(&mut self, what: &str) -> Result<String, AdminError> {
+        let is_part = |lexeme: &&Lexeme| {
+            matches!(
+                lexeme.token,
+                AdminToken::Number(_) | AdminToken::Word(_) | AdminToken::Symbol('.' | '/' | '-')
+            )
+        };
+        let parts: Vec<&Lexeme> =
+            self.lexemes[self.next.min(self.lexemes.len())..].iter().take_while(is_part).collect();
+        // What follows the value of a CREATE DATABASE.
+        let parts: Vec<&str> = parts
+            .iter()
+            .map(|part| part.raw.as_str())
+            .take_while(|raw| !raw.eq_ignore_ascii_case("key"))
+            .collect();
+        if parts.is_empty() {
+            return self.text(what);
+        }
+        self.next += parts.len();
+        Ok(parts.concat())
+    }
+
     /// `7`, `op7` or either in quotes.
     pub fn operation(&mut self) -> Result<OperationId, AdminError> {
         let id = match self.peek().map(|l| &l.token) {
@@ -125,8 +148,12 @@ impl<'a> TokenCursor<'a> {
         Ok(Some(key))
     }
 
+    pub fn is_symbol(&self, symbol: char) -> bool {
+        self.peek().map(|l| &l.token) == Some(&AdminToken::Symbol(symbol))
+    }
+
     pub fn symbol(&mut self, symbol: char) -> Result<(), AdminError> {
-        if self.peek().map(|l| &l.token) != Some(&AdminToken::Symbol(symbol)) {
+        if !self.is_symbol(symbol) {
             return Err(self.expected(&format!("\"{symbol}\"")));
         }
         self.skip();

@@ -1,24 +1,27 @@
 //! `ALTER DATABASE … SET`: the options of a database.
 
+use super::objective::{self, SetObjective};
 use super::refresh_collation::RefreshCollation;
 use super::{StatementSpec, lookup, option};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::{DatabaseName, TokenCursor};
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, Commits, DatabaseOption, OutcomeTracking, PoolMode, Reads};
+use quorate_model::{Command, Commits, DatabaseOption, ObjectiveOwner, OutcomeTracking, PoolMode, Reads};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "DATABASE"],
     syntax: "ALTER DATABASE s.d SET reads = 'lease' | 'confirm', or commits = 'guarded' | 'strict', \
         or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20; \
+        ALTER DATABASE s.d SET (tier = 'basic', name = value, …), or RESET (name, …), or RESET ALL; \
         ALTER DATABASE s.d REFRESH COLLATION VERSION",
     help: "changes an option of a database; reads: the primary returns results while it holds a lease, or \
            after a voter has confirmed its role; commits: guarded relies on PostgreSQL's synchronous \
            commit, strict also checks the quorum's WAL positions; outcomes: whether the new primary is \
            asked about a commit whose reply was lost; pool_mode: whether new sessions have their own \
            server connection or share a pool on their node; pool_size: the connection limit of that pool; \
+           SET (…): its objective, over that of its server; \
            REFRESH COLLATION VERSION: after a REINDEX, records the collations of the primary's node as the \
            database's",
     example: "ALTER DATABASE shop.app SET pool_mode = 'transaction'",
@@ -29,7 +32,14 @@ pub const SPEC: StatementSpec = StatementSpec {
             cursor.keyword("VERSION")?;
             return Ok(Arc::new(RefreshCollation(name)));
         }
+        let owner = ObjectiveOwner::Database { server: name.server.clone(), name: name.database.clone() };
+        if cursor.accept("RESET") {
+            return Ok(Arc::new(SetObjective { owner, changes: objective::resets(cursor, true)? }));
+        }
         cursor.keyword("SET")?;
+        if objective::is_next(cursor) {
+            return Ok(Arc::new(SetObjective { owner, changes: objective::values(cursor, true)? }));
+        }
         let option = read(cursor)?;
         Ok(Arc::new(AlterDatabase { name, option }))
     },
@@ -56,7 +66,9 @@ fn read(cursor: &mut TokenCursor<'_>) -> Result<DatabaseOption, AdminError> {
         let named = |value: &str| value.parse().ok().filter(|n| *n > 0).map(DatabaseOption::PoolSize);
         return option::named(cursor, "pool_size", "a number from 1 to 65535", named);
     }
-    Err(cursor.unexpected(&["READS", "COMMITS", "OUTCOMES", "POOL_MODE", "POOL_SIZE"]))
+    Err(cursor.unexpected(
+        &[&["READS", "COMMITS", "OUTCOMES", "POOL_MODE", "POOL_SIZE"][..], &objective::names(true)].concat(),
+    ))
 }
 
 #[derive(Debug)]

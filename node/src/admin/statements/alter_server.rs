@@ -1,25 +1,35 @@
 //! `ALTER SERVER … SET`: the options of a logical server.
 
+use super::objective::{self, SetObjective};
 use super::{StatementSpec, lookup, option};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::TokenCursor;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, StatementContext};
-use quorate_model::{AllowList, ClientAuth, Command, ServerOption};
+use quorate_model::{AllowList, ClientAuth, Command, ObjectiveOwner, ServerOption};
 use quorate_proxy::certificate::ClientAuthorities;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "SERVER"],
     syntax: "ALTER SERVER s SET allow = 'all' | '10.0.0.0/8, 192.0.2.7', \
-        or client_auth = 'password' | 'certificate' | 'either' | 'both', or client_ca = '-----BEGIN CERTIFICATE-----…'",
+        or client_auth = 'password' | 'certificate' | 'either' | 'both', or client_ca = '-----BEGIN CERTIFICATE-----…'; \
+        ALTER SERVER s SET (tier = 'basic', name = value, …), or RESET (name, …), or RESET ALL",
     help: "changes the access rules for new sessions; allow: the addresses that clients may connect from; \
            client_auth: whether they need the role's password or a certificate whose common name is the \
-           role; client_ca: the CAs of these certificates (PEM, or '' for none)",
+           role; client_ca: the CAs of these certificates (PEM, or '' for none); SET (…): the objective that \
+           each of its databases inherits, with the terms of SHOW TIERS",
     example: "ALTER SERVER shop SET allow = '10.0.0.0/8'",
     parse: |cursor| {
         let name = cursor.name("the name of a server")?;
+        let owner = ObjectiveOwner::Server(name.clone());
+        if cursor.accept("RESET") {
+            return Ok(Arc::new(SetObjective { owner, changes: objective::resets(cursor, true)? }));
+        }
         cursor.keyword("SET")?;
+        if objective::is_next(cursor) {
+            return Ok(Arc::new(SetObjective { owner, changes: objective::values(cursor, true)? }));
+        }
         let option = read(cursor)?;
         Ok(Arc::new(AlterServer { name, option }))
     },
@@ -43,7 +53,7 @@ fn read(cursor: &mut TokenCursor<'_>) -> Result<ServerOption, AdminError> {
             Ok(ServerOption::ClientCa(text.trim().to_owned()))
         });
     }
-    Err(cursor.unexpected(&["ALLOW", "CLIENT_AUTH", "CLIENT_CA"]))
+    Err(cursor.unexpected(&[&["ALLOW", "CLIENT_AUTH", "CLIENT_CA"][..], &objective::names(true)].concat()))
 }
 
 #[derive(Debug)]

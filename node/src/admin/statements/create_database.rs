@@ -1,10 +1,11 @@
 //! `CREATE DATABASE`: records the database and its placement. The coordinator builds the replicas.
 
-use super::{StatementSpec, lookup};
+use super::{StatementSpec, lookup, objective};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use quorate_model::objective::{Promised, as_facts};
 use quorate_model::placement::{place_database, place_on_tested_major};
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
 use quorate_model::{Command, Facts, NodeId, PartitionMap, Release};
@@ -13,10 +14,14 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["CREATE", "DATABASE"],
-    syntax: "CREATE DATABASE s.d [KEY 'k']",
-    help: "creates a database with three replicas in different fault domains",
+    syntax: "CREATE DATABASE s.d [SET (tier = 'basic', name = value, …)] [KEY 'k']",
+    help: "creates a database with three replicas in different fault domains, on nodes with room for its objective",
     example: "CREATE DATABASE shop.app KEY 'deploy-42'",
-    parse: |cursor| Ok(Arc::new(CreateDatabase { name: cursor.database()?, key: cursor.key()? })),
+    parse: |cursor| {
+        let name = cursor.database()?;
+        let objective = if cursor.accept("SET") { objective::values(cursor, true)? } else { Facts::new() };
+        Ok(Arc::new(CreateDatabase { name, objective, key: cursor.key()? }))
+    },
 };
 
 /// The primary and two secondaries.
@@ -25,6 +30,7 @@ const COPIES: usize = 3;
 #[derive(Debug)]
 struct CreateDatabase {
     name: DatabaseName,
+    objective: Facts,
     key: Option<String>,
 }
 
@@ -42,6 +48,12 @@ impl AdminStatement for CreateDatabase {
             lookup::server(&map, &self.name.server)?;
             self.place(session, &map).await?
         };
+        let facts = if self.objective.is_empty() {
+            facts
+        } else {
+            objective::require_release(&map)?;
+            Some(facts.into_iter().flatten().chain(as_facts(&self.objective)).collect())
+        };
         let (server, name) = (self.name.server.clone(), self.name.database.clone());
         let now_ms = session.context.now_ms();
         let command = match facts {
@@ -50,6 +62,13 @@ impl AdminStatement for CreateDatabase {
         };
         let what = format!("create database {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        let map = session.context.map();
+        objective::warn_of_gaps(
+            session,
+            &map,
+            &Vec::from_iter(map.database_named(&self.name.server, &self.name.database)),
+        )
+        .await;
         session.operation_started("CREATE DATABASE", applied).await
     }
 }
@@ -60,7 +79,9 @@ impl CreateDatabase {
         session: &StatementContext,
         map: &PartitionMap,
     ) -> Result<(Vec<NodeId>, Option<Facts>), AdminError> {
-        let (usable, scarce) = session.placement_candidates().await;
+        let (usable, mut scarce) = session.placement_candidates().await;
+        let has_room = self.room(map);
+        scarce.extend(usable.iter().filter(|node| !has_room(**node, false)));
         let anywhere = place_database(map, &usable, &scarce, COPIES).map_err(|no_place| {
             AdminError::new("53000", format!("there is no place for {}: {no_place}", self.name))
                 .with_hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks.")
@@ -69,8 +90,11 @@ impl CreateDatabase {
         if !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none()) {
             return Ok((anywhere, None));
         }
-        let (major, nodes) = place_on_tested_major(map, &usable, &scarce, COPIES)
+        let (major, mut nodes) = place_on_tested_major(map, &usable, &scarce, COPIES)
             .ok_or_else(|| self.no_major(map, &usable))?;
+        if let Some(at) = nodes.iter().position(|node| has_room(*node, true)) {
+            nodes.swap(0, at);
+        }
         let collations = |node| map.node_collations(node, major).unwrap_or_default().to_owned();
         for &node in &nodes[1..] {
             let (expected, found) = (collations(nodes[0]), collations(node));
@@ -81,6 +105,17 @@ impl CreateDatabase {
         }
         let facts = map.facts_of_database_on(nodes[0], major);
         Ok((nodes, facts))
+    }
+
+    /// Whether a node can promise the objective to a primary, or to a secondary. The map has the last word.
+    fn room(&self, map: &PartitionMap) -> impl Fn(NodeId, bool) -> bool {
+        let inherited = map.server_named(&self.name.server).map(|server| map.server_objective(server.id));
+        let (objective, promised) =
+            (map.layered(inherited.unwrap_or_default(), &self.objective), map.promised());
+        move |node, is_primary| {
+            let before: Promised = promised.get(&node).copied().unwrap_or_default();
+            map.shortfall(node, before, before.plus(&objective, is_primary)).is_none()
+        }
     }
 
     fn no_major(&self, map: &PartitionMap, usable: &BTreeSet<NodeId>) -> AdminError {

@@ -14,6 +14,7 @@ mod failpoint;
 mod force_recover;
 mod lookup;
 mod move_replica;
+mod objective;
 mod option;
 mod reconnect;
 mod refresh_collation;
@@ -25,14 +26,17 @@ mod show_databases;
 mod show_events;
 mod show_help;
 mod show_nodes;
+mod show_objectives;
 mod show_operations;
 mod show_pools;
 mod show_replicas;
 mod show_ring;
 mod show_servers;
+mod show_throttle;
 mod show_version;
 mod suspect_node;
 mod switchover;
+mod tiers;
 mod tokens;
 mod transaction;
 mod wait_operation;
@@ -63,6 +67,9 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_replicas::SPEC,
     show_ring::SPEC,
     show_pools::SPEC,
+    show_throttle::SPEC,
+    show_objectives::OBJECTIVES,
+    show_objectives::TIERS,
     show_operations::SPEC,
     show_events::SPEC,
     show_version::SPEC,
@@ -74,6 +81,9 @@ pub const STATEMENTS: &[StatementSpec] = &[
     drop_database::SPEC,
     alter_database::SPEC,
     alter_cluster::SPEC,
+    tiers::CREATE,
+    tiers::ALTER,
+    tiers::DROP,
     switchover::SPEC,
     move_replica::SPEC,
     reconnect::SPEC,

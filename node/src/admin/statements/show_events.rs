@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "EVENTS"],
     syntax: "SHOW EVENTS",
-    help: "lists recent reconfigurations with their reasons and the duration of each step",
+    help: "lists recent reconfigurations with their reasons and the duration of each step, and throttling",
     example: "SHOW EVENTS",
     parse: |_| Ok(Arc::new(ShowEvents)),
 };
@@ -23,7 +23,7 @@ const COLUMNS: &[Column] = &[
     text(
         "event",
         "created, failover, re-election, switchover, voter added, voter removed, replica lost, replica \
-         built, quorum lost, forced recovery, taken back, dropped or collations differ.",
+         built, quorum lost, forced recovery, taken back, dropped, collations differ, throttled or unthrottled.",
     ),
     text("epoch", "The database's epoch at the event."),
     text("reason", "The cause."),

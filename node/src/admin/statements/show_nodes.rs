@@ -6,8 +6,10 @@ use crate::admin::error::AdminError;
 use crate::admin::removal::progress;
 use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
+use crate::governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
-use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, postgres};
+use quorate_model::objective::{CORES_FACT, DISK_FACT, Promised};
+use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, Unit, postgres};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,6 +38,12 @@ const COLUMNS: &[Column] = &[
     text("settings", "ok, or the values in its file that the cluster's settings override."),
     text("id", "Its id, by which the log names it. A machine that replaces it gets another."),
     text("membership", "member; joining until its daemon has first started; or leaving, with the next step."),
+    text(
+        "shares",
+        "cgroup v1 or cgroup v2, or why `cpu` and `cpu_max` have no effect there. NULL without a report.",
+    ),
+    text("promised", "The processors and storage that objectives promise there, and what it has."),
+    text("busy", "Why its `/healthz` says busy, or NULL."),
 ];
 
 #[derive(Debug)]
@@ -53,8 +61,8 @@ impl AdminStatement for ShowNodes {
         let reports = async {
             if map.roster.leaving.is_empty() { ReportsByNode::new() } else { context.reports_by_node().await }
         };
-        let (disks, reports) = tokio::join!(context.disks(), reports);
-        let rows = rows(&map, &context.ring(), &disks, &reports, |node| context.raft_role(node));
+        let (disks, reports, throttles) = tokio::join!(context.disks(), reports, context.throttles(false));
+        let rows = rows(&map, &context.ring(), &disks, &reports, &throttles, |node| context.raft_role(node));
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
@@ -64,8 +72,10 @@ fn rows(
     ring: &[RingRow],
     disks: &BTreeMap<NodeId, Vec<DiskReport>>,
     reports: &ReportsByNode,
+    throttles: &BTreeMap<NodeId, ThrottleReport>,
     raft_role: impl Fn(NodeId) -> String,
 ) -> Vec<ResultRow> {
+    let promised = map.promised();
     map.nodes
         .values()
         .chain(map.roster.joining.values().map(|node| &node.record))
@@ -94,9 +104,24 @@ fn rows(
                 map.ignored_file_values(node.id).unwrap_or_else(|| "ok".to_owned()).into(),
                 node.id.to_string().into(),
                 membership.into(),
+                throttles.get(&node.id).map(|report| report.shares.as_str()).into(),
+                promises(map, node.id, promised.get(&node.id).copied().unwrap_or_default()).into(),
+                throttles.get(&node.id).and_then(|report| report.busy.as_deref()).into(),
             ]
         })
         .collect()
+}
+
+/// `cpu 0.5 of 8, storage 52GB of 900GB`
+fn promises(map: &PartitionMap, node: NodeId, promised: Promised) -> Option<String> {
+    let of = |unit: Unit, amount, fact| {
+        Some(format!("{} of {}", unit.show(amount), unit.show(map.node_fact(node, fact)?.parse().ok()?)))
+    };
+    let (cpu, storage) = (
+        of(Unit::Cores, promised.millicores, CORES_FACT)?,
+        of(Unit::Bytes, promised.storage_bytes, DISK_FACT)?,
+    );
+    Some(format!("cpu {cpu}, storage {storage}"))
 }
 
 /// `15: glibc 2.36, ICU 72.1`, for each major.

@@ -4,6 +4,7 @@ use crate::admin::auth::tests::admin_login;
 use crate::admin::context::{PoolView, RingRow};
 use crate::admin::{AdminContext, AdminError, AdminServer};
 use crate::attendance::Attendance;
+use crate::governor::exchange::ThrottleReport;
 use crate::token::JoinToken;
 use parking_lot::Mutex;
 use quorate_model::*;
@@ -169,6 +170,14 @@ impl AdminContext for FakeCluster {
         let reports = self.reports.lock();
         let of = |node| (node, reports.iter().filter(|report| report.node == node).cloned().collect());
         self.usable_nodes().into_iter().map(of).collect()
+    }
+
+    async fn throttles(&self, _with_databases: bool) -> BTreeMap<NodeId, ThrottleReport> {
+        let report = |node: NodeId| {
+            let shares = if node.0 == 2 { "none: read-only" } else { "cgroup v2" }.to_owned();
+            (node, ThrottleReport { shares, ..ThrottleReport::default() })
+        };
+        self.usable_nodes().into_iter().map(report).collect()
     }
 
     async fn attendance(&self) -> Attendance {

@@ -16,7 +16,7 @@ async fn upgraded(nodes: u64) -> (Port, Client) {
     (port, client)
 }
 
-async fn refusal(client: &Client, statement: &str) -> String {
+pub(super) async fn refusal(client: &Client, statement: &str) -> String {
     let error = client.batch_execute(statement).await.unwrap_err();
     let error = error.as_db_error().unwrap();
     format!("{} {}", error.code().code(), error.message())

@@ -5,5 +5,6 @@
 mod fake;
 mod majors;
 mod membership;
+mod objectives;
 mod protocol;
 mod statements;

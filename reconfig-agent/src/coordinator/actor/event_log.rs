@@ -3,8 +3,8 @@
 
 use super::Actor;
 use crate::coordinator::inbox::PendingProposal;
-use crate::coordinator::unix_time::unix_ms;
 use crate::decide::{self, EventDraft, Trigger};
+use quorate_clock::unix_ms;
 use quorate_model::{Command, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind, PartitionMap};
 
 impl Actor {

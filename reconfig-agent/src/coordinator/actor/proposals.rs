@@ -4,9 +4,9 @@ use super::{Actor, Proposing};
 use crate::coordinator::failpoint;
 use crate::coordinator::inbox::{CoordinatorEvent, FailpointSite, PendingProposal};
 use crate::coordinator::step_timer::StepTimer;
-use crate::coordinator::unix_time::unix_ms;
 use crate::decide::{OperationClaim, TermProgress, Trigger};
 use crate::map::ProposeError;
+use quorate_clock::unix_ms;
 use quorate_model::{
     Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, OperationId,
 };

@@ -1,0 +1,144 @@
+//! One noisy tenant and three quiet ones: with objectives, without throttling, and behind PgBouncer on one PostgreSQL.
+
+mod noise;
+mod promises;
+mod quiet;
+mod sides;
+mod unit;
+
+use anyhow::Context;
+use clap::Parser;
+use noise::{Noise, NoiseKind};
+use quiet::Latencies;
+use quorate_integration::document;
+use sides::{Setup, Side};
+use std::fmt::Write;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+#[derive(Debug, Parser)]
+#[command(about = "Measures what a noisy tenant costs quiet ones, and how well shares and quotas hold")]
+struct Args {
+    /// Seconds of one run.
+    #[arg(long, env = "T", default_value_t = 20)]
+    seconds: u64,
+    /// Clients of the noisy tenant.
+    #[arg(long, default_value_t = 200)]
+    clients: usize,
+    /// All by default, like the kinds of noise.
+    #[arg(long = "side")]
+    sides: Vec<Side>,
+    #[arg(long = "noise")]
+    noises: Vec<NoiseKind>,
+    /// Seconds over which shares are measured; 0 skips shares and quotas.
+    #[arg(long, default_value_t = 60)]
+    share_seconds: u64,
+    /// The objective of every tenant.
+    #[arg(long, default_value = "tier = 'standard', storage = 'unlimited'")]
+    objective: String,
+    /// Overwrites this file with the tables, the date and the hardware.
+    #[arg(long)]
+    document: Option<PathBuf>,
+}
+
+/// Noise runs for this long before the quiet tenants are measured.
+const WARM_UP: Duration = Duration::from_secs(3);
+
+fn main() -> anyhow::Result<()> {
+    quorate_integration::harness::block_on(run(Args::parse()))
+}
+
+async fn run(args: Args) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let sides = if args.sides.is_empty() { Side::ALL.to_vec() } else { args.sides.clone() };
+    let noises = if args.noises.is_empty() { NoiseKind::ALL.to_vec() } else { args.noises.clone() };
+    let (mut rows, mut promises) = (Vec::new(), String::new());
+    for side in sides {
+        for on_small_disks in [false, true] {
+            let noises: Vec<NoiseKind> = noises
+                .iter()
+                .copied()
+                .filter(|kind| (*kind == NoiseKind::FullDisk) == on_small_disks)
+                .collect();
+            if noises.is_empty() {
+                continue;
+            }
+            eprintln!("{}: starting", side.name());
+            let Some(setup) =
+                Setup::start(side, on_small_disks, &args.objective).await.context(side.name())?
+            else {
+                eprintln!("a full disk needs root, to mount one; it is left out");
+                continue;
+            };
+            rows.extend(measure(&args, side, &setup, &noises).await?);
+            if let Some(cluster) = setup
+                .cluster()
+                .filter(|_| side == Side::Objectives && !on_small_disks && args.share_seconds > 0)
+            {
+                promises =
+                    promises::measure(cluster, &setup.tenants, Duration::from_secs(args.share_seconds))
+                        .await?;
+            }
+            setup.stop().await?;
+        }
+    }
+    rows.sort_by_key(|(kind, _)| *kind);
+    let mut report = "| Noise | Setup | Reads, p99 | Over alone | Commits, p99 | Over alone | Quiet errors | Noisy: done / failed a second | Instances ended |\n".to_owned();
+    report += &"|---".repeat(9);
+    rows.iter().try_for_each(|(_, row)| write!(report, "|\n{row}"))?;
+    write!(report, "|\n\n{promises}")?;
+    println!("{report}");
+    if let Some(path) = &args.document {
+        let pgbouncer = document::output_of(
+            std::process::Command::new(quorate_integration::binaries::system("pgbouncer")?).arg("--version"),
+        );
+        document::write(path, &report, pgbouncer.lines().next().unwrap_or_default(), began.elapsed())?;
+    }
+    Ok(())
+}
+
+/// The quiet tenants are measured alone before each noise, and the baseline is all of that together.
+async fn measure(
+    args: &Args,
+    side: Side,
+    setup: &Setup,
+    noises: &[NoiseKind],
+) -> anyhow::Result<Vec<(NoiseKind, String)>> {
+    let time = Duration::from_secs(args.seconds);
+    let (mut alone, mut runs) = (Latencies::default(), Vec::new());
+    let [noisy, quiet @ ..] = &setup.tenants;
+    for kind in noises {
+        setup.settle().await?;
+        let sessions = quiet::connect(quiet).await?;
+        alone.add(quiet::measure(&sessions, time / noises.len().min(2) as u32).await);
+        let (before, _fillers) = (setup.postmasters().await?, setup.fill_disks()?);
+        let noise = Noise::start(*kind, noisy, args.clients)?;
+        tokio::time::sleep(WARM_UP).await;
+        let beside = quiet::measure(&sessions, time).await;
+        let work = noise.stop()?;
+        let ended = before.iter().filter(|postmaster| !postmaster.is_alive()).count();
+        eprintln!(
+            "{}, {}: p99 {:.1?} ms, alone {:.1?} ms; {work:?}; {ended} ended",
+            side.name(),
+            kind.name(),
+            beside.p99_ms(),
+            alone.p99_ms()
+        );
+        runs.push((*kind, beside, work, ended));
+    }
+    let [reads_alone, commits_alone] = alone.p99_ms();
+    let row = |(kind, beside, work, ended): (NoiseKind, Latencies, noise::Work, usize)| {
+        let [reads, commits] = beside.p99_ms();
+        let ratios = format!(
+            "{reads:.1} ms | {:.1} | {commits:.1} ms | {:.1}",
+            reads / reads_alone,
+            commits / commits_alone
+        );
+        let work = format!("{:.1} / {:.1}", work.done_per_second, work.failed_per_second);
+        (
+            kind,
+            format!("| {} | {} | {ratios} | {} | {work} | {ended} ", kind.name(), side.name(), beside.errors),
+        )
+    };
+    Ok(runs.into_iter().map(row).collect())
+}

@@ -1,0 +1,124 @@
+//! Promise: a database gets what its objective says and no more, a machine in danger stops those who endanger it, and
+//! clients and operators are told why.
+
+mod limits;
+mod machine;
+mod queue;
+mod quota;
+
+use anyhow::Context;
+use quorate_integration::admin::AdminRow;
+use quorate_integration::throttling::move_primary;
+use quorate_integration::{
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, wait, with_cluster,
+};
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_secs(60);
+/// A slow test machine must not be throttled for being slow.
+const PATIENT: [(&str, &str); 7] = [
+    ("cycle_s", "1"),
+    ("queue_wait_ms", "1000"),
+    ("flush_soft_ms", "600000"),
+    ("flush_hard_ms", "600000"),
+    ("io_soft_percent", "100"),
+    ("io_hard_percent", "100"),
+    ("late_hard_ms", "600000"),
+];
+
+/// The demo's database, with its primary on n1.
+struct Tenant<'a> {
+    cluster: &'a Cluster,
+    /// On n1, whose map is current once it has answered.
+    admin: AdminClient,
+    /// Through the primary's node and through another.
+    ports: [Endpoint; 2],
+}
+
+impl Tenant<'_> {
+    async fn of(cluster: &Cluster) -> anyhow::Result<Tenant<'_>> {
+        move_primary(cluster, DEMO_DATABASE, "n1").await?;
+        let (here, there) = (cluster.node("n1")?, cluster.node("n2")?);
+        Ok(Tenant { cluster, admin: AdminClient::open([here]).await?, ports: [here.app(), there.app()] })
+    }
+
+    /// Replaces the objective. A limit of one active statement more than before shows when the gate has it.
+    async fn set(&self, values: &str) -> anyhow::Result<()> {
+        self.admin.rows("ALTER DATABASE demo.app RESET ALL").await?;
+        self.admin.rows(&format!("ALTER DATABASE demo.app SET ({values})")).await?;
+        if values.contains("active_statements") {
+            return self
+                .until("workers", |row| row.optional("promised").is_ok_and(|own| own.is_some()))
+                .await
+                .map(drop);
+        }
+        for (most, own) in [("3", Some("3")), ("unlimited", None)] {
+            self.admin.rows(&format!("ALTER DATABASE demo.app SET (active_statements = {most})")).await?;
+            wait::until("the gate has the objective", LIMIT, async || {
+                let seen =
+                    self.row("workers").await?.map(|row| row.optional("promised")).transpose()?.flatten();
+                Ok(if seen.as_deref() == own { Ok(()) } else { Err(seen) })
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// New sessions through both nodes get this mode.
+    async fn pool(&self, mode: &str) -> anyhow::Result<()> {
+        self.admin.rows(&format!("ALTER DATABASE demo.app SET pool_mode = '{mode}'")).await?;
+        AdminClient::open([self.cluster.node("n2")?]).await?.databases().await?;
+        self.admin.databases().await.map(drop)
+    }
+
+    async fn row(&self, resource: &str) -> anyhow::Result<Option<AdminRow>> {
+        let is = |row: &AdminRow, column, value: &str| row.text(column).is_ok_and(|found| found == value);
+        Ok(self
+            .admin
+            .rows("SHOW THROTTLE")
+            .await?
+            .into_iter()
+            .find(|row| is(row, "tenant", DEMO_DATABASE) && is(row, "resource", resource)))
+    }
+
+    async fn until(&self, resource: &str, holds: impl Fn(&AdminRow) -> bool) -> anyhow::Result<AdminRow> {
+        wait::until(&format!("SHOW THROTTLE of {resource}"), LIMIT, async || {
+            let row = self.row(resource).await?.context("no row")?;
+            Ok(if holds(&row) { Ok(row) } else { Err(row) })
+        })
+        .await
+    }
+
+    async fn until_code(&self, resource: &str, code: Option<u64>) -> anyhow::Result<AdminRow> {
+        self.until(resource, |row| row.number("code").is_ok_and(|found| found == code)).await
+    }
+}
+
+#[test]
+fn a_database_gets_its_objective_and_no_more() {
+    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
+        cluster.configure(&PATIENT).await?;
+        let tenant = Tenant::of(cluster).await?;
+        limits::logins(&tenant).await.context("logins")?;
+        limits::memory_and_files(&tenant).await.context("memory and files")?;
+        limits::rates(&tenant).await.context("rates")?;
+        limits::transactions(&tenant).await.context("transactions")?;
+        limits::processors(&tenant).await.context("processors")?;
+        queue::run(&tenant).await.context("the queue")?;
+        quota::run(&tenant).await.context("the quota")
+    });
+}
+
+#[test]
+fn a_machine_in_danger_stops_only_who_endangers_it() {
+    with_cluster(ClusterOptions { nodes: 3, disks: true, ..ClusterOptions::default() }, async |cluster| {
+        cluster.configure(&PATIENT).await?;
+        if cluster.has_disks() {
+            machine::filling_disks(&Tenant::of(cluster).await?).await.context("filling disks")?;
+        }
+        cluster.configure(&[("flush_soft_ms", "0")]).await?;
+        machine::slow_disk(&Tenant::of(cluster).await?, 4097).await.context("a slow disk")?;
+        cluster.configure(&[("flush_hard_ms", "0")]).await?;
+        machine::busy(&Tenant::of(cluster).await?).await.context("a busy node")
+    });
+}

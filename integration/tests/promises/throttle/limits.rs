@@ -1,0 +1,173 @@
+//! The limits that hit only who exceeds them.
+
+use super::{LIMIT, Tenant};
+use anyhow::{Context, ensure};
+use quorate_integration::sql::expect_sqlstate;
+use quorate_integration::throttling::Refusal;
+use quorate_integration::{DEMO_DATABASE, wait};
+use std::time::{Duration, Instant};
+
+pub async fn logins(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    let [here, there] = &tenant.ports;
+    let earlier = there.session().await?;
+    tenant.set("sessions = 5").await?;
+    // All at once, and through two nodes.
+    let attempts = futures::future::join_all((0..12).map(|at| tenant.ports[at % 2].connect())).await;
+    let (mut admitted, refused): (Vec<_>, Vec<_>) = attempts.into_iter().partition(Result::is_ok);
+    ensure!(admitted.len() == 4, "{} sessions beside the earlier one", admitted.len());
+    refused.into_iter().try_for_each(|attempt| Refusal::expect(attempt, "53300", "sessions").map(drop))?;
+    ensure!(tenant.row("sessions").await?.context("no row")?.text("at_most")? == "5");
+    drop(earlier);
+    admitted.push(Ok(wait::until("a place is free again", LIMIT, async || Ok(here.connect().await)).await?));
+    drop(admitted);
+
+    tenant.set("logins_per_second = 2").await?;
+    let began = Instant::now();
+    let attempts = futures::future::join_all((0..40).map(|at| tenant.ports[at % 2].connect())).await;
+    let (admitted, refused): (Vec<_>, Vec<_>) = attempts.into_iter().partition(Result::is_ok);
+    let most = 2 + 2 * (began.elapsed().as_secs() as usize + 1);
+    ensure!((1..=most).contains(&admitted.len()), "{} logins in {:?}", admitted.len(), began.elapsed());
+    refused.into_iter().try_for_each(|attempt| Refusal::expect(attempt, "53400", "logins").map(drop))
+}
+
+pub async fn memory_and_files(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    const GREEDY: &str = "SELECT length(repeat('x', 100000000))";
+    const SPILLS: &str = "SELECT count(*) FROM generate_series(1, 500000)";
+    tenant.set("sessions = 99").await?;
+    let earlier = tenant.ports[0].session().await?;
+    let postmaster = async || anyhow::Ok(tenant.admin.database(DEMO_DATABASE).await?.primary()?.pid);
+    let before = postmaster().await?;
+    tenant.set("session_memory = '32MB', temp_files = '2MB'").await?;
+    for port in &tenant.ports {
+        let session = port.session().await?;
+        expect_sqlstate(session.value(GREEDY).await, "53200", "a new session's first statement")?;
+        session.run("SELECT 1").await?;
+    }
+    for (sql, sqlstate) in [(GREEDY, "53200"), (SPILLS, "53400")] {
+        wait::until("the limit reaches an open session", LIMIT, async || {
+            Ok(expect_sqlstate(earlier.value(sql).await, sqlstate, sql))
+        })
+        .await?;
+    }
+    expect_sqlstate(earlier.value("SET temp_file_limit = -1").await, "42501", "raising it")?;
+    tenant.set("sessions = 99").await?;
+    for sql in [GREEDY, SPILLS] {
+        wait::until("the limit is lifted", LIMIT, async || Ok(earlier.value(sql).await)).await?;
+    }
+    ensure!(postmaster().await? == before, "the instance ended");
+    Ok(())
+}
+
+/// No machine is so slow that it would exceed a limit, so these bounds on time are safe.
+pub async fn rates(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    const MB: f64 = 1_048_576.0;
+    tenant.set("log_rate = '2MB/s', output_rate = '2MB/s'").await?;
+    for port in &tenant.ports {
+        let session = port.session().await?;
+        session.run("CREATE TABLE IF NOT EXISTS paced (pad text)").await?;
+        let start = session.value("SELECT pg_current_wal_insert_lsn()").await?.context("no position")?;
+        let began = Instant::now();
+        let written = loop {
+            session.run("INSERT INTO paced SELECT repeat('x', 1000) FROM generate_series(1, 50)").await?;
+            let written = session.value(&format!("SELECT pg_current_wal_insert_lsn() - '{start}'")).await?;
+            if let Some(written) =
+                written.and_then(|bytes| bytes.parse::<f64>().ok()).filter(|bytes| *bytes > 6.0 * MB)
+            {
+                break written;
+            }
+        };
+        // The first of it is written before the gate knows.
+        ensure!(
+            written / MB < 2.0 * began.elapsed().as_secs_f64() + 3.0,
+            "{written} bytes of log in {:?}",
+            began.elapsed()
+        );
+        let began = Instant::now();
+        ensure!(session.rows("SELECT repeat('x', 1024) FROM generate_series(1, 3072)").await?.len() == 3072);
+        ensure!(began.elapsed() > Duration::from_secs(1), "3 MB of results in {:?}", began.elapsed());
+    }
+    for resource in ["log-rate", "output-rate"] {
+        tenant
+            .until(resource, |row| row.number::<u64>("incidents").is_ok_and(|count| count > Some(0)))
+            .await?;
+    }
+    tenant.ports[0].session().await?.run("DROP TABLE paced").await
+}
+
+pub async fn transactions(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    tenant.set("transaction_age = '1s'").await?;
+    let too_old =
+        tenant.ports.iter().flat_map(|port| [(port, true), (port, false)]).map(async |(port, is_idle)| {
+            let session = port.session().await?;
+            session.run("SET application_name = 'kept'").await?;
+            session.run("BEGIN").await?;
+            session.run("SELECT 1").await?;
+            if is_idle {
+                let (pid, other) = (
+                    session.value("SELECT pg_backend_pid()").await?.context("no pid")?,
+                    port.session().await?,
+                );
+                let sql = format!("SELECT pid FROM pg_stat_activity WHERE pid = {pid}");
+                wait::until("the backend is ended", LIMIT, async || {
+                    Ok(other.value(&sql).await?.map_or(Ok(()), Err))
+                })
+                .await?;
+            }
+            Refusal::expect(session.value("SELECT pg_sleep(50)").await, "53400", "transaction-age")?;
+            expect_sqlstate(
+                session.value("SELECT 1").await,
+                "25P02",
+                "a statement of the failed transaction",
+            )?;
+            session.run("ROLLBACK").await?;
+            ensure!(session.value("SHOW application_name").await?.as_deref() == Some("kept"));
+            Ok(())
+        });
+    futures::future::try_join_all(too_old).await?;
+
+    tenant.set("transaction_log = '5MB', transaction_locks = 50").await?;
+    let session = tenant.ports[1].session().await?;
+    let locks = "SELECT count(pg_advisory_xact_lock(g)) FROM generate_series(1, 100) g; SELECT pg_sleep(50)";
+    Refusal::expect(session.value(locks).await, "53400", "transaction-locks")?;
+    session.run("CREATE TABLE large (pad text)").await?;
+    let endless = "INSERT INTO large SELECT md5(generate_series(1, 100000000)::text)";
+    Refusal::expect(session.value(endless).await, "53400", "transaction-log")?;
+    session.run("DROP TABLE large").await
+}
+
+pub async fn processors(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    let shares = tenant.admin.rows("SHOW NODES").await?[0].text("shares")?;
+    if !shares.starts_with("cgroup v") {
+        ensure!(shares.starts_with("none: "), "{shares}");
+        eprintln!("no CPU groups here ({shares})");
+        return Ok(());
+    }
+    tenant.set("cpu = 0.1, cpu_max = 0.2").await?;
+    let session = tenant.ports[1].session().await?;
+    let backend = session.value("SELECT pg_backend_pid()").await?.context("no pid")?;
+    let view = tenant.admin.database(DEMO_DATABASE).await?;
+    let places = view
+        .replicas
+        .iter()
+        .map(|row| (row.pid.unwrap_or(0).to_string(), format!("/{}/system", row.replica)));
+    for (pid, group) in places.chain([(backend.clone(), format!("/{}/sessions", view.primary()?.replica))]) {
+        let is_there = || {
+            std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(&group))
+        };
+        wait::until_true(&format!("{pid} is in {group}"), LIMIT, is_there).await?;
+    }
+    let ran = || {
+        anyhow::Ok(
+            std::fs::read_to_string(format!("/proc/{backend}/schedstat"))?
+                .split(' ')
+                .next()
+                .unwrap_or_default()
+                .parse::<f64>()?,
+        )
+    };
+    let (before, began) = (ran()?, Instant::now());
+    session.run("DO $$ BEGIN WHILE clock_timestamp() < now() + interval '2 s' LOOP END LOOP; END $$").await?;
+    let cores = (ran()? - before) / began.elapsed().as_nanos() as f64;
+    ensure!(cores < 0.3, "it used {cores} processors");
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! The throttling cycle on real disks.
+
+use super::{LIMIT, Tenant};
+use anyhow::{Context, ensure};
+use quorate_integration::disks::DiskFiller;
+use quorate_integration::throttling::{Refusal, create_tenant};
+use quorate_integration::{TestSession, driver, wait};
+
+const BULK: &str = "INSERT INTO bulk SELECT repeat('x', 1000) FROM generate_series(1, 1000)";
+
+/// Writes until it is refused, and returns how often it succeeded.
+async fn write_until_refused(session: &TestSession) -> anyhow::Result<(u64, Refusal)> {
+    for written in 0.. {
+        if let Err(error) = session.rows(BULK).await {
+            return Ok((written, Refusal::of(&error)?));
+        }
+    }
+    unreachable!()
+}
+
+/// Nobody has an objective. First the disk of the primary fills, then that of a secondary.
+pub async fn filling_disks(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    let quiet = create_tenant(tenant.cluster, "quiet", "n1").await?.session().await?;
+    quiet.run("CREATE TABLE notes (id int)").await?;
+    let noisy = tenant.ports[1].session().await?;
+    noisy.run("CREATE TABLE bulk (pad text)").await?;
+    let pids = async || anyhow::Ok(Vec::from_iter(tenant.admin.replicas().await?.iter().map(|row| row.pid)));
+    let before = pids().await?;
+    for node in ["n1", "n3"] {
+        let filler = DiskFiller::leave(&tenant.cluster.node(node)?.data_dir, 190 << 20)?;
+        let (written, refusal) = write_until_refused(&noisy).await?;
+        ensure!(refusal.code == 257 && refusal.sqlstate == "53100", "{refusal:?}");
+        let row = tenant.until_code("data-space", Some(257)).await?;
+        ensure!(row.text("node")? == node, "{row:?}");
+        quiet.run("INSERT INTO notes VALUES (1)").await?;
+        ensure!(
+            noisy.value("SELECT count(*) FROM bulk").await? == Some((written * 1000).to_string()),
+            "rows are missing"
+        );
+        drop(filler);
+        wait::until("it may write again", LIMIT, async || Ok(noisy.rows(BULK).await)).await?;
+        noisy.run("TRUNCATE bulk").await?;
+    }
+    ensure!(pids().await? == before, "an instance ended");
+    Ok(())
+}
+
+/// The thresholds are such that every flush is too slow.
+pub async fn slow_disk(tenant: &Tenant<'_>, code: u64) -> anyhow::Result<()> {
+    let session = tenant.ports[0].session().await?;
+    session.run("CREATE TABLE IF NOT EXISTS bulk (pad text)").await?;
+    tenant.set("log_rate = '8MB/s'").await?;
+    let (_, refusal) = write_until_refused(&session).await?;
+    ensure!(refusal.detail["resource"] == "log-write-delay" && refusal.sqlstate == "53000", "{refusal:?}");
+    ensure!(refusal.code == code, "{refusal:?}");
+    session.run("SELECT count(*) FROM bulk").await?;
+    tenant.admin.rows("ALTER DATABASE demo.app RESET ALL").await?;
+    wait::until("it may write again", LIMIT, async || {
+        Ok(session.rows("TRUNCATE bulk; INSERT INTO bulk VALUES ('')").await)
+    })
+    .await
+    .map(drop)
+}
+
+/// Every flush is beyond the hard threshold, for as long as the node has an objective to protect.
+pub async fn busy(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    let http = tenant.cluster.node("n1")?.http;
+    let health = async |status: u16, word: &str| {
+        wait::until(&format!("/healthz says {word}"), LIMIT, async || {
+            let (found, body) = driver::http_get(http, "/healthz").await?;
+            Ok(if found == status && body.contains(&format!(r#""status":"{word}""#)) {
+                Ok(())
+            } else {
+                Err(body)
+            })
+        })
+        .await
+    };
+    health(200, "ok").await?;
+    tenant.set("sessions = 99").await?;
+    health(503, "busy").await?;
+    tenant.admin.rows("SHOW NODES").await?[0].optional("busy")?.context("SHOW NODES does not say it")?;
+    tenant.ports[0].session().await?.run("INSERT INTO bulk VALUES ('an idle tenant is exempt')").await?;
+    slow_disk(tenant, 8194).await?;
+    health(200, "ok").await
+}

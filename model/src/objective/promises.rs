@@ -1,0 +1,80 @@
+//! Adds up what is promised on each node, and compares it with what the node has.
+
+use super::{Objective, Term, Unit};
+use crate::{NodeId, PartitionMap, Phase};
+use std::collections::BTreeMap;
+
+/// Facts of a node: thousandths of processors, and bytes of memory and of the replicas' disk.
+pub const CORES_FACT: &str = "machine.millicores";
+pub const MEMORY_FACT: &str = "machine.memory_bytes";
+pub const DISK_FACT: &str = "machine.disk_bytes";
+
+/// A secondary only replays, and is charged this part of its primary's processors.
+const SECONDARY_DIVISOR: u64 = 4;
+
+/// What the replicas on one node are promised.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Promised {
+    pub millicores: u64,
+    pub storage_bytes: u64,
+    /// That of the database with the most.
+    pub session_memory_bytes: u64,
+}
+
+impl Promised {
+    pub fn plus(self, objective: &Objective, is_primary: bool) -> Promised {
+        let of = |term| objective.get(term).unwrap_or(0);
+        Promised {
+            millicores: self.millicores + of(Term::Cpu) / if is_primary { 1 } else { SECONDARY_DIVISOR },
+            storage_bytes: self.storage_bytes.saturating_add(of(Term::Storage)),
+            session_memory_bytes: self.session_memory_bytes.max(of(Term::SessionMemory)),
+        }
+    }
+}
+
+impl PartitionMap {
+    pub fn promised(&self) -> BTreeMap<NodeId, Promised> {
+        let mut all: BTreeMap<NodeId, Promised> = BTreeMap::new();
+        for database in self.databases.values().filter(|database| database.phase != Phase::Dropping) {
+            let objective = self.objective(database);
+            for (id, replica) in &database.replicas {
+                let promised = all.entry(replica.node).or_default();
+                *promised = promised.plus(&objective, *id == database.current.primary);
+            }
+        }
+        all
+    }
+
+    /// Why `node` cannot go from promising `before` to `after`. What does not grow is never refused, so an overbooked
+    /// node can be relieved step by step.
+    pub fn shortfall(&self, node: NodeId, before: Promised, after: Promised) -> Option<String> {
+        let rules = [
+            (Term::Cpu, CORES_FACT, 80, "processors", before.millicores, after.millicores),
+            (Term::Storage, DISK_FACT, 80, "of disk", before.storage_bytes, after.storage_bytes),
+            (
+                Term::SessionMemory,
+                MEMORY_FACT,
+                50,
+                "of memory",
+                before.session_memory_bytes,
+                after.session_memory_bytes,
+            ),
+        ];
+        rules.into_iter().find_map(|(term, fact, percent, what, before, after)| {
+            let has: u64 = self.node_fact(node, fact)?.parse().ok()?;
+            let most = (u128::from(has) * percent / 100) as u64;
+            let show = |value| Unit::show(term.unit(), value);
+            (after > before && after > most).then(|| {
+                format!(
+                    "{} cannot promise {} = {} in all: its limit is {} ({percent} % of {} {what}), and it promises {} now",
+                    self.name_of(node),
+                    term.name(),
+                    show(after),
+                    show(most),
+                    show(has),
+                    show(before),
+                )
+            })
+        })
+    }
+}

@@ -1,0 +1,266 @@
+//! What the governor's tasks know together: each local replica's objective, use and verdicts. A change reaches the gate
+//! before the call returns.
+
+use super::GovernorParts;
+use super::judge::{Attention, Judged, Ruling};
+use crate::config::ThrottleConfig;
+use parking_lot::Mutex;
+use quorate_model::{DatabaseId, NodeId, Objective, ReplicaId, ServerId};
+use quorate_proxy::{Gate, Gates};
+use quorate_throttle::{Level, Resource, Terms, Verdict};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// Another node's verdict lapses unless it is repeated, so a lost node throttles nobody.
+const REMOTE_LIFETIME: Duration = Duration::from_secs(5);
+
+/// A database with a replica here.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tenant {
+    pub database: DatabaseId,
+    pub server: ServerId,
+    pub replica: ReplicaId,
+    /// `server.database`
+    pub name: String,
+    pub objective: Objective,
+    pub is_primary: bool,
+}
+
+/// What a watcher has measured. The first three only grow.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub grown_bytes: u64,
+    pub read_bytes: u64,
+    pub cpu_ms: u64,
+    /// The directory of the log has just grown; otherwise new log only recycles old.
+    pub log_grows: bool,
+    pub memory_bytes: u64,
+    pub needed_log_bytes: u64,
+    pub postmaster: Option<u32>,
+    /// The tenant's own.
+    pub backends: BTreeSet<u32>,
+    /// For `SHOW THROTTLE`, in each resource's unit.
+    pub shown: BTreeMap<Resource, u64>,
+}
+
+struct Entry {
+    tenant: Tenant,
+    usage: Usage,
+    gate: Arc<Gate>,
+    of_cycles: Vec<Verdict>,
+    of_quota: Option<Verdict>,
+    /// Wakes the watcher.
+    changed: Arc<Notify>,
+    incidents: BTreeMap<Resource, u64>,
+}
+
+#[derive(Default)]
+struct State {
+    node_name: String,
+    entries: BTreeMap<DatabaseId, Entry>,
+    remote: BTreeMap<NodeId, (Instant, Vec<(DatabaseId, Verdict)>)>,
+    attention: Attention,
+    pressures: Vec<(Resource, Option<Level>)>,
+    busy: Option<String>,
+    shares: String,
+}
+
+pub struct Board {
+    pub node: NodeId,
+    pub config: ThrottleConfig,
+    pub millicores: u64,
+    pub gates: Arc<Gates>,
+    state: Mutex<State>,
+}
+
+/// The state of things for one round of a watcher.
+pub struct Round {
+    pub tenant: Tenant,
+    pub gate: Arc<Gate>,
+    /// This node's.
+    pub verdicts: Vec<Verdict>,
+    pub attention: Attention,
+    /// Tells of a new limit or mode.
+    pub changed: Arc<Notify>,
+}
+
+/// One database as operators see it.
+pub struct TenantView {
+    pub tenant: Tenant,
+    pub usage: Usage,
+    /// This node's verdicts, and the limits that were just reached.
+    pub verdicts: Vec<Verdict>,
+    pub incidents: BTreeMap<Resource, u64>,
+    pub gate: Arc<Gate>,
+}
+
+impl Board {
+    pub fn new(parts: &GovernorParts) -> Board {
+        let GovernorParts { node, config, gates, .. } = parts;
+        let millicores = super::machine::millicores(config);
+        Board {
+            node: *node,
+            config: config.clone(),
+            millicores,
+            gates: Arc::clone(gates),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Changes the state, then tells the gates of these databases, or of all.
+    fn change(&self, only: Option<DatabaseId>, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        state.remote.retain(|_, (at, _)| at.elapsed() < REMOTE_LIFETIME);
+        let range = only.unwrap_or(DatabaseId(0))..=only.unwrap_or(DatabaseId(u64::MAX));
+        for (database, entry) in state.entries.range(range) {
+            let remote =
+                state.remote.values().flat_map(|(_, verdicts)| verdicts).filter(|(of, _)| of == database);
+            let terms = Terms {
+                database: entry.tenant.name.clone(),
+                node: state.node_name.clone(),
+                tenant: entry.tenant.server,
+                objective: entry.tenant.objective,
+                verdicts: remote
+                    .map(|(_, verdict)| verdict)
+                    .chain(&entry.of_cycles)
+                    .chain(&entry.of_quota)
+                    .cloned()
+                    .collect(),
+                queue_wait: Duration::from_millis(self.config.queue_wait_ms),
+            };
+            if entry.gate.allowance.set(terms) {
+                entry.gate.wake_sessions();
+                entry.changed.notify_one();
+            }
+        }
+    }
+
+    pub fn set_tenants(&self, node_name: String, tenants: Vec<Tenant>) {
+        self.change(None, |state| {
+            state.node_name = node_name;
+            let mut known = std::mem::take(&mut state.entries);
+            for tenant in tenants {
+                // A gate is replaced when its database's replica here is.
+                let (database, gate) = (tenant.database, self.gates.gate(tenant.database));
+                let entry =
+                    match known.remove(&database).filter(|entry| entry.tenant.replica == tenant.replica) {
+                        Some(entry) => Entry { tenant, gate, ..entry },
+                        None => {
+                            let (usage, of_cycles, changed, incidents) = Default::default();
+                            Entry { tenant, usage, gate, of_cycles, of_quota: None, changed, incidents }
+                        }
+                    };
+                state.entries.insert(database, entry);
+            }
+        });
+    }
+
+    pub fn post(&self, ruling: Ruling) {
+        self.change(None, |state| {
+            for (database, entry) in &mut state.entries {
+                let verdicts = ruling.verdicts.iter().filter(|(of, _)| of == database);
+                entry.of_cycles = verdicts
+                    .map(|(_, verdict)| Verdict { node: state.node_name.clone(), ..verdict.clone() })
+                    .collect();
+            }
+            (state.attention, state.pressures, state.busy) =
+                (ruling.attention, ruling.pressures, ruling.busy);
+        });
+    }
+
+    pub fn post_quota(&self, database: DatabaseId, verdict: Option<Verdict>) {
+        self.change(Some(database), |state| {
+            if let Some(entry) = state.entries.get_mut(&database) {
+                entry.of_quota = verdict.map(|verdict| Verdict { node: state.node_name.clone(), ..verdict });
+            }
+        });
+    }
+
+    /// Replaces that node's verdicts.
+    pub fn post_remote(&self, from: NodeId, verdicts: Vec<(DatabaseId, Verdict)>) {
+        self.change(None, |state| drop(state.remote.insert(from, (Instant::now(), verdicts))));
+    }
+
+    pub fn post_usage(&self, database: DatabaseId, usage: &Usage) {
+        self.with_entry(database, |entry| entry.usage.clone_from(usage));
+    }
+
+    pub fn count_incident(&self, database: DatabaseId, resource: Resource) {
+        self.with_entry(database, |entry| *entry.incidents.entry(resource).or_default() += 1);
+    }
+
+    pub fn set_shares(&self, shares: String) {
+        self.state.lock().shares = shares;
+    }
+
+    fn with_entry<T>(&self, database: DatabaseId, read: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        self.state.lock().entries.get_mut(&database).map(read)
+    }
+
+    pub fn tenant(&self, database: DatabaseId) -> Option<Tenant> {
+        self.with_entry(database, |entry| entry.tenant.clone())
+    }
+
+    pub fn round(&self, database: DatabaseId) -> Option<Round> {
+        let state = self.state.lock();
+        let Entry { tenant, gate, of_cycles, changed, .. } = state.entries.get(&database)?;
+        let (gate, changed) = (Arc::clone(gate), Arc::clone(changed));
+        Some(Round {
+            tenant: tenant.clone(),
+            gate,
+            verdicts: of_cycles.clone(),
+            attention: state.attention,
+            changed,
+        })
+    }
+
+    pub fn attention(&self) -> Attention {
+        self.state.lock().attention
+    }
+
+    pub fn pressures(&self) -> Vec<(Resource, Option<Level>)> {
+        self.state.lock().pressures.clone()
+    }
+
+    /// How processors are shared, and why the node is busy.
+    pub fn condition(&self) -> (String, Option<String>) {
+        let state = self.state.lock();
+        (state.shares.clone(), state.busy.clone())
+    }
+
+    pub fn judged(&self) -> Vec<Judged> {
+        let judged = |entry: &Entry| Judged {
+            tenant: entry.tenant.clone(),
+            usage: entry.usage.clone(),
+            log_position: None,
+        };
+        self.state.lock().entries.values().map(judged).collect()
+    }
+
+    pub fn of_secondaries(&self) -> Vec<(DatabaseId, Verdict)> {
+        let state = self.state.lock();
+        let secondaries = state.entries.iter().filter(|(_, entry)| !entry.tenant.is_primary);
+        secondaries
+            .flat_map(|(database, entry)| entry.of_cycles.iter().map(|verdict| (*database, verdict.clone())))
+            .collect()
+    }
+
+    pub fn views(&self, now_ms: u64) -> Vec<TenantView> {
+        let view = |entry: &Entry| {
+            let mut verdicts = entry.of_cycles.clone();
+            // Every replica measures the quota, so that a new primary knows it at once.
+            if entry.tenant.is_primary {
+                verdicts
+                    .extend(entry.of_quota.clone().into_iter().chain(entry.gate.allowance.incidents(now_ms)));
+            }
+            let (tenant, usage, incidents) =
+                (entry.tenant.clone(), entry.usage.clone(), entry.incidents.clone());
+            TenantView { tenant, usage, verdicts, incidents, gate: Arc::clone(&entry.gate) }
+        };
+        self.state.lock().entries.values().map(view).collect()
+    }
+}

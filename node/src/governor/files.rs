@@ -1,0 +1,52 @@
+//! Adds up the files of a data directory. It asks no backend, which would have to wait behind the tenant's own.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+/// PostgreSQL's `FirstNormalObjectId`. The tenant's database is the only one above it.
+const FIRST_NORMAL_OID: u32 = 16_384;
+const TEMP: &str = "pgsql_tmp";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FileSizes {
+    /// As `pg_database_size`.
+    pub database: u64,
+    pub temp: u64,
+    pub log: u64,
+    /// The backends that have temporary files.
+    pub spilling: BTreeSet<u32>,
+}
+
+impl FileSizes {
+    /// Blocking. Files that vanish meanwhile count as empty.
+    pub fn of(data: &Path) -> FileSizes {
+        let base = data.join("base");
+        let is_tenants = |entry: &fs::DirEntry| {
+            entry.file_name().to_str().and_then(|name| name.parse().ok()) >= Some(FIRST_NORMAL_OID)
+        };
+        // `pgsql_tmp1234.0`, or a directory of that name for a parallel query.
+        let owner = |entry: fs::DirEntry| {
+            entry.file_name().to_str()?.strip_prefix(TEMP)?.split('.').next()?.parse().ok()
+        };
+        FileSizes {
+            database: entries(&base).filter(is_tenants).map(|entry| size(&entry.path(), 0)).sum(),
+            temp: size(&base.join(TEMP), 1),
+            log: size(&data.join("pg_wal"), 0),
+            spilling: entries(&base.join(TEMP)).filter_map(owner).collect(),
+        }
+    }
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
+fn size(directory: &Path, depth: u32) -> u64 {
+    let of = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_file() => found.len(),
+        Ok(found) if found.is_dir() && depth > 0 => size(&entry.path(), depth - 1),
+        _ => 0,
+    };
+    entries(directory).map(of).sum()
+}

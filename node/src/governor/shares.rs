@@ -1,0 +1,71 @@
+//! Keeps the instances in their CPU groups. The groups are made when the first database here gets an objective.
+
+use super::board::Board;
+use super::judge::Judged;
+use quorate_model::Term;
+use quorate_throttle::cgroup::{CgroupVersion, CpuGroups, CpuShare, weights};
+use std::sync::Arc;
+use std::time::Duration;
+
+const PACE: Duration = Duration::from_millis(250);
+
+/// Finds out whether groups can be made, and returns the task that keeps them.
+pub fn open(board: &Arc<Board>) -> impl Future<Output = ()> + use<> {
+    let opened =
+        if board.config.shares { CpuGroups::open() } else { Err("throttle.shares is off".to_owned()) };
+    board.set_shares(match &opened {
+        Ok(groups) => name(groups),
+        Err(why) => {
+            tracing::info!("cpu and cpu_max of objectives have no effect on this node: {why}");
+            format!("none: {why}")
+        }
+    });
+    let board = Arc::clone(board);
+    async move {
+        if let Ok(groups) = opened {
+            keep(board, groups).await;
+        }
+    }
+}
+
+fn name(groups: &CpuGroups) -> String {
+    if groups.version() == CgroupVersion::V1 { "cgroup v1" } else { "cgroup v2" }.to_owned()
+}
+
+async fn keep(board: Arc<Board>, mut groups: CpuGroups) {
+    let mut has_begun = false;
+    loop {
+        tokio::time::sleep(PACE).await;
+        has_begun |= board.attention().has_objectives;
+        if !has_begun {
+            continue;
+        }
+        let (all, millicores) = (board.judged(), board.millicores);
+        // Moving a process takes the kernel some milliseconds.
+        let placing = tokio::task::spawn_blocking(move || (place(&mut groups, &all, millicores), groups));
+        let Ok((placed, back)) = placing.await else { return };
+        groups = back;
+        let now = placed.as_ref().map_or_else(|error| format!("failing: {error}"), |()| name(&groups));
+        if now != board.condition().0 {
+            tracing::warn!("processor shares: {now}");
+            board.set_shares(now);
+        }
+    }
+}
+
+fn place(groups: &mut CpuGroups, all: &[Judged], millicores: u64) -> std::io::Result<()> {
+    groups.build(weights::of_daemon(millicores))?;
+    groups.retain(|replica| all.iter().any(|judged| judged.tenant.replica == replica));
+    // A secondary uses only what its replay needs, and commits wait for it, so it has its primary's weight.
+    let promises: Vec<Option<u64>> =
+        all.iter().map(|judged| judged.tenant.objective.get(Term::Cpu)).collect();
+    let mut outcome = Ok(());
+    for (Judged { tenant, usage, .. }, weight) in all.iter().zip(weights::weights(millicores, &promises)) {
+        let Some(postmaster) = usage.postmaster else { continue };
+        let share = CpuShare { weight, max_millicores: tenant.objective.get(Term::CpuMax) };
+        let placed = groups.place(tenant.replica, postmaster, share);
+        outcome =
+            outcome.and(placed.and_then(|()| groups.place_sessions(tenant.replica, usage.backends.clone())));
+    }
+    outcome
+}

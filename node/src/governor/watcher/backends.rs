@@ -1,0 +1,273 @@
+//! Measures a replica's processes, limits their memory and temporary files, and interrupts those that must stop.
+
+use super::{PACE, Round, Watched};
+use crate::governor::victims::{self, Growth, Transactions};
+use quorate_clock::unix_ms;
+use quorate_model::{Objective, Term};
+use quorate_proxy::{BackendActivity, InstanceActivity, Interruption};
+use quorate_reconfig_agent::instance::PostmasterState;
+use quorate_throttle::{Level, Mode, Resource, Verdict, process};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// While statements run that began before the mode: shortly after it began, and later.
+const ONSET_PACE: Duration = Duration::from_millis(10);
+const STRAGGLER_PACE: Duration = Duration::from_millis(100);
+/// A restricted database may grow by this much, as its maps do when rows are deleted.
+const HARMLESS_GROWTH: u64 = 1 << 20;
+
+#[derive(Default)]
+pub struct BackendWatch {
+    /// The last full step, and its objective.
+    stepped: Option<(Instant, Objective)>,
+    /// Of each process, and of all that the postmaster has had.
+    cpu_ms: BTreeMap<u32, u64>,
+    total_cpu_ms: Option<(u32, u64)>,
+    read_bytes: Option<u64>,
+    /// Log, output and logins as of the last full step.
+    totals: [u64; 3],
+    /// The backends whose memory is limited, and to what.
+    limited: BTreeMap<u32, u64>,
+    transactions: Transactions,
+    /// When the mode began, and the database's size when it was last looked at.
+    restricted: Option<(Instant, u64)>,
+    last_fault: String,
+}
+
+/// The postmaster's children.
+#[derive(Default)]
+struct Processes {
+    cpu_ms: BTreeMap<u32, u64>,
+    total_cpu_ms: u64,
+    memory: BTreeMap<u32, u64>,
+}
+
+impl Processes {
+    fn of(postmaster: u32, with_memory: bool) -> Processes {
+        // Read first: a child that ends in between is then missed once, and never counted twice.
+        let own = process::times(postmaster).unwrap_or_default();
+        let children = process::children(postmaster);
+        let cpu_ms: BTreeMap<u32, u64> =
+            children.iter().filter_map(|pid| Some((*pid, process::times(*pid)?.cpu_ms))).collect();
+        let sized = children
+            .iter()
+            .filter(|_| with_memory)
+            .filter_map(|pid| Some((*pid, process::private_bytes(*pid)?)));
+        Processes {
+            total_cpu_ms: own.cpu_ms + own.children_cpu_ms + cpu_ms.values().sum::<u64>(),
+            cpu_ms,
+            memory: sized.collect(),
+        }
+    }
+}
+
+impl BackendWatch {
+    /// Returns the pause until the next step.
+    pub async fn step(&mut self, watched: &Watched, round: &Round) -> Duration {
+        let objective = round.tenant.objective;
+        if let Err(error) = watched.instance.limit_temp_files(objective.get(Term::TempFiles)).await {
+            self.log_fault(round, "temp_files is not applied", &error);
+        }
+        let postmaster = match *watched.instance.process().borrow() {
+            PostmasterState::Running { pid } | PostmasterState::Hung { pid } => Some(pid),
+            _ => None,
+        };
+        if watched.usage.lock().postmaster != postmaster {
+            watched.report(|usage| (usage.postmaster, usage.backends) = (postmaster, BTreeSet::new()));
+        }
+        let Some(postmaster) = postmaster.filter(|_| round.tenant.is_primary) else {
+            self.stepped = None;
+            return PACE;
+        };
+        let pause = self.enforce_mode(watched, round).await;
+        let is_needed = round.attention.has_objectives
+            || round.attention.memory
+            || !objective.is_empty()
+            || !self.limited.is_empty();
+        let is_due = self.stepped.is_none_or(|(at, before)| at.elapsed() >= PACE || before != objective);
+        if is_needed && is_due {
+            self.observe(watched, round, postmaster).await;
+        }
+        pause
+    }
+
+    async fn enforce_mode(&mut self, watched: &Watched, round: &Round) -> Duration {
+        let Some(verdict) = round.gate.allowance.verdict() else {
+            self.restricted = None;
+            return PACE;
+        };
+        let files = watched.files.lock().clone();
+        let (began, size) = *self.restricted.get_or_insert((Instant::now(), files.database));
+        let goes_on = size > 0 && files.database > size + HARMLESS_GROWTH;
+        if goes_on || files.database < size || size == 0 {
+            self.restricted = Some((began, files.database));
+        }
+        let spilling = (verdict.resource == Resource::DataSpace && files.temp > HARMLESS_GROWTH)
+            .then_some(&files.spilling);
+        let (busy, stragglers) = round.gate.requests();
+        if stragglers > 0 || busy > 0 && (goes_on || spilling.is_some() || verdict.mode == Mode::Nothing) {
+            let backends = self.activity(round, false).await.unwrap_or_default().backends;
+            let victims = victims::of_mode(verdict.mode, Growth { goes_on, spilling }, &backends);
+            self.interrupt(
+                round,
+                victims.into_iter().map(|victim| (victim.clone(), verdict.clone())).collect(),
+                Interruption::Cancel,
+            )
+            .await;
+        }
+        match stragglers {
+            0 => round.attention.space_every.unwrap_or(PACE),
+            _ if began.elapsed() < PACE => ONSET_PACE,
+            _ => STRAGGLER_PACE,
+        }
+    }
+
+    async fn observe(&mut self, watched: &Watched, round: &Round, postmaster: u32) {
+        let (objective, allowance) = (round.tenant.objective, &round.gate.allowance);
+        let with_memory = round.attention.memory || objective.get(Term::SessionMemory).is_some();
+        let Ok(now) = tokio::task::spawn_blocking(move || Processes::of(postmaster, with_memory)).await
+        else {
+            return;
+        };
+        let before = self.stepped.replace((Instant::now(), objective));
+        let per_second = |amount: u64| {
+            before
+                .map_or(0, |(at, _)| amount.saturating_mul(1_000) / (at.elapsed().as_millis() as u64).max(1))
+        };
+        let known =
+            self.total_cpu_ms.filter(|(pid, _)| *pid == postmaster).map_or(now.total_cpu_ms, |(_, ms)| ms);
+        let spent_ms = now.total_cpu_ms.saturating_sub(known);
+        self.total_cpu_ms = Some((postmaster, known + spent_ms));
+        let totals = [allowance.log.total(), allowance.output.total(), allowance.logins()];
+        let [log, output, logins] = std::array::from_fn(|at| totals[at].saturating_sub(self.totals[at]));
+        self.totals = totals;
+
+        // An idle database is not woken.
+        let is_idle = round.gate.sessions() == 0
+            && spent_ms == 0
+            && before.is_some_and(|(_, before)| before == objective);
+        let activity = if is_idle {
+            None
+        } else {
+            self.activity(round, objective.get(Term::TransactionLocks).is_some()).await
+        };
+        let mut read = 0;
+        if let Some(activity) = &activity {
+            read = activity
+                .read_bytes
+                .saturating_sub(self.read_bytes.replace(activity.read_bytes).unwrap_or(u64::MAX));
+            self.limit_memory(round, &activity.backends);
+            self.limit_transactions(round, &activity.backends, &now, if before.is_some() { log } else { 0 })
+                .await;
+            let verdict = round.verdicts.iter().find(|verdict| verdict.resource == Resource::Memory);
+            if let Some(verdict) = verdict.filter(|_| round.attention.is_short_of_memory)
+                && let Some(victim) = victims::of_memory(&activity.backends, &now.memory)
+            {
+                self.interrupt(round, vec![(victim.clone(), verdict.clone())], Interruption::Terminate).await;
+            }
+        } else if is_idle {
+            self.transactions = Transactions::default();
+        }
+        watched.report(|usage| {
+            if let Some(activity) = &activity {
+                usage.backends = activity.backends.iter().map(|backend| backend.pid).collect();
+                usage.needed_log_bytes = activity.needed_log_bytes;
+            }
+            let sizes = || usage.backends.iter().filter_map(|pid| now.memory.get(pid)).copied();
+            let (memory_bytes, largest) = (sizes().sum(), sizes().max().unwrap_or(0));
+            (usage.cpu_ms, usage.read_bytes, usage.memory_bytes) =
+                (usage.cpu_ms + spent_ms, usage.read_bytes + read, memory_bytes);
+            let rates = [
+                (Resource::Cpu, spent_ms),
+                (Resource::LogRate, log),
+                (Resource::OutputRate, output),
+                (Resource::Logins, logins),
+            ];
+            usage.shown.extend(rates.map(|(resource, amount)| (resource, per_second(amount))));
+            usage.shown.insert(Resource::Memory, largest);
+            for resource in [Resource::TransactionAge, Resource::TransactionLog, Resource::TransactionLocks] {
+                usage.shown.insert(resource, self.transactions.largest.get(&resource).copied().unwrap_or(0));
+            }
+        });
+        self.cpu_ms = now.cpu_ms;
+    }
+
+    /// The gate limits a new backend at once. This reaches older ones, and parallel workers.
+    fn limit_memory(&mut self, round: &Round, backends: &[BackendActivity]) {
+        let (limit, known) =
+            (round.tenant.objective.get(Term::SessionMemory), std::mem::take(&mut self.limited));
+        // Only the gate may have limited a backend, so once a limit is lifted all are reset.
+        for pid in backends.iter().map(|backend| backend.pid).filter(|_| limit.is_some() || !known.is_empty())
+        {
+            if (limit.is_none() || known.get(&pid).copied() != limit)
+                && let Err(error) = process::limit_memory(pid, limit)
+                && process::times(pid).is_some()
+            {
+                self.log_fault(round, "session_memory is not applied", &error);
+            }
+        }
+        // The entry for no process keeps the limit in mind while there is no backend.
+        self.limited.extend(
+            limit
+                .into_iter()
+                .flat_map(|limit| backends.iter().map(|b| b.pid).chain([0]).map(move |pid| (pid, limit))),
+        );
+    }
+
+    async fn limit_transactions(
+        &mut self,
+        round: &Round,
+        backends: &[BackendActivity],
+        now: &Processes,
+        log_bytes: u64,
+    ) {
+        let allowance = &round.gate.allowance;
+        if allowance.log.rate().is_some() {
+            backends.iter().for_each(|backend| backend.note_whether_it_writes());
+        }
+        let spent = |pid: u32| {
+            Some((pid, now.cpu_ms.get(&pid)?.saturating_sub(self.cpu_ms.get(&pid).copied().unwrap_or(0))))
+        };
+        let cpu_ms = backends.iter().filter_map(|backend| spent(backend.pid)).collect();
+        let excesses = self.transactions.step(&round.tenant.objective, backends, log_bytes, &cpu_ms);
+        for how in [Interruption::Cancel, Interruption::Terminate] {
+            let victims = excesses.iter().filter(|excess| excess.how == how).map(|excess| {
+                (
+                    excess.backend.clone(),
+                    allowance.reached(excess.resource, Level::Hard, (excess.used, excess.limit), unix_ms()),
+                )
+            });
+            self.interrupt(round, victims.collect(), how).await;
+        }
+    }
+
+    async fn activity(&mut self, round: &Round, counts_locks: bool) -> Option<InstanceActivity> {
+        round
+            .gate
+            .activity(counts_locks)
+            .await?
+            .inspect_err(|error| self.log_fault(round, "backends cannot be observed", error))
+            .ok()
+    }
+
+    async fn interrupt(
+        &mut self,
+        round: &Round,
+        victims: Vec<(BackendActivity, Verdict)>,
+        how: Interruption,
+    ) {
+        if let Err(error) = round.gate.interrupt(&victims, how).await {
+            self.log_fault(round, "backends cannot be interrupted", &error);
+        }
+    }
+
+    /// Once, while it stays the same.
+    fn log_fault(&mut self, round: &Round, what: &str, error: &dyn std::fmt::Display) {
+        let fault = format!("{what}: {error}");
+        if fault != self.last_fault {
+            tracing::warn!(database = round.tenant.name, "{fault}");
+            self.last_fault = fault;
+        }
+    }
+}

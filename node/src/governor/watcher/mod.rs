@@ -1,0 +1,97 @@
+//! Watches one replica: its log, its files and its backends, each as often as its nearest limit needs.
+
+mod backends;
+mod size;
+
+use super::board::{Board, Round, Tenant, Usage};
+use backends::BackendWatch;
+use parking_lot::Mutex;
+use quorate_clock::boot_now;
+use quorate_model::Lsn;
+use quorate_reconfig_agent::agent::Agent;
+use quorate_reconfig_agent::instance::Instance;
+use size::SizeWatch;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+/// When nothing is urgent.
+const PACE: Duration = Duration::from_secs(1);
+/// The log's budget is charged this often while it grows, and otherwise looked at more slowly.
+const LOG_PACE: Duration = Duration::from_millis(20);
+const QUIET_LOG_PACE: Duration = Duration::from_millis(200);
+
+/// What the three watches of a replica have in common.
+struct Watched {
+    board: Arc<Board>,
+    agent: Agent,
+    instance: Instance,
+    usage: Mutex<Usage>,
+    files: Mutex<super::files::FileSizes>,
+    /// Wakes the watch of the size.
+    resized: Notify,
+}
+
+impl Watched {
+    fn round(&self) -> Option<Round> {
+        self.board.round(self.instance.database())
+    }
+
+    /// How far the log has got: a primary's to any standby, or a standby's to this node.
+    fn log_position(&self, tenant: &Tenant) -> Option<Lsn> {
+        let position = if tenant.is_primary {
+            self.agent.acknowledged(tenant.database)
+        } else {
+            self.agent.received(tenant.replica)
+        };
+        position.filter(|position| position.0 > 0)
+    }
+
+    fn report(&self, change: impl FnOnce(&mut Usage)) {
+        let mut usage = self.usage.lock();
+        change(&mut usage);
+        self.board.post_usage(self.instance.database(), &usage);
+    }
+}
+
+pub async fn run(board: Arc<Board>, agent: Agent, instance: Instance) {
+    let (usage, files, resized) = Default::default();
+    let watched = Watched { board, agent, instance, usage, files, resized };
+    let size = async {
+        let mut watch = SizeWatch::default();
+        while let Some(round) = watched.round() {
+            let pause = watch.step(&watched, &round).await;
+            let _ = timeout(pause, watched.resized.notified()).await;
+        }
+    };
+    let backends = async {
+        let mut watch = BackendWatch::default();
+        while let Some(round) = watched.round() {
+            let pause = watch.step(&watched, &round).await;
+            if timeout(pause, round.changed.notified()).await.is_ok() {
+                watched.resized.notify_one();
+            }
+        }
+    };
+    tokio::join!(size, backends, charge_log(&watched));
+}
+
+async fn charge_log(watched: &Watched) {
+    let (mut charged, mut moved): (Option<Lsn>, _) = (None, Instant::now());
+    while let Some(Round { tenant, gate, .. }) = watched.round() {
+        if !tenant.is_primary || tenant.objective.is_empty() {
+            charged = None;
+            sleep(PACE).await;
+            continue;
+        }
+        let position = watched.log_position(&tenant);
+        if let Some((now, before)) = position.zip(charged).filter(|(now, before)| now > before) {
+            gate.allowance.log.charge(now.since(before), boot_now());
+            moved = Instant::now();
+        }
+        charged = charged.max(position);
+        let is_pressing = gate.allowance.log.rate().is_some() && moved.elapsed() < PACE;
+        sleep(if is_pressing { LOG_PACE } else { QUIET_LOG_PACE }).await;
+    }
+}

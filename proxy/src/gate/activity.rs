@@ -1,0 +1,166 @@
+//! Shows the governor what a tenant's backends do, and interrupts those that it names.
+
+use super::queries::{GateQueries, GateQueryError};
+use super::{Gate, OpenGate};
+use crate::codec::reply::ErrorReply;
+use crate::session_handle::{Activity, SessionHandle};
+use crate::sql::access::{Access, DataAccess};
+use quorate_model::Term;
+use quorate_throttle::{Verdict, process};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio_postgres::types::Type;
+
+/// One of the tenant's backends or parallel workers.
+#[derive(Clone, Debug, Default)]
+pub struct BackendActivity {
+    pub pid: u32,
+    pub is_active: bool,
+    /// When its transaction began, in PostgreSQL's microseconds, and how long ago.
+    pub transaction: Option<(i64, u64)>,
+    /// The transaction has an id.
+    pub has_written: bool,
+    /// Counted only on request.
+    pub locks: u64,
+    /// Its statement is one that a database over its quota may run.
+    pub frees_space: bool,
+    pub is_vacuum: bool,
+    /// Its request began under a mode that restricts writes.
+    pub is_restricted: bool,
+    /// With its request as of before the observation.
+    session: Option<(Arc<SessionHandle>, Activity)>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct InstanceActivity {
+    pub backends: Vec<BackendActivity>,
+    /// Read from outside shared buffers, ever.
+    pub read_bytes: u64,
+    /// What checkpoints and connected standbys still need. An absent standby is not the tenant's fault.
+    pub needed_log_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interruption {
+    /// Fails the statement.
+    Cancel,
+    /// Ends the backend, and with it the transaction. The session gets a new one if its state can be restored.
+    Terminate,
+}
+
+impl BackendActivity {
+    /// The acknowledgements of a backend that is seen writing wait for the log's budget, whatever their command tags say.
+    pub fn note_whether_it_writes(&self) {
+        if let Some((session, _)) = self.session.as_ref().filter(|_| self.has_written) {
+            session.set_writes();
+        }
+    }
+}
+
+impl Gate {
+    /// Applies `session_memory` to a new backend, before its first statement.
+    pub(crate) fn limit_memory_of(&self, pid: i32) {
+        let Some(bytes) =
+            self.allowance.is_limited().then(|| self.allowance.limit(Term::SessionMemory)).flatten()
+        else {
+            return;
+        };
+        // The governor tries again, and reports a failure.
+        let _ = process::limit_memory(pid.unsigned_abs(), Some(bytes));
+    }
+
+    /// The sessions with a request in flight, and those among them that no mode restricts.
+    pub fn requests(&self) -> (usize, usize) {
+        let inner = self.inner.lock();
+        let busy = || inner.sessions.values().filter(|session| session.activity().is_busy());
+        (busy().count(), busy().filter(|session| !session.is_restricted()).count())
+    }
+
+    /// `None` unless the gate is open.
+    pub async fn activity(&self, counts_locks: bool) -> Option<Result<InstanceActivity, GateQueryError>> {
+        const BACKENDS: &str = "SELECT a.pid, coalesce(a.state = 'active', false), \
+                (extract(epoch FROM xact_start) * 1e6)::int8, (extract(epoch FROM clock_timestamp() - xact_start) * 1e3)::int8, \
+                backend_xid IS NOT NULL, coalesce(l.locks, 0), convert_to(coalesce(query, ''), getdatabaseencoding()) \
+            FROM pg_stat_activity a \
+            LEFT JOIN (SELECT pid, count(*) AS locks FROM pg_locks WHERE $1 AND granted GROUP BY pid) l USING (pid) \
+            WHERE backend_type IN ('client backend', 'parallel worker') AND usename <> current_user";
+        const TOTALS: &str = "SELECT (SELECT coalesce(sum(blks_read), 0)::int8 * 8192 FROM pg_stat_database), \
+            (pg_current_wal_lsn() - least((pg_control_checkpoint()).redo_lsn, \
+                (SELECT min(restart_lsn) FROM pg_replication_slots WHERE active)))::int8";
+        let OpenGate { generation, socket, .. } = self.passing().ok()?;
+        let with_request =
+            |slot: Arc<SessionHandle>| Some((slot.backend()?.pid, (Arc::clone(&slot), slot.activity())));
+        let mut sessions: BTreeMap<i32, _> = self.slots().into_iter().filter_map(with_request).collect();
+        let observed =
+            GateQueries::ask_on(&self.queries.observations, generation, &socket, async move |client| {
+                let mut backends = Vec::new();
+                for row in client.query_typed(BACKENDS, &[(&counts_locks, Type::BOOL)]).await? {
+                    let (pid, query): (i32, &[u8]) = (row.try_get(0)?, row.try_get(6)?);
+                    let (began, age_ms): (Option<i64>, Option<i64>) = (row.try_get(2)?, row.try_get(3)?);
+                    let (session, has_written) = (sessions.remove(&pid), row.try_get(4)?);
+                    let frees_space = has_written && Access::of(query).data <= DataAccess::Frees;
+                    backends.push(BackendActivity {
+                        pid: pid.unsigned_abs(),
+                        is_active: row.try_get(1)?,
+                        transaction: began.zip(age_ms.map(|age| age.max(0).unsigned_abs())),
+                        has_written,
+                        locks: row.try_get::<_, i64>(5)?.unsigned_abs(),
+                        frees_space,
+                        is_vacuum: query
+                            .trim_ascii_start()
+                            .get(..6)
+                            .is_some_and(|word| word.eq_ignore_ascii_case(b"vacuum")),
+                        is_restricted: session.as_ref().is_some_and(|(session, _)| session.is_restricted()),
+                        session,
+                    });
+                }
+                let totals = client.query_typed_one(TOTALS, &[]).await?;
+                let total = |at| totals.try_get::<_, i64>(at).map(|value| value.max(0).unsigned_abs());
+                Ok(InstanceActivity { backends, read_bytes: total(0)?, needed_log_bytes: total(1)? })
+            });
+        Some(observed.await)
+    }
+
+    /// Interrupts those of the backends that are still in the transaction that was observed. Their clients get the
+    /// verdicts. A backend that commits is spared, because its outcome would become unknown.
+    pub async fn interrupt(
+        &self,
+        victims: &[(BackendActivity, Verdict)],
+        how: Interruption,
+    ) -> Result<(), GateQueryError> {
+        const SQL: &str = "SELECT CASE WHEN $3 THEN pg_terminate_backend(pid) ELSE pg_cancel_backend(pid) END \
+            FROM unnest($1, $2) AS victim (pid, began) JOIN pg_stat_activity USING (pid) \
+            WHERE coalesce((extract(epoch FROM xact_start) * 1e6)::int8, 0) = began \
+                AND coalesce(wait_event, '') !~* '^(SyncRep|WalSync)$'";
+        let Ok(OpenGate { generation, socket, .. }) = self.passing() else { return Ok(()) };
+        let terminates = how == Interruption::Terminate;
+        let (mut pids, mut began, mut begin_nothing) = (Vec::new(), Vec::new(), Vec::new());
+        for (backend, verdict) in victims {
+            if let Some((session, request)) = &backend.session {
+                // A late cancel must not hit the next request.
+                begin_nothing.push(session.cancelling());
+                if !terminates && (session.activity() != *request || !request.is_busy()) {
+                    continue;
+                }
+                session.interrupt(*request, ErrorReply::from(verdict).bytes());
+            } else if !terminates {
+                continue;
+            }
+            pids.push(backend.pid.cast_signed());
+            began.push(backend.transaction.map_or(0, |(began, _)| began));
+        }
+        if pids.is_empty() {
+            return Ok(());
+        }
+        GateQueries::ask_on(&self.queries.observations, generation, &socket, async move |client| {
+            client
+                .query_typed(
+                    SQL,
+                    &[(&pids, Type::INT4_ARRAY), (&began, Type::INT8_ARRAY), (&terminates, Type::BOOL)],
+                )
+                .await
+                .map(drop)
+        })
+        .await
+    }
+}

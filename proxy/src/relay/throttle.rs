@@ -1,0 +1,266 @@
+//! Applies a database's allowance in the relay next to PostgreSQL: the order of the checks for a client's message, the
+//! rates of log and output, and the errors. [`super::turns`] and [`super::restriction`] are the other checks.
+
+use super::down::MessageAction;
+use super::{Relay, RelayEvent, RelaySide};
+use crate::codec::header::{HEADER_BYTES, Header};
+use crate::codec::reply::{field, is_fatal};
+use crate::protocol::backend_exit::exit_by_limit;
+use crate::protocol::restriction::Restriction;
+use quorate_clock::boot_now;
+use quorate_clock::unix_ms;
+use quorate_throttle::{Allowance, Level, RateBudget, Resource, Ticket, Turn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Duration;
+use tokio::time::{Instant, Sleep};
+
+/// Commands whose tag shows that they wrote nothing, or that only end what others wrote.
+const READING_TAGS: [&[u8]; 18] = [
+    b"SELECT",
+    b"FETCH",
+    b"MOVE",
+    b"SHOW",
+    b"SET",
+    b"RESET",
+    b"BEGIN",
+    b"START",
+    b"COMMIT",
+    b"ROLLBACK",
+    b"SAVEPOINT",
+    b"RELEASE",
+    b"PREPARE",
+    b"DEALLOCATE",
+    b"DISCARD",
+    b"DECLARE",
+    b"CLOSE",
+    b"EXPLAIN",
+];
+/// How long a session counts as a writer after it was seen writing, or was last held for that.
+const WRITER_FOR: Duration = Duration::from_secs(2);
+/// Replaces a statement that did not get its turn. The server's error quotes it.
+pub(super) const NO_TURN_TEXT: &[u8] = b"quorate_no_turn";
+
+/// One session's state under its database's allowance.
+#[derive(Debug)]
+pub(super) struct Throttled {
+    pub(super) allowance: Arc<Allowance>,
+    /// Held from the first statement of a request until all are answered.
+    pub(super) turn: Option<Turn>,
+    /// With the end of its wait.
+    pub(super) ticket: Option<(Ticket, Instant)>,
+    /// The unnamed statement, and the last portal, only begin or end a transaction.
+    pub(super) is_unnamed_free: bool,
+    pub(super) is_portal_free: bool,
+    /// The transaction has run a statement, so others may be waiting for its locks.
+    pub(super) may_hold_locks: bool,
+    /// The error for a statement that did not get its turn, and whether that statement is replaced yet.
+    pub(super) refusal: Option<(Vec<u8>, bool)>,
+    pub(super) restriction: Option<Restriction>,
+    /// The error for what the restriction refuses, and whether the server's current message is such a refusal.
+    pub(super) mode_error: Vec<u8>,
+    pub(super) is_mode_error: bool,
+    /// Offset of the server's next message that the restriction has not seen.
+    pub(super) next_reply: u64,
+    /// Offset up to which output is charged.
+    charged: u64,
+    /// The acknowledgement of a write is held back until then.
+    held_until: Option<Instant>,
+    /// Until then even a SELECT counts as a write.
+    writes_until: Option<Instant>,
+    is_copying_out: bool,
+    wake_at: Option<Instant>,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Throttled {
+    pub(super) fn wake_at(&mut self, at: Instant) {
+        self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    pub(super) fn holds_reply(&self) -> bool {
+        self.held_until.is_some()
+    }
+
+    /// When the debt of that budget is paid, if it has any.
+    fn paid_at(&self, budget: &RateBudget, resource: Resource) -> Option<Instant> {
+        let (rate, debt) = budget.rate().and_then(|rate| Some((rate, budget.debt(boot_now())?)))?;
+        self.allowance.reached(resource, Level::Soft, (rate, rate), unix_ms());
+        Some(Instant::now() + Duration::from_nanos(debt))
+    }
+}
+
+impl Relay {
+    /// Whether the client's next message may go on. After `false`, a change wakes the session.
+    #[inline]
+    pub(super) fn admits(&mut self, header: Header, is_whole: bool) -> bool {
+        if self.throttle.is_none() {
+            let pass = self.server.as_ref().and_then(|server| server.permit.as_ref());
+            let Some(allowance) = pass.map(|pass| &pass.gate().allowance).filter(|a| a.is_limited()) else {
+                return true;
+            };
+            self.begin_throttling(Arc::clone(allowance));
+        }
+        self.admits_throttled(header, is_whole)
+    }
+
+    fn begin_throttling(&mut self, allowance: Arc<Allowance>) {
+        self.throttle = Some(Box::new(Throttled {
+            allowance,
+            turn: None,
+            ticket: None,
+            is_unnamed_free: false,
+            is_portal_free: false,
+            may_hold_locks: self.tracker.in_transaction(),
+            refusal: None,
+            restriction: None,
+            mode_error: Vec::new(),
+            is_mode_error: false,
+            next_reply: 0,
+            charged: self.down.received(),
+            held_until: None,
+            writes_until: None,
+            is_copying_out: false,
+            wake_at: None,
+            timer: None,
+        }));
+    }
+
+    pub(super) fn end_throttling(&mut self) {
+        if self.throttle.take().is_some_and(|throttle| throttle.ticket.is_some()) {
+            self.handle.set_waiting(false);
+        }
+        self.handle.set_restricted(false);
+    }
+
+    fn admits_throttled(&mut self, header: Header, is_whole: bool) -> bool {
+        let Some(throttle) = &mut self.throttle else { return true };
+        if header.tag == b'd'
+            && !self.draining
+            && let Some(at) = throttle.paid_at(&throttle.allowance.log, Resource::LogRate)
+        {
+            throttle.wake_at(at);
+            return false;
+        }
+        if matches!(header.tag, b'd' | b'c' | b'f' | b'H' | b'S' | b'X') || self.tracker.is_copying_in() {
+            return true;
+        }
+        // The backend would run ahead of the acknowledgement that is held.
+        if throttle.holds_reply() {
+            return false;
+        }
+        // A pipeline must not keep its turn for ever.
+        let (answers, batch) = self.tracker.outstanding();
+        if answers > 0 && !batch && (throttle.refusal.is_some() || throttle.allowance.lane.waiting() > 0) {
+            return false;
+        }
+        self.follow_mode() && self.has_turn(header, is_whole)
+    }
+
+    /// Whether this CommandComplete acknowledges a write while the log is ahead of its rate. Nobody is refused, and a
+    /// statement that has committed holds no lock meanwhile.
+    pub(super) fn waits_for_log_budget(&mut self, header: Header) -> bool {
+        let Some(throttle) = &mut self.throttle else { return false };
+        if throttle.allowance.log.rate().is_none() || self.draining {
+            throttle.held_until = None;
+            return false;
+        }
+        if throttle.held_until.is_none() {
+            let tag = &self.down.unprocessed()[HEADER_BYTES..header.total];
+            let reads = std::mem::take(&mut throttle.is_copying_out)
+                || READING_TAGS.iter().any(|word| tag.starts_with(word));
+            if self.handle.take_writes() {
+                throttle.writes_until = Some(Instant::now() + WRITER_FOR);
+            }
+            if !reads || throttle.writes_until.is_some_and(|until| Instant::now() < until) {
+                throttle.held_until = throttle.paid_at(&throttle.allowance.log, Resource::LogRate);
+                throttle.writes_until = throttle
+                    .writes_until
+                    .max(throttle.held_until.filter(|_| reads).map(|at| at + WRITER_FOR));
+            }
+        }
+        throttle.held_until.take_if(|until| Instant::now() >= *until);
+        throttle.held_until.inspect(|until| throttle.wake_at(*until)).is_some()
+    }
+
+    /// Notes that the next CommandComplete is that of a COPY TO.
+    pub(super) fn note_copy_out(&mut self) {
+        if let Some(throttle) = &mut self.throttle {
+            throttle.is_copying_out = true;
+        }
+    }
+
+    /// Charges what was read from the backend, and returns whether the next read must wait.
+    #[inline]
+    pub(super) fn waits_for_output_budget(&mut self) -> bool {
+        let Some(throttle) = &mut self.throttle else { return false };
+        let (output, received) = (&throttle.allowance.output, self.down.received());
+        let unpaid = received.saturating_sub(std::mem::replace(&mut throttle.charged, received));
+        if output.rate().is_none() {
+            return false;
+        }
+        if unpaid > 0 {
+            output.charge(unpaid, boot_now());
+        }
+        if self.draining || self.tracker.is_quiet() {
+            return false;
+        }
+        throttle.paid_at(output, Resource::OutputRate).inspect(|at| throttle.wake_at(*at)).is_some()
+    }
+
+    #[inline]
+    pub(super) fn is_paused_by_throttle(&self) -> bool {
+        self.throttle
+            .as_ref()
+            .is_some_and(|throttle| throttle.wake_at.is_some() || throttle.restriction.is_some())
+    }
+
+    /// Returns true when a wait has ended.
+    #[inline]
+    pub(super) fn poll_throttle_timer(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(throttle) = &mut self.throttle else { return false };
+        let Some(at) = throttle.wake_at else { return false };
+        let timer = throttle.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(at)));
+        if timer.deadline() != at {
+            timer.as_mut().reset(at);
+        }
+        throttle.wake_at.take_if(|_| timer.as_mut().poll(cx).is_ready()).is_some()
+    }
+
+    /// The action for a server's error that throttling has caused. `seen` bytes of it are buffered.
+    pub(super) fn reword_for_throttle(&mut self, seen: usize) -> Option<MessageAction> {
+        self.server.as_ref()?.permit.as_ref()?;
+        let body = &self.down.unprocessed()[HEADER_BYTES..seen];
+        if let Some(throttle) = &mut self.throttle {
+            throttle.is_copying_out = false;
+            if std::mem::take(&mut throttle.is_mode_error) {
+                return Some(MessageAction::Replace(throttle.mode_error.clone()));
+            }
+            let quotes = |text: &[u8]| text.windows(NO_TURN_TEXT.len()).any(|part| part == NO_TURN_TEXT);
+            if let Some((error, true)) = &throttle.refusal
+                && field(body, b'M').is_some_and(quotes)
+            {
+                return Some(MessageAction::Replace(error.clone()));
+            }
+        }
+        match field(body, b'C')? {
+            b"57014" => {
+                let (_, error) =
+                    self.handle.take_interruption().filter(|(request, _)| *request == self.seen_activity)?;
+                Some(MessageAction::Replace(error.into()))
+            }
+            b"57P01" if is_fatal(body) => {
+                let exit = exit_by_limit(&self.handle.take_interruption()?.1);
+                if self.role != RelaySide::Entry {
+                    return Some(MessageAction::Replace(exit));
+                }
+                let why = String::from_utf8_lossy(field(&exit[HEADER_BYTES..], b'M').unwrap_or_default())
+                    .into_owned();
+                self.backend_exit.withheld = exit;
+                Some(MessageAction::Stop(RelayEvent::ServerEnded(why)))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! What one database may do at the gate of its primary now. The governor sets it, and sessions read it: for a
+//! statement within its limits, only atomics.
+
+use crate::{Lane, Level, Mode, RateBudget, Resource, Verdict, Workers};
+use parking_lot::Mutex;
+use quorate_model::{Objective, ServerId, Term};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::time::Duration;
+
+/// A limit that is reached again within this time belongs to the same incident.
+const INCIDENT_GAP_MS: u64 = 10_000;
+/// Statements of its own for each promised processor.
+const SHARE_PER_CORE: u64 = 16;
+const LEAST_SHARE: u64 = 4;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// `server.database`
+    pub database: String,
+    pub node: String,
+    pub tenant: ServerId,
+    pub objective: Objective,
+    /// Those of the cycles of all nodes that hold a replica.
+    pub verdicts: Vec<Verdict>,
+    /// How long a statement may wait for its turn.
+    pub queue_wait: Duration,
+}
+
+#[derive(Debug)]
+pub struct Allowance {
+    limited: AtomicBool,
+    mode: AtomicU8,
+    pub lane: Arc<Lane>,
+    pub log: RateBudget,
+    pub output: RateBudget,
+    logins: RateBudget,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    terms: Terms,
+    /// The latest incident of each limit, and when it was last reached.
+    incidents: BTreeMap<Resource, (Verdict, u64)>,
+}
+
+impl Allowance {
+    /// Without limits.
+    pub fn new(workers: &Arc<Workers>) -> Allowance {
+        Allowance {
+            limited: AtomicBool::new(false),
+            mode: AtomicU8::new(0),
+            lane: workers.lane(),
+            log: RateBudget::new(100),
+            output: RateBudget::new(100),
+            logins: RateBudget::new(1_000),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Returns whether a limit or the mode has changed.
+    pub fn set(&self, terms: Terms) -> bool {
+        let mut state = self.state.lock();
+        if state.terms == terms {
+            return false;
+        }
+        let objective = terms.objective;
+        let mode = terms.verdicts.iter().map(|verdict| verdict.mode).max().unwrap_or_default();
+        let share = (objective.get(Term::Cpu).unwrap_or(0) * SHARE_PER_CORE / 1_000).max(LEAST_SHARE);
+        // Reads cannot be refused mildly, so a database that overloads the disk with them gets no more than its share.
+        let is_narrowed = terms.verdicts.iter().any(|verdict| verdict.resource == Resource::DataReadDelay);
+        let most =
+            objective.get(Term::ActiveStatements).into_iter().chain(is_narrowed.then_some(share)).min();
+        self.lane.set_limits(terms.tenant, most.map(|most| (share as u32, most as u32)));
+        self.log.set_rate(objective.get(Term::LogRate));
+        self.output.set_rate(objective.get(Term::OutputRate));
+        self.logins.set_rate(objective.get(Term::LoginsPerSecond));
+        let changed = self.mode.swap(mode as u8, Relaxed) != mode as u8 || state.terms.objective != objective;
+        self.limited.store(!objective.is_empty() || !terms.verdicts.is_empty(), Relaxed);
+        state.terms = terms;
+        changed
+    }
+
+    /// False while there is neither an objective nor a verdict.
+    #[inline]
+    pub fn is_limited(&self) -> bool {
+        self.limited.load(Relaxed)
+    }
+
+    #[inline]
+    pub fn mode(&self) -> Mode {
+        Mode::ALL[usize::from(self.mode.load(Relaxed) & 3)]
+    }
+
+    /// The verdict that sets the mode.
+    pub fn verdict(&self) -> Option<Verdict> {
+        let state = self.state.lock();
+        state
+            .terms
+            .verdicts
+            .iter()
+            .filter(|verdict| verdict.mode != Mode::None)
+            .max_by_key(|v| v.mode)
+            .cloned()
+    }
+
+    pub fn limit(&self, term: Term) -> Option<u64> {
+        self.state.lock().terms.objective.get(term)
+    }
+
+    pub fn queue_wait(&self) -> Duration {
+        self.state.lock().terms.queue_wait
+    }
+
+    /// Records that a limit delayed something (soft) or refused it (hard).
+    pub fn reached(
+        &self,
+        resource: Resource,
+        level: Level,
+        (used, share): (u64, u64),
+        now_ms: u64,
+    ) -> Verdict {
+        let mut state = self.state.lock();
+        let State { terms, incidents } = &mut *state;
+        let going_on = incidents.get(&resource).filter(|(_, last)| now_ms < last + INCIDENT_GAP_MS);
+        let since_ms = going_on.map_or(now_ms, |(verdict, _)| verdict.since_ms);
+        // Delays do not hide the refusals between them.
+        let refused =
+            going_on.filter(|(verdict, _)| verdict.level > level).map(|(verdict, _)| verdict.clone());
+        refused.unwrap_or_else(|| {
+            let mode = if level == Level::Hard { Mode::Nothing } else { Mode::None };
+            let (database, node) = (terms.database.clone(), terms.node.clone());
+            let retry_s = if resource == Resource::Workers { terms.queue_wait.as_secs() } else { 1 };
+            let verdict = Verdict { database, node, resource, level, mode, used, share, since_ms, retry_s };
+            incidents.insert(resource, (verdict.clone(), now_ms));
+            verdict
+        })
+    }
+
+    /// The limits that were reached just now.
+    pub fn incidents(&self, now_ms: u64) -> Vec<Verdict> {
+        let state = self.state.lock();
+        let recent = state.incidents.values().filter(|(_, last)| now_ms < last + INCIDENT_GAP_MS);
+        recent.map(|(verdict, _)| verdict.clone()).collect()
+    }
+
+    /// Counts a login at `now`, in nanoseconds from any fixed instant.
+    pub fn admit_login(&self, now: u64, now_ms: u64) -> Result<(), Verdict> {
+        if let Some(verdict) = self.state.lock().terms.verdicts.iter().find(|verdict| verdict.bars_logins()) {
+            return Err(verdict.clone());
+        }
+        match self.logins.rate() {
+            _ if self.logins.try_charge(now) => Ok(()),
+            rate => {
+                let rate = rate.unwrap_or(0);
+                Err(self.reached(Resource::Logins, Level::Hard, (rate + 1, rate), now_ms))
+            }
+        }
+    }
+
+    /// Logins that were tried.
+    pub fn logins(&self) -> u64 {
+        self.logins.total()
+    }
+}

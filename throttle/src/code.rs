@@ -1,0 +1,198 @@
+//! Resources, modes and the number that names both, in the layout of SQL Azure's reason code: the mode in the two
+//! lowest bits, and two bits for each of its resources from bit 8 on.
+
+use quorate_model::{Term, Unit};
+use serde::{Deserialize, Serialize};
+
+/// What a throttled database may not do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Mode {
+    /// Nothing is refused, though statements may wait.
+    #[default]
+    None = 0,
+    NoInsertUpdate = 1,
+    NoWrites = 2,
+    Nothing = 3,
+}
+
+impl Mode {
+    pub const ALL: [Mode; 4] = [Mode::None, Mode::NoInsertUpdate, Mode::NoWrites, Mode::Nothing];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Mode::None => "none",
+            Mode::NoInsertUpdate => "no-insert-update",
+            Mode::NoWrites => "no-writes",
+            Mode::Nothing => "nothing",
+        }
+    }
+}
+
+/// Which threshold was passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Level {
+    Soft = 1,
+    Hard = 2,
+}
+
+/// The resources of the cycle, then the limits of an objective. New variants go last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Resource {
+    DataSpace,
+    LogSpace,
+    LogWriteDelay,
+    DataReadDelay,
+    Cpu,
+    DatabaseSize,
+    Workers,
+    Memory,
+    Sessions,
+    Logins,
+    LogRate,
+    OutputRate,
+    TransactionAge,
+    TransactionLog,
+    TransactionLocks,
+}
+
+impl Resource {
+    pub const ALL: [Resource; 15] = [
+        Resource::DataSpace,
+        Resource::LogSpace,
+        Resource::LogWriteDelay,
+        Resource::DataReadDelay,
+        Resource::Cpu,
+        Resource::DatabaseSize,
+        Resource::Workers,
+        Resource::Memory,
+        Resource::Sessions,
+        Resource::Logins,
+        Resource::LogRate,
+        Resource::OutputRate,
+        Resource::TransactionAge,
+        Resource::TransactionLog,
+        Resource::TransactionLocks,
+    ];
+
+    /// The term of an objective that caps it. `None` for what only the machine has.
+    pub fn limit(self) -> Option<Term> {
+        Some(match self {
+            Resource::DataSpace | Resource::LogSpace | Resource::LogWriteDelay | Resource::DataReadDelay => {
+                return None;
+            }
+            Resource::Cpu => Term::CpuMax,
+            Resource::DatabaseSize => Term::Storage,
+            Resource::Workers => Term::ActiveStatements,
+            Resource::Memory => Term::SessionMemory,
+            Resource::Sessions => Term::Sessions,
+            Resource::Logins => Term::LoginsPerSecond,
+            Resource::LogRate => Term::LogRate,
+            Resource::OutputRate => Term::OutputRate,
+            Resource::TransactionAge => Term::TransactionAge,
+            Resource::TransactionLog => Term::TransactionLog,
+            Resource::TransactionLocks => Term::TransactionLocks,
+        })
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Resource::DataSpace => "data-space",
+            Resource::LogSpace => "log-space",
+            Resource::LogWriteDelay => "log-write-delay",
+            Resource::DataReadDelay => "data-read-delay",
+            Resource::Cpu => "cpu",
+            Resource::DatabaseSize => "database-size",
+            Resource::Workers => "workers",
+            Resource::Memory => "memory",
+            Resource::Sessions => "sessions",
+            Resource::Logins => "logins",
+            Resource::LogRate => "log-rate",
+            Resource::OutputRate => "output-rate",
+            Resource::TransactionAge => "transaction-age",
+            Resource::TransactionLog => "transaction-log",
+            Resource::TransactionLocks => "transaction-locks",
+        }
+    }
+
+    /// The nearest of SQL Azure's resources. It calls 6 "internal".
+    fn index(self) -> u32 {
+        match self {
+            Resource::DataSpace => 0,
+            Resource::LogSpace | Resource::TransactionAge | Resource::TransactionLog => 1,
+            Resource::LogWriteDelay | Resource::LogRate => 2,
+            Resource::DataReadDelay | Resource::OutputRate => 3,
+            Resource::Cpu => 4,
+            Resource::DatabaseSize => 5,
+            Resource::Memory | Resource::TransactionLocks => 6,
+            Resource::Workers | Resource::Sessions | Resource::Logins => 7,
+        }
+    }
+
+    pub fn code(self, level: Level, mode: Mode) -> u32 {
+        mode as u32 | (level as u32) << (8 + 2 * self.index())
+    }
+
+    /// That of a database's use.
+    pub fn unit(self) -> Unit {
+        match self {
+            Resource::DataSpace
+            | Resource::LogSpace
+            | Resource::LogWriteDelay
+            | Resource::DataReadDelay
+            | Resource::LogRate
+            | Resource::OutputRate => Unit::BytesPerSecond,
+            Resource::Cpu => Unit::Cores,
+            Resource::DatabaseSize | Resource::Memory | Resource::TransactionLog => Unit::Bytes,
+            Resource::Workers | Resource::Sessions | Resource::Logins | Resource::TransactionLocks => {
+                Unit::Count
+            }
+            Resource::TransactionAge => Unit::Milliseconds,
+        }
+    }
+
+    pub fn sqlstate(self) -> &'static str {
+        match self {
+            Resource::DataSpace | Resource::LogSpace | Resource::DatabaseSize => "53100",
+            Resource::Memory => "53200",
+            Resource::Workers | Resource::Sessions => "53300",
+            Resource::Logins
+            | Resource::TransactionAge
+            | Resource::TransactionLog
+            | Resource::TransactionLocks => "53400",
+            Resource::LogWriteDelay
+            | Resource::DataReadDelay
+            | Resource::Cpu
+            | Resource::LogRate
+            | Resource::OutputRate => "53000",
+        }
+    }
+
+    /// The mode in which the cycle puts a database.
+    pub fn mode(self, level: Level) -> Mode {
+        match (self, level) {
+            (Resource::DataSpace | Resource::LogSpace | Resource::LogWriteDelay, Level::Soft) => {
+                Mode::NoInsertUpdate
+            }
+            (Resource::DataSpace | Resource::LogSpace | Resource::LogWriteDelay, Level::Hard) => {
+                Mode::NoWrites
+            }
+            (Resource::DataReadDelay | Resource::Cpu, Level::Hard) => Mode::Nothing,
+            (Resource::DatabaseSize, Level::Hard) => Mode::NoInsertUpdate,
+            _ => Mode::None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_codes_are_those_of_sql_azure() {
+        let code = |resource: Resource, level| resource.code(level, resource.mode(level));
+        assert_eq!(code(Resource::LogWriteDelay, Level::Soft), 4097);
+        assert_eq!(code(Resource::Cpu, Level::Hard), 131_075);
+        assert_eq!(code(Resource::DatabaseSize, Level::Hard), 524_289);
+        assert_eq!(code(Resource::DataSpace, Level::Hard), 514);
+    }
+}

@@ -1,0 +1,125 @@
+//! Why a database is throttled, in the words that its clients, the events and `SHOW THROTTLE` all use.
+
+use crate::{Level, Mode, Resource};
+use serde::{Deserialize, Serialize};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::{Duration, UNIX_EPOCH};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verdict {
+    /// `server.database`
+    pub database: String,
+    /// The node that decided.
+    pub node: String,
+    pub resource: Resource,
+    pub level: Level,
+    pub mode: Mode,
+    /// In the resource's unit, like `share`.
+    pub used: u64,
+    pub share: u64,
+    /// Unix milliseconds.
+    pub since_ms: u64,
+    pub retry_s: u64,
+}
+
+/// The fields of an ErrorResponse.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ThrottleError {
+    pub sqlstate: &'static str,
+    pub message: String,
+    pub detail: String,
+    pub hint: String,
+}
+
+impl Verdict {
+    pub fn code(&self) -> u32 {
+        self.resource.code(self.level, self.mode)
+    }
+
+    /// Stays the same for as long as the throttling lasts.
+    pub fn incident(&self) -> String {
+        let mut hasher = DefaultHasher::new();
+        (&self.database, &self.node, self.resource.name(), self.since_ms).hash(&mut hasher);
+        format!("{:08x}", hasher.finish() as u32)
+    }
+
+    /// Whether new logins are refused too.
+    pub fn bars_logins(&self) -> bool {
+        self.level == Level::Hard && matches!(self.resource, Resource::Cpu | Resource::Memory)
+    }
+
+    /// `name=value` pairs, separated by spaces.
+    pub fn detail(&self) -> String {
+        let unit = self.resource.unit();
+        format!(
+            "code={} mode={} resource={} used={} share={} since={} incident={}",
+            self.code(),
+            self.mode.name(),
+            self.resource.name(),
+            unit.show(self.used),
+            unit.show(self.share),
+            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(self.since_ms)),
+            self.incident(),
+        )
+    }
+
+    pub fn message(&self) -> String {
+        let Verdict { database, node, .. } = self;
+        let share = self.resource.unit().show(self.share);
+        let throttled = |why: &str, what: &str| {
+            let who = if self.level == Level::Soft {
+                format!(", and {database} {what} most")
+            } else {
+                String::new()
+            };
+            format!("{database} is throttled: {}{who}", why.replace("NODE", node))
+        };
+        match self.resource {
+            Resource::DataSpace => throttled("the disk of NODE is nearly full", "fills it"),
+            Resource::LogWriteDelay => throttled("the disk of NODE is slow to write", "writes"),
+            Resource::DataReadDelay => throttled("the disk of NODE is slow to read", "reads"),
+            Resource::Cpu => throttled("the processors of NODE are overloaded", "uses them"),
+            Resource::Memory => throttled("NODE is short of memory", "uses"),
+            Resource::LogSpace => {
+                format!("{database} is throttled: its log grows faster than it can be recycled")
+            }
+            Resource::DatabaseSize if self.level == Level::Soft => {
+                format!("{database} is near its quota of {share}")
+            }
+            Resource::DatabaseSize => format!("{database} has reached its quota of {share}"),
+            Resource::Workers if self.level == Level::Soft => {
+                format!("statements of {database} wait for their turn")
+            }
+            Resource::Workers => format!("too many active statements for {database}"),
+            Resource::Sessions => {
+                format!("too many connections for {database}: its limit is {share} sessions")
+            }
+            Resource::Logins => format!("logins to {database} come too fast: its limit is {share} a second"),
+            Resource::LogRate => format!("writes of {database} are slowed to {share} of log"),
+            Resource::OutputRate => format!("results of {database} are slowed to {share}"),
+            Resource::TransactionAge => format!("a transaction of {database} was open for more than {share}"),
+            Resource::TransactionLog => format!("a transaction of {database} wrote more than {share} of log"),
+            Resource::TransactionLocks => format!("a transaction of {database} held more than {share} locks"),
+        }
+    }
+
+    pub fn error(&self) -> ThrottleError {
+        let retry = format!("Retry the request after {} seconds.", self.retry_s.max(1));
+        let advice = match self.resource {
+            Resource::DatabaseSize => {
+                " First make room with TRUNCATE, DROP, or DELETE and VACUUM FULL, or ask for more storage."
+            }
+            Resource::DataSpace if self.mode == Mode::NoInsertUpdate => {
+                " DELETE, TRUNCATE, DROP and VACUUM still work."
+            }
+            Resource::Sessions => " Close idle connections.",
+            Resource::Logins => " Keep connections open instead of making new ones.",
+            Resource::TransactionAge | Resource::TransactionLog | Resource::TransactionLocks => {
+                " Split the work into smaller transactions."
+            }
+            _ => "",
+        };
+        let (sqlstate, message, detail) = (self.resource.sqlstate(), self.message(), self.detail());
+        ThrottleError { sqlstate, message, detail, hint: retry + advice }
+    }
+}
