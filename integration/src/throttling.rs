@@ -68,7 +68,7 @@ impl Refusal {
             "data-read-delay" => 3,
             "cpu" => 4,
             "database-size" => 5,
-            "memory" | "transaction-locks" => 6,
+            "memory" | "session-memory" | "transaction-locks" => 6,
             "workers" | "sessions" | "logins" => 7,
             other => bail!("an unknown resource: {other}"),
         };

@@ -266,7 +266,7 @@ pub struct ThrottleConfig {
     pub disk_soft_percent: u64,
     /// Likewise.
     pub disk_hard_percent: u64,
-    /// Available memory, in percent.
+    /// Available memory, in percent, or in as many quarters of a GB if that is less.
     pub memory_soft_percent: u64,
     /// Likewise.
     pub memory_hard_percent: u64,

@@ -2,6 +2,7 @@
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
+use quorate_clock::{BootTime, boot_now, millis_between};
 use quorate_model::{DatabaseId, NodeId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -32,8 +33,7 @@ pub struct SessionHandle {
     backend: Mutex<Option<BackendId>>,
     /// Why a pooled session is pinned to its backend.
     pinned: Mutex<Option<Box<str>>>,
-    /// The request that the gate has cancelled or ended, and the error that says why.
-    interruption: Mutex<Option<(Activity, Box<[u8]>)>>,
+    interruption: Mutex<Option<Box<Interrupted>>>,
     /// The backend was seen writing, which its command tags may not show.
     writes: AtomicBool,
     /// The request in flight was admitted under a mode that restricts writes.
@@ -54,6 +54,16 @@ impl Activity {
     }
 }
 
+#[derive(Debug)]
+struct Interrupted {
+    request: Option<Activity>,
+    error: Vec<u8>,
+    at: BootTime,
+}
+
+/// How long a backend may take to obey.
+const INTERRUPTION_MS: u64 = 60_000;
+
 const WAITS: u32 = 1;
 const IS_CANCELLED: u32 = 2;
 
@@ -69,12 +79,16 @@ impl SessionHandle {
         self.waiting.store(if waits { WAITS } else { 0 }, Ordering::SeqCst);
     }
 
-    pub fn interrupt(&self, activity: Activity, error: Vec<u8>) {
-        *self.interruption.lock() = Some((activity, error.into()));
+    /// Notes the error for a request that the gate cancels, or with `None` for a backend that it ends.
+    pub fn interrupt(&self, request: Option<Activity>, error: Vec<u8>) {
+        *self.interruption.lock() = Some(Box::new(Interrupted { request, error, at: boot_now() }));
     }
 
-    pub fn take_interruption(&self) -> Option<(Activity, Box<[u8]>)> {
-        self.interruption.lock().take()
+    /// A backend that was spared after all may end much later, for another reason.
+    pub fn take_interruption(&self, request: Option<Activity>) -> Option<Vec<u8>> {
+        let noted = self.interruption.lock().take()?;
+        (noted.request == request && millis_between(noted.at, boot_now()) < INTERRUPTION_MS)
+            .then_some(noted.error)
     }
 
     pub fn set_writes(&self) {

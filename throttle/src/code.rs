@@ -53,10 +53,11 @@ pub enum Resource {
     TransactionAge,
     TransactionLog,
     TransactionLocks,
+    SessionMemory,
 }
 
 impl Resource {
-    pub const ALL: [Resource; 15] = [
+    pub const ALL: [Resource; 16] = [
         Resource::DataSpace,
         Resource::LogSpace,
         Resource::LogWriteDelay,
@@ -72,18 +73,23 @@ impl Resource {
         Resource::TransactionAge,
         Resource::TransactionLog,
         Resource::TransactionLocks,
+        Resource::SessionMemory,
     ];
 
     /// The term of an objective that caps it. `None` for what only the machine has.
     pub fn limit(self) -> Option<Term> {
         Some(match self {
-            Resource::DataSpace | Resource::LogSpace | Resource::LogWriteDelay | Resource::DataReadDelay => {
+            Resource::DataSpace
+            | Resource::LogSpace
+            | Resource::LogWriteDelay
+            | Resource::DataReadDelay
+            | Resource::Memory => {
                 return None;
             }
             Resource::Cpu => Term::CpuMax,
             Resource::DatabaseSize => Term::Storage,
             Resource::Workers => Term::ActiveStatements,
-            Resource::Memory => Term::SessionMemory,
+            Resource::SessionMemory => Term::SessionMemory,
             Resource::Sessions => Term::Sessions,
             Resource::Logins => Term::LoginsPerSecond,
             Resource::LogRate => Term::LogRate,
@@ -111,6 +117,7 @@ impl Resource {
             Resource::TransactionAge => "transaction-age",
             Resource::TransactionLog => "transaction-log",
             Resource::TransactionLocks => "transaction-locks",
+            Resource::SessionMemory => "session-memory",
         }
     }
 
@@ -123,7 +130,7 @@ impl Resource {
             Resource::DataReadDelay | Resource::OutputRate => 3,
             Resource::Cpu => 4,
             Resource::DatabaseSize => 5,
-            Resource::Memory | Resource::TransactionLocks => 6,
+            Resource::Memory | Resource::SessionMemory | Resource::TransactionLocks => 6,
             Resource::Workers | Resource::Sessions | Resource::Logins => 7,
         }
     }
@@ -142,7 +149,10 @@ impl Resource {
             | Resource::LogRate
             | Resource::OutputRate => Unit::BytesPerSecond,
             Resource::Cpu => Unit::Cores,
-            Resource::DatabaseSize | Resource::Memory | Resource::TransactionLog => Unit::Bytes,
+            Resource::DatabaseSize
+            | Resource::Memory
+            | Resource::SessionMemory
+            | Resource::TransactionLog => Unit::Bytes,
             Resource::Workers | Resource::Sessions | Resource::Logins | Resource::TransactionLocks => {
                 Unit::Count
             }
@@ -153,7 +163,7 @@ impl Resource {
     pub fn sqlstate(self) -> &'static str {
         match self {
             Resource::DataSpace | Resource::LogSpace | Resource::DatabaseSize => "53100",
-            Resource::Memory => "53200",
+            Resource::Memory | Resource::SessionMemory => "53200",
             Resource::Workers | Resource::Sessions => "53300",
             Resource::Logins
             | Resource::TransactionAge

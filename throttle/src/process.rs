@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 
 /// `USER_HZ` is 100 on every Linux.
 const MS_PER_TICK: u64 = 10;
+const LEAST_RESERVE: u64 = 32 << 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessTimes {
@@ -47,10 +48,17 @@ pub fn kilobytes(text: &str, name: &str) -> Option<u64> {
     Some(value.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
-/// Beyond this limit a backend's allocations fail with a plain `out of memory`. A cgroup's limit would kill it instead,
-/// and the instance with it.
+/// The address space that `RLIMIT_DATA` counts.
+pub fn data_bytes(pid: u32) -> Option<u64> {
+    kilobytes(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "VmData:")
+}
+
+/// Makes a backend's allocations fail with a plain `out of memory`, where a cgroup's limit would kill it and the instance
+/// with it. They fail only a reserve beyond `bytes`, or beyond what it has: aborting a large transaction takes memory too,
+/// and PostgreSQL panics without it. The caller must stop a backend that grows into the reserve.
 pub fn limit_memory(pid: u32, bytes: Option<u64>) -> io::Result<()> {
     let owner = fs::metadata(format!("/proc/{pid}"))?;
+    let bytes = bytes.map(|bytes| bytes.max(data_bytes(pid).unwrap_or(0)) + LEAST_RESERVE.max(bytes / 4));
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(io::ErrorKind::InvalidInput)?;
     // Backends inherit this process's limits.
     let Rlimit { current, maximum } = rustix::process::getrlimit(Resource::Data);
@@ -96,7 +104,7 @@ mod tests {
             let line = limits.lines().find_map(|line| line.strip_prefix("Max data size")).unwrap();
             line.split_whitespace().next().unwrap().to_owned()
         };
-        assert_eq!(limit_after(Some(1 << 26)), "67108864");
+        assert_eq!(limit_after(Some(32 << 20)), "67108864");
         assert_ne!(limit_after(None), "67108864");
         assert_eq!(rustix::process::getuid(), uid);
         assert_eq!(times(pid).unwrap().parent, std::process::id());

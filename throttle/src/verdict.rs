@@ -95,6 +95,9 @@ impl Verdict {
                 format!("too many connections for {database}: its limit is {share} sessions")
             }
             Resource::Logins => format!("logins to {database} come too fast: its limit is {share} a second"),
+            Resource::SessionMemory => {
+                format!("out of memory: a session of {database} used more than {share}")
+            }
             Resource::LogRate => format!("writes of {database} are slowed to {share} of log"),
             Resource::OutputRate => format!("results of {database} are slowed to {share}"),
             Resource::TransactionAge => format!("a transaction of {database} was open for more than {share}"),

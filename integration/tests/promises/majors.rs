@@ -37,7 +37,7 @@ fn three_nodes_on(major: u32) -> ClusterOptions {
     }
 }
 
-/// Creation, failover, rebuild and switchover, under load.
+/// Creation, failover, rebuild and switchover, under load; then a quota.
 fn smoke(major: u32) {
     with_cluster(three_nodes_on(major), async |cluster| {
         let ledger = begin(cluster).await?;
@@ -61,7 +61,8 @@ fn smoke(major: u32) {
         let shown = admin.rows("SHOW DATABASES").await?.remove(0);
         assert_eq!((shown.number("postgres")?, shown.optional("warning")?), (Some(major), None));
         is_loaded(view.primary()?, &shown.text("collations")?)?;
-        end(cluster, ledger).await
+        end(cluster, ledger).await?;
+        crate::throttle::quota::holds(&admin, &cluster.nodes()[0].app()).await.context("over a quota")
     });
 }
 

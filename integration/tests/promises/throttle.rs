@@ -4,7 +4,7 @@
 mod limits;
 mod machine;
 mod queue;
-mod quota;
+pub mod quota;
 
 use anyhow::Context;
 use quorate_integration::admin::AdminRow;

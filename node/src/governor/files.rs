@@ -1,12 +1,15 @@
 //! Adds up the files of a data directory. It asks no backend, which would have to wait behind the tenant's own.
 
+use rustix::fs::{FallocateFlags, Mode, OFlags};
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// PostgreSQL's `FirstNormalObjectId`. The tenant's database is the only one above it.
 const FIRST_NORMAL_OID: u32 = 16_384;
 const TEMP: &str = "pgsql_tmp";
+const KEPT_LOG_BYTES: u64 = 8 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileSizes {
@@ -49,4 +52,18 @@ fn size(directory: &Path, depth: u32) -> u64 {
         _ => 0,
     };
     entries(directory).map(of).sum()
+}
+
+/// Frees all but the end of an instance's log, to which PostgreSQL adds a long report for each `out of memory`. Offsets
+/// stay, because the instance's watcher reads from one.
+pub fn trim_log(path: &Path) {
+    let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    if fs::symlink_metadata(path).is_ok_and(|found| found.blocks() * 512 > 4 * KEPT_LOG_BYTES)
+        && let Ok(file) = rustix::fs::open(path, flags, Mode::empty()).map(fs::File::from)
+        && let Ok(found) = file.metadata()
+    {
+        // Not every file system can.
+        let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let _ = rustix::fs::fallocate(&file, hole, 0, found.len().saturating_sub(KEPT_LOG_BYTES));
+    }
 }

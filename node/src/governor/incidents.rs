@@ -20,7 +20,7 @@ const USAGE: &str = "quorate_usage_ratio";
 const WAITING: &str = "quorate_statements_waiting";
 /// How hard this machine is pressed: 0 not, 1 beyond the soft threshold, 2 beyond the hard one.
 const PRESSURE: &str = "quorate_pressure_level";
-/// 1 while `/healthz` says busy, else 0.
+/// 1 while memory, a delay or the processors are beyond their hard threshold, else 0.
 const BUSY: &str = "quorate_busy";
 
 const PACE: Duration = Duration::from_millis(500);

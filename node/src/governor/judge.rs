@@ -99,6 +99,11 @@ impl Mark {
     }
 }
 
+pub fn disk_thresholds(config: &ThrottleConfig, total_bytes: u64) -> Thresholds {
+    let of = |percent: u64| (total_bytes / 100).min(GB) * percent;
+    Thresholds { soft: of(config.disk_soft_percent), hard: of(config.disk_hard_percent) }
+}
+
 impl Judge {
     pub fn new(config: &ThrottleConfig, limits: &InstanceLimits) -> Judge {
         let resources = [
@@ -160,12 +165,9 @@ impl Judge {
         attention: &mut Attention,
     ) {
         let config = self.config.clone();
-        let space = readings.disk.map(|(free, total)| {
-            let of = |percent: u64| (total / 100).min(GB) * percent;
-            (free, Thresholds { soft: of(config.disk_soft_percent), hard: of(config.disk_hard_percent) })
-        });
+        let space = readings.disk.map(|(free, total)| (free, disk_thresholds(&config, total)));
         let memory = readings.memory.map(|(available, total)| {
-            let of = |percent: u64| total / 100 * percent;
+            let of = |percent: u64| (total / 100).min(GB / 4) * percent;
             (
                 available,
                 Thresholds { soft: of(config.memory_soft_percent), hard: of(config.memory_hard_percent) },

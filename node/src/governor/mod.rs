@@ -11,6 +11,7 @@ mod files;
 mod incidents;
 mod judge;
 pub mod machine;
+mod relief;
 mod shares;
 mod victims;
 mod watcher;
@@ -21,7 +22,7 @@ use judge::{Judge, Judged};
 use machine::Sensors;
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
-use quorate_model::{NodeId, PartitionMap, ReplicaId, Term};
+use quorate_model::{NodeId, PartitionMap, ReplicaId, ReplicaReport, Term};
 use quorate_partition_map::MapHandle;
 use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
@@ -38,6 +39,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Statements beyond their tenants' shares that may run on each processor.
 const PLACES_PER_CORE: u64 = 32;
+const CATCHING_UP_BYTES: u64 = 16 << 20;
 
 pub struct GovernorParts {
     pub node: NodeId,
@@ -59,11 +61,14 @@ pub fn start(parts: GovernorParts, stop: &CancellationToken) {
     let mut governor = Governor { board: Arc::clone(&board), watchers: BTreeMap::new(), parts };
     // The first sessions must find their limits.
     governor.follow(&governor.parts.map.last_known());
+    let GovernorParts { map, peers, busy, .. } = &governor.parts;
+    let relief = relief::run(Arc::clone(&board), map.clone(), Arc::clone(peers), busy.clone());
     let incidents = incidents::record(Arc::clone(&board), governor.parts.map.clone());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(futures::future::join3(
+    tokio::spawn(stop.clone().run_until_cancelled_owned(futures::future::join4(
         governor.run(),
         incidents,
         shares,
+        relief,
     )));
 }
 
@@ -98,9 +103,6 @@ impl Governor {
             let judged = self.judged();
             let ruling = judge.step(began.elapsed().as_millis() as u64, unix_ms(), &readings, &judged);
             next = Instant::now() + ruling.attention.space_every.unwrap_or(Duration::from_secs(1));
-            self.parts
-                .busy
-                .send_if_modified(|busy| std::mem::replace(busy, ruling.busy.clone()) != ruling.busy);
             self.board.post(ruling);
             sender.send(&now, &self.board);
         }
@@ -154,7 +156,10 @@ impl Governor {
         judged.retain(|judged| judged.tenant.is_primary || !is_lost);
         for judged in &mut judged {
             let report = reports.iter().find(|report| report.replica == judged.tenant.replica);
-            judged.log_position = report.map(|report| report.flush_lsn.0).filter(|position| *position > 0);
+            // What a secondary catches up on is not its tenant's present load.
+            let is_current =
+                |report: &&ReplicaReport| report.lag_bytes < CATCHING_UP_BYTES && report.flush_lsn.0 > 0;
+            judged.log_position = report.filter(is_current).map(|report| report.flush_lsn.0);
         }
         judged
     }

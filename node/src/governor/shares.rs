@@ -3,6 +3,8 @@
 use super::board::Board;
 use super::judge::Judged;
 use quorate_model::Term;
+use quorate_model::objective::Promised;
+use quorate_proxy::Gates;
 use quorate_throttle::cgroup::{CgroupVersion, CpuGroups, CpuShare, weights};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +44,9 @@ async fn keep(board: Arc<Board>, mut groups: CpuGroups) {
         }
         let (all, millicores) = (board.judged(), board.millicores);
         // Moving a process takes the kernel some milliseconds.
-        let placing = tokio::task::spawn_blocking(move || (place(&mut groups, &all, millicores), groups));
+        let gates = Arc::clone(&board.gates);
+        let placing =
+            tokio::task::spawn_blocking(move || (place(&mut groups, &gates, &all, millicores), groups));
         let Ok((placed, back)) = placing.await else { return };
         groups = back;
         let now = placed.as_ref().map_or_else(|error| format!("failing: {error}"), |()| name(&groups));
@@ -53,17 +57,27 @@ async fn keep(board: Arc<Board>, mut groups: CpuGroups) {
     }
 }
 
-fn place(groups: &mut CpuGroups, all: &[Judged], millicores: u64) -> std::io::Result<()> {
+fn place(groups: &mut CpuGroups, gates: &Gates, all: &[Judged], millicores: u64) -> std::io::Result<()> {
     groups.build(weights::of_daemon(millicores))?;
     groups.retain(|replica| all.iter().any(|judged| judged.tenant.replica == replica));
     // A secondary uses only what its replay needs, and commits wait for it, so it has its primary's weight.
     let promises: Vec<Option<u64>> =
         all.iter().map(|judged| judged.tenant.objective.get(Term::Cpu)).collect();
+    let promised = all.iter().fold(Promised::default(), |sum, Judged { tenant, .. }| {
+        sum.plus(&tenant.objective, tenant.is_primary)
+    });
     let mut outcome = Ok(());
-    for (Judged { tenant, usage, .. }, weight) in all.iter().zip(weights::weights(millicores, &promises)) {
+    for (Judged { tenant, usage, .. }, weight) in
+        all.iter().zip(weights::weights(millicores.saturating_sub(promised.millicores), &promises))
+    {
         let Some(postmaster) = usage.postmaster else { continue };
         let share = CpuShare { weight, max_millicores: tenant.objective.get(Term::CpuMax) };
         let placed = groups.place(tenant.replica, postmaster, share);
+        if let Some(gate) = gates.find(tenant.database) {
+            gate.set_cpu_group(
+                groups.sessions_group(tenant.replica).filter(|_| share.max_millicores.is_some()),
+            );
+        }
         outcome =
             outcome.and(placed.and_then(|()| groups.place_sessions(tenant.replica, usage.backends.clone())));
     }

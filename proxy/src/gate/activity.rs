@@ -6,8 +6,9 @@ use crate::codec::reply::ErrorReply;
 use crate::session_handle::{Activity, SessionHandle};
 use crate::sql::access::{Access, DataAccess};
 use quorate_model::Term;
-use quorate_throttle::{Verdict, process};
+use quorate_throttle::{Verdict, cgroup, process};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_postgres::types::Type;
 
@@ -36,7 +37,7 @@ pub struct InstanceActivity {
     pub backends: Vec<BackendActivity>,
     /// Read from outside shared buffers, ever.
     pub read_bytes: u64,
-    /// What checkpoints and connected standbys still need. An absent standby is not the tenant's fault.
+    /// What checkpoints and the fastest standby still need. An absent or slow one is not the tenant's fault.
     pub needed_log_bytes: u64,
 }
 
@@ -58,15 +59,23 @@ impl BackendActivity {
 }
 
 impl Gate {
-    /// Applies `session_memory` to a new backend, before its first statement.
-    pub(crate) fn limit_memory_of(&self, pid: i32) {
-        let Some(bytes) =
-            self.allowance.is_limited().then(|| self.allowance.limit(Term::SessionMemory)).flatten()
-        else {
+    /// Limits a new backend's memory before its first statement, and its processors a moment later. The governor tries
+    /// again, and reports a failure.
+    pub(crate) fn limit_backend(&self, pid: i32) {
+        if !self.allowance.is_limited() {
             return;
-        };
-        // The governor tries again, and reports a failure.
-        let _ = process::limit_memory(pid.unsigned_abs(), Some(bytes));
+        }
+        if let Some(bytes) = self.allowance.limit(Term::SessionMemory) {
+            let _ = process::limit_memory(pid.unsigned_abs(), Some(bytes));
+        }
+        if let Some(group) = self.cpu_group.lock().clone() {
+            tokio::task::spawn_blocking(move || cgroup::join(&group, pid.unsigned_abs()));
+        }
+    }
+
+    /// The CPU group that new backends join.
+    pub fn set_cpu_group(&self, group: Option<PathBuf>) {
+        *self.cpu_group.lock() = group;
     }
 
     /// The sessions with a request in flight, and those among them that no mode restricts.
@@ -83,10 +92,10 @@ impl Gate {
                 backend_xid IS NOT NULL, coalesce(l.locks, 0), convert_to(coalesce(query, ''), getdatabaseencoding()) \
             FROM pg_stat_activity a \
             LEFT JOIN (SELECT pid, count(*) AS locks FROM pg_locks WHERE $1 AND granted GROUP BY pid) l USING (pid) \
-            WHERE backend_type IN ('client backend', 'parallel worker') AND usename <> current_user";
+            WHERE backend_type IN ('client backend', 'parallel worker') AND usesysid <> (SELECT oid FROM pg_roles WHERE rolname = current_user)";
         const TOTALS: &str = "SELECT (SELECT coalesce(sum(blks_read), 0)::int8 * 8192 FROM pg_stat_database), \
             (pg_current_wal_lsn() - least((pg_control_checkpoint()).redo_lsn, \
-                (SELECT min(restart_lsn) FROM pg_replication_slots WHERE active)))::int8";
+                (SELECT max(restart_lsn) FROM pg_replication_slots WHERE active)))::int8";
         let OpenGate { generation, socket, .. } = self.passing().ok()?;
         let with_request =
             |slot: Arc<SessionHandle>| Some((slot.backend()?.pid, (Arc::clone(&slot), slot.activity())));
@@ -131,7 +140,7 @@ impl Gate {
         const SQL: &str = "SELECT CASE WHEN $3 THEN pg_terminate_backend(pid) ELSE pg_cancel_backend(pid) END \
             FROM unnest($1, $2) AS victim (pid, began) JOIN pg_stat_activity USING (pid) \
             WHERE coalesce((extract(epoch FROM xact_start) * 1e6)::int8, 0) = began \
-                AND coalesce(wait_event, '') !~* '^(SyncRep|WalSync)$'";
+                AND coalesce(wait_event, '') !~* '^(SyncRep|WalSync|WalWrite)$'";
         let Ok(OpenGate { generation, socket, .. }) = self.passing() else { return Ok(()) };
         let terminates = how == Interruption::Terminate;
         let (mut pids, mut began, mut begin_nothing) = (Vec::new(), Vec::new(), Vec::new());
@@ -142,7 +151,7 @@ impl Gate {
                 if !terminates && (session.activity() != *request || !request.is_busy()) {
                     continue;
                 }
-                session.interrupt(*request, ErrorReply::from(verdict).bytes());
+                session.interrupt((!terminates).then_some(*request), ErrorReply::from(verdict).bytes());
             } else if !terminates {
                 continue;
             }

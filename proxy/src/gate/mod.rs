@@ -131,6 +131,7 @@ pub struct Gate {
     pub(crate) postmaster: ProbeCache,
     pub catalog: Arc<KnownCatalog>,
     pub allowance: Arc<Allowance>,
+    cpu_group: Mutex<Option<PathBuf>>,
     census: tokio::sync::Mutex<census::Census>,
     /// Notified when the gate opens.
     opened: Arc<Notify>,
@@ -176,6 +177,7 @@ impl Gate {
             postmaster: ProbeCache::default(),
             catalog: Arc::default(),
             allowance: Arc::new(allowance),
+            cpu_group: Mutex::default(),
             census: tokio::sync::Mutex::default(),
             opened,
         })

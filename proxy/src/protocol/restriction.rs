@@ -26,7 +26,7 @@ const READ_ONLY: &[u8] = b"SET LOCAL transaction_read_only = on";
 const MAX_NAMES: usize = 4096;
 /// Functions in `pg_proc.dat`: the proxy's query for the transaction id, and those that write large objects.
 const XID_FUNCTION: u32 = 5060;
-const WRITING_FUNCTIONS: [u32; 5] = [715, 955, 957, 3457, 3460];
+const WRITING_FUNCTIONS: [u32; 8] = [715, 955, 957, 964, 1004, 3172, 3457, 3460];
 /// It may be anything, even COMMIT.
 const UNKNOWN: Access = Access { data: DataAccess::Reads, block: BlockEffect::Ends };
 
@@ -75,6 +75,8 @@ pub struct Restriction {
     is_flushed: bool,
     /// What was sent ahead of the Query that waits.
     prepared_query: Option<Treatment>,
+    /// A Sync follows the current message.
+    owes_sync: bool,
     /// The rest of a large message, and whether it is dropped.
     left: (usize, bool),
     /// Parsed in this request, and the unnamed one.
@@ -95,6 +97,7 @@ impl Restriction {
             is_copying: false,
             is_flushed: false,
             prepared_query: None,
+            owes_sync: false,
             left: (0, false),
             statements: HashMap::new(),
             portals: HashMap::new(),
@@ -112,7 +115,9 @@ impl Restriction {
 
     /// Whether replies to added messages are outstanding.
     pub fn hides_replies(&self) -> bool {
-        self.unanswered.contains(&Unanswered::Added)
+        self.unanswered
+            .iter()
+            .any(|message| matches!(message, Unanswered::Added | Unanswered::Request(Treatment::ReadOnly)))
     }
 
     /// Takes as many of these bytes as may go now, and returns how many. They end inside a message only if that is too
@@ -127,6 +132,9 @@ impl Restriction {
                 self.out.extend_from_slice(if is_dropped { &[] } else { &rest[..part] });
                 (self.left.0, taken) = (left - part, taken + part);
                 continue;
+            }
+            if left == 0 && std::mem::take(&mut self.owes_sync) {
+                message(&mut self.out, b'S', |_| {});
             }
             let Ok(Some(header)) = peek(rest) else { return taken };
             let body = &rest[HEADER_BYTES..header.total.min(rest.len())];
@@ -228,6 +236,9 @@ impl Restriction {
         }
         self.statements.remove(&b""[..]);
         self.unanswered.push_back(Unanswered::Request(treatment));
+        // From PostgreSQL 18 on, what was added opens an implicit block that only a Sync ends.
+        self.owes_sync = treatment == Treatment::ReadOnly;
+        self.unanswered.extend(self.owes_sync.then_some(Unanswered::Request(Treatment::Untouched)));
         Some(treatment != Treatment::Refused)
     }
 
@@ -269,6 +280,7 @@ impl Restriction {
         match block {
             BlockEffect::Begins | BlockEffect::RollsBackTo => self.status = b'T',
             BlockEffect::Ends => (self.status, self.stays_read_only) = (b'I', false),
+            BlockEffect::BeginsReadOnly => (self.status, self.stays_read_only) = (b'T', true),
             BlockEffect::ReadOnly => self.stays_read_only = true,
             BlockEffect::None | BlockEffect::Other => {}
         }
@@ -298,6 +310,11 @@ impl Restriction {
     /// Must see each of the server's messages once.
     pub fn on_reply(&mut self, tag: u8, body: &[u8]) -> ReplyFate {
         match (tag, self.unanswered.front().copied()) {
+            // The client gets that of the added Sync.
+            (b'Z', Some(Unanswered::Request(Treatment::ReadOnly))) => {
+                self.unanswered.pop_front();
+                return ReplyFate::Hide;
+            }
             (b'Z', _) => self.on_ready(body.first().copied().unwrap_or(b'I')),
             (b'E', front) if !is_fatal(body) => return self.on_error(front, body),
             // SET LOCAL warns outside a block.

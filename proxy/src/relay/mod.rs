@@ -304,7 +304,7 @@ impl Relay {
         if let RelaySide::Gate { node, database } = self.role {
             self.handle.set_backend(Some(BackendId { node, database, pid, secret }));
             if let Some(pass) = self.server.as_ref().and_then(|server| server.permit.as_ref()) {
-                pass.gate().limit_memory_of(pid);
+                pass.gate().limit_backend(pid);
             }
         }
     }

@@ -37,7 +37,7 @@ const READING_TAGS: [&[u8]; 18] = [
     b"CLOSE",
     b"EXPLAIN",
 ];
-/// How long a session counts as a writer after it was seen writing, or was last held for that.
+/// How long a session counts as a writer after it was seen writing.
 const WRITER_FOR: Duration = Duration::from_secs(2);
 /// Replaces a statement that did not get its turn. The server's error quotes it.
 pub(super) const NO_TURN_TEXT: &[u8] = b"quorate_no_turn";
@@ -128,6 +128,8 @@ impl Relay {
     }
 
     pub(super) fn end_throttling(&mut self) {
+        // A pooled session lets go of its backend right after the last read, which is charged here.
+        self.waits_for_output_budget();
         if self.throttle.take().is_some_and(|throttle| throttle.ticket.is_some()) {
             self.handle.set_waiting(false);
         }
@@ -175,9 +177,8 @@ impl Relay {
             }
             if !reads || throttle.writes_until.is_some_and(|until| Instant::now() < until) {
                 throttle.held_until = throttle.paid_at(&throttle.allowance.log, Resource::LogRate);
-                throttle.writes_until = throttle
-                    .writes_until
-                    .max(throttle.held_until.filter(|_| reads).map(|at| at + WRITER_FOR));
+                // Its backend is idle, and readers must not wait for its place.
+                throttle.turn.take_if(|_| throttle.held_until.is_some());
             }
         }
         throttle.held_until.take_if(|until| Instant::now() >= *until);
@@ -246,12 +247,11 @@ impl Relay {
         }
         match field(body, b'C')? {
             b"57014" => {
-                let (_, error) =
-                    self.handle.take_interruption().filter(|(request, _)| *request == self.seen_activity)?;
-                Some(MessageAction::Replace(error.into()))
+                let error = self.handle.take_interruption(Some(self.seen_activity))?;
+                Some(MessageAction::Replace(error))
             }
             b"57P01" if is_fatal(body) => {
-                let exit = exit_by_limit(&self.handle.take_interruption()?.1);
+                let exit = exit_by_limit(&self.handle.take_interruption(None)?);
                 if self.role != RelaySide::Entry {
                     return Some(MessageAction::Replace(exit));
                 }

@@ -5,7 +5,7 @@
 
 use super::Relay;
 use super::throttle::NO_TURN_TEXT;
-use crate::codec::header::{HEADER_BYTES, Header, c_string};
+use crate::codec::header::{HEADER_BYTES, Header, c_string, peek};
 use crate::codec::reply::{ErrorReply, message, put_c_string};
 use crate::protocol::commit_outcome::StatementKind;
 use crate::protocol::executed::PROXY_NAME_PREFIX;
@@ -28,6 +28,13 @@ fn is_boundary(text: &[u8]) -> bool {
         || text.strip_suffix(b";").unwrap_or(text).eq_ignore_ascii_case(b"rollback")
 }
 
+fn is_bind_next(behind: &[u8]) -> bool {
+    match peek(behind) {
+        Ok(Some(header)) if header.tag == b'D' => behind.get(header.total) == Some(&b'B'),
+        _ => behind.first() == Some(&b'B'),
+    }
+}
+
 impl Relay {
     /// Whether the message needs no turn, has one, or is about to be refused.
     #[inline]
@@ -44,9 +51,11 @@ impl Relay {
         let body = &seen[HEADER_BYTES..header.total.min(seen.len())];
         let is_free = match (header.tag, c_string(body)) {
             (b'Q', _) => is_whole && is_boundary(body),
-            (b'P', Some(([], text))) => {
-                throttle.is_unnamed_free = is_boundary(text);
-                true
+            (b'P', Some((name, text))) => {
+                let is_free = name.starts_with(PROXY_NAME_PREFIX) || is_boundary(text);
+                throttle.is_unnamed_free = if name.is_empty() { is_free } else { throttle.is_unnamed_free };
+                // A Parse starts `statement_timeout` and takes locks. One that stands alone may be followed by silence.
+                is_free || !is_bind_next(seen.get(header.total..).unwrap_or_default())
             }
             (b'B', rest) => {
                 throttle.is_portal_free = match rest.and_then(|(_, rest)| c_string(rest)) {

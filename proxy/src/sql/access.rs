@@ -24,7 +24,9 @@ pub enum BlockEffect {
     #[default]
     None,
     Begins,
-    /// BEGIN or SET TRANSACTION with READ ONLY.
+    BeginsReadOnly,
+    /// SET TRANSACTION READ ONLY, or a statement after which the block must stay so: a cursor WITH HOLD runs at the commit,
+    /// and no snapshot can be exported from a savepoint.
     ReadOnly,
     Ends,
     RollsBackTo,
@@ -44,7 +46,8 @@ const NO_CALLS: &str = "abs all and any array as between by cast coalesce count 
     nullif numeric on only or over random returning row select some then timestamp to_timestamp unnest upper using values \
     varchar when where";
 /// PostgreSQL 15 lets these write in a read-only transaction.
-const LARGE_OBJECT_WRITERS: &str = "lo_creat lo_create lo_from_bytea lo_put lowrite";
+const LARGE_OBJECT_WRITERS: &str =
+    "lo_creat lo_create lo_from_bytea lo_put lo_truncate lo_truncate64 lo_unlink lowrite";
 /// All words of a query that only changes settings, as the proxy's own do.
 const SETTING_WORDS: &str = "select pg_catalog set_config true false";
 
@@ -94,6 +97,9 @@ struct Statement {
     has_to: bool,
     has_from: bool,
     has_only: bool,
+    has_hold: bool,
+    creates: bool,
+    exports: bool,
     may_allow_writes: bool,
 }
 
@@ -101,7 +107,8 @@ impl Statement {
     fn access(&self) -> Access {
         let word = |at: usize| self.head.get(at).map_or(&b""[..], Vec::as_slice);
         let block = match (word(0), word(1)) {
-            (b"begin" | b"start", _) | (b"set", b"transaction") if self.has_only => BlockEffect::ReadOnly,
+            (b"begin" | b"start", _) if self.has_only => BlockEffect::BeginsReadOnly,
+            (b"set", b"transaction") if self.has_only => BlockEffect::ReadOnly,
             (b"begin" | b"start", _) => BlockEffect::Begins,
             (b"rollback", _) if self.has_to => BlockEffect::RollsBackTo,
             (b"commit" | b"end" | b"rollback" | b"abort", _) => BlockEffect::Ends,
@@ -114,6 +121,8 @@ impl Statement {
             b"set" | b"reset" | b"show" | b"discard" | b"prepare" | b"deallocate" | b"listen"
             | b"unlisten" | b"close" => DataAccess::None,
             _ if self.writes => DataAccess::Writes,
+            // The server does not check what EXPLAIN ANALYZE creates.
+            b"explain" if self.creates => DataAccess::Writes,
             b"select" if self.calls && !self.is_more_than_settings => DataAccess::None,
             b"delete" if !self.calls => DataAccess::Frees,
             b"truncate" | b"drop" | b"vacuum" => DataAccess::Frees,
@@ -123,7 +132,9 @@ impl Statement {
             | b"reindex" => DataAccess::Writes,
             _ => DataAccess::Reads,
         };
-        Access { data, block }
+        let is_lasting =
+            data == DataAccess::Reads && (self.exports || word(0) == b"declare" && self.has_hold);
+        Access { data, block: if is_lasting { BlockEffect::ReadOnly } else { block } }
     }
 
     fn other_token(&mut self) {
@@ -169,13 +180,17 @@ impl TokenSink for Reader {
         now.has_to |= word == b"to";
         now.has_from |= now.depth == 0 && word == b"from";
         now.has_only |= word == b"only";
+        now.has_hold |= word == b"hold";
+        now.creates |= is_in("create into refresh", &word);
+        now.exports |= word == b"pg_export_snapshot";
         now.may_allow_writes |= is_in("write transaction_read_only", &word);
         now.name = Some((word, std::mem::take(&mut now.after_dot)));
     }
 
     fn quoted(&mut self, name: &[u8]) {
         let now = &mut self.now;
-        (now.is_more_than_settings, now.may_allow_writes, now.after_dot) = (true, true, false);
+        (now.is_more_than_settings, now.after_dot) = (true, false);
+        now.may_allow_writes |= name.eq_ignore_ascii_case(b"transaction_read_only");
         now.name = Some((name.to_vec(), true));
     }
 
@@ -248,6 +263,8 @@ mod tests {
             ("delete from t; insert into t values (1)", Writes),
             ("begin; select f(); commit", Reads),
             ("commit; select f()", Writes),
+            ("set search_path to \"app\"; select 1", Reads),
+            ("explain analyze create table u as select 1", Writes),
             ("begin read write; select f()", Writes),
             ("set transaction_read_only = off; select f()", Writes),
             ("release a; select f()", Writes),

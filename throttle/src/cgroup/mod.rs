@@ -72,7 +72,8 @@ impl CpuGroups {
             if !controllers.split_whitespace().any(|name| name == "cpu") {
                 return Err("the cpu controller is not delegated to the daemon's cgroup".to_owned());
             }
-            if !members(&home).into_iter().all(is_ours) {
+            if !members(&home).into_iter().all(|pid| is_ours(pid) || pid > 0 && process::times(pid).is_none())
+            {
                 return Err("the daemon shares its cgroup with other programs".to_owned());
             }
         }
@@ -127,6 +128,11 @@ impl CpuGroups {
             (placed.postmaster, placed.sessions) = (Some(postmaster), BTreeSet::new());
         }
         Ok(())
+    }
+
+    /// The group of the tenant's backends, once the instance is placed.
+    pub fn sessions_group(&self, replica: ReplicaId) -> Option<PathBuf> {
+        self.instances.contains_key(&replica).then(|| self.top.join(replica.to_string()).join("sessions"))
     }
 
     /// Moves those of the tenant's backends that are new.
@@ -197,7 +203,7 @@ fn put(group: &Path, file: &str, value: impl ToString) -> io::Result<()> {
 }
 
 /// A process that has ended needs no group.
-fn join(group: &Path, pid: u32) -> io::Result<()> {
+pub fn join(group: &Path, pid: u32) -> io::Result<()> {
     put(group, "cgroup.procs", pid)
         .or_else(|error| if process::times(pid).is_none() { Ok(()) } else { Err(error) })
 }

@@ -5,12 +5,17 @@ use std::ops::RangeInclusive;
 /// That of `cpu.weight`.
 const RANGE: RangeInclusive<u64> = 1..=10_000;
 
-/// The weight of each instance from its promise, in thousandths of a processor. Those without one divide what is not
-/// promised, so however many there are, a promise's part of all weights is at least its part of the machine.
-pub fn weights(millicores: u64, promises: &[Option<u64>]) -> Vec<u64> {
-    let rest = millicores.saturating_sub(promises.iter().flatten().sum());
-    let each = rest / promises.iter().filter(|promise| promise.is_none()).count().max(1) as u64;
-    promises.iter().map(|promise| clamp(promise.unwrap_or(each.min(1_000)) / 10)).collect()
+/// Below this an instance would answer its health checks too late.
+const LEAST_UNPROMISED: u64 = 50;
+
+/// The weight of each instance from its promise, in thousandths of a processor like `unpromised`. Those without one
+/// divide that, so a promise's part of all weights is about its part of the machine or more.
+pub fn weights(unpromised: u64, promises: &[Option<u64>]) -> Vec<u64> {
+    let each = unpromised / promises.iter().filter(|promise| promise.is_none()).count().max(1) as u64;
+    promises
+        .iter()
+        .map(|promise| clamp(promise.unwrap_or(each.clamp(LEAST_UNPROMISED, 1_000)) / 10))
+        .collect()
 }
 
 /// Every tenant's results and log pass through the daemon, and so do the heartbeats.
@@ -28,8 +33,8 @@ mod tests {
 
     #[test]
     fn those_without_a_promise_divide_the_rest() {
-        assert_eq!(weights(2_000, &[Some(1_000), Some(250), None, None, None]), [100, 25, 25, 25, 25]);
+        assert_eq!(weights(750, &[Some(1_000), Some(250), None, None, None]), [100, 25, 25, 25, 25]);
         assert_eq!(weights(64_000, &[Some(50), None]), [5, 100]);
-        assert_eq!(weights(1_000, &[Some(2_000), None]), [200, 1]);
+        assert_eq!(weights(0, &[Some(2_000), None]), [200, 5]);
     }
 }

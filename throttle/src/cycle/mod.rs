@@ -25,7 +25,7 @@ pub struct Load {
     pub used: u64,
     /// Nobody is throttled for what he was promised.
     pub promised: u64,
-    /// Throttled only if it is among the heaviest, even above the hard threshold. A machine that holds a mere secondary
+    /// Throttled softly, and only if it is among the heaviest, even above the hard threshold. A machine that holds a mere secondary
     /// must not stop a database that could do without it.
     pub only_if_heavy: bool,
 }
@@ -87,7 +87,12 @@ impl ResourceCycle {
     pub fn step(&mut self, now_ms: u64, pressure: Option<Pressure>, loads: &[Load]) {
         let elapsed =
             self.stepped_ms.replace(now_ms).map_or(self.cycle_ms, |before| now_ms.saturating_sub(before));
-        let weight = u128::from(elapsed.min(self.cycle_ms));
+        // Memory is a level, not a rate: only the present counts.
+        let weight = u128::from(if self.resource == Resource::Memory {
+            self.cycle_ms
+        } else {
+            elapsed.min(self.cycle_ms)
+        });
         let mut known = std::mem::take(&mut self.accounts);
         for load in loads {
             let mut account = known.remove(&load.database).unwrap_or_default();
@@ -95,12 +100,17 @@ impl ResourceCycle {
             account.history = ((u128::from(account.history) * (cycle - weight)
                 + u128::from(load.used) * weight)
                 / cycle) as u64;
-            self.release(&mut account, now_ms, pressure);
+            self.release(&mut account, load, now_ms, pressure);
             self.accounts.insert(load.database, account);
         }
         let Some(pressure) = pressure else { return };
         for (load, share) in self.heaviest(now_ms, pressure, loads) {
-            self.impose(load.database, pressure.level, share, now_ms);
+            self.impose(
+                load.database,
+                if load.only_if_heavy { Level::Soft } else { pressure.level },
+                share,
+                now_ms,
+            );
         }
         if pressure.level == Level::Hard {
             let idle = self.idle_up_to(Level::Hard);
@@ -111,15 +121,22 @@ impl ResourceCycle {
         }
     }
 
-    fn release(&self, account: &mut Account, now_ms: u64, pressure: Option<Pressure>) {
+    fn release(&self, account: &mut Account, load: &Load, now_ms: u64, pressure: Option<Pressure>) {
         let Some(sanction) = &mut account.sanction else { return };
         // Space does not run short again the moment that its users are let go, as a delay returns.
         let is_over = pressure.is_none() && matches!(self.resource, Resource::DataSpace | Resource::Memory);
         let has_served = now_ms >= sanction.since_ms + self.cycle_ms;
-        if is_over && has_served || now_ms >= sanction.until_ms && !pressure.is_some_and(|p| p.is_deep) {
+        let is_hard = !load.only_if_heavy && pressure.is_some_and(|pressure| pressure.level == Level::Hard);
+        // Each trial of whether it has calmed down costs space.
+        let until_ms = match pressure {
+            Some(Pressure { is_deep: true, .. }) if is_hard => u64::MAX,
+            Some(Pressure { is_deep: true, .. }) => sanction.since_ms + (self.cycle_ms << MAX_DOUBLINGS),
+            _ => sanction.until_ms,
+        };
+        if is_over && has_served || now_ms >= until_ms {
             // What it used before says nothing about what it wants now.
             (account.sanction, account.released_ms, account.history) = (None, Some(now_ms), 0);
-        } else if has_served && pressure.is_some_and(|p| p.level == Level::Soft) {
+        } else if has_served && pressure.is_some() && !is_hard {
             sanction.level = Level::Soft;
         }
     }

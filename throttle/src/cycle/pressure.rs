@@ -26,7 +26,7 @@ pub enum Bearable {
 pub struct Pressure {
     pub level: Level,
     pub bearable: Bearable,
-    /// So near to the end that nobody is released to see whether he has calmed down.
+    /// So near to the end that throttling lasts as long as it can.
     pub is_deep: bool,
 }
 

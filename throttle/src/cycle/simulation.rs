@@ -146,7 +146,27 @@ fn above_the_hard_threshold_only_the_idle_and_the_promised_are_spared() {
     cycle.step(0, Pressure::of_space(1, Thresholds { soft: 15, hard: 5 }, None), &loads);
     let throttled: Vec<_> =
         cycle.sanctions().map(|(database, sanction)| (database.0, sanction.level)).collect();
-    assert_eq!(throttled, [(1, Level::Hard), (4, Level::Hard)]);
+    assert_eq!(throttled, [(1, Level::Hard), (4, Level::Soft)]);
+}
+
+#[test]
+fn a_shortage_of_memory_is_laid_to_who_has_most_now() {
+    let mut cycle = ResourceCycle::new(Resource::Memory, CYCLE_MS);
+    let loads = |uses: [u64; 2]| {
+        [0, 1].map(|at| Load {
+            database: DatabaseId(at),
+            used: uses[at as usize] * MB,
+            promised: 0,
+            only_if_heavy: false,
+        })
+    };
+    (0..30).for_each(|second| cycle.step(second * 1_000, None, &loads([2_000, 0])));
+    cycle.step(
+        30_000,
+        Pressure::of_memory(7, Thresholds { soft: 10, hard: 5 }, None),
+        &loads([2_000, 8_000]),
+    );
+    assert_eq!(Vec::from_iter(cycle.sanctions().map(|(database, _)| database.0)), [1]);
 }
 
 #[test]

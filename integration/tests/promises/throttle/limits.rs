@@ -50,6 +50,13 @@ pub async fn memory_and_files(tenant: &Tenant<'_>) -> anyhow::Result<()> {
         .await?;
     }
     expect_sqlstate(earlier.value("SET temp_file_limit = -1").await, "42501", "raising it")?;
+    // With its caches at the kernel's limit, PostgreSQL could not even abort, and would panic.
+    let migration = "DO $$ BEGIN FOR i IN 1..2500 LOOP \
+        EXECUTE format('CREATE TABLE h%s (id serial PRIMARY KEY, a text, b text, c timestamptz DEFAULT now())', i); END LOOP; END $$";
+    tenant.set("session_memory = '16MB'").await?;
+    let session = tenant.ports[1].session().await?;
+    Refusal::expect(session.value(migration).await, "53200", "session-memory")?;
+    session.run("SELECT 1").await?;
     tenant.set("sessions = 99").await?;
     for sql in [GREEDY, SPILLS] {
         wait::until("the limit is lifted", LIMIT, async || Ok(earlier.value(sql).await)).await?;
@@ -86,6 +93,14 @@ pub async fn rates(tenant: &Tenant<'_>) -> anyhow::Result<()> {
         ensure!(session.rows("SELECT repeat('x', 1024) FROM generate_series(1, 3072)").await?.len() == 3072);
         ensure!(began.elapsed() > Duration::from_secs(1), "3 MB of results in {:?}", began.elapsed());
     }
+    // A pooled session's results count too, however small each is.
+    tenant.pool("transaction").await?;
+    let (session, began) = (tenant.ports[0].session().await?, Instant::now());
+    for _ in 0..600 {
+        session.run("SELECT repeat('x', 4096)").await?;
+    }
+    ensure!(began.elapsed() > Duration::from_secs(1), "2.4 MB of results in {:?}", began.elapsed());
+    tenant.pool("session").await?;
     for resource in ["log-rate", "output-rate"] {
         tenant
             .until(resource, |row| row.number::<u64>("incidents").is_ok_and(|count| count > Some(0)))

@@ -42,6 +42,15 @@ pub async fn filling_disks(tenant: &Tenant<'_>) -> anyhow::Result<()> {
         noisy.run("TRUNCATE bulk").await?;
     }
     ensure!(pids().await? == before, "an instance ended");
+
+    // Somebody else has filled the disk beyond its hard threshold. A database that must stop writing there moves on.
+    let _filler = DiskFiller::leave(&tenant.cluster.node("n1")?.data_dir, 40 << 20)?;
+    let grow = "INSERT INTO notes SELECT generate_series(1, 300)";
+    let refused =
+        wait::until("a refusal", LIMIT, async || Ok(quiet.rows(grow).await.err().ok_or("it wrote"))).await?;
+    ensure!(Refusal::of(&refused)?.code == 514, "{refused:?}");
+    wait::until("it writes elsewhere", LIMIT, async || Ok(quiet.rows(grow).await)).await?;
+    ensure!(tenant.admin.database("quiet.quiet").await?.primary()?.node != "n1");
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use futures::{SinkExt, TryStreamExt};
 use quorate_integration::sql::expect_sqlstate;
 use quorate_integration::throttling::{Refusal, move_primary};
-use quorate_integration::{DEMO_DATABASE, Endpoint, TestSession, driver, wait};
+use quorate_integration::{AdminClient, DEMO_DATABASE, Endpoint, TestSession, driver, wait};
 use tokio_postgres::Statement;
 
 const SCHEMA: &str = "CREATE TABLE big (pad text); CREATE TABLE t AS SELECT generate_series(1, 1000) AS id; \
@@ -13,7 +13,7 @@ const SCHEMA: &str = "CREATE TABLE big (pad text); CREATE TABLE t AS SELECT gene
     CREATE FUNCTION writes() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (-1) RETURNING id'; \
     CREATE VIEW hides AS SELECT writes(); \
     CREATE PROCEDURE escapes() LANGUAGE plpgsql AS 'BEGIN COMMIT; INSERT INTO t VALUES (-1); END'";
-const WRITES: [&str; 13] = [
+const WRITES: [&str; 14] = [
     "INSERT INTO t VALUES (-1)",
     "UPDATE t SET id = -1",
     "CREATE TABLE u ()",
@@ -22,6 +22,7 @@ const WRITES: [&str; 13] = [
     "SELECT 1 AS id INTO u",
     "WITH x AS (INSERT INTO t VALUES (-1) RETURNING id) SELECT * FROM x",
     "EXPLAIN ANALYZE INSERT INTO t VALUES (-1)",
+    "EXPLAIN ANALYZE CREATE TABLE u AS SELECT 1",
     "DELETE FROM t WHERE id = writes()",
     "DO 'BEGIN INSERT INTO t VALUES (-1); END'",
     "CALL escapes()",
@@ -73,6 +74,9 @@ impl Client {
             expect_sqlstate(session.rows("INSERT INTO t VALUES (-1)").await, "25P02", "going on")?;
             session.run("ROLLBACK").await?;
         }
+        session.run("BEGIN").await?;
+        session.run("DECLARE late CURSOR WITH HOLD FOR SELECT writes()").await?;
+        ensure!(session.rows("COMMIT").await.is_err(), "a cursor wrote at the commit");
         Ok(())
     }
 
@@ -83,6 +87,9 @@ impl Client {
             anyhow::Ok(session.client.query_one("SELECT count(*) FROM t", &[]).await?.get::<_, i64>(0))
         };
         let before = count().await?;
+        for _ in 0..2 {
+            session.run("SELECT 'no transaction stays open'").await?;
+        }
         ensure!(session.client.execute(delete, &[]).await? == 1);
         for sql in [
             "BEGIN",
@@ -112,7 +119,27 @@ impl Client {
     }
 }
 
-pub async fn run(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+/// What a mode adds to a session's messages, on any major.
+pub async fn holds(admin: &AdminClient, port: &Endpoint) -> anyhow::Result<()> {
+    let session = port.session().await?;
+    session.run(SCHEMA).await?;
+    session.run("CREATE TABLE harmless_copy AS SELECT * FROM harmless").await?;
+    session.run("INSERT INTO big SELECT repeat('x', 1000) FROM generate_series(1, 10000)").await?;
+    let client = Client::of(port).await?;
+    admin.rows("ALTER DATABASE demo.app SET (storage = '16MB')").await?;
+    wait::until("the quota", LIMIT, async || {
+        Ok(over_quota(session.rows("INSERT INTO t SELECT 1 WHERE false").await))
+    })
+    .await?;
+    client.cannot_write().await?;
+    client.reads_and_deletes().await?;
+    admin.rows("ALTER DATABASE demo.app RESET ALL").await?;
+    wait::until("its end", LIMIT, async || Ok(session.rows("INSERT INTO t SELECT 1 WHERE false").await))
+        .await?;
+    session.run("DROP TABLE big, t, harmless_copy CASCADE").await
+}
+
+pub(super) async fn run(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     tenant.set("storage = '24MB'").await?;
     let first = tenant.ports[1].session().await?;
     first.run(SCHEMA).await?;

@@ -90,8 +90,15 @@ impl CreateDatabase {
         if !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none()) {
             return Ok((anywhere, None));
         }
-        let (major, mut nodes) = place_on_tested_major(map, &usable, &scarce, COPIES)
+        let (mut major, mut nodes) = place_on_tested_major(map, &usable, &scarce, COPIES)
             .ok_or_else(|| self.no_major(map, &usable))?;
+        if !nodes.iter().any(|node| has_room(*node, true)) {
+            scarce.extend(usable.iter().filter(|node| !has_room(**node, true)));
+            let again = place_on_tested_major(map, &usable, &scarce, COPIES);
+            (major, nodes) = again
+                .filter(|(_, nodes)| nodes.iter().all(|node| has_room(*node, false)))
+                .unwrap_or((major, nodes));
+        }
         if let Some(at) = nodes.iter().position(|node| has_room(*node, true)) {
             nodes.swap(0, at);
         }

@@ -43,7 +43,7 @@ const COLUMNS: &[Column] = &[
         "cgroup v1 or cgroup v2, or why `cpu` and `cpu_max` have no effect there. NULL without a report.",
     ),
     text("promised", "The processors and storage that objectives promise there, and what it has."),
-    text("busy", "Why its `/healthz` says busy, or NULL."),
+    text("busy", "Which resource is beyond its hard threshold, or NULL."),
 ];
 
 #[derive(Debug)]

@@ -1,6 +1,8 @@
 //! Measures a replica's processes, limits their memory and temporary files, and interrupts those that must stop.
 
+use super::memory::MemoryWatch;
 use super::{PACE, Round, Watched};
+use crate::governor::files::trim_log;
 use crate::governor::victims::{self, Growth, Transactions};
 use quorate_clock::unix_ms;
 use quorate_model::{Objective, Term};
@@ -14,6 +16,8 @@ use tokio::time::Instant;
 /// While statements run that began before the mode: shortly after it began, and later.
 const ONSET_PACE: Duration = Duration::from_millis(10);
 const STRAGGLER_PACE: Duration = Duration::from_millis(100);
+/// Of the backends' memory. Caches, whose exhaustion PostgreSQL does not survive, grow by far less than the reserve in it.
+const MEMORY_PACE: Duration = Duration::from_millis(200);
 /// A restricted database may grow by this much, as its maps do when rows are deleted.
 const HARMLESS_GROWTH: u64 = 1 << 20;
 
@@ -27,8 +31,7 @@ pub struct BackendWatch {
     read_bytes: Option<u64>,
     /// Log, output and logins as of the last full step.
     totals: [u64; 3],
-    /// The backends whose memory is limited, and to what.
-    limited: BTreeMap<u32, u64>,
+    memory: MemoryWatch,
     transactions: Transactions,
     /// When the mode began, and the database's size when it was last looked at.
     restricted: Option<(Instant, u64)>,
@@ -84,12 +87,17 @@ impl BackendWatch {
         let is_needed = round.attention.has_objectives
             || round.attention.memory
             || !objective.is_empty()
-            || !self.limited.is_empty();
+            || self.memory.is_in_use();
         let is_due = self.stepped.is_none_or(|(at, before)| at.elapsed() >= PACE || before != objective);
         if is_needed && is_due {
             self.observe(watched, round, postmaster).await;
+        } else if round.gate.sessions() > 0
+            && self.memory.is_exceeded(postmaster).await
+            && let Some(activity) = self.activity(round, false).await
+        {
+            self.limit_memory(round, postmaster, &activity.backends).await;
         }
-        pause
+        if self.memory.is_in_use() { pause.min(MEMORY_PACE) } else { pause }
     }
 
     async fn enforce_mode(&mut self, watched: &Watched, round: &Round) -> Duration {
@@ -103,8 +111,9 @@ impl BackendWatch {
         if goes_on || files.database < size || size == 0 {
             self.restricted = Some((began, files.database));
         }
-        let spilling = (verdict.resource == Resource::DataSpace && files.temp > HARMLESS_GROWTH)
-            .then_some(&files.spilling);
+        // Temporary files do not reach a secondary's disk.
+        let fills_own_disk = round.verdicts.iter().any(|verdict| verdict.resource == Resource::DataSpace);
+        let spilling = (fills_own_disk && files.temp > HARMLESS_GROWTH).then_some(&files.spilling);
         let (busy, stragglers) = round.gate.requests();
         if stragglers > 0 || busy > 0 && (goes_on || spilling.is_some() || verdict.mode == Mode::Nothing) {
             let backends = self.activity(round, false).await.unwrap_or_default().backends;
@@ -126,8 +135,12 @@ impl BackendWatch {
     async fn observe(&mut self, watched: &Watched, round: &Round, postmaster: u32) {
         let (objective, allowance) = (round.tenant.objective, &round.gate.allowance);
         let with_memory = round.attention.memory || objective.get(Term::SessionMemory).is_some();
-        let Ok(now) = tokio::task::spawn_blocking(move || Processes::of(postmaster, with_memory)).await
-        else {
+        let log = watched.instance.paths().log.clone();
+        let look = move || {
+            trim_log(&log);
+            Processes::of(postmaster, with_memory)
+        };
+        let Ok(now) = tokio::task::spawn_blocking(look).await else {
             return;
         };
         let before = self.stepped.replace((Instant::now(), objective));
@@ -157,9 +170,14 @@ impl BackendWatch {
             read = activity
                 .read_bytes
                 .saturating_sub(self.read_bytes.replace(activity.read_bytes).unwrap_or(u64::MAX));
-            self.limit_memory(round, &activity.backends);
-            self.limit_transactions(round, &activity.backends, &now, if before.is_some() { log } else { 0 })
-                .await;
+            self.limit_memory(round, postmaster, &activity.backends).await;
+            self.limit_transactions(
+                round,
+                &activity.backends,
+                &now,
+                (if before.is_some() { log } else { 0 }, spent_ms),
+            )
+            .await;
             let verdict = round.verdicts.iter().find(|verdict| verdict.resource == Resource::Memory);
             if let Some(verdict) = verdict.filter(|_| round.attention.is_short_of_memory)
                 && let Some(victim) = victims::of_memory(&activity.backends, &now.memory)
@@ -185,7 +203,7 @@ impl BackendWatch {
                 (Resource::Logins, logins),
             ];
             usage.shown.extend(rates.map(|(resource, amount)| (resource, per_second(amount))));
-            usage.shown.insert(Resource::Memory, largest);
+            usage.shown.insert(Resource::SessionMemory, largest);
             for resource in [Resource::TransactionAge, Resource::TransactionLog, Resource::TransactionLocks] {
                 usage.shown.insert(resource, self.transactions.largest.get(&resource).copied().unwrap_or(0));
             }
@@ -193,26 +211,31 @@ impl BackendWatch {
         self.cpu_ms = now.cpu_ms;
     }
 
-    /// The gate limits a new backend at once. This reaches older ones, and parallel workers.
-    fn limit_memory(&mut self, round: &Round, backends: &[BackendActivity]) {
-        let (limit, known) =
-            (round.tenant.objective.get(Term::SessionMemory), std::mem::take(&mut self.limited));
-        // Only the gate may have limited a backend, so once a limit is lifted all are reset.
-        for pid in backends.iter().map(|backend| backend.pid).filter(|_| limit.is_some() || !known.is_empty())
-        {
-            if (limit.is_none() || known.get(&pid).copied() != limit)
-                && let Err(error) = process::limit_memory(pid, limit)
-                && process::times(pid).is_some()
-            {
-                self.log_fault(round, "session_memory is not applied", &error);
-            }
+    async fn limit_memory(&mut self, round: &Round, postmaster: u32, backends: &[BackendActivity]) {
+        let limit = round.tenant.objective.get(Term::SessionMemory);
+        // A process that has only just started may be a backend that the observation has missed.
+        let is_other =
+            |pid: &u32| self.cpu_ms.contains_key(pid) && backends.iter().all(|backend| backend.pid != *pid);
+        self.memory.spared = process::children(postmaster).into_iter().filter(is_other).collect();
+        let (victims, outcome) = self.memory.step(limit, backends);
+        if let Err(error) = outcome {
+            self.log_fault(round, "session_memory is not applied", &error);
         }
-        // The entry for no process keeps the limit in mind while there is no backend.
-        self.limited.extend(
-            limit
-                .into_iter()
-                .flat_map(|limit| backends.iter().map(|b| b.pid).chain([0]).map(move |pid| (pid, limit))),
-        );
+        for how in [Interruption::Cancel, Interruption::Terminate] {
+            let reached = |size| {
+                round.gate.allowance.reached(
+                    Resource::SessionMemory,
+                    Level::Hard,
+                    (size, limit.unwrap_or(0)),
+                    unix_ms(),
+                )
+            };
+            let chosen = victims
+                .iter()
+                .filter(|victim| victim.2 == how)
+                .map(|(backend, size, _)| ((*backend).clone(), reached(*size)));
+            self.interrupt(round, chosen.collect(), how).await;
+        }
     }
 
     async fn limit_transactions(
@@ -220,7 +243,7 @@ impl BackendWatch {
         round: &Round,
         backends: &[BackendActivity],
         now: &Processes,
-        log_bytes: u64,
+        (log_bytes, spent_ms): (u64, u64),
     ) {
         let allowance = &round.gate.allowance;
         if allowance.log.rate().is_some() {
@@ -229,7 +252,10 @@ impl BackendWatch {
         let spent = |pid: u32| {
             Some((pid, now.cpu_ms.get(&pid)?.saturating_sub(self.cpu_ms.get(&pid).copied().unwrap_or(0))))
         };
-        let cpu_ms = backends.iter().filter_map(|backend| spent(backend.pid)).collect();
+        let mut cpu_ms: BTreeMap<u32, u64> =
+            backends.iter().filter_map(|backend| spent(backend.pid)).collect();
+        // Vacuums and backends that have ended wrote some of the log.
+        cpu_ms.insert(0, spent_ms.saturating_sub(cpu_ms.values().sum()));
         let excesses = self.transactions.step(&round.tenant.objective, backends, log_bytes, &cpu_ms);
         for how in [Interruption::Cancel, Interruption::Terminate] {
             let victims = excesses.iter().filter(|excess| excess.how == how).map(|excess| {

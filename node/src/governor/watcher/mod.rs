@@ -1,6 +1,7 @@
 //! Watches one replica: its log, its files and its backends, each as often as its nearest limit needs.
 
 mod backends;
+mod memory;
 mod size;
 
 use super::board::{Board, Round, Tenant, Usage};

@@ -22,6 +22,7 @@ const LOG_GROWS_FOR: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub struct SizeWatch {
     measured: Option<(Instant, Option<Lsn>)>,
+    was_complete: bool,
     took: Duration,
     bytes_per_ms: u64,
     log_grew: Option<Instant>,
@@ -76,8 +77,9 @@ impl SizeWatch {
         };
         let before = std::mem::replace(&mut *watched.files.lock(), now.clone());
         let (mut grown, last) = (0, self.measured.replace((Instant::now(), position)));
+        let was_complete = std::mem::replace(&mut self.was_complete, watched.instance.is_complete());
         // A copy that is being built grows without its tenant's doing.
-        if let Some((at, _)) = last.filter(|_| watched.instance.is_complete()) {
+        if let Some((at, _)) = last.filter(|_| was_complete) {
             grown = (now.database + now.temp).saturating_sub(before.database + before.temp);
             let rate =
                 now.database.saturating_sub(before.database) / (at.elapsed().as_millis() as u64).max(1);

@@ -1,0 +1,106 @@
+//! Relieves a machine that is beyond a hard threshold, as far as the other nodes can take over.
+
+use super::board::Board;
+use super::exchange;
+use quorate_clock::unix_ms;
+use quorate_model::disk::replica_disk;
+use quorate_model::{Command, DiskState, NodeId};
+use quorate_partition_map::MapHandle;
+use quorate_reconfig_agent::protocol::ask_disks;
+use quorate_throttle::{Level, Resource};
+use quorate_transport::Peers;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const PACE: Duration = Duration::from_secs(1);
+const DEADLINE: Duration = Duration::from_millis(500);
+/// A primary that its disk has kept from writing for so many cycles moves to another.
+const CYCLES_TO_MOVE: u64 = 3;
+
+pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, busy: watch::Sender<Option<String>>) {
+    let signal = async {
+        loop {
+            tokio::time::sleep(PACE).await;
+            let mut why = board.condition().1;
+            if why.is_some() {
+                let reports = exchange::ask(&peers, &map.last_known(), false, DEADLINE).await;
+                let overloaded =
+                    reports.into_iter().map(|(node, report)| (node, report.busy.is_some())).collect();
+                why = why.filter(|_| may_say_busy(board.node, &overloaded));
+            }
+            busy.send_if_modified(|said| std::mem::replace(said, why.clone()) != why);
+        }
+    };
+    let moves = async {
+        loop {
+            tokio::time::sleep(Duration::from_secs(board.config.cycle_s)).await;
+            move_primaries(&board, &map, &peers).await;
+        }
+    };
+    tokio::join!(signal, moves);
+}
+
+/// One tenant's load reaches several machines, and a balancer must be left at least half of the nodes.
+fn may_say_busy(node: NodeId, overloaded: &BTreeMap<NodeId, bool>) -> bool {
+    overloaded.range(..node).filter(|(_, is_so)| **is_so).count() < overloaded.len() / 2
+}
+
+/// Throttling keeps the disk from ever becoming full, which would have moved them.
+async fn move_primaries(board: &Board, map: &MapHandle, peers: &Peers) {
+    let (now_ms, known) = (unix_ms(), map.last_known());
+    let mut stopped = board.views(now_ms);
+    stopped.retain(|view| {
+        let mut verdicts = view
+            .verdicts
+            .iter()
+            .filter(|verdict| verdict.resource == Resource::DataSpace && verdict.level == Level::Hard);
+        view.tenant.is_primary
+            && verdicts.any(|verdict| now_ms >= verdict.since_ms + CYCLES_TO_MOVE * board.config.cycle_ms())
+    });
+    if stopped.is_empty() {
+        return;
+    }
+    let disks = ask_disks(peers, &known, DEADLINE).await;
+    let has_room = |node: &NodeId| {
+        let disk = disks
+            .get(node)
+            .and_then(|disks| replica_disk(disks))
+            .filter(|disk| disk.state == DiskState::Healthy);
+        disk.is_some_and(|disk| {
+            disk.free_bytes > super::judge::disk_thresholds(&board.config, disk.total_bytes).soft
+        })
+    };
+    for record in stopped.iter().filter_map(|view| known.databases.get(&view.tenant.database)) {
+        let Some(to) = record.current.voters.iter().filter_map(|voter| record.node_of(*voter)).find(has_room)
+        else {
+            continue;
+        };
+        // A refusal, as while another operation runs, is tried again in the next cycle.
+        if map.propose(Command::BeginSwitchover { database: record.id, to: Some(to), now_ms }).await.is_ok() {
+            tracing::warn!(database = known.full_name(record), %to, "switching over, because the disk here is nearly full");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn at_most_half_of_the_nodes_say_busy() {
+        let saying = |overloaded: &[bool]| {
+            let all: BTreeMap<NodeId, bool> = (1..).map(NodeId).zip(overloaded.iter().copied()).collect();
+            Vec::from_iter(
+                all.iter()
+                    .filter(|(node, is_so)| **is_so && may_say_busy(**node, &all))
+                    .map(|(node, _)| node.0),
+            )
+        };
+        assert_eq!(
+            [saying(&[true; 5]), saying(&[false, false, true]), saying(&[true])],
+            [vec![1, 2], vec![3], vec![]]
+        );
+    }
+}
