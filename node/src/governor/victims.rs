@@ -5,8 +5,9 @@ use quorate_proxy::{BackendActivity, Interruption};
 use quorate_throttle::{Mode, Resource};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A younger transaction is about to end anyway.
-const GRACE_MS: u64 = 10;
+/// A younger transaction is left to end by itself, because a cancel may meet its commit. A quota cannot wait as long.
+const GRACE_MS: u64 = 250;
+const QUOTA_GRACE_MS: u64 = 10;
 /// Ending a smaller session would not help the machine.
 const LEAST_MEMORY: u64 = 64 << 20;
 
@@ -15,6 +16,7 @@ const LEAST_MEMORY: u64 = 64 << 20;
 pub struct Growth<'a> {
     /// The database grows although its new statements are restricted, as by a trigger on DELETE.
     pub goes_on: bool,
+    pub is_over_quota: bool,
     /// Backends with temporary files, if those matter.
     pub spilling: Option<&'a BTreeSet<u32>>,
 }
@@ -31,7 +33,10 @@ pub fn of_mode<'a>(
         let is_allowed = backend.is_restricted || mode == Mode::NoInsertUpdate && backend.frees_space;
         let writes = backend.has_written && (goes_on || !is_allowed);
         let spills = growth.spilling.is_some_and(|pids| pids.contains(&backend.pid)) && !backend.is_vacuum;
-        let runs = backend.is_active && backend.transaction.is_some_and(|(_, age)| age >= GRACE_MS);
+        let runs = backend.is_active
+            && backend
+                .transaction
+                .is_some_and(|(_, age)| age >= if growth.is_over_quota { QUOTA_GRACE_MS } else { GRACE_MS });
         mode != Mode::None && runs && (writes || spills || mode == Mode::Nothing)
     };
     backends.iter().filter(is_victim).collect()
@@ -155,7 +160,11 @@ mod tests {
         let mut backends = [1, 2, 3, 4].map(|pid| backend(pid, 100, pid != 4, pid != 2));
         backends[2].frees_space = true;
         let victims = |mode, goes_on| {
-            Vec::from_iter(of_mode(mode, Growth { goes_on, spilling: None }, &backends).iter().map(|b| b.pid))
+            Vec::from_iter(
+                of_mode(mode, Growth { goes_on, is_over_quota: true, spilling: None }, &backends)
+                    .iter()
+                    .map(|b| b.pid),
+            )
         };
         assert_eq!(victims(Mode::NoInsertUpdate, false), [1]);
         assert_eq!(victims(Mode::NoInsertUpdate, true), [1, 3]);

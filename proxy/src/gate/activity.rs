@@ -140,7 +140,7 @@ impl Gate {
         const SQL: &str = "SELECT CASE WHEN $3 THEN pg_terminate_backend(pid) ELSE pg_cancel_backend(pid) END \
             FROM unnest($1, $2) AS victim (pid, began) JOIN pg_stat_activity USING (pid) \
             WHERE coalesce((extract(epoch FROM xact_start) * 1e6)::int8, 0) = began \
-                AND coalesce(wait_event, '') !~* '^(SyncRep|WalSync|WalWrite)$'";
+                AND coalesce(wait_event, '') !~* '^(SyncRep|Wal)'";
         let Ok(OpenGate { generation, socket, .. }) = self.passing() else { return Ok(()) };
         let terminates = how == Interruption::Terminate;
         let (mut pids, mut began, mut begin_nothing) = (Vec::new(), Vec::new(), Vec::new());

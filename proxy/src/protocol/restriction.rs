@@ -75,8 +75,6 @@ pub struct Restriction {
     is_flushed: bool,
     /// What was sent ahead of the Query that waits.
     prepared_query: Option<Treatment>,
-    /// A Sync follows the current message.
-    owes_sync: bool,
     /// The rest of a large message, and whether it is dropped.
     left: (usize, bool),
     /// Parsed in this request, and the unnamed one.
@@ -97,7 +95,6 @@ impl Restriction {
             is_copying: false,
             is_flushed: false,
             prepared_query: None,
-            owes_sync: false,
             left: (0, false),
             statements: HashMap::new(),
             portals: HashMap::new(),
@@ -115,9 +112,7 @@ impl Restriction {
 
     /// Whether replies to added messages are outstanding.
     pub fn hides_replies(&self) -> bool {
-        self.unanswered
-            .iter()
-            .any(|message| matches!(message, Unanswered::Added | Unanswered::Request(Treatment::ReadOnly)))
+        self.unanswered.contains(&Unanswered::Added)
     }
 
     /// Takes as many of these bytes as may go now, and returns how many. They end inside a message only if that is too
@@ -132,9 +127,6 @@ impl Restriction {
                 self.out.extend_from_slice(if is_dropped { &[] } else { &rest[..part] });
                 (self.left.0, taken) = (left - part, taken + part);
                 continue;
-            }
-            if left == 0 && std::mem::take(&mut self.owes_sync) {
-                message(&mut self.out, b'S', |_| {});
             }
             let Ok(Some(header)) = peek(rest) else { return taken };
             let body = &rest[HEADER_BYTES..header.total.min(rest.len())];
@@ -236,9 +228,6 @@ impl Restriction {
         }
         self.statements.remove(&b""[..]);
         self.unanswered.push_back(Unanswered::Request(treatment));
-        // From PostgreSQL 18 on, what was added opens an implicit block that only a Sync ends.
-        self.owes_sync = treatment == Treatment::ReadOnly;
-        self.unanswered.extend(self.owes_sync.then_some(Unanswered::Request(Treatment::Untouched)));
         Some(treatment != Treatment::Refused)
     }
 
@@ -310,16 +299,20 @@ impl Restriction {
     /// Must see each of the server's messages once.
     pub fn on_reply(&mut self, tag: u8, body: &[u8]) -> ReplyFate {
         match (tag, self.unanswered.front().copied()) {
-            // The client gets that of the added Sync.
-            (b'Z', Some(Unanswered::Request(Treatment::ReadOnly))) => {
-                self.unanswered.pop_front();
+            // From PostgreSQL 18 on, what was added ahead of a Query opens an implicit block. Only a Sync ends that, and
+            // commits only after a message that starts a command.
+            (b'Z', Some(Unanswered::Request(Treatment::ReadOnly))) if body == b"T" && self.status == b'I' => {
+                self.unanswered.clear();
+                self.add(b"");
+                message(&mut self.out, b'S', |_| {});
+                self.unanswered.push_back(Unanswered::Request(Treatment::Untouched));
                 return ReplyFate::Hide;
             }
             (b'Z', _) => self.on_ready(body.first().copied().unwrap_or(b'I')),
             (b'E', front) if !is_fatal(body) => return self.on_error(front, body),
             // SET LOCAL warns outside a block.
             (b'N', Some(Unanswered::Added)) if field(body, b'C') == Some(b"25P01") => return ReplyFate::Hide,
-            (b'1' | b'2' | b'3' | b'C', Some(Unanswered::Added)) => {
+            (b'1' | b'2' | b'3' | b'C' | b'I', Some(Unanswered::Added)) => {
                 self.unanswered.pop_front();
                 return ReplyFate::Hide;
             }

@@ -3,6 +3,7 @@
 use super::{LIMIT, Tenant};
 use anyhow::{Context, ensure};
 use quorate_integration::disks::DiskFiller;
+use quorate_integration::sql::sqlstate;
 use quorate_integration::throttling::{Refusal, create_tenant};
 use quorate_integration::{TestSession, driver, wait};
 
@@ -11,8 +12,10 @@ const BULK: &str = "INSERT INTO bulk SELECT repeat('x', 1000) FROM generate_seri
 /// Writes until it is refused, and returns how often it succeeded.
 async fn write_until_refused(session: &TestSession) -> anyhow::Result<(u64, Refusal)> {
     for written in 0.. {
-        if let Err(error) = session.rows(BULK).await {
-            return Ok((written, Refusal::of(&error)?));
+        match session.rows(BULK).await {
+            // A cancel that meets a commit leaves it committed.
+            Err(error) if sqlstate(&error) != Some("40003") => return Ok((written, Refusal::of(&error)?)),
+            _ => {}
         }
     }
     unreachable!()

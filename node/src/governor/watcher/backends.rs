@@ -117,7 +117,11 @@ impl BackendWatch {
         let (busy, stragglers) = round.gate.requests();
         if stragglers > 0 || busy > 0 && (goes_on || spilling.is_some() || verdict.mode == Mode::Nothing) {
             let backends = self.activity(round, false).await.unwrap_or_default().backends;
-            let victims = victims::of_mode(verdict.mode, Growth { goes_on, spilling }, &backends);
+            let victims = victims::of_mode(
+                verdict.mode,
+                Growth { goes_on, is_over_quota: verdict.resource == Resource::DatabaseSize, spilling },
+                &backends,
+            );
             self.interrupt(
                 round,
                 victims.into_iter().map(|victim| (victim.clone(), verdict.clone())).collect(),

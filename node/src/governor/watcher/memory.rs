@@ -10,8 +10,19 @@ use std::io;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A backend that has not shrunk this long after its cancel holds the memory in its caches, and is ended.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// A backend that stays beyond the limit while idle holds the memory in its caches, and is replaced. Its session's state
+/// is known by then.
+const IDLE_PATIENCE: Duration = Duration::from_millis(500);
+/// One that goes on growing catches its cancels.
+const ACTIVE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A backend beyond the limit.
+#[derive(Clone, Copy)]
+struct Oversized {
+    since: Instant,
+    was_active: Instant,
+    size: u64,
+}
 
 #[derive(Default)]
 pub struct MemoryWatch {
@@ -19,7 +30,7 @@ pub struct MemoryWatch {
     limited: BTreeSet<u32>,
     /// The postmaster's children that are not the tenant's.
     pub spared: BTreeSet<u32>,
-    over_since: BTreeMap<u32, Instant>,
+    oversized: BTreeMap<u32, Oversized>,
 }
 
 impl MemoryWatch {
@@ -47,13 +58,13 @@ impl MemoryWatch {
         backends: &'a [BackendActivity],
     ) -> (Vec<(&'a BackendActivity, u64, Interruption)>, io::Result<()>) {
         let has_changed = std::mem::replace(&mut self.limit, limit) != limit;
-        let (limited, over_since) = (std::mem::take(&mut self.limited), std::mem::take(&mut self.over_since));
+        let (limited, oversized) = (std::mem::take(&mut self.limited), std::mem::take(&mut self.oversized));
         let (mut victims, mut outcome) = (Vec::new(), Ok(()));
         for backend in backends.iter().filter(|_| has_changed || limit.is_some()) {
             let pid = backend.pid;
             let Some(size) = process::data_bytes(pid) else { continue };
             let is_over = limit.is_some_and(|limit| size > limit);
-            if has_changed || is_over || over_since.contains_key(&pid) || !limited.contains(&pid) {
+            if has_changed || is_over || oversized.contains_key(&pid) || !limited.contains(&pid) {
                 outcome = outcome.and(
                     process::limit_memory(pid, limit)
                         .or_else(|error| process::times(pid).map_or(Ok(()), |_| Err(error))),
@@ -61,15 +72,20 @@ impl MemoryWatch {
             }
             self.limited.insert(pid);
             if is_over {
-                let since = *self
-                    .over_since
-                    .entry(pid)
-                    .or_insert(over_since.get(&pid).copied().unwrap_or_else(Instant::now));
-                victims.push((
-                    backend,
-                    size,
-                    if since.elapsed() < PATIENCE { Interruption::Cancel } else { Interruption::Terminate },
-                ));
+                let now = Instant::now();
+                let before = oversized.get(&pid).copied().unwrap_or(Oversized {
+                    since: now,
+                    was_active: now,
+                    size: 0,
+                });
+                let was_active = if backend.is_active { now } else { before.was_active };
+                self.oversized.insert(pid, Oversized { was_active, size, ..before });
+                let grows = backend.is_active && size > before.size;
+                if now - was_active >= IDLE_PATIENCE || grows && now - before.since >= ACTIVE_PATIENCE {
+                    victims.push((backend, size, Interruption::Terminate));
+                } else if grows {
+                    victims.push((backend, size, Interruption::Cancel));
+                }
             }
         }
         (victims, outcome)
