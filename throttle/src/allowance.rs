@@ -14,6 +14,8 @@ const INCIDENT_GAP_MS: u64 = 10_000;
 /// Statements of its own for each promised processor.
 const SHARE_PER_CORE: u64 = 16;
 const LEAST_SHARE: u64 = 4;
+/// More than one, so that a writer who waits for a lock does not stop all others.
+const PACED_WRITERS: u32 = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
@@ -33,6 +35,8 @@ pub struct Allowance {
     limited: AtomicBool,
     mode: AtomicU8,
     pub lane: Arc<Lane>,
+    /// For writers while the log is ahead of its rate.
+    pub writers: Arc<Lane>,
     pub log: RateBudget,
     pub output: RateBudget,
     logins: RateBudget,
@@ -53,6 +57,7 @@ impl Allowance {
             limited: AtomicBool::new(false),
             mode: AtomicU8::new(0),
             lane: workers.lane(),
+            writers: workers.lane(),
             log: RateBudget::new(100),
             output: RateBudget::new(100),
             logins: RateBudget::new(1_000),
@@ -74,6 +79,7 @@ impl Allowance {
         let most =
             objective.get(Term::ActiveStatements).into_iter().chain(is_narrowed.then_some(share)).min();
         self.lane.set_limits(terms.tenant, most.map(|most| (share as u32, most as u32)));
+        self.writers.set_limits(terms.tenant, Some((PACED_WRITERS, PACED_WRITERS)));
         self.log.set_rate(objective.get(Term::LogRate));
         self.output.set_rate(objective.get(Term::OutputRate));
         self.logins.set_rate(objective.get(Term::LoginsPerSecond));

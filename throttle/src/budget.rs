@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const SECOND: u64 = 1_000_000_000;
 /// Debt beyond this is forgiven, so that one huge statement does not stop a database for hours.
 const MAX_DEBT: u64 = 30 * SECOND;
+const STRAIN: u64 = SECOND / 2;
 
 /// Times are nanoseconds from any fixed instant.
 #[derive(Debug)]
@@ -14,13 +15,15 @@ pub struct RateBudget {
     /// How much time's allowance an idle user may spend at once.
     burst: u64,
     paid_until: AtomicU64,
+    /// The end of the latest debt.
+    owed_until: AtomicU64,
     total: AtomicU64,
 }
 
 impl RateBudget {
     pub fn new(burst_ms: u64) -> RateBudget {
-        let (per_second, paid_until, total) = Default::default();
-        RateBudget { per_second, burst: burst_ms * 1_000_000, paid_until, total }
+        let (per_second, paid_until, owed_until, total) = Default::default();
+        RateBudget { per_second, burst: burst_ms * 1_000_000, paid_until, owed_until, total }
     }
 
     /// A change of the rate forgives the debt.
@@ -28,6 +31,7 @@ impl RateBudget {
         let per_second = per_second.unwrap_or(0);
         if self.per_second.swap(per_second, Relaxed) != per_second {
             self.paid_until.store(0, Relaxed);
+            self.owed_until.store(0, Relaxed);
         }
     }
 
@@ -54,6 +58,15 @@ impl RateBudget {
         let _ = self
             .paid_until
             .fetch_update(Relaxed, Relaxed, |until| Some((until.max(now) + cost).min(now + MAX_DEBT)));
+        if let Some(debt) = self.debt(now) {
+            self.owed_until.store(now + debt, Relaxed);
+        }
+    }
+
+    /// Whether there is a debt, or was one a moment ago.
+    #[inline]
+    pub fn is_strained(&self, now: u64) -> bool {
+        now < self.owed_until.load(Relaxed) + STRAIN
     }
 
     /// Charges one unit if that leaves no debt.

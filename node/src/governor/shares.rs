@@ -74,9 +74,7 @@ fn place(groups: &mut CpuGroups, gates: &Gates, all: &[Judged], millicores: u64)
         let share = CpuShare { weight, max_millicores: tenant.objective.get(Term::CpuMax) };
         let placed = groups.place(tenant.replica, postmaster, share);
         if let Some(gate) = gates.find(tenant.database) {
-            gate.set_cpu_group(
-                groups.sessions_group(tenant.replica).filter(|_| share.max_millicores.is_some()),
-            );
+            gate.set_cpu_group(groups.sessions_group(tenant.replica));
         }
         outcome =
             outcome.and(placed.and_then(|()| groups.place_sessions(tenant.replica, usage.backends.clone())));

@@ -75,6 +75,11 @@ impl From<&Verdict> for ErrorReply {
     }
 }
 
+/// PostgreSQL's wording.
+pub fn cancelled() -> ErrorReply {
+    ErrorReply::error("57014", "canceling statement due to user request")
+}
+
 /// Starts a message; [`end`] sets its length.
 pub fn begin(out: &mut Vec<u8>, tag: u8) -> usize {
     out.push(tag);

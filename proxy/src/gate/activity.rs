@@ -62,9 +62,6 @@ impl Gate {
     /// Limits a new backend's memory before its first statement, and its processors a moment later. The governor tries
     /// again, and reports a failure.
     pub(crate) fn limit_backend(&self, pid: i32) {
-        if !self.allowance.is_limited() {
-            return;
-        }
         if let Some(bytes) = self.allowance.limit(Term::SessionMemory) {
             let _ = process::limit_memory(pid.unsigned_abs(), Some(bytes));
         }

@@ -16,6 +16,7 @@ mod commit;
 mod down;
 mod effects;
 mod failed_block;
+mod log_rate;
 mod params;
 mod pooling;
 mod replay;

@@ -1,7 +1,8 @@
 //! Applies a database's allowance in the relay next to PostgreSQL: the order of the checks for a client's message, the
-//! rates of log and output, and the errors. [`super::turns`] and [`super::restriction`] are the other checks.
+//! rate of output, and the errors. [`super::turns`], [`super::log_rate`] and [`super::restriction`] are the other checks.
 
 use super::down::MessageAction;
+use super::log_rate::Writer;
 use super::{Relay, RelayEvent, RelaySide};
 use crate::codec::header::{HEADER_BYTES, Header};
 use crate::codec::reply::{field, is_fatal};
@@ -16,29 +17,6 @@ use std::task::Context;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// Commands whose tag shows that they wrote nothing, or that only end what others wrote.
-const READING_TAGS: [&[u8]; 18] = [
-    b"SELECT",
-    b"FETCH",
-    b"MOVE",
-    b"SHOW",
-    b"SET",
-    b"RESET",
-    b"BEGIN",
-    b"START",
-    b"COMMIT",
-    b"ROLLBACK",
-    b"SAVEPOINT",
-    b"RELEASE",
-    b"PREPARE",
-    b"DEALLOCATE",
-    b"DISCARD",
-    b"DECLARE",
-    b"CLOSE",
-    b"EXPLAIN",
-];
-/// How long a session counts as a writer after it was seen writing.
-const WRITER_FOR: Duration = Duration::from_secs(2);
 /// Replaces a statement that did not get its turn. The server's error quotes it.
 pub(super) const NO_TURN_TEXT: &[u8] = b"quorate_no_turn";
 
@@ -66,10 +44,11 @@ pub(super) struct Throttled {
     /// Offset up to which output is charged.
     charged: u64,
     /// The acknowledgement of a write is held back until then.
-    held_until: Option<Instant>,
+    pub(super) held_until: Option<Instant>,
     /// Until then even a SELECT counts as a write.
-    writes_until: Option<Instant>,
-    is_copying_out: bool,
+    pub(super) writes_until: Option<Instant>,
+    pub(super) is_copying_out: bool,
+    pub(super) writer: Writer,
     wake_at: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
 }
@@ -84,7 +63,7 @@ impl Throttled {
     }
 
     /// When the debt of that budget is paid, if it has any.
-    fn paid_at(&self, budget: &RateBudget, resource: Resource) -> Option<Instant> {
+    pub(super) fn paid_at(&self, budget: &RateBudget, resource: Resource) -> Option<Instant> {
         let (rate, debt) = budget.rate().and_then(|rate| Some((rate, budget.debt(boot_now())?)))?;
         self.allowance.reached(resource, Level::Soft, (rate, rate), unix_ms());
         Some(Instant::now() + Duration::from_nanos(debt))
@@ -122,6 +101,7 @@ impl Relay {
             held_until: None,
             writes_until: None,
             is_copying_out: false,
+            writer: Writer::default(),
             wake_at: None,
             timer: None,
         }));
@@ -130,7 +110,7 @@ impl Relay {
     pub(super) fn end_throttling(&mut self) {
         // A pooled session lets go of its backend right after the last read, which is charged here.
         self.waits_for_output_budget();
-        if self.throttle.take().is_some_and(|throttle| throttle.ticket.is_some()) {
+        if self.throttle.take().is_some() {
             self.handle.set_waiting(false);
         }
         self.handle.set_restricted(false);
@@ -157,39 +137,7 @@ impl Relay {
         if answers > 0 && !batch && (throttle.refusal.is_some() || throttle.allowance.lane.waiting() > 0) {
             return false;
         }
-        self.follow_mode() && self.has_turn(header, is_whole)
-    }
-
-    /// Whether this CommandComplete acknowledges a write while the log is ahead of its rate. Nobody is refused, and a
-    /// statement that has committed holds no lock meanwhile.
-    pub(super) fn waits_for_log_budget(&mut self, header: Header) -> bool {
-        let Some(throttle) = &mut self.throttle else { return false };
-        if throttle.allowance.log.rate().is_none() || self.draining {
-            throttle.held_until = None;
-            return false;
-        }
-        if throttle.held_until.is_none() {
-            let tag = &self.down.unprocessed()[HEADER_BYTES..header.total];
-            let reads = std::mem::take(&mut throttle.is_copying_out)
-                || READING_TAGS.iter().any(|word| tag.starts_with(word));
-            if self.handle.take_writes() {
-                throttle.writes_until = Some(Instant::now() + WRITER_FOR);
-            }
-            if !reads || throttle.writes_until.is_some_and(|until| Instant::now() < until) {
-                throttle.held_until = throttle.paid_at(&throttle.allowance.log, Resource::LogRate);
-                // Its backend is idle, and readers must not wait for its place.
-                throttle.turn.take_if(|_| throttle.held_until.is_some());
-            }
-        }
-        throttle.held_until.take_if(|until| Instant::now() >= *until);
-        throttle.held_until.inspect(|until| throttle.wake_at(*until)).is_some()
-    }
-
-    /// Notes that the next CommandComplete is that of a COPY TO.
-    pub(super) fn note_copy_out(&mut self) {
-        if let Some(throttle) = &mut self.throttle {
-            throttle.is_copying_out = true;
-        }
+        self.follow_mode() && self.may_write(header, is_whole) && self.has_turn(header, is_whole)
     }
 
     /// Charges what was read from the backend, and returns whether the next read must wait.

@@ -4,9 +4,10 @@
 //! transaction needs no turn, and its later statements go to the front and are never refused.
 
 use super::Relay;
+use super::log_rate::Writer;
 use super::throttle::NO_TURN_TEXT;
 use crate::codec::header::{HEADER_BYTES, Header, c_string, peek};
-use crate::codec::reply::{ErrorReply, message, put_c_string};
+use crate::codec::reply::{ErrorReply, cancelled, message, put_c_string};
 use crate::protocol::commit_outcome::StatementKind;
 use crate::protocol::executed::PROXY_NAME_PREFIX;
 use crate::sql::access::{Access, DataAccess};
@@ -127,8 +128,7 @@ impl Relay {
         throttle.ticket = None;
         self.handle.set_waiting(false);
         if is_cancelled {
-            throttle.refusal =
-                Some((ErrorReply::error("57014", "canceling statement due to user request").bytes(), false));
+            throttle.refusal = Some((cancelled().bytes(), false));
         } else if throttle.turn.is_none() && is_whole && !is_urgent && !self.draining {
             throttle.refusal = Some((ErrorReply::from(&reached(Level::Hard)).bytes(), false));
         } else if throttle.turn.is_none() {
@@ -166,6 +166,9 @@ impl Relay {
     pub(super) fn end_turn(&mut self) {
         if let Some(throttle) = &mut self.throttle {
             (throttle.turn, throttle.is_portal_free) = (None, false);
+            if matches!(throttle.writer, Writer::Runs(_)) {
+                throttle.writer = Writer::Outside;
+            }
             throttle.refusal.take_if(|(_, is_replaced)| *is_replaced);
             throttle.may_hold_locks &= self.tracker.in_transaction();
         }

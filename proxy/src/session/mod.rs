@@ -21,7 +21,7 @@ use crate::backend::abandoned::AbandonedBackend;
 use crate::cancel::CancelKey;
 use crate::codec::gate_message::{GateMessage, StreamEnd};
 use crate::codec::header::HEADER_BYTES;
-use crate::codec::reply::{ErrorReply, amended, command_complete, field, ready_for_query};
+use crate::codec::reply::{ErrorReply, amended, cancelled, command_complete, field, ready_for_query};
 use crate::config::{FINAL_REPORT_WAIT, FINAL_WRITE_DEADLINE, LISTEN_PAUSE, RETRY_PAUSE};
 use crate::gate::{GateView, LocalSession};
 use crate::protocol::backend_exit::{find_exit_message, limit_behind};
@@ -86,11 +86,6 @@ pub(crate) fn stopping() -> ErrorReply {
     ErrorReply::fatal("57P01", "terminating connection due to administrator command")
         .detail("The node that this client is connected to is being stopped.")
         .hint("Connect to another node of the cluster.")
-}
-
-/// PostgreSQL's wording.
-fn cancelled() -> ErrorReply {
-    ErrorReply::error("57014", "canceling statement due to user request")
 }
 
 /// Returns when the client cancels its waiting request. Another future of the task must register the handle's

@@ -1,12 +1,13 @@
-//! A CPU group for each instance.
+//! CPU groups for each instance.
 //!
 //! ```text
 //! top ─┬─ daemon
-//!      └─ r91 (weight by promise) ─┬─ system     postmaster, replication, the daemon's sessions
-//!                                  └─ sessions   the tenant's backends; the only group with a quota
+//!      ├─ r91-sessions   the tenant's backends: weighted by its promise, and the only group with a quota
+//!      └─ r91-system     postmaster, replication and the daemon's sessions: at least the weight of a processor
 //! ```
-//! A quota on a whole instance would starve its postmaster and cause a failover. Under version 2, `top` is the group
-//! that the daemon was started in, and nothing above it is touched. Under version 1 it is a new group below that.
+//! A quota on a whole instance starves its postmaster and causes a failover, and so does a small weight that it shares
+//! with busy backends. Under version 2, `top` is the group that the daemon was started in, and nothing above it is
+//! touched. Under version 1 it is a new group below that.
 
 mod locate;
 pub mod weights;
@@ -22,8 +23,7 @@ use std::path::{Path, PathBuf};
 
 /// Begins the name of a daemon's `top` under version 1. Its pid follows.
 const TOP_PREFIX: &str = "quorate-";
-const SYSTEM_WEIGHT: u64 = 1_000;
-const SESSIONS_WEIGHT: u64 = 100;
+const LEAST_SYSTEM_WEIGHT: u64 = 100;
 /// Short, because a backend that has used up its quota waits for the next period with all its locks.
 const PERIOD_US: u64 = 20_000;
 /// Ancestors that are searched for the daemon.
@@ -97,7 +97,9 @@ impl CpuGroups {
         for pid in members(&self.home).into_iter().filter(|pid| is_ours(*pid)) {
             join(&daemon, pid)?;
         }
-        self.delegate(&self.top)?;
+        if self.version == CgroupVersion::V2 {
+            put(&self.top, "cgroup.subtree_control", "+cpu")?;
+        }
         self.set_weight(&daemon, daemon_weight)?;
         self.is_built = true;
         Ok(())
@@ -105,18 +107,12 @@ impl CpuGroups {
 
     /// Gives an instance its share, and moves it if its postmaster is new.
     pub fn place(&mut self, replica: ReplicaId, postmaster: u32, share: CpuShare) -> io::Result<()> {
-        let group = self.top.join(replica.to_string());
-        let (system, sessions) = (group.join("system"), group.join("sessions"));
-        let known = self.instances.get(&replica).and_then(|placed| placed.share);
-        if known.is_none() {
+        let [system, sessions] = groups(&self.top, replica);
+        if self.instances.get(&replica).and_then(|placed| placed.share) != Some(share) {
             fs::create_dir_all(&system)?;
             fs::create_dir_all(&sessions)?;
-            self.delegate(&group)?;
-            self.set_weight(&system, SYSTEM_WEIGHT)?;
-            self.set_weight(&sessions, SESSIONS_WEIGHT)?;
-        }
-        if known != Some(share) {
-            self.set_weight(&group, share.weight)?;
+            self.set_weight(&system, share.weight.max(LEAST_SYSTEM_WEIGHT))?;
+            self.set_weight(&sessions, share.weight)?;
             self.set_quota(&sessions, share.max_millicores)?;
         }
         let placed = self.instances.entry(replica).or_default();
@@ -132,13 +128,14 @@ impl CpuGroups {
 
     /// The group of the tenant's backends, once the instance is placed.
     pub fn sessions_group(&self, replica: ReplicaId) -> Option<PathBuf> {
-        self.instances.contains_key(&replica).then(|| self.top.join(replica.to_string()).join("sessions"))
+        let [_, sessions] = groups(&self.top, replica);
+        self.instances.contains_key(&replica).then_some(sessions)
     }
 
     /// Moves those of the tenant's backends that are new.
     pub fn place_sessions(&mut self, replica: ReplicaId, pids: BTreeSet<u32>) -> io::Result<()> {
         let Some(placed) = self.instances.get_mut(&replica) else { return Ok(()) };
-        let sessions = self.top.join(replica.to_string()).join("sessions");
+        let [_, sessions] = groups(&self.top, replica);
         pids.difference(&placed.sessions).try_for_each(|pid| join(&sessions, *pid))?;
         placed.sessions = pids;
         Ok(())
@@ -151,12 +148,8 @@ impl CpuGroups {
                 return true;
             }
             *placed = Placed::default();
-            remove_tree(&self.top.join(replica.to_string())).is_err()
+            groups(&self.top, *replica).iter().any(|group| group.exists() && remove_tree(group).is_err())
         });
-    }
-
-    fn delegate(&self, group: &Path) -> io::Result<()> {
-        if self.version == CgroupVersion::V2 { put(group, "cgroup.subtree_control", "+cpu") } else { Ok(()) }
     }
 
     fn set_weight(&self, group: &Path, weight: u64) -> io::Result<()> {
@@ -190,6 +183,10 @@ impl Drop for CpuGroups {
             let _ = remove_tree(&self.top);
         }
     }
+}
+
+fn groups(top: &Path, replica: ReplicaId) -> [PathBuf; 2] {
+    ["system", "sessions"].map(|part| top.join(format!("{replica}-{part}")))
 }
 
 fn put(group: &Path, file: &str, value: impl ToString) -> io::Result<()> {
@@ -265,12 +262,17 @@ mod tests {
         groups.place_sessions(ReplicaId(9), [7, 8].into()).unwrap();
         let written = |file: &str| fs::read_to_string(home.path().join(file)).unwrap_or_default();
         assert!(written("daemon/cgroup.procs").starts_with(&me));
-        assert_eq!(["cgroup.subtree_control", "r9/cgroup.subtree_control"].map(written), ["+cpu\n"; 2]);
-        assert_eq!(["daemon/cpu.weight", "r9/cpu.weight"].map(written), ["800\n", "25\n25\n"]);
-        assert_eq!(written("r9/sessions/cpu.max"), "10000 20000\nmax 20000\n");
-        assert_eq!(["r9/cpu.max", "r9/system/cpu.max", "r9/cgroup.procs"].map(written), [""; 3]);
+        assert_eq!(["cgroup.subtree_control", "daemon/cpu.weight"].map(written), ["+cpu\n", "800\n"]);
         assert_eq!(
-            ["r9/system/cgroup.procs", "r9/sessions/cgroup.procs"].map(written),
+            ["r9-system/cpu.weight", "r9-sessions/cpu.weight"].map(written),
+            ["100\n100\n", "25\n25\n"]
+        );
+        assert_eq!(
+            ["r9-system/cpu.max", "r9-sessions/cpu.max"].map(written),
+            ["", "10000 20000\nmax 20000\n"]
+        );
+        assert_eq!(
+            ["r9-system/cgroup.procs", "r9-sessions/cgroup.procs"].map(written),
             ["4000000\n", "7\n8\n"]
         );
     }

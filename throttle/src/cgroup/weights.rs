@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 /// That of `cpu.weight`.
 const RANGE: RangeInclusive<u64> = 1..=10_000;
 
-/// Below this an instance would answer its health checks too late.
+/// So that a database without a promise never stands still.
 const LEAST_UNPROMISED: u64 = 50;
 
 /// The weight of each instance from its promise, in thousandths of a processor like `unpromised`. Those without one

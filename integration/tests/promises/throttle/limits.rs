@@ -164,8 +164,8 @@ pub async fn processors(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     let places = view
         .replicas
         .iter()
-        .map(|row| (row.pid.unwrap_or(0).to_string(), format!("/{}/system", row.replica)));
-    for (pid, group) in places.chain([(backend.clone(), format!("/{}/sessions", view.primary()?.replica))]) {
+        .map(|row| (row.pid.unwrap_or(0).to_string(), format!("/{}-system", row.replica)));
+    for (pid, group) in places.chain([(backend.clone(), format!("/{}-sessions", view.primary()?.replica))]) {
         let is_there = || {
             std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(&group))
         };
