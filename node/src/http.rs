@@ -5,6 +5,7 @@ mod limits;
 
 pub use client::get;
 
+use crate::governor::Condition;
 use crate::health::{Readiness, warnings};
 use axum::Router;
 use axum::extract::State;
@@ -31,8 +32,7 @@ pub struct HealthPage {
     pub readiness: watch::Receiver<Readiness>,
     pub disks: Arc<DiskMonitor>,
     pub certificate_warning: watch::Receiver<Option<String>>,
-    /// Why the machine is overloaded.
-    pub busy: watch::Receiver<Option<String>>,
+    pub condition: watch::Receiver<Condition>,
     pub metrics: PrometheusHandle,
 }
 
@@ -60,11 +60,9 @@ async fn index(State(health): State<HealthPage>) -> String {
 async fn healthz(State(health): State<HealthPage>) -> Response {
     let fault = health.disks.map_fault();
     let unready = health.readiness.borrow().reason(fault.as_deref());
-    let busy = health
-        .busy
-        .borrow()
-        .as_ref()
-        .map(|why| format!("busy: {why}; hint: SHOW THROTTLE tells who is throttled; it ends by itself"));
+    let Condition { busy, short_of_space } = health.condition.borrow().clone();
+    let busy =
+        busy.map(|why| format!("busy: {why}; hint: SHOW THROTTLE tells who is throttled; it ends by itself"));
     let word = if unready.is_some() {
         "unavailable"
     } else if busy.is_some() {
@@ -75,6 +73,10 @@ async fn healthz(State(health): State<HealthPage>) -> Response {
     let reason = unready.or(busy);
     let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let mut warnings = warnings(&health.disks.reports(), fault.as_deref());
+    let throttles = |space| {
+        format!("databases that fill the disk are throttled: {space}; hint: make room, and see SHOW THROTTLE")
+    };
+    warnings.extend(short_of_space.map(throttles));
     warnings.extend(health.certificate_warning.borrow().clone());
     let body = serde_json::json!({
         "node": health.node,

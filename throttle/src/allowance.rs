@@ -136,7 +136,8 @@ impl Allowance {
         let refused =
             going_on.filter(|(verdict, _)| verdict.level > level).map(|(verdict, _)| verdict.clone());
         refused.unwrap_or_else(|| {
-            let mode = if level == Level::Hard { Mode::Nothing } else { Mode::None };
+            // One request is refused, and the database is in no mode for that.
+            let mode = Mode::None;
             let (database, node) = (terms.database.clone(), terms.node.clone());
             let retry_s = if resource == Resource::Workers { terms.queue_wait.as_secs() } else { 1 };
             let verdict = Verdict { database, node, resource, level, mode, used, share, since_ms, retry_s };

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, UNIX_EPOCH};
 
+const LEAST_RETRY_S: u64 = 2;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
     /// `server.database`
@@ -63,6 +65,10 @@ impl Verdict {
         )
     }
 
+    fn is_back_within_quota(&self) -> bool {
+        self.used < self.share / 100 * 98
+    }
+
     pub fn message(&self) -> String {
         let Verdict { database, node, .. } = self;
         let share = self.resource.unit().show(self.share);
@@ -86,6 +92,12 @@ impl Verdict {
             Resource::DatabaseSize if self.level == Level::Soft => {
                 format!("{database} is near its quota of {share}")
             }
+            Resource::DatabaseSize if self.is_back_within_quota() => {
+                format!(
+                    "{database} has just been at its quota of {share}; writes resume within {} seconds",
+                    self.retry_s
+                )
+            }
             Resource::DatabaseSize => format!("{database} has reached its quota of {share}"),
             Resource::Workers if self.level == Level::Soft => {
                 format!("statements of {database} wait for their turn")
@@ -107,10 +119,15 @@ impl Verdict {
     }
 
     pub fn error(&self) -> ThrottleError {
-        let retry = format!("Retry the request after {} seconds.", self.retry_s.max(1));
+        let retry = format!("Retry the request after {} seconds.", self.retry_s.max(LEAST_RETRY_S));
         let advice = match self.resource {
+            Resource::DatabaseSize if self.is_back_within_quota() => "",
+            Resource::DataSpace if self.level == Level::Hard => {
+                " Writes resume when the database has moved, or an operator has made room."
+            }
             Resource::DatabaseSize => {
-                " First make room with TRUNCATE, DROP, or DELETE and VACUUM FULL, or ask for more storage."
+                " First make room with TRUNCATE, DROP, or DELETE and VACUUM FULL, or ask for more storage. Whatever might write is refused, \
+                 such as DO, or a DELETE with WITH or with calls of functions."
             }
             Resource::DataSpace if self.mode == Mode::NoInsertUpdate => {
                 " DELETE, TRUNCATE, DROP and VACUUM still work."

@@ -75,10 +75,16 @@ impl From<CommandError> for AdminError {
             CommandError::Unsafe(_) => ("55000", None),
             CommandError::LimitReached(_) => ("53400", None),
             CommandError::NoSuchTier(_) => ("42704", Some("SHOW TIERS lists them.".to_owned())),
-            CommandError::Contradictory(_) => ("22023", Some("Set both in one statement.".to_owned())),
+            CommandError::Contradictory(_) => (
+                "22023",
+                Some(
+                    "Lower cpu or raise cpu_max. SHOW OBJECTIVES lists the values that are inherited."
+                        .to_owned(),
+                ),
+            ),
             CommandError::Unpromisable(_) => {
-                let hint = "Give a lower value in the same statement, as in SET (tier = 'premium', storage = '20GB'), or \
-                    make room: SHOW NODES lists what each node promises.";
+                let hint = "Give that term a lower value in the same statement; it overrides a tier's. Or make room: SHOW NODES \
+                    lists what each node promises.";
                 ("53000", Some(hint.to_owned()))
             }
         };

@@ -26,7 +26,7 @@ use crate::directory::Directory;
 use crate::directory::stored::StoredMembers;
 use crate::enrolment::link::EnrolmentLink;
 use crate::enrolment::service::EnrolmentService;
-use crate::governor::{self, GovernorParts};
+use crate::governor::{self, Condition, GovernorParts};
 use quorate_clock::unix_ms;
 use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord};
 use quorate_partition_map::{MapConfig, MapHandle};
@@ -74,8 +74,8 @@ pub struct NodeSettings {
     pub workers: usize,
     pub client_tls: Option<Arc<ClientTls>>,
     pub throttle: ThrottleConfig,
-    /// Why a balancer should spare this node.
-    pub busy: tokio::sync::watch::Sender<Option<String>>,
+    /// For `/healthz`.
+    pub condition: tokio::sync::watch::Sender<Condition>,
 }
 
 /// A node whose peer port, map and ring run. It may still be waiting for a majority.
@@ -203,7 +203,7 @@ impl App {
             peers: peers.clone(),
             agent: agent.clone(),
             gates: gates.clone(),
-            busy: plan.busy,
+            condition: plan.condition,
         };
         governor::start(governed, &stop);
         facts::register(map, node, facts, &stop).await;
@@ -244,6 +244,7 @@ impl App {
         {
             tracing::warn!("not every instance stopped in time");
         }
+        governor::clean_up();
         self.transport_stop.cancel();
         self.operator.map.shutdown().await;
     }

@@ -6,6 +6,7 @@ use crate::admin::{AdminLogin, AdminServer, socket};
 use crate::config::Config;
 use crate::enrolment::certificates::{CertificateKeeper, give_up_authority_key};
 use crate::enrolment::greeter::Greeter;
+use crate::governor::Condition;
 use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
 use crate::{service_manager, telemetry};
@@ -48,9 +49,9 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     std::fs::create_dir_all(&config.run_dir)?;
     let disks = DiskMonitor::watch(disks::places(&config));
     let node = config.name.clone();
-    let busy = watch::Sender::new(None);
+    let condition = watch::Sender::default();
     let health = HealthPage {
-        busy: busy.subscribe(),
+        condition: condition.subscribe(),
         node,
         readiness: readiness.subscribe(),
         disks: disks.clone(),
@@ -72,7 +73,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     {
         tracing::warn!(%error, "the pid file could not be written");
     }
-    let plan = plan(&config, disks, busy)?;
+    let plan = plan(&config, disks, condition)?;
     let tls = plan.client_tls.clone();
     let (app, unserved) =
         open(&config, plan, stop.clone()).await.map_err(|error| match error.downcast_ref() {
@@ -250,7 +251,7 @@ fn client_tls(config: &Config) -> anyhow::Result<Arc<ClientTls>> {
 fn plan(
     config: &Config,
     disks: Arc<DiskMonitor>,
-    busy: watch::Sender<Option<String>>,
+    condition: watch::Sender<Condition>,
 ) -> anyhow::Result<NodeSettings> {
     let listen = &config.listen;
     let timings = &config.timings;
@@ -292,6 +293,6 @@ fn plan(
         },
         client_tls: Some(client_tls(config)?),
         throttle: config.throttle.clone(),
-        busy,
+        condition,
     })
 }

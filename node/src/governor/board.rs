@@ -2,7 +2,7 @@
 //! before the call returns.
 
 use super::GovernorParts;
-use super::judge::{Attention, Judged, Ruling};
+use super::judge::{Attention, Condition, Judged, Ruling};
 use crate::config::ThrottleConfig;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, NodeId, Objective, ReplicaId, ServerId};
@@ -64,7 +64,7 @@ struct State {
     remote: BTreeMap<NodeId, (Instant, Vec<(DatabaseId, Verdict)>)>,
     attention: Attention,
     pressures: Vec<(Resource, Option<Level>)>,
-    busy: Option<String>,
+    condition: Condition,
     shares: String,
 }
 
@@ -167,8 +167,8 @@ impl Board {
                     .map(|(_, verdict)| Verdict { node: state.node_name.clone(), ..verdict.clone() })
                     .collect();
             }
-            (state.attention, state.pressures, state.busy) =
-                (ruling.attention, ruling.pressures, ruling.busy);
+            (state.attention, state.pressures, state.condition) =
+                (ruling.attention, ruling.pressures, ruling.condition);
         });
     }
 
@@ -226,10 +226,12 @@ impl Board {
         self.state.lock().pressures.clone()
     }
 
-    /// How processors are shared, and why the node is busy.
-    pub fn condition(&self) -> (String, Option<String>) {
-        let state = self.state.lock();
-        (state.shares.clone(), state.busy.clone())
+    pub fn shares(&self) -> String {
+        self.state.lock().shares.clone()
+    }
+
+    pub fn condition(&self) -> Condition {
+        self.state.lock().condition.clone()
     }
 
     pub fn judged(&self) -> Vec<Judged> {

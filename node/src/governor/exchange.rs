@@ -1,6 +1,7 @@
 //! The governors' messages (`Service::Throttle`): verdicts on secondaries, and reports for operators. Since 0.5.
 
 use super::board::Board;
+use super::judge::Condition;
 use bytes::Bytes;
 use quorate_clock::unix_ms;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, Release};
@@ -26,7 +27,7 @@ enum ThrottleRequest {
 pub struct ThrottleReport {
     /// How processors are shared, or why they are not.
     pub shares: String,
-    pub busy: Option<String>,
+    pub condition: Condition,
     pub databases: BTreeMap<DatabaseId, DatabaseThrottle>,
     /// Those that entered at this node.
     pub sessions: BTreeMap<DatabaseId, u64>,
@@ -59,8 +60,8 @@ impl Handler for ThrottleService {
                 return Ok(Bytes::new());
             }
         };
-        let (shares, busy) = board.condition();
-        let mut report = ThrottleReport { shares, busy, ..ThrottleReport::default() };
+        let (shares, condition) = (board.shares(), board.condition());
+        let mut report = ThrottleReport { shares, condition, ..ThrottleReport::default() };
         if with_databases {
             report.sessions = board.gates.sessions.counts().into_iter().collect();
             for view in board.views(unix_ms()) {

@@ -64,7 +64,11 @@ pub async fn record(board: Arc<Board>, map: MapHandle) {
             known.get(key).is_none_or(|now| now.mode == Mode::None && old.mode != Mode::None)
         };
         for (key, old) in before.iter().filter(|(key, old)| is_eased(key, old)) {
-            events.extend(event(&board, key.0, old, EventKind::Unthrottled));
+            // A quota goes on at the next primary.
+            if key.1 != Resource::DatabaseSize || board.tenant(key.0).is_some_and(|tenant| tenant.is_primary)
+            {
+                events.extend(event(&board, key.0, old, EventKind::Unthrottled));
+            }
         }
         events.truncate(if map.last_known().all_understand(Release::V0_5) { MAX_EVENTS } else { 0 });
         // Without a majority a proposal takes seconds, and the metrics must go on.
@@ -115,7 +119,7 @@ type Series = (String, Option<Resource>);
 
 /// Returns the series that were set. Those of `before` that are not go back to zero.
 fn set_gauges(board: &Board, views: &[TenantView], before: BTreeSet<Series>) -> BTreeSet<Series> {
-    gauge!(BUSY).set(u32::from(board.condition().1.is_some()));
+    gauge!(BUSY).set(u32::from(board.condition().busy.is_some()));
     for (resource, level) in board.pressures() {
         gauge!(PRESSURE, "resource" => resource.name()).set(level.map_or(0, |level| level as u32));
     }

@@ -6,10 +6,11 @@
 use super::board::{Tenant, Usage};
 use super::machine::Readings;
 use crate::config::ThrottleConfig;
-use quorate_model::{DatabaseId, Term};
+use quorate_model::{DatabaseId, Term, Unit};
 use quorate_reconfig_agent::instance::InstanceLimits;
 use quorate_throttle::cycle::{Bearable, Load, Pressure, ResourceCycle, Thresholds};
 use quorate_throttle::{Level, Resource, Verdict};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -39,7 +40,16 @@ pub struct Ruling {
     pub verdicts: Vec<(DatabaseId, Verdict)>,
     pub attention: Attention,
     pub pressures: Vec<(Resource, Option<Level>)>,
+    pub condition: Condition,
+}
+
+/// What operators and other nodes must know of the machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Condition {
+    /// Which resource, apart from space, is beyond its hard threshold.
     pub busy: Option<String>,
+    /// The free space and the threshold that it is below.
+    pub short_of_space: Option<String>,
 }
 
 /// The counters as of one step.
@@ -99,7 +109,7 @@ impl Mark {
     }
 }
 
-pub fn disk_thresholds(config: &ThrottleConfig, total_bytes: u64) -> Thresholds {
+fn disk_thresholds(config: &ThrottleConfig, total_bytes: u64) -> Thresholds {
     let of = |percent: u64| (total_bytes / 100).min(GB) * percent;
     Thresholds { soft: of(config.disk_soft_percent), hard: of(config.disk_hard_percent) }
 }
@@ -153,7 +163,22 @@ impl Judge {
             .iter()
             .find(|(resource, level)| *resource != Resource::DataSpace && *level == Some(Level::Hard));
         let busy = hard.map(|(resource, _)| format!("{} is beyond its hard threshold", resource.name()));
-        Ruling { verdicts: self.verdicts(now_ms, date_ms), attention, pressures, busy }
+        let space = pressures
+            .iter()
+            .find(|(resource, _)| *resource == Resource::DataSpace)
+            .and_then(|(_, level)| *level);
+        let short_of_space = space.zip(readings.disk).map(|(level, (free, total))| {
+            let thresholds = disk_thresholds(&self.config, total);
+            let (name, at) =
+                if level == Level::Soft { ("soft", thresholds.soft) } else { ("hard", thresholds.hard) };
+            format!("{} free, at the {name} threshold of {}", Unit::Bytes.show(free), Unit::Bytes.show(at))
+        });
+        Ruling {
+            verdicts: self.verdicts(now_ms, date_ms),
+            attention,
+            pressures,
+            condition: Condition { busy, short_of_space },
+        }
     }
 
     /// What can run out within a cycle is judged at every step.
@@ -304,7 +329,7 @@ mod tests {
             rulings.iter().flat_map(|r| &r.verdicts).map(|(id, verdict)| (id.0, verdict.code())).collect();
         codes.sort_unstable();
         codes.dedup();
-        (codes, rulings.iter().any(|ruling| ruling.busy.is_some()))
+        (codes, rulings.iter().any(|ruling| ruling.condition.busy.is_some()))
     }
 
     #[test]

@@ -16,6 +16,9 @@ mod shares;
 mod victims;
 mod watcher;
 
+pub use judge::Condition;
+pub use shares::clean_up;
+
 use crate::config::ThrottleConfig;
 use board::{Board, Tenant};
 use judge::{Judge, Judged};
@@ -50,8 +53,8 @@ pub struct GovernorParts {
     pub peers: Arc<Peers>,
     pub agent: Agent,
     pub gates: Arc<Gates>,
-    /// Why a balancer should spare this node.
-    pub busy: watch::Sender<Option<String>>,
+    /// For `/healthz`.
+    pub condition: watch::Sender<Condition>,
 }
 
 pub fn start(parts: GovernorParts, stop: &CancellationToken) {
@@ -61,8 +64,8 @@ pub fn start(parts: GovernorParts, stop: &CancellationToken) {
     let mut governor = Governor { board: Arc::clone(&board), watchers: BTreeMap::new(), parts };
     // The first sessions must find their limits.
     governor.follow(&governor.parts.map.last_known());
-    let GovernorParts { map, peers, busy, .. } = &governor.parts;
-    let relief = relief::run(Arc::clone(&board), map.clone(), Arc::clone(peers), busy.clone());
+    let GovernorParts { map, peers, condition, .. } = &governor.parts;
+    let relief = relief::run(Arc::clone(&board), map.clone(), Arc::clone(peers), condition.clone());
     let incidents = incidents::record(Arc::clone(&board), governor.parts.map.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(futures::future::join4(
         governor.run(),

@@ -2,11 +2,10 @@
 
 use super::board::Board;
 use super::exchange;
+use super::judge::Condition;
 use quorate_clock::unix_ms;
-use quorate_model::disk::replica_disk;
-use quorate_model::{Command, DiskState, NodeId};
+use quorate_model::{Command, NodeId};
 use quorate_partition_map::MapHandle;
-use quorate_reconfig_agent::protocol::ask_disks;
 use quorate_throttle::{Level, Resource};
 use quorate_transport::Peers;
 use std::collections::BTreeMap;
@@ -19,18 +18,20 @@ const DEADLINE: Duration = Duration::from_millis(500);
 /// A primary that its disk has kept from writing for so many cycles moves to another.
 const CYCLES_TO_MOVE: u64 = 3;
 
-pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, busy: watch::Sender<Option<String>>) {
+pub async fn run(board: Arc<Board>, map: MapHandle, peers: Arc<Peers>, health: watch::Sender<Condition>) {
     let signal = async {
         loop {
             tokio::time::sleep(PACE).await;
-            let mut why = board.condition().1;
-            if why.is_some() {
+            let mut now = board.condition();
+            if now.busy.is_some() {
                 let reports = exchange::ask(&peers, &map.last_known(), false, DEADLINE).await;
-                let overloaded =
-                    reports.into_iter().map(|(node, report)| (node, report.busy.is_some())).collect();
-                why = why.filter(|_| may_say_busy(board.node, &overloaded));
+                let overloaded = reports
+                    .into_iter()
+                    .map(|(node, report)| (node, report.condition.busy.is_some()))
+                    .collect();
+                now.busy = now.busy.filter(|_| may_say_busy(board.node, &overloaded));
             }
-            busy.send_if_modified(|said| std::mem::replace(said, why.clone()) != why);
+            health.send_replace(now);
         }
     };
     let moves = async {
@@ -62,16 +63,9 @@ async fn move_primaries(board: &Board, map: &MapHandle, peers: &Peers) {
     if stopped.is_empty() {
         return;
     }
-    let disks = ask_disks(peers, &known, DEADLINE).await;
-    let has_room = |node: &NodeId| {
-        let disk = disks
-            .get(node)
-            .and_then(|disks| replica_disk(disks))
-            .filter(|disk| disk.state == DiskState::Healthy);
-        disk.is_some_and(|disk| {
-            disk.free_bytes > super::judge::disk_thresholds(&board.config, disk.total_bytes).soft
-        })
-    };
+    let reports = exchange::ask(peers, &known, false, DEADLINE).await;
+    let has_room =
+        |node: &NodeId| reports.get(node).is_some_and(|report| report.condition.short_of_space.is_none());
     for record in stopped.iter().filter_map(|view| known.databases.get(&view.tenant.database)) {
         let Some(to) = record.current.voters.iter().filter_map(|voter| record.node_of(*voter)).find(has_room)
         else {

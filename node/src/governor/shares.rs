@@ -30,6 +30,11 @@ pub fn open(board: &Arc<Board>) -> impl Future<Output = ()> + use<> {
     }
 }
 
+/// Removes this daemon's groups, once its instances have ended.
+pub fn clean_up() {
+    drop(CpuGroups::open());
+}
+
 fn name(groups: &CpuGroups) -> String {
     if groups.version() == CgroupVersion::V1 { "cgroup v1" } else { "cgroup v2" }.to_owned()
 }
@@ -50,7 +55,7 @@ async fn keep(board: Arc<Board>, mut groups: CpuGroups) {
         let Ok((placed, back)) = placing.await else { return };
         groups = back;
         let now = placed.as_ref().map_or_else(|error| format!("failing: {error}"), |()| name(&groups));
-        if now != board.condition().0 {
+        if now != board.shares() {
             tracing::warn!("processor shares: {now}");
             board.set_shares(now);
         }

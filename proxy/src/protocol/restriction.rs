@@ -68,6 +68,8 @@ pub struct Restriction {
     is_wrapped: bool,
     /// The block is read-only to its end, and needs no savepoint.
     stays_read_only: bool,
+    /// The transaction was made read-only without a savepoint.
+    was_made_read_only: bool,
     unanswered: VecDeque<Unanswered>,
     /// After an error the server ignores everything up to the next Sync.
     is_skipping: bool,
@@ -90,6 +92,7 @@ impl Restriction {
             status,
             is_wrapped: false,
             stays_read_only: false,
+            was_made_read_only: false,
             unanswered: VecDeque::new(),
             is_skipping: false,
             is_copying: false,
@@ -265,6 +268,7 @@ impl Restriction {
         // A failed block would refuse it, and with it the ROLLBACK that an unknown statement may be.
         if treatment == Treatment::ReadOnly && self.status != b'E' {
             self.add(READ_ONLY);
+            self.was_made_read_only |= !wraps;
         }
         match block {
             BlockEffect::Begins | BlockEffect::RollsBackTo => self.status = b'T',
@@ -273,7 +277,8 @@ impl Restriction {
             BlockEffect::ReadOnly => self.stays_read_only = true,
             BlockEffect::None | BlockEffect::Other => {}
         }
-        treatment
+        // The server refuses it, and the client must learn why.
+        if data == DataAccess::Frees && self.was_made_read_only { Treatment::ReadOnly } else { treatment }
     }
 
     /// Leaves the client's unnamed statement and portal alone. An error may have left the name behind.
@@ -359,7 +364,7 @@ impl Restriction {
         self.statements.retain(|name, _| name.is_empty());
         if status == b'I' {
             self.portals.clear();
-            self.stays_read_only = false;
+            (self.stays_read_only, self.was_made_read_only) = (false, false);
         }
     }
 }

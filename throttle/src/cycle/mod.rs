@@ -133,6 +133,7 @@ impl ResourceCycle {
             Some(Pressure { is_deep: true, .. }) => sanction.since_ms + (self.cycle_ms << MAX_DOUBLINGS),
             _ => sanction.until_ms,
         };
+        sanction.until_ms = if until_ms == u64::MAX { sanction.until_ms } else { until_ms };
         if is_over && has_served || now_ms >= until_ms {
             // What it used before says nothing about what it wants now.
             (account.sanction, account.released_ms, account.history) = (None, Some(now_ms), 0);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// Of the tenants a, b and c, which all want more.
 const SHARES: [(&str, f64); 3] = [("a", 0.1), ("b", 0.4), ("c", 0.8)];
-const QUOTAS_MB: [u64; 2] = [256, 1024];
+const QUOTAS_MB: [u64; 2] = [128, 512];
 const LIMIT: Duration = Duration::from_secs(120);
 
 pub async fn measure(cluster: &Cluster, tenants: &[Endpoint; 4], time: Duration) -> anyhow::Result<String> {

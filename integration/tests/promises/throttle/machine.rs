@@ -2,6 +2,7 @@
 
 use super::{LIMIT, Tenant};
 use anyhow::{Context, ensure};
+use quorate_integration::admin::AdminRow;
 use quorate_integration::disks::DiskFiller;
 use quorate_integration::sql::sqlstate;
 use quorate_integration::throttling::{Refusal, create_tenant};
@@ -35,6 +36,17 @@ pub async fn filling_disks(tenant: &Tenant<'_>) -> anyhow::Result<()> {
         ensure!(refusal.code == 257 && refusal.sqlstate == "53100", "{refusal:?}");
         let row = tenant.until_code("data-space", Some(257)).await?;
         ensure!(row.text("node")? == node, "{row:?}");
+        let (_, health) = driver::http_get(tenant.cluster.node(node)?.http, "/healthz").await?;
+        ensure!(health.contains(r#""status":"ok""#), "{health}");
+        wait::until("SHOW NODES tells of the disk", LIMIT, async || {
+            let nodes = tenant.admin.rows("SHOW NODES").await?;
+            let is_told = |row: &AdminRow| {
+                row.text("node").is_ok_and(|name| name == node)
+                    && row.text("disk").is_ok_and(|disk| disk != "ok")
+            };
+            Ok(if nodes.iter().any(is_told) { Ok(()) } else { Err(nodes) })
+        })
+        .await?;
         quiet.run("INSERT INTO notes VALUES (1)").await?;
         ensure!(
             noisy.value("SELECT count(*) FROM bulk").await? == Some((written * 1000).to_string()),

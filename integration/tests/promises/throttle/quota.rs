@@ -74,6 +74,12 @@ impl Client {
             expect_sqlstate(session.rows("INSERT INTO t VALUES (-1)").await, "25P02", "going on")?;
             session.run("ROLLBACK").await?;
         }
+        for sql in ["BEGIN", "DECLARE read CURSOR WITH HOLD FOR SELECT 1"] {
+            session.run(sql).await?;
+        }
+        over_quota(session.rows("DELETE FROM t WHERE false").await)
+            .context("in a transaction that must stay read-only")?;
+        session.run("ROLLBACK").await?;
         session.run("BEGIN").await?;
         session.run("DECLARE late CURSOR WITH HOLD FOR SELECT writes()").await?;
         ensure!(session.rows("COMMIT").await.is_err(), "a cursor wrote at the commit");

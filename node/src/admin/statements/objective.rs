@@ -120,14 +120,21 @@ impl AdminStatement for SetObjective {
             before.databases.get(&now.id).is_some_and(|old| before.objective(old) != after.objective(now))
         };
         let changed: Vec<&Database> = after.databases.values().filter(is_changed).collect();
-        let count =
-            if changed.len() == 1 { "1 database".to_owned() } else { format!("{} databases", changed.len()) };
-        session
-            .notice(format!(
-                "this changes the objective of {count}; it is in force within a second, for open sessions too"
-            ))
-            .await;
-        warn_of_gaps(session, &after, &changed).await;
+        let notice = match changed.len() {
+            0 => "no existing database's objective has changed; a new one is checked when it is created"
+                .to_owned(),
+            1 => "1 database has the new objective within a second, for open sessions too".to_owned(),
+            count => {
+                format!("{count} databases have the new objective within a second, for open sessions too")
+            }
+        };
+        session.notice(notice).await;
+        if [TIER, Term::Sessions.name(), Term::Cpu.name(), Term::CpuMax.name()]
+            .iter()
+            .any(|name| self.changes.contains_key(*name))
+        {
+            warn_of_gaps(session, &after, &changed).await;
+        }
         Ok(StatementResult::Done(tag))
     }
 }

@@ -32,7 +32,10 @@ const COLUMNS: &[Column] = &[
     int("primaries", "Primaries on the node."),
     int("secondaries", "Voting secondaries on the node."),
     text("version", "Its Quorate version."),
-    text("disk", "ok, or the disks that are nearly full, full or failing. NULL without a report."),
+    text(
+        "disk",
+        "ok, throttling, or the disks that are nearly full, full or failing. NULL without a report.",
+    ),
     text("postgres", "Installed PostgreSQL majors. NULL until every node runs 0.3 or later."),
     text("collations", "Collation library versions for each major."),
     text("settings", "ok, or the values in its file that the cluster's settings override."),
@@ -42,7 +45,10 @@ const COLUMNS: &[Column] = &[
         "shares",
         "cgroup v1 or cgroup v2, or why `cpu` and `cpu_max` have no effect there. NULL without a report.",
     ),
-    text("promised", "The processors and storage that objectives promise there, and what it has."),
+    text(
+        "promised",
+        "The processors and storage that objectives promise there, and what it has. It promises up to 80 %.",
+    ),
     text("busy", "Which resource is beyond its hard threshold, or NULL."),
 ];
 
@@ -98,7 +104,7 @@ fn rows(
                 secondaries.into(),
                 node.version.as_str().into(),
                 // NULL if the node does not answer or its release does not report disks.
-                disks.get(&node.id).map(|disks| disk(disks)).into(),
+                disks.get(&node.id).map(|disks| disk(disks, throttles.get(&node.id))).into(),
                 map.installed_majors(node.id).map(postgres::list).into(),
                 collations(map, node.id).into(),
                 map.ignored_file_values(node.id).unwrap_or_else(|| "ok".to_owned()).into(),
@@ -106,7 +112,7 @@ fn rows(
                 membership.into(),
                 throttles.get(&node.id).map(|report| report.shares.as_str()).into(),
                 promises(map, node.id, promised.get(&node.id).copied().unwrap_or_default()).into(),
-                throttles.get(&node.id).and_then(|report| report.busy.as_deref()).into(),
+                throttles.get(&node.id).and_then(|report| report.condition.busy.as_deref()).into(),
             ]
         })
         .collect()
@@ -131,9 +137,14 @@ fn collations(map: &PartitionMap, node: NodeId) -> Option<String> {
 }
 
 /// `ok`, or the unhealthy disks with their free space.
-fn disk(disks: &[DiskReport]) -> String {
+fn disk(disks: &[DiskReport], throttle: Option<&ThrottleReport>) -> String {
     let troubles: Vec<String> = disks.iter().filter_map(trouble).collect();
-    if troubles.is_empty() { "ok".to_owned() } else { troubles.join("; ") }
+    let short = throttle.and_then(|report| report.condition.short_of_space.as_ref());
+    if troubles.is_empty() {
+        short.map_or("ok".to_owned(), |space| format!("throttling: {space}"))
+    } else {
+        troubles.join("; ")
+    }
 }
 
 fn trouble(disk: &DiskReport) -> Option<String> {

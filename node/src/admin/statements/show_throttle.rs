@@ -24,13 +24,13 @@ const COLUMNS: &[Column] = &[
     text("resource", "As in the DETAIL of its clients' errors."),
     text(
         "use",
-        "In the last second. Of memory and transactions, the largest. Of a machine's resource, when it was throttled.",
+        "In the last second. Of workers, those that run or wait. Of sessions' memory and of transactions, the largest. Of a machine's resource, when it was throttled.",
     ),
     text("promised", "Processors, or statements that never wait. Of a machine's resource, its share."),
     text("at_most", "The objective's limit, or NULL."),
     text(
         "mode",
-        "none, no-insert-update, no-writes or nothing. NULL unless it is throttled or has just reached the limit.",
+        "none, no-insert-update, no-writes or nothing. With none, single requests wait or are refused. NULL outside an incident.",
     ),
     int("code", "Mode, resource and threshold in SQL Azure's layout."),
     text("since", "When the incident began, ISO 8601 in UTC."),
