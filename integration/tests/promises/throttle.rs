@@ -42,7 +42,7 @@ impl Tenant<'_> {
         Ok(Tenant { cluster, admin: AdminClient::open([here]).await?, ports: [here.app(), there.app()] })
     }
 
-    /// Replaces the objective. A limit of one active statement more than before shows when the gate has it.
+    /// Replaces the objective. A passing limit of active statements shows when the gate has it.
     async fn set(&self, values: &str) -> anyhow::Result<()> {
         self.admin.rows("ALTER DATABASE demo.app RESET ALL").await?;
         self.admin.rows(&format!("ALTER DATABASE demo.app SET ({values})")).await?;
@@ -102,6 +102,7 @@ fn a_database_gets_its_objective_and_no_more() {
         limits::logins(&tenant).await.context("logins")?;
         limits::memory_and_files(&tenant).await.context("memory and files")?;
         limits::rates(&tenant).await.context("rates")?;
+        limits::paced_writers(&tenant).await.context("paced writers")?;
         limits::transactions(&tenant).await.context("transactions")?;
         limits::processors(&tenant).await.context("processors")?;
         queue::run(&tenant).await.context("the queue")?;
@@ -115,6 +116,8 @@ fn a_machine_in_danger_stops_only_who_endangers_it() {
         cluster.configure(&PATIENT).await?;
         if cluster.has_disks() {
             machine::filling_disks(&Tenant::of(cluster).await?).await.context("filling disks")?;
+        } else {
+            eprintln!("filling disks is left out: nothing can be mounted here");
         }
         cluster.configure(&[("flush_soft_ms", "0")]).await?;
         machine::slow_disk(&Tenant::of(cluster).await?, 4097).await.context("a slow disk")?;

@@ -48,8 +48,8 @@ async fn keep(board: Arc<Board>, mut groups: CpuGroups) {
             continue;
         }
         let (all, millicores) = (board.judged(), board.millicores);
-        // Moving a process takes the kernel some milliseconds.
         let gates = Arc::clone(&board.gates);
+        // Moving a process takes the kernel some milliseconds.
         let placing =
             tokio::task::spawn_blocking(move || (place(&mut groups, &gates, &all, millicores), groups));
         let Ok((placed, back)) = placing.await else { return };
@@ -65,7 +65,6 @@ async fn keep(board: Arc<Board>, mut groups: CpuGroups) {
 fn place(groups: &mut CpuGroups, gates: &Gates, all: &[Judged], millicores: u64) -> std::io::Result<()> {
     groups.build(weights::of_daemon(millicores))?;
     groups.retain(|replica| all.iter().any(|judged| judged.tenant.replica == replica));
-    // A secondary uses only what its replay needs, and commits wait for it, so it has its primary's weight.
     let promises: Vec<Option<u64>> =
         all.iter().map(|judged| judged.tenant.objective.get(Term::Cpu)).collect();
     let promised = all.iter().fold(Promised::default(), |sum, Judged { tenant, .. }| {

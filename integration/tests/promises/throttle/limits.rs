@@ -2,10 +2,12 @@
 
 use super::{LIMIT, Tenant};
 use anyhow::{Context, ensure};
+use quorate_integration::admin::AdminRow;
 use quorate_integration::sql::expect_sqlstate;
 use quorate_integration::throttling::Refusal;
 use quorate_integration::{DEMO_DATABASE, wait};
 use std::time::{Duration, Instant};
+use tokio_postgres::NoTls;
 
 pub async fn logins(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     let [here, there] = &tenant.ports;
@@ -107,6 +109,37 @@ pub async fn rates(tenant: &Tenant<'_>) -> anyhow::Result<()> {
             .await?;
     }
     tenant.ports[0].session().await?.run("DROP TABLE paced").await
+}
+
+/// While the log is ahead, a write waits before it runs. Only then can a cancel undo it.
+pub async fn paced_writers(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    tenant.set("log_rate = '64kB/s'").await?;
+    let (heavy, reader) = (tenant.ports[0].session().await?, tenant.ports[0].session().await?);
+    heavy.run("CREATE TABLE lined (id int, pad text)").await?;
+    let others = async {
+        // Half a minute of debt.
+        let is_charged = |row: &AdminRow| row.text("use").is_ok_and(|used| used.ends_with("MB/s"));
+        tenant.until("log-rate", is_charged).await?;
+        for port in &tenant.ports {
+            let session = port.session().await?;
+            let cancels = async {
+                loop {
+                    tokio::time::sleep(4 * wait::POLL).await;
+                    session.client.cancel_token().cancel_query(NoTls).await?;
+                }
+            };
+            tokio::select! {
+                outcome = session.value("INSERT INTO lined VALUES (-1)") => drop(expect_sqlstate(outcome, "57014", "a waiting write")?),
+                failed = cancels => return failed,
+            }
+        }
+        ensure!(reader.value("SELECT count(*) FROM lined WHERE id < 0").await?.as_deref() == Some("0"));
+        tenant.set("sessions = 99").await
+    };
+    let debt =
+        "DO $$ BEGIN INSERT INTO lined SELECT 1, repeat('x', 1000) FROM generate_series(1, 20000); END $$";
+    tokio::try_join!(heavy.run(debt), others)?;
+    heavy.run("DROP TABLE lined").await
 }
 
 pub async fn transactions(tenant: &Tenant<'_>) -> anyhow::Result<()> {
