@@ -26,6 +26,7 @@ pub mod operation;
 pub mod placement;
 pub mod position;
 pub mod postgres;
+pub mod promises;
 pub mod release;
 pub mod report;
 pub mod roster;

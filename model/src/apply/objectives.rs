@@ -135,7 +135,8 @@ impl PartitionMap {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::objective::{CORES_FACT, DISK_FACT, Term};
+    use crate::Term;
+    use crate::promises::{CORES_FACT, DISK_FACT};
     use crate::{Command, NodeId, NodeRecord};
 
     fn facts(pairs: &[(&str, &str)]) -> Facts {

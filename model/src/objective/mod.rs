@@ -3,17 +3,16 @@
 //! Objectives are stored as text, like [`crate::facts`], so a later release can add a term. A database gets its
 //! server's tier, then its server's values, then its own values. A tier of its own replaces all that it inherits.
 
-mod promises;
 mod term;
 mod tiers;
 mod units;
 
-pub use promises::{CORES_FACT, DISK_FACT, MEMORY_FACT, Promised};
 pub use term::Term;
 pub use tiers::BUILT_IN_TIERS;
+pub(crate) use tiers::built_in;
 pub use units::Unit;
 
-use crate::{Database, Facts, PartitionMap, ServerId};
+use crate::{Facts, ServerId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -60,7 +59,7 @@ impl Objective {
     }
 
     /// Applies the stored values on top of these.
-    fn under(mut self, stored: &Facts) -> Objective {
+    pub(crate) fn under(mut self, stored: &Facts) -> Objective {
         for term in Term::ALL {
             if let Some(value) = stored.get(term.name()) {
                 self.0[term as usize] = value.parse().ok();
@@ -75,39 +74,6 @@ impl Objective {
         (promised > most).then(|| {
             format!("cpu = {} is more than cpu_max = {}", Unit::Cores.show(promised), Unit::Cores.show(most))
         })
-    }
-}
-
-impl PartitionMap {
-    pub fn tier(&self, name: &str) -> Option<Objective> {
-        tiers::built_in(name).or_else(|| Some(Objective::default().under(self.objectives.tiers.get(name)?)))
-    }
-
-    /// What the server's databases inherit.
-    pub fn server_objective(&self, server: ServerId) -> Objective {
-        self.objectives
-            .servers
-            .get(&server)
-            .map(|own| self.layered(Objective::default(), own))
-            .unwrap_or_default()
-    }
-
-    /// The objective in force.
-    pub fn objective(&self, database: &Database) -> Objective {
-        self.layered(self.server_objective(database.server), &self.own_objective(database))
-    }
-
-    /// What was set on the database itself.
-    pub fn own_objective(&self, database: &Database) -> Facts {
-        let facts = self.database_facts.get(&database.id).into_iter().flatten();
-        facts
-            .filter_map(|(name, value)| Some((name.strip_prefix(FACT_PREFIX)?.to_owned(), value.clone())))
-            .collect()
-    }
-
-    /// `own` on top of `inherited`, or of its tier if it names one.
-    pub fn layered(&self, inherited: Objective, own: &Facts) -> Objective {
-        own.get(TIER).and_then(|tier| self.tier(tier)).unwrap_or(inherited).under(own)
     }
 }
 

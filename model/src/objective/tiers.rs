@@ -22,7 +22,7 @@ const VALUES: [(Term, [u64; 3]); 10] = [
     (Term::TransactionAge, [DAY, DAY, DAY]),
 ];
 
-pub(super) fn built_in(name: &str) -> Option<Objective> {
+pub(crate) fn built_in(name: &str) -> Option<Objective> {
     let column = BUILT_IN_TIERS.iter().position(|known| *known == name)?;
     let values = VALUES.iter().filter(|(_, values)| values[column] > 0);
     Some(values.fold(Objective::default(), |all, (term, values)| all.with(*term, values[column])))

@@ -1,14 +1,13 @@
 //! What the governor's tasks know together: each local replica's objective, use and verdicts. A change reaches the gate
 //! before the call returns.
 
-use super::GovernorParts;
-use super::judge::{Attention, Condition, Judged, Ruling};
+use super::records::{Attention, Condition, Judged, Ruling, Tenant, Usage};
 use crate::config::ThrottleConfig;
 use parking_lot::Mutex;
-use quorate_model::{DatabaseId, NodeId, Objective, ReplicaId, ServerId};
+use quorate_model::{DatabaseId, NodeId};
 use quorate_proxy::{Gate, Gates};
 use quorate_throttle::{Level, Resource, Terms, Verdict};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -16,35 +15,6 @@ use tokio::time::Instant;
 
 /// Another node's verdict lapses unless it is repeated, so a lost node throttles nobody.
 const REMOTE_LIFETIME: Duration = Duration::from_secs(5);
-
-/// A database with a replica here.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tenant {
-    pub database: DatabaseId,
-    pub server: ServerId,
-    pub replica: ReplicaId,
-    /// `server.database`
-    pub name: String,
-    pub objective: Objective,
-    pub is_primary: bool,
-}
-
-/// What a watcher has measured. The first three only grow.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    pub grown_bytes: u64,
-    pub read_bytes: u64,
-    pub cpu_ms: u64,
-    /// The directory of the log has just grown; otherwise new log only recycles old.
-    pub log_grows: bool,
-    pub memory_bytes: u64,
-    pub needed_log_bytes: u64,
-    pub postmaster: Option<u32>,
-    /// The tenant's own.
-    pub backends: BTreeSet<u32>,
-    /// For `SHOW THROTTLE`, in each resource's unit.
-    pub shown: BTreeMap<Resource, u64>,
-}
 
 struct Entry {
     tenant: Tenant,
@@ -77,7 +47,7 @@ pub struct Board {
 }
 
 /// The state of things for one round of a watcher.
-pub struct Round {
+pub struct WatchRound {
     pub tenant: Tenant,
     pub gate: Arc<Gate>,
     /// This node's.
@@ -98,16 +68,8 @@ pub struct TenantView {
 }
 
 impl Board {
-    pub fn new(parts: &GovernorParts) -> Board {
-        let GovernorParts { node, config, gates, .. } = parts;
-        let millicores = super::machine::millicores(config);
-        Board {
-            node: *node,
-            config: config.clone(),
-            millicores,
-            gates: Arc::clone(gates),
-            state: Mutex::default(),
-        }
+    pub fn new(node: NodeId, config: &ThrottleConfig, millicores: u64, gates: &Arc<Gates>) -> Board {
+        Board { node, config: config.clone(), millicores, gates: Arc::clone(gates), state: Mutex::default() }
     }
 
     /// Changes the state, then tells the gates of these databases, or of all.
@@ -205,11 +167,11 @@ impl Board {
         self.with_entry(database, |entry| entry.tenant.clone())
     }
 
-    pub fn round(&self, database: DatabaseId) -> Option<Round> {
+    pub fn round(&self, database: DatabaseId) -> Option<WatchRound> {
         let state = self.state.lock();
         let Entry { tenant, gate, of_cycles, changed, .. } = state.entries.get(&database)?;
         let (gate, changed) = (Arc::clone(gate), Arc::clone(changed));
-        Some(Round {
+        Some(WatchRound {
             tenant: tenant.clone(),
             gate,
             verdicts: of_cycles.clone(),

@@ -1,7 +1,7 @@
 //! The governors' messages (`Service::Throttle`): verdicts on secondaries, and reports for operators. Since 0.5.
 
 use super::board::Board;
-use super::judge::Condition;
+use super::records::Condition;
 use bytes::Bytes;
 use quorate_clock::unix_ms;
 use quorate_model::{DatabaseId, NodeId, PartitionMap, Release};

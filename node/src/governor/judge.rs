@@ -3,54 +3,19 @@
 //! Space and memory are guarded for everybody, because their end would end instances. A machine that is merely slow
 //! throttles only if one of its databases has an objective.
 
-use super::board::{Tenant, Usage};
 use super::machine::Readings;
+use super::records::{Attention, Condition, Judged, Ruling};
 use crate::config::ThrottleConfig;
 use quorate_model::{DatabaseId, Term, Unit};
 use quorate_reconfig_agent::instance::InstanceLimits;
-use quorate_throttle::cycle::{Bearable, Load, Pressure, ResourceCycle, Thresholds};
+use quorate_throttle::cycle::{Bearable, Pressure, ResourceCycle, TenantLoad, Thresholds};
 use quorate_throttle::{Level, Resource, Verdict};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const GB: u64 = 1 << 30;
 /// Growth is measured from this far above the soft threshold.
 const SPACE_MARGIN: u64 = 2 * GB;
-
-#[derive(Clone, Debug, Default)]
-pub struct Judged {
-    pub tenant: Tenant,
-    pub usage: Usage,
-    pub log_position: Option<u64>,
-}
-
-/// What the watchers must measure.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Attention {
-    pub has_objectives: bool,
-    pub space_every: Option<Duration>,
-    pub memory: bool,
-    pub is_short_of_memory: bool,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct Ruling {
-    /// Without the node's name.
-    pub verdicts: Vec<(DatabaseId, Verdict)>,
-    pub attention: Attention,
-    pub pressures: Vec<(Resource, Option<Level>)>,
-    pub condition: Condition,
-}
-
-/// What operators and other nodes must know of the machine.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Condition {
-    /// Which resource, apart from space, is beyond its hard threshold.
-    pub busy: Option<String>,
-    /// The free space and the threshold that it is below.
-    pub short_of_space: Option<String>,
-}
 
 /// The counters as of one step.
 #[derive(Default)]
@@ -75,7 +40,7 @@ pub struct Judge {
 
 impl Mark {
     /// Each tenant's load of a resource since this mark.
-    fn loads(&self, resource: Resource, now_ms: u64, all: &[Judged]) -> Vec<Load> {
+    fn loads(&self, resource: Resource, now_ms: u64, all: &[Judged]) -> Vec<TenantLoad> {
         let load = |now: &Judged| {
             let before = self
                 .tenants
@@ -99,7 +64,7 @@ impl Mark {
                 _ => usage.memory_bytes,
             };
             let promised = tenant.objective.get(Term::Cpu).filter(|_| resource == Resource::Cpu).unwrap_or(0);
-            Load { database: tenant.database, used, promised, only_if_heavy: !tenant.is_primary }
+            TenantLoad { database: tenant.database, used, promised, only_if_heavy: !tenant.is_primary }
         };
         all.iter().map(load).collect()
     }
@@ -302,6 +267,7 @@ impl Judge {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::governor::records::{Tenant, Usage};
     use quorate_model::Objective;
 
     /// Thirty seconds in which database 1 works hard and 2 hardly. Returns the codes of each, and whether the node is busy.

@@ -4,7 +4,7 @@ use super::board::Board;
 use crate::config::ThrottleConfig;
 use parking_lot::Mutex;
 use quorate_model::Facts;
-use quorate_model::objective::{CORES_FACT, DISK_FACT, MEMORY_FACT};
+use quorate_model::promises::{CORES_FACT, DISK_FACT, MEMORY_FACT};
 use quorate_reconfig_agent::instance::DiskSpace;
 use quorate_throttle::process::kilobytes;
 use rustix::fs::{Mode, OFlags};

@@ -11,17 +11,18 @@ mod files;
 mod incidents;
 mod judge;
 pub mod machine;
+mod records;
 mod relief;
 mod shares;
 mod victims;
 mod watcher;
 
-pub use judge::Condition;
+pub use records::Condition;
 pub use shares::clean_up;
 
 use crate::config::ThrottleConfig;
-use board::{Board, Tenant};
-use judge::{Judge, Judged};
+use board::Board;
+use judge::Judge;
 use machine::Sensors;
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
@@ -31,6 +32,7 @@ use quorate_proxy::Gates;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::instance::InstanceLimits;
 use quorate_transport::Peers;
+use records::{Judged, Tenant};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -58,7 +60,8 @@ pub struct GovernorParts {
 }
 
 pub fn start(parts: GovernorParts, stop: &CancellationToken) {
-    let board = Arc::new(Board::new(&parts));
+    let board =
+        Arc::new(Board::new(parts.node, &parts.config, machine::millicores(&parts.config), &parts.gates));
     let shares = shares::open(&board);
     exchange::serve(&parts.peers, &board);
     let mut governor = Governor { board: Arc::clone(&board), watchers: BTreeMap::new(), parts };

@@ -2,7 +2,7 @@
 
 use super::board::Board;
 use super::exchange;
-use super::judge::Condition;
+use super::records::Condition;
 use quorate_clock::unix_ms;
 use quorate_model::{Command, NodeId};
 use quorate_partition_map::MapHandle;

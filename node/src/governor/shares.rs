@@ -1,9 +1,9 @@
 //! Keeps the instances in their CPU groups. The groups are made when the first database here gets an objective.
 
 use super::board::Board;
-use super::judge::Judged;
+use super::records::Judged;
 use quorate_model::Term;
-use quorate_model::objective::Promised;
+use quorate_model::promises::Promised;
 use quorate_proxy::Gates;
 use quorate_throttle::cgroup::{CgroupVersion, CpuGroups, CpuShare, weights};
 use std::sync::Arc;

@@ -70,13 +70,13 @@ pub struct Excess<'a> {
 
 /// The open transactions of one instance, by backend and start.
 #[derive(Debug, Default)]
-pub struct Transactions {
+pub struct OpenTransactions {
     open: BTreeMap<(u32, i64), Transaction>,
     /// The greatest age, log and number of locks at the last step.
     pub largest: BTreeMap<Resource, u64>,
 }
 
-impl Transactions {
+impl OpenTransactions {
     /// `log_bytes` were written and `cpu_ms` spent since the last step. PostgreSQL does not tell who wrote them, so they
     /// are divided among the backends by their processor time. One that is seen not to write gets none.
     pub fn step<'a>(
@@ -143,7 +143,7 @@ mod tests {
         let objective = Objective::default().with(Term::TransactionLog, 1_500);
         let backends =
             [backend(1, 5_000, true, true), backend(2, 5_000, false, true), backend(3, 5_000, true, false)];
-        let mut transactions = Transactions::default();
+        let mut transactions = OpenTransactions::default();
         let mut step = || {
             let excesses = transactions.step(&objective, &backends, 1_000, &[(1, 500), (3, 500)].into());
             excesses.iter().map(|excess| (excess.backend.pid, excess.used, excess.how)).collect::<Vec<_>>()

@@ -20,7 +20,7 @@ const MAX_DOUBLINGS: u32 = 4;
 
 /// One database's use of the resource since the last step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Load {
+pub struct TenantLoad {
     pub database: DatabaseId,
     pub used: u64,
     /// Nobody is throttled for what he was promised.
@@ -84,7 +84,7 @@ impl ResourceCycle {
     }
 
     /// `loads` has every database of the machine. Times are milliseconds from any fixed instant.
-    pub fn step(&mut self, now_ms: u64, pressure: Option<Pressure>, loads: &[Load]) {
+    pub fn step(&mut self, now_ms: u64, pressure: Option<Pressure>, loads: &[TenantLoad]) {
         let elapsed =
             self.stepped_ms.replace(now_ms).map_or(self.cycle_ms, |before| now_ms.saturating_sub(before));
         // Memory is a level, not a rate: only the present counts.
@@ -121,7 +121,7 @@ impl ResourceCycle {
         }
     }
 
-    fn release(&self, account: &mut Account, load: &Load, now_ms: u64, pressure: Option<Pressure>) {
+    fn release(&self, account: &mut Account, load: &TenantLoad, now_ms: u64, pressure: Option<Pressure>) {
         let Some(sanction) = &mut account.sanction else { return };
         // Space does not run short again the moment that its users are let go, as a delay returns.
         let is_over = pressure.is_none() && matches!(self.resource, Resource::DataSpace | Resource::Memory);
@@ -143,8 +143,13 @@ impl ResourceCycle {
     }
 
     /// Those that must stop for the rest to be bearable, each with its share.
-    fn heaviest<'a>(&self, now_ms: u64, pressure: Pressure, loads: &'a [Load]) -> Vec<(&'a Load, u64)> {
-        let account = |load: &Load| self.accounts.get(&load.database);
+    fn heaviest<'a>(
+        &self,
+        now_ms: u64,
+        pressure: Pressure,
+        loads: &'a [TenantLoad],
+    ) -> Vec<(&'a TenantLoad, u64)> {
+        let account = |load: &TenantLoad| self.accounts.get(&load.database);
         // The reading may still show the load of one that has just been stopped, or let go.
         let is_recent = |a: &Account| {
             a.released_ms == Some(now_ms) || a.sanction.is_some_and(|s| now_ms < s.since_ms + self.cycle_ms)
@@ -152,7 +157,7 @@ impl ResourceCycle {
         if matches!(pressure.bearable, Bearable::Percent(_)) && self.accounts.values().any(is_recent) {
             return Vec::new();
         }
-        let mut free: Vec<(&Load, u64)> = loads
+        let mut free: Vec<(&TenantLoad, u64)> = loads
             .iter()
             .filter_map(|load| account(load).filter(|a| a.sanction.is_none()).map(|a| (load, a.history)))
             .collect();
@@ -163,7 +168,7 @@ impl ResourceCycle {
         };
         let idle = self.idle_up_to(Level::Soft);
         let users = free.iter().filter(|(_, history)| *history > idle).count().max(1);
-        let share = |load: &Load| (bearable / users as u64).max(idle).max(load.promised);
+        let share = |load: &TenantLoad| (bearable / users as u64).max(idle).max(load.promised);
         free.retain(|(load, history)| load.used.min(*history) > share(load));
         free.sort_by_key(|(load, history)| Reverse(history - share(load)));
         let needed = free.into_iter().take_while(|(_, history)| {

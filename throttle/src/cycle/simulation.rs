@@ -51,9 +51,9 @@ impl Tenants {
             } else {
                 demand * self.dice.random_range(70..130) / 100
             };
-            Load { database, used, promised: 0, only_if_heavy: false }
+            TenantLoad { database, used, promised: 0, only_if_heavy: false }
         };
-        let loads: Vec<Load> = self.demands.iter().enumerate().map(load).collect();
+        let loads: Vec<TenantLoad> = self.demands.iter().enumerate().map(load).collect();
         let total = loads.iter().map(|load| load.used).sum();
         self.cycle.step(now_ms, pressure(total), &loads);
         let now: BTreeSet<DatabaseId> = self.cycle.sanctions().map(|(database, _)| database).collect();
@@ -136,13 +136,13 @@ fn a_filling_disk_is_saved_by_stopping_those_who_fill_it() {
 fn above_the_hard_threshold_only_the_idle_and_the_promised_are_spared() {
     let mut cycle = ResourceCycle::new(Resource::DataSpace, CYCLE_MS);
     let uses = [(0, 0, false), (1, 0, false), (MB, 2 * MB, false), (1_000, 0, true), (50 * MB, 0, true)];
-    let load = |(at, (used, promised, only_if_heavy))| Load {
+    let load = |(at, (used, promised, only_if_heavy))| TenantLoad {
         database: DatabaseId(at as u64),
         used,
         promised,
         only_if_heavy,
     };
-    let loads: Vec<Load> = uses.into_iter().enumerate().map(load).collect();
+    let loads: Vec<TenantLoad> = uses.into_iter().enumerate().map(load).collect();
     cycle.step(0, Pressure::of_space(1, Thresholds { soft: 15, hard: 5 }, None), &loads);
     let throttled: Vec<_> =
         cycle.sanctions().map(|(database, sanction)| (database.0, sanction.level)).collect();
@@ -153,7 +153,7 @@ fn above_the_hard_threshold_only_the_idle_and_the_promised_are_spared() {
 fn a_shortage_of_memory_is_laid_to_who_has_most_now() {
     let mut cycle = ResourceCycle::new(Resource::Memory, CYCLE_MS);
     let loads = |uses: [u64; 2]| {
-        [0, 1].map(|at| Load {
+        [0, 1].map(|at| TenantLoad {
             database: DatabaseId(at),
             used: uses[at as usize] * MB,
             promised: 0,

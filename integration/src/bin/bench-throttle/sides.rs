@@ -1,6 +1,6 @@
 //! The three setups. Each commits on a primary and one of two standbys.
 
-use crate::unit::Unit;
+use crate::unit::ServiceGroup;
 use crate::{noise, quiet};
 use anyhow::{Context, anyhow};
 use quorate_integration::disks::{DiskFiller, LoopDisks};
@@ -52,13 +52,13 @@ pub struct Setup {
     pub tenants: [Endpoint; 4],
     servers: Servers,
     small_disks: Vec<(PathBuf, u64)>,
-    _unit: Unit,
+    _unit: ServiceGroup,
 }
 
 impl Setup {
     /// `None` if small disks cannot be mounted.
     pub async fn start(side: Side, on_small_disks: bool, objective: &str) -> anyhow::Result<Option<Setup>> {
-        let unit = Unit::enter();
+        let unit = ServiceGroup::enter();
         let (servers, tenants, small_disks) = match side {
             Side::Pgbouncer => plain(on_small_disks).await?,
             _ => quorate(Some(objective).filter(|_| side == Side::Objectives), on_small_disks).await?,

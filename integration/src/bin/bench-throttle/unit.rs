@@ -6,16 +6,18 @@ use std::path::{Path, PathBuf};
 const ROOT: &str = "/sys/fs/cgroup/cpu";
 
 /// Does nothing unless this is the root group of a writable cgroup v1.
-pub struct Unit(Option<PathBuf>);
+pub struct ServiceGroup(Option<PathBuf>);
 
-impl Unit {
-    /// Programs that are started before [`Unit::leave`] stay in it.
-    pub fn enter() -> Unit {
+impl ServiceGroup {
+    /// Programs that are started before [`ServiceGroup::leave`] stay in it.
+    pub fn enter() -> ServiceGroup {
         let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let is_at_root =
             own.lines().any(|line| line.ends_with(":/") && line.split([':', ',']).any(|name| name == "cpu"));
         let group = Path::new(ROOT).join(format!("bench-throttle-{}", std::process::id()));
-        Unit((is_at_root && std::fs::create_dir(&group).and_then(|()| join(&group)).is_ok()).then_some(group))
+        ServiceGroup(
+            (is_at_root && std::fs::create_dir(&group).and_then(|()| join(&group)).is_ok()).then_some(group),
+        )
     }
 
     pub fn leave(&self) -> std::io::Result<()> {
@@ -38,7 +40,7 @@ fn remove(group: &Path) {
     let _ = std::fs::remove_dir(group);
 }
 
-impl Drop for Unit {
+impl Drop for ServiceGroup {
     fn drop(&mut self) {
         if self.leave().is_ok() {
             self.0.iter().for_each(|group| remove(group));

@@ -8,7 +8,7 @@ use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
 use crate::governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
-use quorate_model::objective::{CORES_FACT, DISK_FACT, Promised};
+use quorate_model::promises::{CORES_FACT, DISK_FACT, Promised};
 use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, Unit, postgres};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use super::membership::refusal;
 use super::protocol::{Port, admin, port};
 use crate::admin::AdminContext;
-use quorate_model::objective::{CORES_FACT, DISK_FACT};
+use quorate_model::promises::{CORES_FACT, DISK_FACT};
 use quorate_model::*;
 use tokio_postgres::Client;
 

@@ -1,9 +1,9 @@
 //! Measures a replica's processes, limits their memory and temporary files, and interrupts those that must stop.
 
 use super::memory::MemoryWatch;
-use super::{PACE, Round, Watched};
+use super::{PACE, WatchRound, Watched};
 use crate::governor::files::trim_log;
-use crate::governor::victims::{self, Growth, Transactions};
+use crate::governor::victims::{self, Growth, OpenTransactions};
 use quorate_clock::unix_ms;
 use quorate_model::{Objective, Term};
 use quorate_proxy::{BackendActivity, InstanceActivity, Interruption};
@@ -32,7 +32,7 @@ pub struct BackendWatch {
     /// Log, output and logins as of the last full step.
     totals: [u64; 3],
     memory: MemoryWatch,
-    transactions: Transactions,
+    transactions: OpenTransactions,
     /// When the mode began, and the database's size when it was last looked at.
     restricted: Option<(Instant, u64)>,
     last_fault: String,
@@ -67,7 +67,7 @@ impl Processes {
 
 impl BackendWatch {
     /// Returns the pause until the next step.
-    pub async fn step(&mut self, watched: &Watched, round: &Round) -> Duration {
+    pub async fn step(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
         let objective = round.tenant.objective;
         if let Err(error) = watched.instance.limit_temp_files(objective.get(Term::TempFiles)).await {
             self.log_fault(round, "temp_files is not applied", &error);
@@ -100,7 +100,7 @@ impl BackendWatch {
         if self.memory.is_in_use() { pause.min(MEMORY_PACE) } else { pause }
     }
 
-    async fn enforce_mode(&mut self, watched: &Watched, round: &Round) -> Duration {
+    async fn enforce_mode(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
         let Some(verdict) = round.gate.allowance.verdict() else {
             self.restricted = None;
             return PACE;
@@ -136,7 +136,7 @@ impl BackendWatch {
         }
     }
 
-    async fn observe(&mut self, watched: &Watched, round: &Round, postmaster: u32) {
+    async fn observe(&mut self, watched: &Watched, round: &WatchRound, postmaster: u32) {
         let (objective, allowance) = (round.tenant.objective, &round.gate.allowance);
         let with_memory = round.attention.memory || objective.get(Term::SessionMemory).is_some();
         let log = watched.instance.paths().log.clone();
@@ -189,7 +189,7 @@ impl BackendWatch {
                 self.interrupt(round, vec![(victim.clone(), verdict.clone())], Interruption::Terminate).await;
             }
         } else if is_idle {
-            self.transactions = Transactions::default();
+            self.transactions = OpenTransactions::default();
         }
         watched.report(|usage| {
             if let Some(activity) = &activity {
@@ -215,7 +215,7 @@ impl BackendWatch {
         self.cpu_ms = now.cpu_ms;
     }
 
-    async fn limit_memory(&mut self, round: &Round, postmaster: u32, backends: &[BackendActivity]) {
+    async fn limit_memory(&mut self, round: &WatchRound, postmaster: u32, backends: &[BackendActivity]) {
         let limit = round.tenant.objective.get(Term::SessionMemory);
         // A process that has only just started may be a backend that the observation has missed.
         let is_other =
@@ -244,7 +244,7 @@ impl BackendWatch {
 
     async fn limit_transactions(
         &mut self,
-        round: &Round,
+        round: &WatchRound,
         backends: &[BackendActivity],
         now: &Processes,
         (log_bytes, spent_ms): (u64, u64),
@@ -272,7 +272,7 @@ impl BackendWatch {
         }
     }
 
-    async fn activity(&mut self, round: &Round, counts_locks: bool) -> Option<InstanceActivity> {
+    async fn activity(&mut self, round: &WatchRound, counts_locks: bool) -> Option<InstanceActivity> {
         round
             .gate
             .activity(counts_locks)
@@ -283,7 +283,7 @@ impl BackendWatch {
 
     async fn interrupt(
         &mut self,
-        round: &Round,
+        round: &WatchRound,
         victims: Vec<(BackendActivity, Verdict)>,
         how: Interruption,
     ) {
@@ -293,7 +293,7 @@ impl BackendWatch {
     }
 
     /// Once, while it stays the same.
-    fn log_fault(&mut self, round: &Round, what: &str, error: &dyn std::fmt::Display) {
+    fn log_fault(&mut self, round: &WatchRound, what: &str, error: &dyn std::fmt::Display) {
         let fault = format!("{what}: {error}");
         if fault != self.last_fault {
             tracing::warn!(database = round.tenant.name, "{fault}");

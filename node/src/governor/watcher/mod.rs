@@ -4,7 +4,8 @@ mod backends;
 mod memory;
 mod size;
 
-use super::board::{Board, Round, Tenant, Usage};
+use super::board::{Board, WatchRound};
+use super::records::{Tenant, Usage};
 use backends::BackendWatch;
 use parking_lot::Mutex;
 use quorate_clock::boot_now;
@@ -35,7 +36,7 @@ struct Watched {
 }
 
 impl Watched {
-    fn round(&self) -> Option<Round> {
+    fn round(&self) -> Option<WatchRound> {
         self.board.round(self.instance.database())
     }
 
@@ -80,7 +81,7 @@ pub async fn run(board: Arc<Board>, agent: Agent, instance: Instance) {
 
 async fn charge_log(watched: &Watched) {
     let (mut charged, mut moved): (Option<Lsn>, _) = (None, Instant::now());
-    while let Some(Round { tenant, gate, .. }) = watched.round() {
+    while let Some(WatchRound { tenant, gate, .. }) = watched.round() {
         if !tenant.is_primary || tenant.objective.is_empty() {
             charged = None;
             sleep(PACE).await;

@@ -1,6 +1,6 @@
 //! Measures a replica's files, for its quota and for the disk's cycle.
 
-use super::{PACE, Round, Watched};
+use super::{PACE, WatchRound, Watched};
 use crate::governor::files::FileSizes;
 use quorate_clock::unix_ms;
 use quorate_model::{Lsn, Term};
@@ -32,7 +32,7 @@ pub struct SizeWatch {
 
 impl SizeWatch {
     /// Returns the pause until the next step.
-    pub async fn step(&mut self, watched: &Watched, round: &Round) -> Duration {
+    pub async fn step(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
         let quota = round.tenant.objective.get(Term::Storage);
         if quota.is_none() && round.attention.space_every.is_none() {
             if self.verdict.is_some() {
@@ -93,7 +93,7 @@ impl SizeWatch {
         });
     }
 
-    fn judge(&mut self, watched: &Watched, round: &Round, size: u64, quota: Option<u64>) {
+    fn judge(&mut self, watched: &Watched, round: &WatchRound, size: u64, quota: Option<u64>) {
         let config = &watched.board.config;
         let before = self.verdict.as_ref().filter(|(verdict, _)| Some(verdict.share) == quota);
         let is_serving = before.is_some_and(|(verdict, since)| {

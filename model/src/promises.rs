@@ -1,7 +1,7 @@
-//! Adds up what is promised on each node, and compares it with what the node has.
+//! What the map promises: the objective in force for each database, and their sums on each node beside what it has.
 
-use super::{Objective, Term, Unit};
-use crate::{NodeId, PartitionMap, Phase};
+use crate::objective::{FACT_PREFIX, TIER, built_in};
+use crate::{Database, Facts, NodeId, Objective, PartitionMap, Phase, ServerId, Term, Unit};
 use std::collections::BTreeMap;
 
 /// Facts of a node: thousandths of processors, and bytes of memory and of the replicas' disk.
@@ -33,6 +33,37 @@ impl Promised {
 }
 
 impl PartitionMap {
+    pub fn tier(&self, name: &str) -> Option<Objective> {
+        built_in(name).or_else(|| Some(Objective::default().under(self.objectives.tiers.get(name)?)))
+    }
+
+    /// What the server's databases inherit.
+    pub fn server_objective(&self, server: ServerId) -> Objective {
+        self.objectives
+            .servers
+            .get(&server)
+            .map(|own| self.layered(Objective::default(), own))
+            .unwrap_or_default()
+    }
+
+    /// The objective in force.
+    pub fn objective(&self, database: &Database) -> Objective {
+        self.layered(self.server_objective(database.server), &self.own_objective(database))
+    }
+
+    /// What was set on the database itself.
+    pub fn own_objective(&self, database: &Database) -> Facts {
+        let facts = self.database_facts.get(&database.id).into_iter().flatten();
+        facts
+            .filter_map(|(name, value)| Some((name.strip_prefix(FACT_PREFIX)?.to_owned(), value.clone())))
+            .collect()
+    }
+
+    /// `own` on top of `inherited`, or of its tier if it names one.
+    pub fn layered(&self, inherited: Objective, own: &Facts) -> Objective {
+        own.get(TIER).and_then(|tier| self.tier(tier)).unwrap_or(inherited).under(own)
+    }
+
     pub fn promised(&self) -> BTreeMap<NodeId, Promised> {
         let mut all: BTreeMap<NodeId, Promised> = BTreeMap::new();
         for database in self.databases.values().filter(|database| database.phase != Phase::Dropping) {
