@@ -4,6 +4,7 @@
 use super::{PendingReply, RequestTracker};
 use crate::codec::gate_message::{GATE_MESSAGE_TAG, GateMessage};
 use crate::codec::header::{HEADER_BYTES, peek};
+use crate::protocol::backend_exit::find_exit_message;
 use crate::protocol::commit_outcome::XidReply;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,24 +40,26 @@ pub struct Committing {
 impl RequestTracker {
     /// `rest`: the backend's withheld output. `said_all`: no output is missing after it.
     pub fn loss(&self, rest: &[u8], said_all: bool) -> LossEffect {
-        let heard_all = said_all && rest.is_empty();
         if self.waits.questions() == 0 {
-            return self.loss_with(Vec::new(), said_all, heard_all);
+            return self.loss_with(Vec::new(), said_all, false);
         }
         // Work on a copy, because the client has not received these messages.
         let mut heard = self.clone();
-        let held = heard.read_remaining_replies(rest);
-        heard.loss_with(held, said_all, heard_all)
+        let (held, unread) = heard.read_remaining_replies(rest);
+        // The message with which a backend exits answers nothing.
+        let is_end = find_exit_message(unread).unwrap_or_default() == unread;
+        heard.loss_with(held, said_all, said_all && is_end)
     }
 
-    /// Consumes replies to the proxy's queries. Returns the client's messages that preceded their end.
-    fn read_remaining_replies(&mut self, mut rest: &[u8]) -> Vec<u8> {
+    /// Consumes replies to the proxy's queries. Returns the client's messages that preceded their end, and
+    /// what was not consumed.
+    fn read_remaining_replies<'a>(&mut self, mut rest: &'a [u8]) -> (Vec<u8>, &'a [u8]) {
         let mut held = Vec::new();
         while self.waits.questions() > 0
             && let Ok(Some(header)) = peek(rest)
             && header.total <= rest.len()
         {
-            let (message, more) = rest.split_at(header.total);
+            let (unread, (message, more)) = (rest, rest.split_at(header.total));
             rest = more;
             if header.tag == GATE_MESSAGE_TAG {
                 // A message of the remote gate.
@@ -77,17 +80,17 @@ impl RequestTracker {
                 }
                 b'C' if is_clients => self.complete(&message[HEADER_BYTES..]),
                 // A request ended its transaction or failed, so later replies do not apply.
-                b'Z' | b'E' => break,
+                b'Z' | b'E' => return (held, unread),
                 b'1' if !self.parse_complete() => continue,
                 b'S' | b'N' | b'A' => continue,
                 _ => {}
             }
             held.extend_from_slice(message);
         }
-        held
+        (held, rest)
     }
 
-    /// `heard_all`: the tracker had already seen all of the backend's output.
+    /// `heard_all`: the tracker has seen all of the backend's output.
     fn loss_with(&self, held: Vec<u8>, said_all: bool, heard_all: bool) -> LossEffect {
         if self.is_idle() {
             return self.describe().map_or(LossEffect::Keep, LossEffect::State);

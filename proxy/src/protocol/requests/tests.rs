@@ -257,6 +257,13 @@ fn a_commit_behind_requests_that_end_nothing_is_asked_for() {
     let close = [Step::Front(b'C', b"Ss1\0".to_vec()), f(b'S')];
     assert_eq!(committing(&close).loss(b"", true), LossEffect::Aborted, "the question has no answer");
     assert_eq!(committing(&close).loss(b"", false), LossEffect::Unknown(None), "it may have been on its way");
+    let exit = message(b'E', b"SFATAL\0VFATAL\0C57P01\0Munexpected postmaster exit\0\0");
+    for rest in [exit.clone(), [message(b'3', b""), exit].concat()] {
+        assert_eq!(committing(&close).loss(&rest, true), LossEffect::Aborted, "it left before the question");
+        assert_eq!(committing(&close).loss(&rest, false), LossEffect::Unknown(None));
+    }
+    let failed = message(b'E', b"SERROR\0VERROR\0C57014\0Mcancelled\0\0");
+    assert_eq!(committing(&close).loss(&failed, true), LossEffect::Unknown(None), "the rest is not read");
     let rest = [&message(b'3', b"")[..], &message(b'Z', b"T"), &id, &message(b'Z', b"T")].concat();
     for said_all in [true, false] {
         let lost = committing(&close);
