@@ -11,12 +11,13 @@ use anyhow::Context;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Time for a statement to start before the fault.
 const AT_WORK: Duration = Duration::from_millis(150);
-/// Time for a notification to arrive.
+/// Time for a notification to arrive, and the time that a missing one is waited for.
 const QUIET: Duration = Duration::from_millis(50);
+const NOTIFY_LIMIT: Duration = Duration::from_secs(3);
 /// The proxy reads a session's state once it has been idle for 20 ms.
 const PAUSE: Duration = Duration::from_millis(80);
 
@@ -53,8 +54,10 @@ struct Pair {
     exposure: FaultExposure,
     /// The transaction status on plain PostgreSQL.
     status: char,
-    /// The marks of its steps.
+    /// The marks of its steps that reached a backend.
     steps: Vec<usize>,
+    /// The marks of its open transaction.
+    uncommitted: Vec<usize>,
     /// The step that opened its transaction, during which no notification is delivered.
     in_block_since: Option<usize>,
     /// Steps whose notifications were pending when a transaction was lost.
@@ -68,6 +71,8 @@ pub struct Play<'a, 'b> {
     score: Score,
     /// The first step after each fault.
     faults: Vec<usize>,
+    /// For each step the one that ended its transaction, which is when its notifications are sent.
+    ends: BTreeMap<usize, usize>,
 }
 
 /// The outer error is a failure to run: a cluster that does not heal, or a server that does not reply.
@@ -86,11 +91,13 @@ pub async fn play(
             exposure,
             status: 'I',
             steps: Vec::new(),
+            uncommitted: Vec::new(),
             in_block_since: None,
             undelivered: Vec::new(),
         });
     }
-    let mut play = Play { arena, program, pairs, score: Score::default(), faults: Vec::new() };
+    let mut play =
+        Play { arena, program, pairs, score: Score::default(), faults: Vec::new(), ends: BTreeMap::new() };
     for step in &program.steps {
         if let Some(wrong) = play.step(step).await.with_context(|| step.to_string())? {
             return Ok(Err(Box::new(wrong)));
@@ -118,7 +125,10 @@ impl Play<'_, '_> {
             None => self.pairs[step.client].quorate.exchange(&step.segments).await?,
         };
         let pair = &mut self.pairs[step.client];
-        pair.steps.push(step.mark);
+        // The proxy reports a lost transaction without a backend, so the session does not listen again yet.
+        if !answers.iter().all(|answer| answer.problem().is_some_and(|problem| problem.code == "40001")) {
+            pair.steps.push(step.mark);
+        }
         pair.exposure.current_fault = meanwhile;
         pair.exposure.refusable = step.refusable;
         for (segment, answer) in step.segments.iter().zip(&answers) {
@@ -126,7 +136,12 @@ impl Play<'_, '_> {
                 return Ok(Some(wrong));
             }
         }
-        self.pairs[step.client].exposure.current_fault = None;
+        let pair = &mut self.pairs[step.client];
+        pair.exposure.current_fault = None;
+        pair.uncommitted.push(step.mark);
+        if pair.status == 'I' || step.segments.contains(&Segment::query("COMMIT AND CHAIN")) {
+            self.ends.extend(pair.uncommitted.drain(..).map(|mark| (mark, step.mark)));
+        }
         Ok(None)
     }
 
@@ -276,17 +291,23 @@ impl Play<'_, '_> {
                 pair.quorate.exchange(&end).await?;
                 pair.plain.exchange(&end).await?;
             }
-            pair.quorate.listen(QUIET).await?;
-            pair.plain.listen(QUIET).await?;
             let excused = |text: &str| {
                 let mark = text.rsplit(' ').next().and_then(|mark| mark.parse().ok());
-                mark.is_some_and(|mark| {
+                mark.and_then(|mark| self.ends.get(&mark).copied()).is_some_and(|mark| {
                     let unheard = pair.undelivered.iter().any(|marks| marks.contains(&mark));
                     unheard || compare::may_miss(mark, &pair.steps, &self.faults)
                 })
             };
-            let told =
-                compare::notification_difference(&pair.quorate.notified, &pair.plain.notified, excused);
+            let began = Instant::now();
+            let told = loop {
+                pair.quorate.listen(QUIET).await?;
+                pair.plain.listen(QUIET).await?;
+                let told =
+                    compare::notification_difference(&pair.quorate.notified, &pair.plain.notified, excused);
+                if told.is_none() || began.elapsed() > NOTIFY_LIMIT {
+                    break told;
+                }
+            };
             if let Some(difference) = told {
                 let [quorate, plain] =
                     [&pair.quorate, &pair.plain].map(|side| format!("{:?}", side.notified));

@@ -44,7 +44,7 @@ impl SessionsReport {
     /// Checks that no program failed and that enough replies were compared.
     pub fn passed(&self, modes: &[ProgramMode]) -> anyhow::Result<()> {
         let count = self.failures.len();
-        ensure!(self.failures.is_empty(), "{count} programs failed; see above");
+        ensure!(self.failures.is_empty(), "{count} programs failed:\n{}", self.failures.join("\n\n"));
         for mode in modes {
             ensure!(self.programs.contains_key(mode.name()), "no program was played in {} mode", mode.name());
         }

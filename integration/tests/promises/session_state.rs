@@ -33,7 +33,7 @@ const FIVE: ScriptAction = Prepare("five", "SELECT 5");
 type Acts = &'static [(usize, ScriptAction)];
 
 /// Regression programs, each with the behaviour that it checks.
-const KNOWN: [(&str, ProgramMode, Acts); 13] = [
+const KNOWN: [(&str, ProgramMode, Acts); 15] = [
     (
         "rows are those of the tenant that a prepared statement named",
         ProgramMode::Transaction,
@@ -116,6 +116,37 @@ const KNOWN: [(&str, ProgramMode, Acts); 13] = [
             (0, Query("SELECT 1")),
             (1, Query("NOTIFY jobs, '3'")),
             (0, Query("SELECT 2")),
+        ],
+    ),
+    (
+        "a listener whose transaction was lost listens again once it has a backend",
+        ProgramMode::Session,
+        &[
+            (0, Query("LISTEN jobs")),
+            (0, Pause),
+            (0, Query("BEGIN")),
+            (0, Query("SELECT 1")),
+            (0, Inject(Switchover)),
+            (0, Query("SELECT 1")),
+            (1, Query("NOTIFY jobs, '4'")),
+            (0, Query("ROLLBACK")),
+            (0, Query("SELECT 2")),
+            (1, Query("NOTIFY jobs, '7'")),
+        ],
+    ),
+    (
+        "a notification is as old as its commit",
+        ProgramMode::Session,
+        &[
+            (0, Query("LISTEN jobs")),
+            (0, Pause),
+            (1, Query("BEGIN")),
+            (1, Query("NOTIFY jobs, '2'")),
+            (0, Query("BEGIN")),
+            (0, Query("SELECT 1")),
+            (1, Query("COMMIT")),
+            (0, Inject(Switchover)),
+            (0, Query("SELECT 1")),
         ],
     ),
     (
