@@ -41,7 +41,7 @@ struct Args {
     document: Option<PathBuf>,
 }
 
-/// Noise runs for this long before the quiet tenants are measured.
+/// Noise runs for this long before the quiet tenants are measured, and a new setup twice as long.
 const WARM_UP: Duration = Duration::from_secs(3);
 
 fn main() -> anyhow::Result<()> {
@@ -97,7 +97,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The quiet tenants are measured alone before each noise, and the baseline is all of that together.
+/// The baseline is measured before any noise, whose aftermath on the disk would flatter the ratios.
 async fn measure(
     args: &Args,
     side: Side,
@@ -105,12 +105,14 @@ async fn measure(
     noises: &[NoiseKind],
 ) -> anyhow::Result<Vec<(NoiseKind, String)>> {
     let time = Duration::from_secs(args.seconds);
-    let (mut alone, mut runs) = (Latencies::default(), Vec::new());
     let [noisy, quiet @ ..] = &setup.tenants;
+    setup.settle().await?;
+    let sessions = quiet::connect(quiet).await?;
+    quiet::measure(&sessions, 2 * WARM_UP).await;
+    let (alone, mut runs) = (quiet::measure(&sessions, time).await, Vec::new());
     for kind in noises {
         setup.settle().await?;
         let sessions = quiet::connect(quiet).await?;
-        alone.add(quiet::measure(&sessions, time / noises.len().min(2) as u32).await);
         let (before, _fillers) = (setup.postmasters().await?, setup.fill_disks()?);
         let noise = Noise::start(*kind, noisy, args.clients)?;
         tokio::time::sleep(WARM_UP).await;

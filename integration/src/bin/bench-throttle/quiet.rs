@@ -20,7 +20,7 @@ pub struct Latencies {
 }
 
 impl Latencies {
-    pub fn add(&mut self, other: Latencies) {
+    fn add(&mut self, other: Latencies) {
         self.samples.iter_mut().zip(other.samples).for_each(|(own, more)| own.extend(more));
         self.errors += other.errors;
     }
