@@ -1,12 +1,17 @@
 //! Measures and limits the processes of an instance, through `/proc`.
 
 use rustix::process::{Gid, Pid, Resource, Rlimit, Uid};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
 
 /// `USER_HZ` is 100 on every Linux.
 const MS_PER_TICK: u64 = 10;
+/// Processes that are measured in one go, which takes about 0.2 ms.
+const BURST: usize = 10;
+const BURST_PAUSE: Duration = Duration::from_micros(500);
 const LEAST_RESERVE: u64 = 32 << 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +40,19 @@ pub fn children(pid: u32) -> Vec<u32> {
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
     let all = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     all.filter(|other| times(*other).is_some_and(|times| times.parent == pid)).collect()
+}
+
+/// Blocking. It pauses between bursts, because with the daemon's weight it would keep a processor from quiet tenants for
+/// milliseconds. Processes that have ended are left out.
+pub fn measure_all(pids: &[u32], measure: impl Fn(u32) -> Option<u64>) -> BTreeMap<u32, u64> {
+    let mut measured = BTreeMap::new();
+    for (at, burst) in pids.chunks(BURST).enumerate() {
+        if at > 0 {
+            std::thread::sleep(BURST_PAUSE);
+        }
+        measured.extend(burst.iter().filter_map(|pid| Some((*pid, measure(*pid)?))));
+    }
+    measured
 }
 
 /// Resident memory that is neither shared nor a file's.

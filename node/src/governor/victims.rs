@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A younger transaction is left to end by itself, because a cancel may meet its commit. A quota cannot wait as long.
 const GRACE_MS: u64 = 250;
 const QUOTA_GRACE_MS: u64 = 10;
+/// A statement that outlives this many cancels catches them. One that only waits for a slow disk is given time.
+const MAX_CANCELS: u32 = 3;
 /// Ending a smaller session would not help the machine.
 const LEAST_MEMORY: u64 = 64 << 20;
 
@@ -56,7 +58,8 @@ pub fn of_memory<'a>(
 #[derive(Debug, Default)]
 struct Transaction {
     log_bytes: u64,
-    was_cancelled: bool,
+    /// Cancels that reached it.
+    cancels: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -117,13 +120,20 @@ impl OpenTransactions {
             });
             if let Some((resource, used, limit)) = over {
                 // A cancel does not reach an idle transaction, and a savepoint or a handler survives it.
-                let cancels = backend.is_active && !std::mem::replace(&mut transaction.was_cancelled, true);
+                let cancels = backend.is_active && transaction.cancels < MAX_CANCELS;
                 let how = if cancels { Interruption::Cancel } else { Interruption::Terminate };
                 excesses.push(Excess { backend, resource, used, limit, how });
             }
             self.open.insert((backend.pid, began), transaction);
         }
         excesses
+    }
+
+    /// A backend that was flushing the log got no cancel, and must not be ended for surviving it.
+    pub fn note_cancelled(&mut self, pids: &[u32]) {
+        for (_, transaction) in self.open.iter_mut().filter(|((pid, _), _)| pids.contains(pid)) {
+            transaction.cancels += 1;
+        }
     }
 }
 
@@ -149,10 +159,20 @@ mod tests {
             excesses.iter().map(|excess| (excess.backend.pid, excess.used, excess.how)).collect::<Vec<_>>()
         };
         assert_eq!([step(), step()], [vec![], vec![]]);
-        assert_eq!(
-            [step(), step()],
-            [[(1, 2_500, Interruption::Cancel)], [(1, 3_500, Interruption::Terminate)]]
-        );
+        assert_eq!(step(), [(1, 2_500, Interruption::Cancel)]);
+    }
+
+    #[test]
+    fn a_backend_is_ended_only_after_cancels_have_reached_it() {
+        let objective = Objective::default().with(Term::TransactionAge, 1_000);
+        let backends = [backend(1, 5_000, true, true), backend(2, 5_000, true, true)];
+        let mut transactions = OpenTransactions::default();
+        for reached in 0..=MAX_CANCELS {
+            let excesses = transactions.step(&objective, &backends, 0, &BTreeMap::new());
+            let first = if reached < MAX_CANCELS { Interruption::Cancel } else { Interruption::Terminate };
+            assert_eq!([excesses[0].how, excesses[1].how], [first, Interruption::Cancel]);
+            transactions.note_cancelled(&[1]);
+        }
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Builds messages and reads the fields of PostgreSQL's errors and notices.
 
 use super::header::c_string;
-use quorate_throttle::{ThrottleError, Verdict};
 
 /// An ErrorResponse. Texts are safe to show: no addresses, paths or secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,13 +64,6 @@ impl ErrorReply {
         let mut out = self.bytes();
         out[0] = b'N';
         out
-    }
-}
-
-impl From<&Verdict> for ErrorReply {
-    fn from(verdict: &Verdict) -> Self {
-        let ThrottleError { sqlstate, message, detail, hint } = verdict.error();
-        ErrorReply::error(sqlstate, message).detail(detail).hint(hint)
     }
 }
 

@@ -6,11 +6,18 @@ use crate::codec::reply::ErrorReply;
 use crate::session_handle::{Activity, SessionHandle};
 use crate::sql::access::{Access, DataAccess};
 use quorate_model::Term;
-use quorate_throttle::{Verdict, cgroup, process};
+use quorate_throttle::{ThrottleError, Verdict, cgroup, process};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_postgres::types::Type;
+
+impl From<&Verdict> for ErrorReply {
+    fn from(verdict: &Verdict) -> Self {
+        let ThrottleError { sqlstate, message, detail, hint } = verdict.error();
+        ErrorReply::error(sqlstate, message).detail(detail).hint(hint)
+    }
+}
 
 /// One of the tenant's backends or parallel workers.
 #[derive(Clone, Debug, Default)]
@@ -128,17 +135,18 @@ impl Gate {
     }
 
     /// Interrupts those of the backends that are still in the transaction that was observed. Their clients get the
-    /// verdicts. A backend that commits is spared, because its outcome would become unknown.
+    /// verdicts. A backend that may be committing is spared, because its outcome would become unknown. Returns the pids
+    /// that were signalled.
     pub async fn interrupt(
         &self,
         victims: &[(BackendActivity, Verdict)],
         how: Interruption,
-    ) -> Result<(), GateQueryError> {
-        const SQL: &str = "SELECT CASE WHEN $3 THEN pg_terminate_backend(pid) ELSE pg_cancel_backend(pid) END \
+    ) -> Result<Vec<u32>, GateQueryError> {
+        const SQL: &str = "SELECT pid, CASE WHEN $3 THEN pg_terminate_backend(pid) ELSE pg_cancel_backend(pid) END \
             FROM unnest($1, $2) AS victim (pid, began) JOIN pg_stat_activity USING (pid) \
             WHERE coalesce((extract(epoch FROM xact_start) * 1e6)::int8, 0) = began \
                 AND coalesce(wait_event, '') !~* '^(SyncRep|Wal)'";
-        let Ok(OpenGate { generation, socket, .. }) = self.passing() else { return Ok(()) };
+        let Ok(OpenGate { generation, socket, .. }) = self.passing() else { return Ok(Vec::new()) };
         let terminates = how == Interruption::Terminate;
         let (mut pids, mut began, mut begin_nothing) = (Vec::new(), Vec::new(), Vec::new());
         for (backend, verdict) in victims {
@@ -156,16 +164,16 @@ impl Gate {
             began.push(backend.transaction.map_or(0, |(began, _)| began));
         }
         if pids.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         GateQueries::ask_on(&self.queries.observations, generation, &socket, async move |client| {
-            client
+            let signalled = client
                 .query_typed(
                     SQL,
                     &[(&pids, Type::INT4_ARRAY), (&began, Type::INT8_ARRAY), (&terminates, Type::BOOL)],
                 )
-                .await
-                .map(drop)
+                .await?;
+            signalled.iter().map(|row| row.try_get(0).map(i32::unsigned_abs)).collect()
         })
         .await
     }

@@ -48,6 +48,7 @@ pub(super) enum Writer {
     Waits(Ticket, Instant),
     /// It waits for the log's debt to be paid.
     IsNext(Turn, Instant),
+    /// With its place, until its first write is acknowledged. That one has waited already, and is not held back.
     Runs(Option<Turn>),
 }
 
@@ -82,7 +83,7 @@ impl Relay {
         // Only the queue knows whether a block has run a statement, and so may hold locks.
         let is_first =
             self.tracker.is_idle() || !throttle.may_hold_locks && throttle.allowance.lane.most().is_some();
-        let is_undecided = throttle.turn.is_none() && throttle.refusal.is_none();
+        let is_undecided = throttle.turn.is_none() && throttle.ticket.is_none() && throttle.refusal.is_none();
         !(is_first && is_undecided && text.is_some_and(begins_with_write)) || self.wait_in_line()
     }
 
@@ -94,7 +95,6 @@ impl Relay {
             let ticket = allowance.writers.enqueue(Arc::clone(&self.handle).into(), false);
             throttle.writer =
                 ticket.map_or(Writer::Runs(None), |ticket| Writer::Waits(ticket, now + LONGEST_WAIT));
-            throttle.ticket = None;
             self.handle.set_waiting(true);
         }
         if let Writer::Waits(ticket, until) = &mut throttle.writer
@@ -129,10 +129,7 @@ impl Relay {
     /// statement that has committed holds no lock meanwhile.
     pub(super) fn waits_for_log_budget(&mut self, header: Header) -> bool {
         let Some(throttle) = &mut self.throttle else { return false };
-        if throttle.allowance.log.rate().is_none()
-            || self.draining
-            || matches!(throttle.writer, Writer::Runs(Some(_)))
-        {
+        if throttle.allowance.log.rate().is_none() || self.draining {
             throttle.held_until = None;
             return false;
         }
@@ -140,6 +137,10 @@ impl Relay {
             let tag = &self.down.unprocessed()[HEADER_BYTES..header.total];
             let reads = std::mem::take(&mut throttle.is_copying_out)
                 || READING_TAGS.iter().any(|word| tag.starts_with(word));
+            if let Writer::Runs(place @ Some(_)) = &mut throttle.writer {
+                place.take_if(|_| !reads);
+                return false;
+            }
             if self.handle.take_writes() {
                 throttle.writes_until = Some(Instant::now() + WRITER_FOR);
             }

@@ -132,9 +132,13 @@ impl Relay {
         if throttle.holds_reply() {
             return false;
         }
-        // A pipeline must not keep its turn for ever.
-        let (answers, batch) = self.tracker.outstanding();
-        if answers > 0 && !batch && (throttle.refusal.is_some() || throttle.allowance.lane.waiting() > 0) {
+        // A pipeline must not keep its turn for ever, nor run ahead of the log's rate.
+        let ((answers, batch), Allowance { lane, log, .. }) =
+            (self.tracker.outstanding(), &*throttle.allowance);
+        if answers > 0
+            && !batch
+            && (throttle.refusal.is_some() || lane.waiting() > 0 || log.is_strained(boot_now()))
+        {
             return false;
         }
         self.follow_mode() && self.may_write(header, is_whole) && self.has_turn(header, is_whole)

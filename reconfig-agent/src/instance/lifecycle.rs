@@ -131,7 +131,7 @@ impl Inner {
             replica: self.replica,
             limits: &self.limits,
             capacity: self.capacity(),
-            temp_file_bytes: *self.temp_file_bytes.lock(),
+            disk_use: *self.disk_use.lock(),
             version: self.pg.version(),
             sync_names,
         }

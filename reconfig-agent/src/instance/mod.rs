@@ -22,6 +22,7 @@ mod collations;
 mod commit;
 mod control;
 mod disk_space;
+mod disk_use;
 mod error;
 pub mod files;
 mod identify;
@@ -43,7 +44,6 @@ mod settings;
 mod spawn;
 mod stall;
 mod sync_names;
-mod temp_files;
 #[cfg(test)]
 mod tests;
 mod tool;
@@ -68,7 +68,7 @@ pub use paths::{COMPLETE_MARK, PathError, Paths, RESTORED_MARK, SOCKET_NAME, SOC
 pub use process::PostmasterState;
 pub use programs::data_major;
 pub use promote::Promotion;
-pub use settings::{MAINTENANCE_DATABASE, SUPERUSER};
+pub use settings::{DiskUse, MAINTENANCE_DATABASE, SUPERUSER};
 pub use user::{OsUser, UserError};
 pub use version::Version;
 
@@ -102,8 +102,7 @@ struct Inner {
     replica: ReplicaId,
     paths: Paths,
     limits: InstanceLimits,
-    /// See [`temp_files`].
-    temp_file_bytes: Mutex<Option<u64>>,
+    disk_use: Mutex<DiskUse>,
     start_values: Mutex<capacity::StartValues>,
     /// See [`impairment`].
     replay_fault: Mutex<Option<&'static str>>,
@@ -150,7 +149,7 @@ impl Instance {
             sessions: session::SqlSessionPool::new(paths.sockets.clone()),
             paths,
             limits,
-            temp_file_bytes: Mutex::default(),
+            disk_use: Mutex::default(),
             start_values: Mutex::default(),
             replay_fault: Mutex::default(),
             lifecycle: tokio::sync::Mutex::new(()),

@@ -26,13 +26,23 @@ local all all trust
 local replication quorate trust
 ";
 
+/// The settings that follow a database's objective.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskUse {
+    /// Tenants cannot raise `temp_file_limit`, because that takes a superuser.
+    pub temp_file_bytes: Option<u64>,
+    /// Pages go to the disk as they are written. The kernel would gather them for many seconds, and every commit on the
+    /// disk would then wait behind them.
+    pub writes_evenly: bool,
+}
+
 /// What one instance's configuration depends on.
 pub struct InstanceSettings<'a> {
     pub paths: &'a Paths,
     pub replica: ReplicaId,
     pub limits: &'a InstanceLimits,
     pub capacity: Capacity,
-    pub temp_file_bytes: Option<u64>,
+    pub disk_use: DiskUse,
     pub version: Version,
     /// Never empty (safety:explicit-sync-names).
     pub sync_names: &'a str,
@@ -74,8 +84,11 @@ impl InstanceSettings<'_> {
         }
         set("superuser_reserved_connections", &l.reserved_connections.to_string());
         set("shared_buffers", &format!("{}MB", l.shared_buffers_mib));
-        if let Some(bytes) = self.temp_file_bytes {
+        if let Some(bytes) = self.disk_use.temp_file_bytes {
             set("temp_file_limit", &format!("{}kB", bytes >> 10));
+        }
+        if self.disk_use.writes_evenly {
+            set("backend_flush_after", "256kB");
         }
 
         set("wal_level", "replica");
@@ -174,7 +187,7 @@ mod tests {
             replica: ReplicaId(9),
             limits: &InstanceLimits::default(),
             capacity: Capacity::default(),
-            temp_file_bytes: None,
+            disk_use: DiskUse::default(),
             version: Version { major: 15, minor: 0 },
             sync_names: SENTINEL_SYNC_NAMES,
         };

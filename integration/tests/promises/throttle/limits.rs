@@ -2,6 +2,7 @@
 
 use super::{LIMIT, Tenant};
 use anyhow::{Context, ensure};
+use futures::{StreamExt, TryStreamExt};
 use quorate_integration::admin::AdminRow;
 use quorate_integration::sql::expect_sqlstate;
 use quorate_integration::throttling::Refusal;
@@ -74,27 +75,28 @@ pub async fn rates(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     for port in &tenant.ports {
         let session = port.session().await?;
         session.run("CREATE TABLE IF NOT EXISTS paced (pad text)").await?;
-        let start = session.value("SELECT pg_current_wal_insert_lsn()").await?.context("no position")?;
-        let began = Instant::now();
-        let written = loop {
-            session.run("INSERT INTO paced SELECT repeat('x', 1000) FROM generate_series(1, 50)").await?;
+        // The pipeline begins while the log is ahead, and never drains.
+        for in_flight in [1, 8] {
+            let start = session.value("SELECT pg_current_wal_insert_lsn()").await?.context("no position")?;
+            let began = Instant::now();
+            let insert =
+                |_| session.run("INSERT INTO paced SELECT repeat('x', 1000) FROM generate_series(1, 50)");
+            futures::stream::iter(0..120).map(insert).buffered(in_flight).try_collect::<()>().await?;
             let written = session.value(&format!("SELECT pg_current_wal_insert_lsn() - '{start}'")).await?;
-            if let Some(written) =
-                written.and_then(|bytes| bytes.parse::<f64>().ok()).filter(|bytes| *bytes > 6.0 * MB)
-            {
-                break written;
-            }
-        };
-        // The first of it is written before the gate knows.
-        ensure!(
-            written / MB < 2.0 * began.elapsed().as_secs_f64() + 3.0,
-            "{written} bytes of log in {:?}",
-            began.elapsed()
-        );
+            let written = written.context("no difference")?.parse::<f64>()? / MB;
+            // The first of it is written before the gate knows.
+            ensure!(
+                (5.5..2.0 * began.elapsed().as_secs_f64() + 3.0).contains(&written),
+                "{written} MB of log in {:?}, {in_flight} in flight",
+                began.elapsed()
+            );
+        }
         let began = Instant::now();
         ensure!(session.rows("SELECT repeat('x', 1024) FROM generate_series(1, 3072)").await?.len() == 3072);
         ensure!(began.elapsed() > Duration::from_secs(1), "3 MB of results in {:?}", began.elapsed());
     }
+    let flush_after = tenant.ports[0].session().await?.value("SHOW backend_flush_after").await?;
+    ensure!(flush_after.as_deref() == Some("256kB"), "pages are written after {flush_after:?}");
     // A pooled session's results count too, however small each is.
     tenant.pool("transaction").await?;
     let (session, began) = (tenant.ports[0].session().await?, Instant::now());

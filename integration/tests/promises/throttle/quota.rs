@@ -146,8 +146,10 @@ pub async fn holds(admin: &AdminClient, port: &Endpoint) -> anyhow::Result<()> {
 }
 
 pub(super) async fn run(tenant: &Tenant<'_>) -> anyhow::Result<()> {
-    tenant.set("storage = '24MB'").await?;
+    tenant.set("sessions = 99").await?;
     let first = tenant.ports[1].session().await?;
+    // An aborted migration has left some megabytes of dead rows in the catalogs.
+    first.run("VACUUM FULL").await?;
     first.run(SCHEMA).await?;
     first.run("CREATE TABLE harmless_copy AS SELECT * FROM harmless").await?;
     // Their sessions and statements are older than the mode.
@@ -161,6 +163,7 @@ pub(super) async fn run(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     // Committed rows, which no vacuum takes away, and then one statement that would never end.
     first.run("INSERT INTO big SELECT repeat('x', 1000) FROM generate_series(1, 10000)").await?;
     first.run("ALTER TABLE big SET (autovacuum_enabled = off)").await?;
+    tenant.set("storage = '24MB'").await?;
     over_quota(first.rows("INSERT INTO big SELECT md5(generate_series(1, 100000000)::text)").await)?;
     tenant.admin.rows("ALTER DATABASE demo.app SET (storage = '16MB')").await?;
     let row =

@@ -7,7 +7,7 @@ use crate::governor::victims::{self, Growth, OpenTransactions};
 use quorate_clock::unix_ms;
 use quorate_model::{Objective, Term};
 use quorate_proxy::{BackendActivity, InstanceActivity, Interruption};
-use quorate_reconfig_agent::instance::PostmasterState;
+use quorate_reconfig_agent::instance::{DiskUse, PostmasterState};
 use quorate_throttle::{Level, Mode, Resource, Verdict, process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,15 +52,11 @@ impl Processes {
         let own = process::times(postmaster).unwrap_or_default();
         let children = process::children(postmaster);
         let cpu_ms: BTreeMap<u32, u64> =
-            children.iter().filter_map(|pid| Some((*pid, process::times(*pid)?.cpu_ms))).collect();
-        let sized = children
-            .iter()
-            .filter(|_| with_memory)
-            .filter_map(|pid| Some((*pid, process::private_bytes(*pid)?)));
+            process::measure_all(&children, |pid| Some(process::times(pid)?.cpu_ms));
         Processes {
             total_cpu_ms: own.cpu_ms + own.children_cpu_ms + cpu_ms.values().sum::<u64>(),
             cpu_ms,
-            memory: sized.collect(),
+            memory: process::measure_all(if with_memory { &children } else { &[] }, process::private_bytes),
         }
     }
 }
@@ -69,8 +65,12 @@ impl BackendWatch {
     /// Returns the pause until the next step.
     pub async fn step(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
         let objective = round.tenant.objective;
-        if let Err(error) = watched.instance.limit_temp_files(objective.get(Term::TempFiles)).await {
-            self.log_fault(round, "temp_files is not applied", &error);
+        let disk_use = DiskUse {
+            temp_file_bytes: objective.get(Term::TempFiles),
+            writes_evenly: objective.get(Term::LogRate).is_some(),
+        };
+        if let Err(error) = watched.instance.limit_disk_use(disk_use).await {
+            self.log_fault(round, "the objective is not in PostgreSQL's settings", &error);
         }
         let postmaster = match *watched.instance.process().borrow() {
             PostmasterState::Running { pid } | PostmasterState::Hung { pid } => Some(pid),
@@ -221,7 +221,7 @@ impl BackendWatch {
         let is_other =
             |pid: &u32| self.cpu_ms.contains_key(pid) && backends.iter().all(|backend| backend.pid != *pid);
         self.memory.spared = process::children(postmaster).into_iter().filter(is_other).collect();
-        let (victims, outcome) = self.memory.step(limit, backends);
+        let (victims, outcome) = self.memory.step(limit, backends).await;
         if let Err(error) = outcome {
             self.log_fault(round, "session_memory is not applied", &error);
         }
@@ -268,7 +268,8 @@ impl BackendWatch {
                     allowance.reached(excess.resource, Level::Hard, (excess.used, excess.limit), unix_ms()),
                 )
             });
-            self.interrupt(round, victims.collect(), how).await;
+            let signalled = self.interrupt(round, victims.collect(), how).await;
+            self.transactions.note_cancelled(&signalled);
         }
     }
 
@@ -286,10 +287,11 @@ impl BackendWatch {
         round: &WatchRound,
         victims: Vec<(BackendActivity, Verdict)>,
         how: Interruption,
-    ) {
-        if let Err(error) = round.gate.interrupt(&victims, how).await {
-            self.log_fault(round, "backends cannot be interrupted", &error);
-        }
+    ) -> Vec<u32> {
+        let signalled = round.gate.interrupt(&victims, how).await;
+        signalled
+            .inspect_err(|error| self.log_fault(round, "backends cannot be interrupted", error))
+            .unwrap_or_default()
     }
 
     /// Once, while it stays the same.

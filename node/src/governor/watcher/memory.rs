@@ -41,18 +41,13 @@ impl MemoryWatch {
     /// Whether some backend may be beyond the limit. It asks only the kernel.
     pub async fn is_exceeded(&self, postmaster: u32) -> bool {
         let Some(limit) = self.limit else { return false };
-        let spared = self.spared.clone();
-        let look = move || {
-            process::children(postmaster)
-                .into_iter()
-                .any(|pid| !spared.contains(&pid) && process::data_bytes(pid) > Some(limit))
-        };
-        tokio::task::spawn_blocking(look).await.unwrap_or(false)
+        let pids = process::children(postmaster).into_iter().filter(|pid| !self.spared.contains(pid));
+        sizes(pids.collect()).await.values().any(|size| *size > limit)
     }
 
     /// Returns the backends to stop with their sizes, and whether all limits could be set. The gate limits a new backend
     /// at once; this reaches older ones and parallel workers.
-    pub fn step<'a>(
+    pub async fn step<'a>(
         &mut self,
         limit: Option<u64>,
         backends: &'a [BackendActivity],
@@ -60,9 +55,11 @@ impl MemoryWatch {
         let has_changed = std::mem::replace(&mut self.limit, limit) != limit;
         let (limited, oversized) = (std::mem::take(&mut self.limited), std::mem::take(&mut self.oversized));
         let (mut victims, mut outcome) = (Vec::new(), Ok(()));
-        for backend in backends.iter().filter(|_| has_changed || limit.is_some()) {
+        let watched = backends.iter().filter(|_| has_changed || limit.is_some());
+        let sizes = sizes(watched.map(|backend| backend.pid).collect()).await;
+        for backend in backends {
             let pid = backend.pid;
-            let Some(size) = process::data_bytes(pid) else { continue };
+            let Some(&size) = sizes.get(&pid) else { continue };
             let is_over = limit.is_some_and(|limit| size > limit);
             if has_changed || is_over || oversized.contains_key(&pid) || !limited.contains(&pid) {
                 outcome = outcome.and(
@@ -90,4 +87,9 @@ impl MemoryWatch {
         }
         (victims, outcome)
     }
+}
+
+async fn sizes(pids: Vec<u32>) -> BTreeMap<u32, u64> {
+    let look = move || process::measure_all(&pids, process::data_bytes);
+    tokio::task::spawn_blocking(look).await.unwrap_or_default()
 }

@@ -13,7 +13,7 @@ const FASTEST_PACE: Duration = Duration::from_millis(5);
 /// No database is expected to grow by more in a millisecond.
 const FASTEST_BYTES_PER_MS: u64 = 512 << 10;
 /// It takes about this long to stop a statement, so a growing database is stopped that much earlier.
-const LEAD_MS: u64 = 15;
+const LEAD_MS: u64 = 30;
 /// Even a database that seems idle is measured: a vacuum shrinks it, and unlogged tables write no log.
 const IDLE_PACE: Duration = Duration::from_secs(5);
 /// For how long new log counts as growth after its directory has grown.
