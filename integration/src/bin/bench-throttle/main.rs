@@ -41,7 +41,7 @@ struct Args {
     document: Option<PathBuf>,
 }
 
-/// Noise runs for this long before the quiet tenants are measured, and a new setup twice as long.
+/// Noise runs for this long before the quiet tenants are measured.
 const WARM_UP: Duration = Duration::from_secs(3);
 
 fn main() -> anyhow::Result<()> {
@@ -97,7 +97,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The baseline is measured before any noise, whose aftermath on the disk would flatter the ratios.
+/// A bad baseline would flatter the ratios. So it is measured before any noise, and is the median of three runs.
 async fn measure(
     args: &Args,
     side: Side,
@@ -108,8 +108,14 @@ async fn measure(
     let [noisy, quiet @ ..] = &setup.tenants;
     setup.settle().await?;
     let sessions = quiet::connect(quiet).await?;
-    quiet::measure(&sessions, 2 * WARM_UP).await;
-    let (alone, mut runs) = (quiet::measure(&sessions, time).await, Vec::new());
+    let (mut baselines, mut runs) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        baselines.push(quiet::measure(&sessions, time / 2).await.p99_ms());
+    }
+    let alone = [0, 1].map(|at| {
+        baselines.sort_by(|one, other| one[at].total_cmp(&other[at]));
+        baselines[1][at]
+    });
     for kind in noises {
         setup.settle().await?;
         let sessions = quiet::connect(quiet).await?;
@@ -120,15 +126,14 @@ async fn measure(
         let work = noise.stop()?;
         let ended = before.iter().filter(|postmaster| !postmaster.is_alive()).count();
         eprintln!(
-            "{}, {}: p99 {:.1?} ms, alone {:.1?} ms; {work:?}; {ended} ended",
+            "{}, {}: p99 {:.1?} ms, alone {alone:.1?} ms; {work:?}; {ended} ended",
             side.name(),
             kind.name(),
-            beside.p99_ms(),
-            alone.p99_ms()
+            beside.p99_ms()
         );
         runs.push((*kind, beside, work, ended));
     }
-    let [reads_alone, commits_alone] = alone.p99_ms();
+    let [reads_alone, commits_alone] = alone;
     let row = |(kind, beside, work, ended): (NoiseKind, Latencies, noise::Work, usize)| {
         let [reads, commits] = beside.p99_ms();
         let ratios = format!(

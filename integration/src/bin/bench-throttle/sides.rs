@@ -177,7 +177,9 @@ async fn plain(on_small_disk: bool) -> anyhow::Result<Started> {
     }
     let (port, home) = (ports::free_one()?, plain.sockets());
     let (users, file) = (home.join("users.txt"), home.join("pgbouncer.ini"));
-    std::fs::write(&users, "\"demo\" \"demo\"\n")?;
+    // From a plain password PgBouncer would derive the secret anew for every login.
+    let secret = plain.sql("postgres", "SELECT rolpassword FROM pg_authid WHERE rolname = 'demo'")?;
+    std::fs::write(&users, format!("\"demo\" \"{}\"\n", secret.trim()))?;
     let config = format!(
         "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
          auth_type = scram-sha-256\nauth_file = {}\npool_mode = transaction\nmax_client_conn = 1000\nlog_connections = 0\n\
