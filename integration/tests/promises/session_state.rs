@@ -33,7 +33,7 @@ const FIVE: ScriptAction = Prepare("five", "SELECT 5");
 type Acts = &'static [(usize, ScriptAction)];
 
 /// Regression programs, each with the behaviour that it checks.
-const KNOWN: [(&str, ProgramMode, Acts); 15] = [
+const KNOWN: [(&str, ProgramMode, Acts); 16] = [
     (
         "rows are those of the tenant that a prepared statement named",
         ProgramMode::Transaction,
@@ -147,6 +147,27 @@ const KNOWN: [(&str, ProgramMode, Acts); 15] = [
             (1, Query("COMMIT")),
             (0, Inject(Switchover)),
             (0, Query("SELECT 1")),
+        ],
+    ),
+    (
+        "a setting of a lost transaction does not end its session at the next switchover",
+        ProgramMode::Session,
+        &[
+            (0, Query("LISTEN jobs")),
+            (1, Query("LISTEN jobs")),
+            (0, Pause),
+            (0, Query("BEGIN")),
+            (1, Query("BEGIN")),
+            (0, Query("SET work_mem = '7MB'")),
+            (1, Query("SET work_mem = '7MB'")),
+            (0, Inject(Switchover)),
+            (0, Query("SELECT 1")),
+            (1, Query("SELECT 1")),
+            (0, Query("ROLLBACK")),
+            (1, Query("ROLLBACK")),
+            (0, Inject(Switchover)),
+            (0, Query("SHOW work_mem")),
+            (1, Query("SHOW work_mem")),
         ],
     ),
     (

@@ -33,6 +33,12 @@ impl CommitEvidence {
         }
     }
 
+    /// The next backend gets only the known settings. A guess about this one would pin it, with no query due to end that.
+    pub fn on_detach(&mut self, known: &BackendState) {
+        self.required = self.required_by_startup || self.required && known.weakens_commits == Some(true);
+        self.holds_reply = false;
+    }
+
     #[inline]
     pub fn is_required(&self) -> bool {
         self.required
@@ -42,5 +48,24 @@ impl CommitEvidence {
     #[inline]
     pub fn changed_since_startup(&self) -> bool {
         self.required != self.required_by_startup
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_is_restored_outlives_a_backend() {
+        let after = |by_startup, weakens_commits| {
+            let mut evidence = CommitEvidence::default();
+            evidence.on_startup(by_startup);
+            evidence.require_if(true);
+            evidence.on_detach(&BackendState { weakens_commits, ..BackendState::default() });
+            (evidence.is_required(), evidence.changed_since_startup())
+        };
+        assert_eq!([after(false, None), after(false, Some(false))], [(false, false); 2]);
+        assert_eq!(after(false, Some(true)), (true, true));
+        assert_eq!(after(true, Some(false)), (true, false));
     }
 }

@@ -204,7 +204,7 @@ impl Relay {
         self.forget_open_block();
         self.draining = false;
         self.from_server.dropping = false;
-        self.evidence.holds_reply = false;
+        self.evidence.on_detach(self.tracker.state().known());
         self.from_server.stop = None;
         self.handle.set_backend(None);
         if let Some(naming) = &mut self.pooling.names {

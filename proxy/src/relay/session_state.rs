@@ -133,6 +133,10 @@ impl Relay {
     /// Applies the state that a draining remote gate queried.
     pub(super) fn on_state_report(&mut self, asked: &StateRequest, messages: &[u8]) {
         if self.state_query.running.is_none() {
+            // The gate also asks after a rollback. Its answer need not cover what a lost transaction once named.
+            if !self.tracker.state().is_stale() && self.tracker.describe().is_none() {
+                return;
+            }
             self.tracker.ask_for_state();
         }
         let answer = StateQuery::read(messages).filter(|_| asked.cover(self.tracker.state().asks()));
