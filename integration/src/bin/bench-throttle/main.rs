@@ -83,7 +83,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
         }
     }
     rows.sort_by_key(|(kind, _)| *kind);
-    let mut report = "| Noise | Setup | Reads, p99 | Over alone | Commits, p99 | Over alone | Quiet errors | Noisy: done / failed a second | Instances ended |\n".to_owned();
+    let mut report = "| Noise | Setup | Reads: p99 / alone, ms | Ratio | Commits: p99 / alone, ms | Ratio | Quiet errors | Noisy: done / failed a second | Instances ended |\n".to_owned();
     report += &"|---".repeat(9);
     rows.iter().try_for_each(|(_, row)| write!(report, "|\n{row}"))?;
     write!(report, "|\n\n{promises}")?;
@@ -137,7 +137,7 @@ async fn measure(
     let row = |(kind, beside, work, ended): (NoiseKind, Latencies, noise::Work, usize)| {
         let [reads, commits] = beside.p99_ms();
         let ratios = format!(
-            "{reads:.1} ms | {:.1} | {commits:.1} ms | {:.1}",
+            "{reads:.1} / {reads_alone:.1} | {:.1} | {commits:.1} / {commits_alone:.1} | {:.1}",
             reads / reads_alone,
             commits / commits_alone
         );
