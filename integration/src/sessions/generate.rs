@@ -94,6 +94,17 @@ pub fn program(seed: u64, mode: ProgramMode) -> SessionProgram {
 
 impl Generator {
     fn request(&mut self, client: usize, mark: usize) -> GeneratedRequest {
+        loop {
+            let before = self.clients[client].clone();
+            let request = self.any_request(client, mark);
+            if self.clients[client].stays_comparable_after(&request) {
+                return request;
+            }
+            self.clients[client] = before;
+        }
+    }
+
+    fn any_request(&mut self, client: usize, mark: usize) -> GeneratedRequest {
         // A failed block returns only errors, so blocks should end soon.
         if self.clients[client].block && self.random.random_bool(ENDS) {
             return self.block(client, mark);
@@ -185,6 +196,7 @@ mod tests {
         for text in ["PREPARE pay", "LISTEN", "COPY", "lastval", "WITH HOLD", "SET ROLE", "Close", "BEGIN"] {
             assert!(told.contains(text), "{text}");
         }
+        assert!(["SET search_path", "CREATE TEMP", "Parse \"day\""].iter().all(|text| told.contains(text)));
         for fault in [ProgramFault::Switchover, ProgramFault::Kill] {
             for when in [FaultMoment::Before, FaultMoment::Within] {
                 assert!(steps().any(|step| step.fault == Some((fault, when))), "{fault:?} {when:?}");

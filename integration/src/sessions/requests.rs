@@ -25,6 +25,29 @@ pub struct ClientModel {
     pub statements: Vec<usize>,
     /// Those that it has prepared.
     pub prepared: BTreeSet<&'static str>,
+    /// It has prepared a statement with a date in it.
+    pub prepares_dates: bool,
+    /// It has changed where names are looked up, by the setting or by its first temporary table.
+    pub moves_path: bool,
+}
+
+impl ClientModel {
+    /// False once the client has done both. PostgreSQL then reads the date anew, under whatever DateStyle is in force,
+    /// and Quorate does not follow that (docs/connect.md).
+    pub fn stays_comparable_after(&mut self, request: &GeneratedRequest) -> bool {
+        for message in request.segments.iter().flat_map(|segment| &segment.messages) {
+            let (text, is_kept) = match message {
+                ProgramMessage::Query(text) => (text.clone(), text.starts_with("PREPARE")),
+                ProgramMessage::Parse { name, text } => (text.clone(), !name.is_empty()),
+                ProgramMessage::Bind { values, .. } => (values.concat(), false),
+                _ => continue,
+            };
+            self.prepares_dates |= is_kept && text.contains("::date");
+            self.moves_path |= text.contains("CREATE TEMP")
+                || text.contains("search_path") && !text.contains("current_setting");
+        }
+        !(self.prepares_dates && self.moves_path)
+    }
 }
 
 #[derive(Clone, Debug, Default)]

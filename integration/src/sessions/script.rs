@@ -12,6 +12,8 @@ pub enum ScriptAction {
     Prepare(&'static str, &'static str),
     /// A prepared statement, and what is bound to it.
     Run(&'static str, &'static [&'static str]),
+    /// Several actions in one write.
+    Pipeline(&'static [ScriptAction]),
     /// All clients idle before the next action.
     Pause,
     /// A fault before the next action.
@@ -23,38 +25,39 @@ pub fn program(mode: ProgramMode, acts: &[(usize, ScriptAction)]) -> SessionProg
     let mut steps = Vec::new();
     let (mut fault, mut pause) = (None, false);
     for (client, act) in acts {
-        let segment = match *act {
-            ScriptAction::Pause => {
-                pause = true;
-                continue;
-            }
-            ScriptAction::Inject(what) => {
-                fault = Some((what, FaultMoment::Before));
-                continue;
-            }
-            ScriptAction::Query(text) => Segment::query(text),
-            ScriptAction::Prepare(name, text) => {
-                Segment::batch([ProgramMessage::Parse { name: name.to_owned(), text: text.to_owned() }])
-            }
-            ScriptAction::Run(name, values) => {
-                let values = values.iter().map(|value| (*value).to_owned()).collect();
-                Segment::batch([
-                    ProgramMessage::Bind { name: name.to_owned(), values },
-                    ProgramMessage::Execute,
-                ])
-            }
-        };
-        steps.push(ProgramStep {
-            client: *client,
-            mark: steps.len(),
-            segments: vec![segment],
-            fault: fault.take(),
-            pause: std::mem::take(&mut pause),
-            refusable: false,
-        });
+        match *act {
+            ScriptAction::Pause => pause = true,
+            ScriptAction::Inject(what) => fault = Some((what, FaultMoment::Before)),
+            _ => steps.push(ProgramStep {
+                client: *client,
+                mark: steps.len(),
+                segments: segments(*act),
+                fault: fault.take(),
+                pause: std::mem::take(&mut pause),
+                refusable: false,
+            }),
+        }
     }
     let clients = steps.iter().map(|step| step.client + 1).max().unwrap_or(0);
     SessionProgram { seed: 0, mode, clients, pool_size: clients + 1, steps }
+}
+
+fn segments(act: ScriptAction) -> Vec<Segment> {
+    match act {
+        ScriptAction::Query(text) => vec![Segment::query(text)],
+        ScriptAction::Prepare(name, text) => {
+            vec![Segment::batch([ProgramMessage::Parse { name: name.to_owned(), text: text.to_owned() }])]
+        }
+        ScriptAction::Run(name, values) => {
+            let values = values.iter().map(|value| (*value).to_owned()).collect();
+            vec![Segment::batch([
+                ProgramMessage::Bind { name: name.to_owned(), values },
+                ProgramMessage::Execute,
+            ])]
+        }
+        ScriptAction::Pipeline(acts) => acts.iter().copied().flat_map(segments).collect(),
+        ScriptAction::Pause | ScriptAction::Inject(_) => Vec::new(),
+    }
 }
 
 #[cfg(test)]

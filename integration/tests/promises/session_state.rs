@@ -8,7 +8,7 @@ use quorate_integration::sessions::generate::program;
 use quorate_integration::sessions::play::play;
 use quorate_integration::sessions::program::ProgramFault::Switchover;
 use quorate_integration::sessions::program::SessionProgram;
-use quorate_integration::sessions::script::ScriptAction::{Inject, Pause, Prepare, Query, Run};
+use quorate_integration::sessions::script::ScriptAction::{Inject, Pause, Pipeline, Prepare, Query, Run};
 use quorate_integration::sessions::script::{self, ScriptAction};
 use quorate_integration::sessions::testbed::{set_pooling, switch_over};
 use quorate_integration::sessions::{self, ProgramMode, SessionsPlan, Testbed};
@@ -33,7 +33,7 @@ const FIVE: ScriptAction = Prepare("five", "SELECT 5");
 type Acts = &'static [(usize, ScriptAction)];
 
 /// Regression programs, each with the behaviour that it checks.
-const KNOWN: [(&str, ProgramMode, Acts); 16] = [
+const KNOWN: [(&str, ProgramMode, Acts); 17] = [
     (
         "rows are those of the tenant that a prepared statement named",
         ProgramMode::Transaction,
@@ -168,6 +168,16 @@ const KNOWN: [(&str, ProgramMode, Acts); 16] = [
             (0, Inject(Switchover)),
             (0, Query("SHOW work_mem")),
             (1, Query("SHOW work_mem")),
+        ],
+    ),
+    (
+        "a statement that a failed block could not prepare again is still there",
+        ProgramMode::Transaction,
+        &[
+            (0, FIVE),
+            (0, Query("BEGIN")),
+            (0, Query("SELECT 1/0")),
+            (0, Pipeline(&[DAY, FIVE, Run("five", &[]), Run("day", &[])])),
         ],
     ),
     (

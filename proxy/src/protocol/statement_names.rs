@@ -374,7 +374,10 @@ impl StatementNames {
             return Some(reference.to(UNUSED_NAME, &mut out.head));
         }
         if let Some(serial) = self.serial_in_flight(reference.name) {
-            self.await_by_name(serial, reference.name);
+            // In a failed block the Parse fails, and the client's older statement of that name is not missing.
+            if !(message.failed && self.named.contains_key(reference.name)) {
+                self.await_by_name(serial, reference.name);
+            }
             return Some(reference.to(&serial.name(), &mut out.head));
         }
         // An unknown name comes from SQL PREPARE, which pins the session, or the server reports it as
