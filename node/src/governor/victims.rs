@@ -121,6 +121,8 @@ impl OpenTransactions {
             if let Some((resource, used, limit)) = over {
                 // A cancel does not reach an idle transaction, and a savepoint or a handler survives it.
                 let cancels = backend.is_active && transaction.cancels < MAX_CANCELS;
+                // A parallel worker ends with its leader meanwhile.
+                transaction.cancels += u32::from(backend.lacks_session);
                 let how = if cancels { Interruption::Cancel } else { Interruption::Terminate };
                 excesses.push(Excess { backend, resource, used, limit, how });
             }
@@ -165,12 +167,13 @@ mod tests {
     #[test]
     fn a_backend_is_ended_only_after_cancels_have_reached_it() {
         let objective = Objective::default().with(Term::TransactionAge, 1_000);
-        let backends = [backend(1, 5_000, true, true), backend(2, 5_000, true, true)];
+        let mut backends = [1, 2, 3].map(|pid| backend(pid, 5_000, true, true));
+        backends[2].lacks_session = true;
         let mut transactions = OpenTransactions::default();
         for reached in 0..=MAX_CANCELS {
             let excesses = transactions.step(&objective, &backends, 0, &BTreeMap::new());
             let first = if reached < MAX_CANCELS { Interruption::Cancel } else { Interruption::Terminate };
-            assert_eq!([excesses[0].how, excesses[1].how], [first, Interruption::Cancel]);
+            assert_eq!([0, 1, 2].map(|at| excesses[at].how), [first, Interruption::Cancel, first]);
             transactions.note_cancelled(&[1]);
         }
     }

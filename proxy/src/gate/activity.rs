@@ -35,6 +35,8 @@ pub struct BackendActivity {
     pub is_vacuum: bool,
     /// Its request began under a mode that restricts writes.
     pub is_restricted: bool,
+    /// It is a parallel worker, or its client is gone. It is never cancelled.
+    pub lacks_session: bool,
     /// With its request as of before the observation.
     session: Option<(Arc<SessionHandle>, Activity)>,
 }
@@ -124,6 +126,7 @@ impl Gate {
                             .get(..6)
                             .is_some_and(|word| word.eq_ignore_ascii_case(b"vacuum")),
                         is_restricted: session.as_ref().is_some_and(|(session, _)| session.is_restricted()),
+                        lacks_session: session.is_none(),
                         session,
                     });
                 }

@@ -33,9 +33,10 @@ impl CommitEvidence {
         }
     }
 
-    /// The next backend gets only the known settings. A guess about this one would pin it, with no query due to end that.
+    /// The next backend gets the known settings, also those that only a remote gate has seen. A guess about this one would
+    /// pin it, with no query due to end that.
     pub fn on_detach(&mut self, known: &BackendState) {
-        self.required = self.required_by_startup || self.required && known.weakens_commits == Some(true);
+        self.required = self.required_by_startup || known.weakens_commits == Some(true);
         self.holds_reply = false;
     }
 
@@ -67,5 +68,9 @@ mod tests {
         assert_eq!([after(false, None), after(false, Some(false))], [(false, false); 2]);
         assert_eq!(after(false, Some(true)), (true, true));
         assert_eq!(after(true, Some(false)), (true, false));
+        let mut reported_by_a_gate = CommitEvidence::default();
+        reported_by_a_gate
+            .on_detach(&BackendState { weakens_commits: Some(true), ..BackendState::default() });
+        assert!(reported_by_a_gate.is_required());
     }
 }

@@ -320,6 +320,12 @@ impl RequestTracker {
         (self.waits.answers(), self.batch)
     }
 
+    /// Whether a whole request is in flight whose answer is sure to come. PostgreSQL skips a Query in a failed batch.
+    #[inline]
+    pub fn awaits_answer(&self) -> bool {
+        self.waits.answers() > 0 && !self.batch && !self.in_flight.mixes
+    }
+
     /// `ReadyForQuery`.
     #[inline]
     pub fn ready(&mut self, status: u8) {
@@ -350,7 +356,10 @@ impl RequestTracker {
         }
         if self.waits.answers() > 0 || self.batch {
             // The client has seen some of the effects.
-            self.state.answered();
+            match status {
+                b'I' => self.state.committed_in_pipeline(),
+                _ => self.state.answered(),
+            }
             self.in_flight.piped = true;
         } else {
             let InFlight { commits, piped, .. } = std::mem::take(&mut self.in_flight);

@@ -154,6 +154,13 @@ impl SessionState {
         self.stale = self.stale.with(std::mem::take(&mut self.fresh));
     }
 
+    /// A request of a pipeline ended outside a block, so losing the later ones will not undo it. The changes stay fresh
+    /// too, because some may be those of later requests.
+    pub fn committed_in_pipeline(&mut self) {
+        self.answered();
+        self.stale = self.stale.with(self.fresh);
+    }
+
     /// The last request rolled the transaction back.
     pub fn rolled_back(&mut self) {
         self.fresh = self.surviving_rollback(self.fresh);

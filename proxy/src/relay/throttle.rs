@@ -133,10 +133,8 @@ impl Relay {
             return false;
         }
         // A pipeline must not keep its turn for ever, nor run ahead of the log's rate.
-        let ((answers, batch), Allowance { lane, log, .. }) =
-            (self.tracker.outstanding(), &*throttle.allowance);
-        if answers > 0
-            && !batch
+        let Allowance { lane, log, .. } = &*throttle.allowance;
+        if self.tracker.awaits_answer()
             && (throttle.refusal.is_some() || lane.waiting() > 0 || log.is_strained(boot_now()))
         {
             return false;

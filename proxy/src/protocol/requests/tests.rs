@@ -245,6 +245,23 @@ fn an_unnamed_statement_that_may_still_be_bound_is_remembered() {
 /// tokio-postgres closes a statement that it no longer needs and does not wait for the answer, so the COMMIT behind it is
 /// sent while another answer is outstanding.
 #[test]
+fn a_query_that_may_be_skipped_is_not_waited_for() {
+    assert!(run(&[q("select 1")]).awaits_answer());
+    assert!(!run(&[parse("", "wrong"), q("select 1"), f(b'S'), z(b'I')]).awaits_answer());
+}
+
+#[test]
+fn acknowledged_state_is_not_forgotten_with_the_rest_of_its_pipeline() {
+    let mut tracker = run(&[q("listen jobs")]);
+    tracker.state_mut().executed(&TextAnalysis { effects: Effects::LISTEN, ..TextAnalysis::default() });
+    tell(&mut tracker, true, b'Q', b"select 1\0");
+    tell(&mut tracker, false, b'C', b"LISTEN\0");
+    tell(&mut tracker, false, b'Z', b"I");
+    assert_eq!(tracker.loss(b"", true), LossEffect::Unknown(Some("perhaps LISTEN".to_owned())));
+    assert!(tracker.ask_for_state().kinds.has(Effects::LISTEN));
+}
+
+#[test]
 fn a_commit_behind_requests_that_end_nothing_is_asked_for() {
     let id = message(b'V', &[&[0, 0, 0, 8][..], &7u64.to_be_bytes()].concat());
     let committing = |before: &[Step]| {
