@@ -242,8 +242,6 @@ fn an_unnamed_statement_that_may_still_be_bound_is_remembered() {
     assert!(!kept(&[&parsed[..], &[parse("", "select 2"), bind("")]].concat()), "another takes its place");
 }
 
-/// tokio-postgres closes a statement that it no longer needs and does not wait for the answer, so the COMMIT behind it is
-/// sent while another answer is outstanding.
 #[test]
 fn a_query_that_may_be_skipped_is_not_waited_for() {
     assert!(run(&[q("select 1")]).awaits_answer());
@@ -261,6 +259,8 @@ fn acknowledged_state_is_not_forgotten_with_the_rest_of_its_pipeline() {
     assert!(tracker.ask_for_state().kinds.has(Effects::LISTEN));
 }
 
+/// tokio-postgres closes a statement that it no longer needs and does not wait for the answer, so the COMMIT behind it is
+/// sent while another answer is outstanding.
 #[test]
 fn a_commit_behind_requests_that_end_nothing_is_asked_for() {
     let id = message(b'V', &[&[0, 0, 0, 8][..], &7u64.to_be_bytes()].concat());
