@@ -2,9 +2,9 @@
 
 use crate::roster::{Applicant, Fingerprint, TokenRecord};
 use crate::{
-    ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, HistoryEntry, NodeId, NodeRecord,
-    ObjectiveOwner, OperationId, OperationState, OperationStep, ReplicaId, ReplicaState, ServerId,
-    ServerOption,
+    ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, FleetCommand, HistoryEntry, NodeId,
+    NodeRecord, ObjectiveOwner, OperationId, OperationState, OperationStep, ReplicaId, ReplicaState,
+    ServerId, ServerOption,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -164,6 +164,8 @@ pub enum Command {
         values: Facts,
     },
     DropTier(String),
+    /// Since 0.6, like the commands below.
+    Fleet(FleetCommand),
 }
 
 /// A change of one database's record, compare-and-set on its version.

@@ -2,8 +2,8 @@
 //! [`PartitionMap::apply`] changes it.
 
 use crate::{
-    ClusterId, Database, DatabaseId, Event, Facts, NodeId, NodeRecord, Objectives, Operation, OperationId,
-    Roster, Server, ServerId,
+    ClusterId, Database, DatabaseId, Event, Facts, Fleet, NodeId, NodeRecord, Objectives, Operation,
+    OperationId, Roster, Server, ServerId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -54,6 +54,9 @@ pub struct PartitionMap {
     /// Since 0.5, likewise.
     #[serde(skip)]
     pub objectives: Objectives,
+    /// Since 0.6, likewise.
+    #[serde(skip)]
+    pub fleet: Fleet,
 }
 
 impl PartitionMap {

@@ -21,6 +21,8 @@ impl Release {
     pub const V0_4: Release = Release { major: 0, minor: 4 };
     /// The map holds objectives, and nodes tell each other whom they throttle.
     pub const V0_5: Release = Release { major: 0, minor: 5 };
+    /// The map holds drains, plans and availability, and nodes restart on an order.
+    pub const V0_6: Release = Release { major: 0, minor: 6 };
 
     /// Parses a version such as `0.2.1`. An invalid version counts as the oldest.
     pub fn of(version: &str) -> Release {

@@ -1,7 +1,7 @@
 //! The replicated state: the map and the results of recent proposals. It is a pure function of the log.
 
 use crate::types::{LogId, MapProposal, Membership, ProposalId, ProposalResult};
-use quorate_model::{ClusterId, Objectives, PartitionMap, Roster};
+use quorate_model::{ClusterId, Fleet, Objectives, PartitionMap, Roster};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,6 +18,8 @@ const FORMAT_WITH_FACTS: u8 = 4;
 const FORMAT_WITH_ROSTER: u8 = 5;
 /// The same, then tiers and objectives, likewise.
 const FORMAT_WITH_OBJECTIVES: u8 = 6;
+/// The same, then what release 0.6 adds, likewise.
+const FORMAT_WITH_FLEET: u8 = 7;
 
 /// Results of recent proposals. A repeated proposal gets its first result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +63,10 @@ impl MapState {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
         let map = &self.map;
         let beside = (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts);
+        if map.fleet != Fleet::default() {
+            let all = (self, beside, &map.roster, &map.objectives, &map.fleet);
+            return postcard::to_extend(&all, vec![FORMAT_WITH_FLEET]);
+        }
         if map.objectives != Objectives::default() {
             return postcard::to_extend(
                 &(self, beside, &map.roster, &map.objectives),
@@ -88,7 +94,7 @@ impl MapState {
                 Arc::make_mut(&mut state.map).cluster = Some(cluster);
                 Ok(state)
             }
-            Some((&format @ (FORMAT_WITH_FACTS..=FORMAT_WITH_OBJECTIVES), rest)) => {
+            Some((&format @ (FORMAT_WITH_FACTS..=FORMAT_WITH_FLEET), rest)) => {
                 let ((mut state, beside), rest): ((MapState, _), _) =
                     postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
                 let map = Arc::make_mut(&mut state.map);
@@ -96,11 +102,14 @@ impl MapState {
                     map.roster = postcard::from_bytes(rest).map_err(|e| e.to_string())?;
                 } else if format == FORMAT_WITH_OBJECTIVES {
                     (map.roster, map.objectives) = postcard::from_bytes(rest).map_err(|e| e.to_string())?;
+                } else if format == FORMAT_WITH_FLEET {
+                    (map.roster, map.objectives, map.fleet) =
+                        postcard::from_bytes(rest).map_err(|e| e.to_string())?;
                 }
                 (map.cluster, map.cluster_settings, map.node_facts, map.database_facts) = beside;
                 Ok(state)
             }
-            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_OBJECTIVES}")),
+            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_FLEET}")),
             None => Err("an empty snapshot".to_owned()),
         }
     }
@@ -169,6 +178,10 @@ mod tests {
         // Release 0.4 reads it as long as there are no tiers or objectives.
         assert_eq!(state.encode().unwrap()[0], 5);
         Arc::make_mut(&mut state.map).objectives.tiers.insert("gold".to_owned(), facts("tier"));
+        assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
+        // Release 0.5 reads it as long as nothing was drained or planned.
+        assert_eq!(state.encode().unwrap()[0], 6);
+        Arc::make_mut(&mut state.map).fleet.resting.insert(quorate_model::DatabaseId(2), 1);
         assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
         assert!(MapState::decode(&[9, 0]).is_err());
         assert!(MapState::decode(&[]).is_err());

@@ -2,6 +2,7 @@
 
 mod databases;
 mod facts;
+mod fleet;
 mod names;
 mod nodes;
 mod objectives;
@@ -91,6 +92,7 @@ impl PartitionMap {
             Command::SetObjective { owner, changes } => self.set_objective(owner, changes),
             Command::CreateTier { name, values } => self.create_tier(name, values),
             Command::DropTier(name) => self.drop_tier(&name),
+            Command::Fleet(command) => self.apply_fleet(command),
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);

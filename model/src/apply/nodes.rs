@@ -112,6 +112,7 @@ impl PartitionMap {
             return Err(CommandError::Unsafe(format!("{} is the last node", self.name_of(node))));
         }
         self.roster.leaving.insert(node);
+        self.fleet.drains.remove(&node);
         Ok(CommandResult::Done)
     }
 

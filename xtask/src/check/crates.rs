@@ -11,16 +11,30 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("transport", &["model"]),
     ("ring", &["clock", "model"]),
     ("throttle", &["model"]),
+    ("fleet", &["model"]),
     ("partition-map", &["model", "transport"]),
-    ("reconfig-agent", &["clock", "model", "transport"]),
+    ("reconfig-agent", &["clock", "model", "transport", "fleet"]),
     ("proxy", &["clock", "model", "transport", "throttle"]),
     (
         "node",
-        &["clock", "model", "transport", "ring", "throttle", "partition-map", "reconfig-agent", "proxy"],
+        &[
+            "clock",
+            "model",
+            "transport",
+            "ring",
+            "throttle",
+            "fleet",
+            "partition-map",
+            "reconfig-agent",
+            "proxy",
+        ],
     ),
     ("quorate", &["node"]),
     // Runs the daemon's control plane in one process, on a simulated platform.
-    ("sim", &["clock", "model", "transport", "ring", "partition-map", "reconfig-agent", "proxy", "node"]),
+    (
+        "sim",
+        &["clock", "model", "transport", "ring", "fleet", "partition-map", "reconfig-agent", "proxy", "node"],
+    ),
     // Looks at the daemon from outside, as its users do.
     ("integration", &["model"]),
     // Runs the daemon's decisions inside models.
