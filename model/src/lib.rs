@@ -12,6 +12,7 @@ pub mod capacity;
 pub mod command;
 pub mod configuration;
 pub mod database;
+mod database_table;
 pub mod disk;
 pub mod epoch;
 pub mod event;
@@ -32,6 +33,7 @@ pub mod release;
 pub mod report;
 pub mod roster;
 pub mod server;
+pub mod shared;
 
 pub use allow::{AllowError, AllowList};
 pub use apply::check_node_name;
@@ -42,6 +44,7 @@ pub use database::{
     Commits, DEFAULT_POOL_SIZE, Database, DatabaseOption, DatabaseOptions, OutcomeTracking, Phase, PoolMode,
     Reads, Replica, ReplicaState,
 };
+pub use database_table::DatabaseTable;
 pub use disk::{DiskContent, DiskReport, DiskState};
 pub use epoch::Epoch;
 pub use event::{Event, EventKind, StepTime};

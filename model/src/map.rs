@@ -1,9 +1,10 @@
 //! The partition map: the replicated record of nodes, servers, databases, operations and events. Only
 //! [`PartitionMap::apply`] changes it.
 
+use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::{
-    ClusterId, Database, DatabaseId, Event, Facts, Fleet, NodeId, NodeRecord, Objectives, Operation,
-    OperationId, Roster, Server, ServerId,
+    ClusterId, Database, DatabaseId, DatabaseTable, Event, Facts, Fleet, NodeId, NodeRecord, Objectives,
+    Operation, OperationId, Release, Roster, Server, ServerId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -15,7 +16,9 @@ pub const MAX_THROTTLING_EVENTS: usize = 128;
 /// Operations kept after they ended, newest last.
 pub const MAX_ENDED_OPERATIONS: usize = 256;
 /// Databases one map holds.
-pub const MAX_DATABASES: usize = 10_000;
+pub const MAX_DATABASES: usize = 100_000;
+/// The same, until all nodes run release 0.6.
+pub const MAX_DATABASES_BEFORE_0_6: usize = 10_000;
 /// Replicas one database may have at a time, learners included.
 pub const MAX_REPLICAS: usize = 8;
 /// Configurations a fence set can be asked to cover; an election that would need more is refused.
@@ -29,9 +32,9 @@ pub const RESERVED_DATABASES: [&str; 4] = ["postgres", "template0", "template1",
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionMap {
-    pub nodes: BTreeMap<NodeId, NodeRecord>,
-    pub servers: BTreeMap<ServerId, Server>,
-    pub databases: BTreeMap<DatabaseId, Database>,
+    pub nodes: CopyOnWrite<BTreeMap<NodeId, NodeRecord>>,
+    pub servers: CopyOnWrite<BTreeMap<ServerId, Server>>,
+    pub databases: DatabaseTable,
     pub operations: BTreeMap<OperationId, Operation>,
     pub events: VecDeque<Event>,
     /// The last id allocated. All kinds of id share this counter.
@@ -45,9 +48,9 @@ pub struct PartitionMap {
     #[serde(skip)]
     pub cluster_settings: Facts,
     #[serde(skip)]
-    pub node_facts: BTreeMap<NodeId, Facts>,
+    pub node_facts: CopyOnWrite<BTreeMap<NodeId, Facts>>,
     #[serde(skip)]
-    pub database_facts: BTreeMap<DatabaseId, Facts>,
+    pub database_facts: ChunkedMap<DatabaseId, Facts>,
     /// Since 0.4, and stored beside the map too.
     #[serde(skip)]
     pub roster: Roster,
@@ -70,12 +73,23 @@ impl PartitionMap {
 
     pub fn database_named(&self, server: &str, name: &str) -> Option<&Database> {
         let server = self.server_named(server)?.id;
-        self.databases.values().find(|d| d.server == server && d.name == name)
+        self.databases.called(name, Some(server)).into_iter().next()
     }
 
     /// Databases of that name on any server. Routing by name alone works if there is exactly one.
     pub fn databases_called<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Database> {
-        self.databases.values().filter(move |d| d.name == name)
+        self.databases.called(name, None).into_iter()
+    }
+
+    /// The limit that the map has reached, if it takes no further database.
+    pub(crate) fn reached_limit(&self) -> Option<usize> {
+        let held = self.databases.len();
+        if held >= MAX_DATABASES {
+            return Some(MAX_DATABASES);
+        }
+        // A node of release 0.5 would refuse what the others accept.
+        (held >= MAX_DATABASES_BEFORE_0_6 && !self.all_understand(Release::V0_6))
+            .then_some(MAX_DATABASES_BEFORE_0_6)
     }
 
     pub fn node_fact(&self, node: NodeId, name: &str) -> Option<&str> {
@@ -108,7 +122,7 @@ impl PartitionMap {
 
     /// Whether a leaving node holds no replica any more.
     pub fn is_vacated(&self, node: NodeId) -> bool {
-        self.is_leaving(node) && self.databases.values().all(|d| d.replicas_on(node).next().is_none())
+        self.is_leaving(node) && self.databases.on_node(node).all(|d| d.replicas_on(node).next().is_none())
     }
 
     /// A member, or a node that has joined and not started yet.

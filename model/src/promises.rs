@@ -76,6 +76,18 @@ impl PartitionMap {
         all
     }
 
+    /// One node's entry of [`PartitionMap::promised`].
+    pub fn promised_on(&self, node: NodeId) -> Promised {
+        let mut promised = Promised::default();
+        for database in self.databases.on_node(node).filter(|database| database.phase != Phase::Dropping) {
+            let objective = self.objective(database);
+            for (id, _) in database.replicas.iter().filter(|(_, replica)| replica.node == node) {
+                promised = promised.plus(&objective, *id == database.current.primary);
+            }
+        }
+        promised
+    }
+
     /// Why `node` cannot go from promising `before` to `after`. What does not grow is never refused, so an overbooked
     /// node can be relieved step by step.
     pub fn shortfall(&self, node: NodeId, before: Promised, after: Promised) -> Option<String> {

@@ -133,7 +133,7 @@ fn observe(map: &PartitionMap, context: &dyn AdminContext, me: NodeId) {
         gauge!(NODE_INFO, "node" => node.name.clone(), "version" => node.version.clone()).set(1.0);
     }
     let (mut primaries, mut secondaries, mut learners) = (0u32, 0u32, 0u32);
-    for database in map.databases.values() {
+    for database in map.databases.on_node(me) {
         for replica in database.replicas_on(me) {
             if database.current.primary == replica {
                 primaries += 1;
@@ -152,8 +152,9 @@ fn observe(map: &PartitionMap, context: &dyn AdminContext, me: NodeId) {
         let count = reports.iter().filter(|r| r.run.name() == state).count();
         gauge!(REPLICA_STATES, "state" => state).set(count as f64);
     }
+    let phases: Vec<&str> = map.databases.values().map(|d| d.phase.name()).collect();
     for phase in PHASES {
-        let count = map.databases.values().filter(|d| d.phase.name() == phase).count();
+        let count = phases.iter().filter(|name| **name == phase).count();
         gauge!(DATABASES, "phase" => phase).set(count as f64);
     }
     let running = map.operations.values().filter(|o| !o.state.is_over()).count();

@@ -2,7 +2,7 @@
 
 use super::names::check_name;
 use super::transition::wrong_phase;
-use crate::map::{MAX_DATABASES, MAX_REPLICAS, RESERVED_DATABASES};
+use crate::map::{MAX_REPLICAS, RESERVED_DATABASES};
 use crate::{
     CommandError, CommandResult, Configuration, Database, DatabaseChange, DatabaseId, DatabaseOption,
     DatabaseOptions, Epoch, NodeId, OperationKind, PartitionMap, Phase, Replica, ReplicaId, ReplicaState,
@@ -25,10 +25,8 @@ impl PartitionMap {
         if self.database_named(server, &name).is_some() {
             return Err(CommandError::AlreadyExists(format!("database \"{server}.{name}\"")));
         }
-        if self.databases.len() >= MAX_DATABASES {
-            return Err(CommandError::LimitReached(format!(
-                "this cluster holds at most {MAX_DATABASES} databases"
-            )));
+        if let Some(most) = self.reached_limit() {
+            return Err(CommandError::LimitReached(format!("this cluster holds at most {most} databases")));
         }
         if placement.len() < 2 || placement.len() > MAX_REPLICAS {
             return Err(CommandError::Unsafe("a database needs at least two copies".to_owned()));
@@ -129,5 +127,38 @@ impl PartitionMap {
     pub(super) fn remove_database(&mut self, id: DatabaseId) {
         self.databases.remove(&id);
         self.database_facts.remove(&id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::map::MAX_DATABASES_BEFORE_0_6;
+    use crate::{Command, NodeRecord};
+
+    #[test]
+    fn the_limit_of_release_0_5_holds_while_a_node_runs_it() {
+        let register = |id, version: &str| {
+            Command::RegisterNode(NodeRecord { version: version.into(), ..NodeRecord::sample(NodeId(id)) })
+        };
+        let create = |number: usize| Command::CreateDatabase {
+            server: "s".into(),
+            name: format!("d{number}"),
+            placement: vec![NodeId(1), NodeId(2)],
+            now_ms: 0,
+        };
+        let mut map = PartitionMap::default();
+        map.apply(register(1, "0.6.0")).unwrap();
+        map.apply(register(2, "0.5.0")).unwrap();
+        map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })
+            .unwrap();
+        for number in 0..MAX_DATABASES_BEFORE_0_6 {
+            map.apply(create(number)).unwrap();
+        }
+        let one_more = create(MAX_DATABASES_BEFORE_0_6);
+        assert!(matches!(map.apply(one_more.clone()), Err(CommandError::LimitReached(_))));
+        map.apply(register(2, "0.6.0")).unwrap();
+        map.apply(one_more).unwrap();
     }
 }

@@ -3,7 +3,8 @@
 use super::facts::merged;
 use super::names::check_name;
 use crate::objective::{BUILT_IN_TIERS, FACT_PREFIX, MAX_TIERS, ObjectiveOwner, TIER, as_facts};
-use crate::{CommandError, CommandResult, Facts, PartitionMap};
+use crate::{CommandError, CommandResult, Database, Facts, NodeId, PartitionMap};
+use std::collections::BTreeSet;
 
 type Applied = Result<CommandResult, CommandError>;
 
@@ -26,7 +27,7 @@ impl PartitionMap {
 
     pub(super) fn drop_tier(&mut self, name: &str) -> Applied {
         self.own_tier(name)?;
-        if let Some((user, _)) = self.tier_users().find(|(_, tier)| tier == name) {
+        if let Some((user, _)) = self.tier_users(self.databases.values()).find(|(_, tier)| tier == name) {
             return Err(CommandError::Unsafe(format!("tier \"{name}\" is in use by {user}")));
         }
         self.objectives.tiers.remove(name);
@@ -82,30 +83,36 @@ impl PartitionMap {
         self.objectives.tiers.get(name).ok_or_else(|| CommandError::NoSuchTier(name.to_owned()))
     }
 
-    /// The servers and databases that name a tier, each with that tier.
-    fn tier_users(&self) -> impl Iterator<Item = (String, String)> {
+    /// The servers, and those of `databases`, that name a tier, each with that tier.
+    fn tier_users<'a>(
+        &'a self,
+        databases: impl Iterator<Item = &'a Database>,
+    ) -> impl Iterator<Item = (String, String)> {
         let servers = self.servers.values().filter_map(|server| {
             Some((server.name.clone(), self.objectives.servers.get(&server.id)?.get(TIER)?.clone()))
         });
-        servers.chain(self.databases.values().filter_map(|database| {
+        servers.chain(databases.filter_map(|database| {
             let tier = self.own_objective(database).remove(TIER)?;
             Some((self.full_name(database), tier))
         }))
     }
 
+    /// Checks only the databases whose objective may have changed, and their nodes: the others passed before.
     fn if_promisable(&mut self, change: impl FnOnce(&mut PartitionMap) -> Applied) -> Applied {
         let mut next = self.clone();
         let applied = change(&mut next)?;
-        if let Some((_, tier)) = next.tier_users().find(|(_, tier)| next.tier(tier).is_none()) {
+        let touched = next.touched_since(self);
+        let unknown = next.tier_users(touched.iter().copied()).find(|(_, tier)| next.tier(tier).is_none());
+        if let Some((_, tier)) = unknown {
             return Err(CommandError::NoSuchTier(tier));
         }
-        if let Some(reason) = next.first_contradiction() {
+        if let Some(reason) = next.first_contradiction(&touched) {
             return Err(CommandError::Contradictory(reason));
         }
-        let before = self.promised();
-        for (node, after) in next.promised() {
-            if let Some(reason) = self.shortfall(node, before.get(&node).copied().unwrap_or_default(), after)
-            {
+        let nodes: BTreeSet<NodeId> =
+            touched.iter().flat_map(|d| d.replicas.values()).map(|r| r.node).collect();
+        for node in nodes {
+            if let Some(reason) = self.shortfall(node, self.promised_on(node), next.promised_on(node)) {
                 return Err(CommandError::Unpromisable(reason));
             }
         }
@@ -113,10 +120,24 @@ impl PartitionMap {
         Ok(applied)
     }
 
-    fn first_contradiction(&self) -> Option<String> {
+    /// The databases whose objective may differ from that in `earlier`, by id.
+    fn touched_since(&self, earlier: &PartitionMap) -> Vec<&Database> {
+        let mut ids = BTreeSet::from_iter(self.databases.changed_since(&earlier.databases));
+        ids.extend(self.database_facts.differences(&earlier.database_facts, Facts::eq));
+        let (now, before) = (&self.objectives, &earlier.objectives);
+        if now != before {
+            let tiers_differ = now.tiers != before.tiers;
+            let inherits_change =
+                |d: &&Database| tiers_differ || now.servers.get(&d.server) != before.servers.get(&d.server);
+            ids.extend(self.databases.values().filter(inherits_change).map(|d| d.id));
+        }
+        ids.iter().filter_map(|id| self.databases.get(id)).collect()
+    }
+
+    fn first_contradiction(&self, databases: &[&Database]) -> Option<String> {
         let of_tier = |name: &String| Some(format!("tier {name}: {}", self.tier(name)?.contradiction()?));
         let mut servers = self.servers.values();
-        let mut databases = self.databases.values();
+        let mut databases = databases.iter();
         (self.objectives.tiers.keys().find_map(of_tier))
             .or_else(|| {
                 servers.find_map(|s| {
@@ -137,7 +158,7 @@ mod tests {
     use super::*;
     use crate::Term;
     use crate::promises::{CORES_FACT, DISK_FACT};
-    use crate::{Command, NodeId, NodeRecord};
+    use crate::{Command, NodeRecord};
 
     fn facts(pairs: &[(&str, &str)]) -> Facts {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()

@@ -12,6 +12,7 @@ pub use tiers::BUILT_IN_TIERS;
 pub(crate) use tiers::built_in;
 pub use units::Unit;
 
+use crate::shared::CopyOnWrite;
 use crate::{Facts, ServerId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -29,7 +30,7 @@ pub const MAX_TIERS: usize = 256;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Objectives {
     pub tiers: BTreeMap<String, Facts>,
-    pub servers: BTreeMap<ServerId, Facts>,
+    pub servers: CopyOnWrite<BTreeMap<ServerId, Facts>>,
 }
 
 /// Whose objective a command changes.

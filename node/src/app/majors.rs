@@ -37,7 +37,7 @@ pub(super) async fn record(handle: MapHandle, node: NodeId, agent: Agent) {
 }
 
 fn unrecorded(map: &PartitionMap, node: NodeId) -> impl Iterator<Item = &Database> {
-    map.databases.values().filter(move |d| {
+    map.databases.on_node(node).filter(move |d| {
         d.phase == Phase::Stable && d.primary_node() == Some(node) && map.database_major(d.id).is_none()
     })
 }

@@ -117,7 +117,7 @@ impl Governor {
     /// Gives each local replica its objective and a watcher.
     fn follow(&mut self, map: &PartitionMap) {
         let GovernorParts { node, agent, gates, .. } = &self.parts;
-        let tenants = map.databases.values().filter_map(|database| {
+        let tenants = map.databases.on_node(*node).filter_map(|database| {
             let replica = database.replicas_on(*node).max()?;
             let (name, objective) = (map.full_name(database), map.objective(database));
             let is_primary = database.current.primary == replica;

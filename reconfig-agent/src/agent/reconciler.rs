@@ -54,7 +54,7 @@ impl Agent {
             }
             self.0.build_failures.follow(&map);
             let mut all_open = true;
-            for database in map.databases.values() {
+            for database in map.databases.on_node(self.0.node) {
                 for id in database.replicas_on(self.0.node) {
                     if self.replica(id).is_none() && database.phase != Phase::Dropping {
                         all_open &= self.adopt(database.id, id);
@@ -98,10 +98,12 @@ impl Agent {
     /// Deletes directories of replicas that were dropped while this node was away. An id that the map has not
     /// handed out yet, as this node knows it, is left alone.
     async fn sweep(&self, map: &PartitionMap) {
-        let known: BTreeSet<ReplicaId> =
-            map.databases.values().flat_map(|d| d.replicas.keys().copied()).collect();
+        let here: BTreeSet<ReplicaId> =
+            map.databases.on_node(self.0.node).flat_map(|d| d.replicas.keys().copied()).collect();
+        let is_known =
+            |id| here.contains(&id) || map.databases.values().any(|d| d.replicas.contains_key(&id));
         for id in self.0.host.replicas_on_disk() {
-            if known.contains(&id) || id.0 > map.last_id || self.replica(id).is_some() {
+            if id.0 > map.last_id || self.replica(id).is_some() || is_known(id) {
                 continue;
             }
             match self.assemble(DatabaseId(0), id) {
@@ -429,7 +431,7 @@ impl Agent {
         loop {
             {
                 let map = watch.borrow_and_update();
-                let database = map.databases.values().find(|d| d.replicas.contains_key(&id));
+                let database = map.databases.on_node(self.0.node).find(|d| d.replicas.contains_key(&id));
                 let wanted = database.is_some_and(|d| {
                     d.phase != Phase::Dropping
                         && d.current.primary == from.primary

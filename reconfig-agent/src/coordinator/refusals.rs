@@ -48,7 +48,7 @@ mod tests {
         let placement = (1..=3).map(NodeId).collect();
         map.apply(Command::CreateDatabase { server: "s".into(), name: "d".into(), placement, now_ms: 0 })
             .unwrap();
-        map.databases.into_values().next().unwrap()
+        map.databases.values().next().unwrap().clone()
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl WritesModel {
         };
         ModelMap(Arc::new(PartitionMap {
             nodes: (1..=4).map(|id| (NodeId(id), node(id))).collect(),
-            servers: [(server.id, server)].into(),
+            servers: [(server.id, server)].into_iter().collect(),
             databases: [(DatabaseId(1), self.record())].into(),
             last_id: self.bounds.replicas(),
             ..PartitionMap::default()

@@ -555,7 +555,7 @@ impl World {
     pub fn update_record(&self, change: impl FnOnce(&mut Database)) {
         self.map.send_modify(|map| {
             let mut changed = PartitionMap::clone(map);
-            changed.databases.entry(DATABASE).and_modify(change);
+            change(changed.databases.get_mut(&DATABASE).unwrap());
             *map = Arc::new(changed);
         });
     }
