@@ -25,6 +25,8 @@ pub struct Silent {
 #[derive(Debug)]
 pub struct Detector {
     started: BootTime,
+    /// When nodes were added since then, for as long as that matters.
+    added: BTreeMap<NodeId, BootTime>,
     suspect_after: u64,
     heard: BTreeMap<NodeId, BootTime>,
     watched: BTreeMap<NodeId, Watch>,
@@ -48,7 +50,13 @@ enum State {
 
 impl Detector {
     pub fn new(started: BootTime, suspect_after: u64) -> Self {
-        Detector { started, suspect_after, heard: BTreeMap::new(), watched: BTreeMap::new() }
+        Detector {
+            started,
+            added: BTreeMap::new(),
+            suspect_after,
+            heard: BTreeMap::new(),
+            watched: BTreeMap::new(),
+        }
     }
 
     /// Replaces the watched neighbours. Suspected and probed nodes stay watched.
@@ -67,9 +75,11 @@ impl Detector {
         self.watched.retain(|node, _| nodes.contains(node));
     }
 
-    /// Gives nodes that were never seen the long window again, because one has just been added.
-    pub fn expect_newcomer(&mut self, now: BootTime) {
-        self.started = now;
+    /// Gives nodes that have just been added the long window.
+    pub fn expect_newcomers(&mut self, now: BootTime, nodes: impl Iterator<Item = NodeId>) {
+        let long = self.suspect_after.saturating_mul(FIRST_WINDOWS);
+        self.added.retain(|_, added| now.saturating_sub(*added) < long);
+        self.added.extend(nodes.map(|node| (node, now)));
     }
 
     /// Records a datagram. Returns true if it ends this node's suspicion.
@@ -129,6 +139,15 @@ impl Detector {
         self.watched.keys().copied()
     }
 
+    /// The watched nodes that have not missed their deadline.
+    pub fn answering(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.watched.iter().filter(|(_, watch)| watch.state != State::Suspect).map(|(node, _)| *node)
+    }
+
+    pub fn all_heard(&self) -> &BTreeMap<NodeId, BootTime> {
+        &self.heard
+    }
+
     pub fn watches(&self, node: NodeId) -> bool {
         self.watched.contains_key(&node)
     }
@@ -153,7 +172,8 @@ impl Detector {
         if self.heard.contains_key(&node) {
             return usual;
         }
-        let first = self.started.saturating_add(self.suspect_after.saturating_mul(FIRST_WINDOWS));
+        let since = self.added.get(&node).unwrap_or(&self.started);
+        let first = since.saturating_add(self.suspect_after.saturating_mul(FIRST_WINDOWS));
         usual.max(first)
     }
 }
@@ -202,6 +222,15 @@ mod tests {
         detector.set_neighbours(10_000 * MS, &BTreeSet::from([A, B]));
         assert_eq!(reported(&mut detector, 10_299), []);
         assert_eq!(reported(&mut detector, 10_300), [(B, 300)], "later the usual window will do");
+    }
+
+    #[test]
+    fn a_newcomer_lengthens_only_its_own_window() {
+        let mut detector = Detector::new(0, 300 * MS);
+        detector.expect_newcomers(10_000 * MS, [A].into_iter());
+        detector.set_neighbours(10_000 * MS, &BTreeSet::from([A, B]));
+        assert_eq!(reported(&mut detector, 12_999), [(B, 2_999)]);
+        assert_eq!(reported(&mut detector, 13_000), [(A, 3_000)]);
     }
 
     #[test]

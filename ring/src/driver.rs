@@ -9,18 +9,21 @@ use crate::event::RingEvent;
 use crate::freshness::{Freshness, PeerRuns};
 use crate::gossip::{Gossip, GossipOutput};
 use crate::lease::{self, LeaseAgent, Requests};
+use crate::machine::RingMachine;
 use crate::metric;
 use crate::packet::{
     Body, Codec, Envelope, LeaseAnswer, LeaseEntry, LeaseRequest, MAX_DATAGRAM, NodeLeaseEntry, PacketError,
 };
-use crate::shared::{RingShared, Snapshot};
+use crate::shared::RingShared;
 use crate::state::{RingAction, RingState};
 use crate::udp::Datagrams;
-use quorate_clock::{BootTime, boot_now, nanos};
+use quorate_clock::{BootTime, nanos};
 use quorate_model::{DatabaseId, Epoch, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -29,15 +32,17 @@ pub const SCHEDULING_GAP: Duration = Duration::from_millis(100);
 /// Datagrams read per iteration.
 const BATCH: usize = 256;
 
-pub struct Driver<D> {
+pub struct Driver<D, M> {
     config: RingConfig,
     codec: Codec,
     udp: D,
+    machine: M,
     incarnation: u64,
     sequence: u64,
     sessions: BTreeMap<NodeId, PeerRuns>,
     watch: RingState,
-    gossip: Gossip,
+    /// None while reports are relayed.
+    gossip: Option<Gossip>,
     requests: Requests,
     next_renewal: BootTime,
     next_snapshot: BootTime,
@@ -45,21 +50,26 @@ pub struct Driver<D> {
     running_until: BootTime,
     leases: Arc<dyn LeaseAgent>,
     shared: Arc<RingShared>,
+    /// The events of this turn.
+    news: Vec<RingEvent>,
+    /// The latest event about each node for which the daemon's queue had no room.
+    unsent: BTreeMap<NodeId, RingEvent>,
     /// Dropped last, so that the port is free when the channel closes.
     events: mpsc::Sender<RingEvent>,
 }
 
-impl<D: Datagrams> Driver<D> {
+impl<D: Datagrams, M: RingMachine> Driver<D, M> {
     pub fn new(
         config: RingConfig,
         udp: D,
+        mut machine: M,
         leases: Arc<dyn LeaseAgent>,
         events: mpsc::Sender<RingEvent>,
         shared: Arc<RingShared>,
-    ) -> Driver<D> {
-        let now = boot_now();
+    ) -> Self {
+        let now = machine.now();
         let nodes: BTreeSet<NodeId> = config.peers.keys().copied().collect();
-        let incarnation = incarnation();
+        let incarnation = machine.incarnation();
         let watch = RingState::new(
             now,
             config.node,
@@ -73,14 +83,13 @@ impl<D: Datagrams> Driver<D> {
             udp,
             incarnation,
             sequence: 0,
-            sessions: nodes
-                .iter()
-                .filter(|node| **node != config.node)
-                .map(|&node| (node, PeerRuns::default()))
-                .collect(),
+            sessions: BTreeMap::new(),
             watch,
-            gossip: Gossip::new(now, config.node, &nodes, incarnation, rand_for_foca::random()),
-            requests: Requests::new(config.node, config.lease, rand_for_foca::random()),
+            gossip: Some(Gossip::new(now, config.node, &nodes, incarnation, machine.random())),
+            requests: Requests::new(config.node, config.lease, machine.random()),
+            machine,
+            news: Vec::new(),
+            unsent: BTreeMap::new(),
             next_renewal: now,
             next_snapshot: now,
             running_until: now,
@@ -97,10 +106,8 @@ impl<D: Datagrams> Driver<D> {
         let node = self.config.node;
         tracing::info!(%node, "ring started");
         loop {
-            let now = self.check_clock();
-            let due = self.next_deadline().max(now);
+            let Range { start: now, end: due } = self.rest();
             let sleep = Duration::from_nanos(due - now);
-            self.running_until = due;
             let mut doubt = None;
             tokio::select! {
                 biased;
@@ -110,16 +117,45 @@ impl<D: Datagrams> Driver<D> {
                 () = self.udp.readable() => {}
                 () = tokio::time::sleep(sleep) => {}
             }
-            let now = self.check_clock();
-            self.follow_nodes(now);
-            self.read();
-            if let Some(node) = doubt {
-                self.with_watch(|watch, now, out| watch.probe(now, node, out));
-            }
-            self.tick();
+            self.turn(doubt);
         }
         self.leave();
         tracing::info!(%node, "ring stopped");
+    }
+
+    /// Begins a sleep, and returns its start and its latest end.
+    pub fn rest(&mut self) -> Range<BootTime> {
+        let now = self.check_clock();
+        self.running_until = self.next_deadline().max(now);
+        now..self.running_until
+    }
+
+    /// Does all that is due after a sleep.
+    pub fn turn(&mut self, doubt: Option<NodeId>) {
+        let now = self.check_clock();
+        self.follow_nodes(now);
+        self.follow_releases(now);
+        self.read();
+        if let Some(node) = doubt {
+            self.with_watch(|watch, now, out| watch.probe(now, node, out));
+        }
+        self.tick();
+        while let Some(event) = self.unsent.first_entry()
+            && self.events.try_send(*event.get()).is_ok()
+        {
+            event.remove();
+        }
+    }
+
+    fn follow_releases(&mut self, now: BootTime) {
+        self.watch.set_all_relay(now, self.shared.all_relay.load(Ordering::Relaxed));
+        if self.watch.relays() {
+            self.gossip = None;
+        } else if self.gossip.is_none() {
+            let seed = self.machine.random();
+            self.gossip =
+                Some(Gossip::new(now, self.config.node, self.watch.nodes(), self.incarnation, seed));
+        }
     }
 
     fn follow_nodes(&mut self, now: BootTime) {
@@ -127,11 +163,9 @@ impl<D: Datagrams> Driver<D> {
         others.remove(&self.config.node);
         self.config.peers = others.iter().filter_map(|(node, address)| Some((*node, (*address)?))).collect();
         self.sessions.retain(|node, _| others.contains_key(node));
-        for node in others.keys() {
-            self.sessions.entry(*node).or_default();
-        }
+        self.unsent.retain(|node, _| others.contains_key(node));
         let nodes: BTreeSet<NodeId> = others.into_keys().chain([self.config.node]).collect();
-        self.gossip.set_nodes(nodes.clone());
+        self.with_gossip(|gossip, _| gossip.set_nodes(nodes.clone()));
         self.watch.set_nodes(now, nodes);
         self.snapshot(now);
     }
@@ -139,7 +173,7 @@ impl<D: Datagrams> Driver<D> {
     fn next_deadline(&self) -> BootTime {
         self.watch
             .next_deadline()
-            .min(self.gossip.next_deadline())
+            .min(self.gossip.as_ref().map_or(BootTime::MAX, Gossip::next_deadline))
             .min(self.next_renewal)
             .min(self.next_snapshot)
     }
@@ -147,7 +181,7 @@ impl<D: Datagrams> Driver<D> {
     /// Reads the clock and handles a scheduling gap: the process was stopped, starved or blocked since the
     /// last reading.
     fn check_clock(&mut self) -> BootTime {
-        let now = boot_now();
+        let now = self.machine.now();
         let gap = Duration::from_nanos(now.saturating_sub(self.running_until));
         self.running_until = now;
         if gap >= SCHEDULING_GAP {
@@ -175,10 +209,11 @@ impl<D: Datagrams> Driver<D> {
 
     fn datagram(&mut self, envelope: &Envelope, body: &Body) {
         let &Envelope { from, to, incarnation, sequence } = envelope;
-        let now = boot_now();
-        let Some(session) = self.sessions.get_mut(&from).filter(|_| to == self.config.node) else {
+        let now = self.machine.now();
+        if to != self.config.node || from == to || !self.watch.nodes().contains(&from) {
             return metric::dropped("address");
-        };
+        }
+        let session = self.sessions.entry(from).or_default();
         if let Body::Answer { nonce } = body
             && session.answer(now, *nonce, incarnation, sequence)
         {
@@ -191,7 +226,7 @@ impl<D: Datagrams> Driver<D> {
             Freshness::Stale => metric::dropped("stale"),
             Freshness::UnknownRun => {
                 metric::dropped("stranger");
-                if let Some(nonce) = session.challenge(now, rand_for_foca::random()) {
+                if let Some(nonce) = session.challenge(now, self.machine.random()) {
                     self.send(from, &Body::Challenge { nonce });
                 }
             }
@@ -215,7 +250,11 @@ impl<D: Datagrams> Driver<D> {
             }
             Body::LeaseAnswer(answer) => self.lease_answer(from, answer),
             Body::Gossip(bytes) => self.with_gossip(|gossip, out| gossip.receive(now, bytes, out)),
-            Body::Challenge { .. } | Body::Answer { .. } | Body::Heartbeat { .. } | Body::Verdict(_) => {}
+            Body::Challenge { .. }
+            | Body::Answer { .. }
+            | Body::Heartbeat { .. }
+            | Body::Verdict(_)
+            | Body::Reports(_) => {}
         }
     }
 
@@ -226,7 +265,7 @@ impl<D: Datagrams> Driver<D> {
         asked: impl Fn(&Entry) -> (DatabaseId, Option<ReplicaId>, Epoch),
     ) {
         // The clock is read after the requester's reading and before the promise is recorded.
-        let until = lease::granter_until(boot_now(), self.config.lease);
+        let until = lease::granter_until(self.machine.now(), self.config.lease);
         let mut granted = 0;
         let answer = lease::answer(request, self.config.lease, |entry| {
             let (database, replica, epoch) = asked(entry);
@@ -239,7 +278,7 @@ impl<D: Datagrams> Driver<D> {
     }
 
     fn lease_answer(&mut self, from: NodeId, answer: &LeaseAnswer) {
-        let Some(granted) = self.requests.answer(boot_now(), from, answer) else { return };
+        let Some(granted) = self.requests.answer(self.machine.now(), from, answer) else { return };
         metric::requester(granted.entries.len(), granted.refused);
         for entry in granted.entries {
             self.leases.granted(entry.database, entry.epoch, entry.replica, granted.until);
@@ -250,16 +289,20 @@ impl<D: Datagrams> Driver<D> {
         // Silence counts only up to a time at which this node is known to have been listening.
         let now = self.check_clock();
         self.act(now, RingState::tick);
-        if self.gossip.next_deadline() <= now {
+        if self.gossip.as_ref().is_some_and(|gossip| gossip.next_deadline() <= now) {
             self.with_gossip(|gossip, out| gossip.tick(now, out));
         }
-        if self.next_snapshot <= now {
+        // The view must reflect an event before the event is delivered.
+        if self.next_snapshot <= now || !self.news.is_empty() {
             self.snapshot(now);
+        }
+        for event in std::mem::take(&mut self.news) {
+            self.emit(event);
         }
         if self.next_renewal <= now {
             self.next_renewal = now.saturating_add(nanos(self.config.lease_renew));
             let wants = self.leases.wants();
-            for (to, request) in self.requests.round(boot_now(), &wants) {
+            for (to, request) in self.requests.round(self.machine.now(), &wants) {
                 let body = match self.leases.knows_replicas(to) {
                     true => Body::LeaseRequest(request),
                     false => Body::NodeLeaseRequest(request.to_node()),
@@ -270,16 +313,12 @@ impl<D: Datagrams> Driver<D> {
     }
 
     fn with_watch(&mut self, act: impl FnOnce(&mut RingState, BootTime, &mut Vec<RingAction>)) {
-        self.act(boot_now(), act);
+        self.act(self.machine.now(), act);
     }
 
     fn act(&mut self, now: BootTime, act: impl FnOnce(&mut RingState, BootTime, &mut Vec<RingAction>)) {
         let mut out = Vec::new();
         act(&mut self.watch, now, &mut out);
-        if out.iter().any(|output| matches!(output, RingAction::Event(_))) {
-            // The view must reflect an event before the event is delivered.
-            self.snapshot(now);
-        }
         self.carry_out(now, out);
     }
 
@@ -292,7 +331,7 @@ impl<D: Datagrams> Driver<D> {
                     }
                     self.send(to, &body);
                 }
-                RingAction::Event(event) => self.emit(event),
+                RingAction::Event(event) => self.news.push(event),
                 RingAction::Publish(verdict) => {
                     self.with_gossip(|gossip, out| gossip.publish(now, &verdict, out))
                 }
@@ -301,8 +340,9 @@ impl<D: Datagrams> Driver<D> {
     }
 
     fn with_gossip(&mut self, act: impl FnOnce(&mut Gossip, &mut Vec<GossipOutput>)) {
+        let Some(gossip) = &mut self.gossip else { return };
         let mut out = Vec::new();
-        act(&mut self.gossip, &mut out);
+        act(gossip, &mut out);
         self.carry_out_gossip(out);
     }
 
@@ -328,9 +368,12 @@ impl<D: Datagrams> Driver<D> {
                 tracing::info!(node = %me, alive = %node, "ring suspects a node no more")
             }
         }
-        if let Err(mpsc::error::TrySendError::Full(event)) = self.events.try_send(event) {
+        let (RingEvent::Suspect { node, .. } | RingEvent::Alive { node }) = event;
+        // A suspicion is told only once, so the latest word about a node must not be lost, nor be overtaken.
+        if (self.unsent.contains_key(&node) || self.events.try_send(event).is_err())
+            && self.unsent.insert(node, event).is_some()
+        {
             metric::event_lost();
-            tracing::warn!(node = %me, ?event, "ring event dropped: the queue is full");
         }
     }
 
@@ -350,23 +393,16 @@ impl<D: Datagrams> Driver<D> {
 
     fn snapshot(&mut self, now: BootTime) {
         self.next_snapshot = now.saturating_add(nanos(self.config.heartbeat));
-        let suspects = self.watch.suspects();
-        metric::suspects(suspects.len());
-        let members = self.watch.view(now, self.gossip.members());
-        *self.shared.snapshot.lock() = Snapshot { at: now, members, suspects };
+        let snapshot =
+            self.watch.snapshot(now, self.gossip.as_ref().map_or(&BTreeSet::new(), Gossip::members));
+        metric::suspects(snapshot.suspects.len());
+        *self.shared.snapshot.lock() = snapshot;
     }
 
     fn leave(&mut self) {
-        let now = boot_now();
+        let now = self.machine.now();
         self.with_gossip(|gossip, out| gossip.leave(now, out));
     }
-}
-
-/// Identifies this run of the process. Wall-clock time usually grows between runs; only the ordering of
-/// gossip relies on that.
-fn incarnation() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    nanos(since)
 }
 
 fn reason(error: PacketError) -> &'static str {

@@ -1,8 +1,10 @@
 //! Membership and dissemination of reports by SWIM (the `foca` crate), over the ring's socket.
 //!
 //! Heartbeats detect failures; gossip does not. It makes members known beyond their neighbours and carries
-//! reports around broken links. Pure: the caller supplies packets and the time.
+//! reports around broken links. Pure: the caller supplies packets and the time. A large ring does without
+//! it, because its work grows with the members.
 
+use crate::lanes::SMALL_RING;
 use crate::packet::MAX_GOSSIP;
 use crate::suspicion::SuspicionReport;
 use bytes::Bytes;
@@ -87,6 +89,8 @@ pub struct Gossip {
 impl Gossip {
     pub fn new(now: BootTime, node: NodeId, nodes: &BTreeSet<NodeId>, incarnation: u64, seed: u64) -> Self {
         let (verdict_tx, verdicts) = mpsc::sync_channel(INBOX);
+        // A node that starts in a large ring usually learns within this time that it needs no gossip.
+        let delay = if nodes.len() > SMALL_RING { nanos(ANNOUNCE_EVERY) } else { 0 };
         let nodes = Arc::new(Mutex::new(nodes.clone()));
         let handler = Handler { nodes: nodes.clone(), newest: BTreeMap::new(), verdicts: verdict_tx };
         let me = RingIdentity { node, incarnation, renewals: 0 };
@@ -99,7 +103,7 @@ impl Gossip {
             verdicts,
             nodes,
             members: BTreeSet::new(),
-            next_announce: now,
+            next_announce: now.saturating_add(delay),
         }
     }
 

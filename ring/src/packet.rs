@@ -63,6 +63,8 @@ pub enum Body {
     Gossip(Vec<u8>),
     /// A lease request addressed to replicas. Unknown to release 0.1.
     LeaseRequest(LeaseRequest),
+    /// Reports of any nodes, passed on in a large ring. Unknown to release 0.5.
+    Reports(Vec<SuspicionReport>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -4,21 +4,23 @@ use crate::config::{RingConfig, check};
 use crate::driver::Driver;
 use crate::event::{RingEvent, RingMember};
 use crate::lease::LeaseAgent;
+use crate::machine::ThisMachine;
 use crate::port_check::PortCheckNonce;
 use crate::shared::RingShared;
 use crate::udp::{self, Datagrams, Udp};
-use quorate_clock::{boot_now, millis_between};
+use quorate_clock::boot_now;
 use quorate_model::NodeId;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Events queued for the daemon; further ones are logged and dropped.
-const MAX_EVENTS: usize = 1_024;
+/// Events queued for the daemon; of further ones, the driver keeps the latest about each node.
+pub(crate) const MAX_EVENTS: usize = 1_024;
 /// Probe requests queued for the ring; further ones are dropped.
 const MAX_PROBES: usize = 64;
 
@@ -56,7 +58,7 @@ impl Ring {
             raise_priority();
             match attach(socket) {
                 Ok((runtime, udp)) => {
-                    let driver = Driver::new(config, udp, leases, event_tx, of_thread);
+                    let driver = Driver::new(config, udp, ThisMachine, leases, event_tx, of_thread);
                     // The send fails if the caller cancelled the start.
                     if started_tx.send(Ok(())).is_ok() {
                         runtime.block_on(driver.run(doubt_rx, stop));
@@ -80,19 +82,14 @@ impl Ring {
         let (event_tx, events) = mpsc::channel(MAX_EVENTS);
         let (probes, doubt_rx) = mpsc::channel(MAX_PROBES);
         let shared = Arc::new(RingShared::default());
-        let driver = Driver::new(config, datagrams, leases, event_tx, Arc::clone(&shared));
+        let driver = Driver::new(config, datagrams, ThisMachine, leases, event_tx, Arc::clone(&shared));
         Ok((Ring { shared, probes }, events, driver.run(doubt_rx, stop)))
     }
 
     /// The whole ring as this node sees it.
     pub fn view(&self) -> Vec<RingMember> {
         let snapshot = self.shared.snapshot.lock().clone();
-        let age = millis_between(snapshot.at, boot_now());
-        let mut members = snapshot.members;
-        for heard in members.iter_mut().filter_map(|member| member.last_heartbeat_ms.as_mut()) {
-            *heard = heard.saturating_add(age);
-        }
-        members
+        snapshot.view(boot_now())
     }
 
     #[cfg(test)]
@@ -100,15 +97,20 @@ impl Ring {
         self.shared.snapshot.lock().at
     }
 
-    /// Whether any credible reporter suspects the node.
+    /// Whether enough credible reporters suspect the node.
     pub fn is_suspect(&self, node: NodeId) -> bool {
-        self.shared.snapshot.lock().suspects.contains(&node)
+        self.shared.snapshot.lock().suspects.contains_key(&node)
     }
 
     /// Replaces the other nodes of the ring. One without an address is watched, and sent nothing.
     pub fn set_nodes(&self, nodes: BTreeMap<NodeId, Option<SocketAddr>>) {
         *self.shared.next_nodes.lock() = Some(nodes);
         self.renew_now();
+    }
+
+    /// Says whether all nodes run release 0.6 or later. Until then, a large ring works like a small one.
+    pub fn set_all_relay(&self, all_relay: bool) {
+        self.shared.all_relay.store(all_relay, Ordering::Relaxed);
     }
 
     /// Whether the datagram of this [port check](crate::port_check) has arrived lately.
@@ -122,7 +124,7 @@ impl Ring {
     }
 
     /// Probes a node after a hint such as a broken connection. Without a reply it is suspected in half the
-    /// usual time.
+    /// usual time. In a large ring, only its watchers take the hint.
     pub fn probe(&self, node: NodeId) {
         // Losing the hint is harmless: heartbeats detect the failure too.
         let _ = self.probes.try_send(node);

@@ -4,23 +4,27 @@
 //! Heartbeats go to all watched nodes: the nearest live node on either side, the suspects in between, and
 //! probed nodes. A node replies to a heartbeat from a node that it does not watch, so nodes need not agree on
 //! who is whose neighbour.
+//!
+//! A large ring whose nodes all relay watches by [`Lanes`] and reports by [`ReportRelay`].
 
-use crate::detector::Detector;
-use crate::event::{RingEvent, RingMember};
-use crate::neighbours::{RingNeighbours, neighbours};
+use crate::detector::{Detector, FIRST_WINDOWS};
+use crate::event::RingEvent;
+use crate::lanes::{Lanes, SMALL_RING};
+use crate::neighbours::neighbours;
 use crate::packet::Body;
+use crate::relay::ReportRelay;
+use crate::snapshot::Snapshot;
 use crate::suspicion::{
-    NodeStatus, REPEAT_EVERY, ReportSource, SUSPICION_LIFETIME, SuspicionReport, SuspicionTable,
+    NodeStatus, RELAY_EVERY, REPEAT_EVERY, ReportSource, SUSPICION_LIFETIME, SuspicionReport, SuspicionTable,
 };
 use quorate_clock::{BootTime, millis_between, nanos};
 use quorate_model::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Repetitions of an *alive* report, in case of loss.
 const ALIVE_REPEATS: u32 = 3;
-/// A node suspected for this long is shown as down.
-pub const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +41,13 @@ pub enum RingAction {
 #[derive(Debug)]
 pub struct RingState {
     me: NodeId,
-    nodes: BTreeSet<NodeId>,
+    nodes: Arc<BTreeSet<NodeId>>,
+    all_relay: bool,
+    /// Only in a large ring whose nodes all relay.
+    lanes: Option<Lanes>,
+    relay: ReportRelay,
+    /// By then this node has been told of the nodes that were missing at its start.
+    informed: BootTime,
     incarnation: u64,
     heartbeat: u64,
     detector: Detector,
@@ -65,8 +75,13 @@ impl RingState {
         heartbeat: Duration,
         suspect_after: Duration,
     ) -> Self {
+        let nodes = Arc::new(nodes);
         let mut watch = RingState {
             me,
+            all_relay: false,
+            lanes: None,
+            relay: ReportRelay::default(),
+            informed: now.saturating_add(nanos(suspect_after).saturating_mul(FIRST_WINDOWS + 1)),
             incarnation,
             heartbeat: nanos(heartbeat),
             detector: Detector::new(now, nanos(suspect_after)),
@@ -83,14 +98,27 @@ impl RingState {
 
     /// Replaces the ring's nodes, which include this one.
     pub fn set_nodes(&mut self, now: BootTime, nodes: BTreeSet<NodeId>) {
-        if !nodes.is_subset(&self.nodes) {
-            self.detector.expect_newcomer(now);
-        }
+        self.detector.expect_newcomers(now, nodes.difference(&self.nodes).copied());
         self.detector.keep_only(&nodes);
         self.sent.retain(|node, _| nodes.contains(node));
-        self.suspicions.set_nodes(nodes.clone());
-        self.nodes = nodes;
-        self.update_neighbours(now);
+        self.nodes = Arc::new(nodes);
+        self.suspicions.set_nodes(self.nodes.clone());
+        self.arrange(now);
+    }
+
+    /// Says whether all nodes understand relayed reports.
+    pub fn set_all_relay(&mut self, now: BootTime, all_relay: bool) {
+        if std::mem::replace(&mut self.all_relay, all_relay) != all_relay {
+            self.arrange(now);
+        }
+    }
+
+    pub fn relays(&self) -> bool {
+        self.lanes.is_some()
+    }
+
+    pub fn nodes(&self) -> &BTreeSet<NodeId> {
+        &self.nodes
     }
 
     /// Processes a fresh datagram. Any kind counts as a heartbeat.
@@ -104,6 +132,13 @@ impl RingState {
             && verdict.reporter == from
         {
             self.apply_report(now, verdict, ReportSource::Direct, out);
+        }
+        if let Body::Reports(reports) = body {
+            for report in reports {
+                if report.version() > self.suspicions.held(report).0 {
+                    self.apply_report(now, report, ReportSource::Gossip, out);
+                }
+            }
         }
         if self.detector.heard(now, from) {
             self.report(now, from, NodeStatus::Alive, out);
@@ -121,6 +156,10 @@ impl RingState {
     /// Sends the node a heartbeat at once and shortens its deadline.
     pub fn probe(&mut self, now: BootTime, node: NodeId, out: &mut Vec<RingAction>) {
         if node == self.me || !self.nodes.contains(&node) {
+            return;
+        }
+        // Hundreds of nodes may have lost a connection to it, and each would report it for as long as it is down.
+        if self.relays() && !self.detector.watches(node) {
             return;
         }
         self.detector.probe(now, node);
@@ -143,13 +182,17 @@ impl RingState {
             self.report(now, silent.node, NodeStatus::Suspect { silent_ms: silent.silent_ms }, out);
         }
         if self.next_repeat <= now {
-            self.next_repeat = now.saturating_add(nanos(REPEAT_EVERY));
+            self.next_repeat =
+                now.saturating_add(nanos(if self.relays() { RELAY_EVERY } else { REPEAT_EVERY }));
             self.repeat(now, out);
             let lapsed = self.suspicions.expire(now);
-            if !lapsed.is_empty() {
+            if !lapsed.is_empty() || self.relays() {
                 out.extend(lapsed.into_iter().map(RingAction::Event));
                 self.update_neighbours(now);
             }
+        }
+        for body in self.relay.take(now) {
+            out.extend(self.detector.answering().map(|to| RingAction::Send { to, body: body.clone() }));
         }
     }
 
@@ -157,6 +200,7 @@ impl RingState {
     pub fn gap(&mut self, now: BootTime) {
         self.detector.gap(now);
         self.suspicions.gap(now);
+        self.relay = ReportRelay::default();
         self.next_heartbeat = now;
         // This node's reports may be outdated, so it listens before repeating them.
         self.next_repeat = now.saturating_add(nanos(REPEAT_EVERY));
@@ -165,44 +209,25 @@ impl RingState {
     /// When [`RingState::tick`] next has something to do.
     pub fn next_deadline(&self) -> BootTime {
         let silence = self.detector.next_deadline().unwrap_or(BootTime::MAX);
-        self.next_heartbeat.min(self.next_repeat).min(silence)
+        self.next_heartbeat.min(self.next_repeat).min(silence).min(self.relay.next_deadline())
     }
 
-    pub fn is_suspect(&self, node: NodeId) -> bool {
-        node != self.me && self.suspicions.is_suspect(node)
-    }
-
-    pub fn suspects(&self) -> BTreeSet<NodeId> {
-        self.nodes.iter().copied().filter(|node| self.is_suspect(*node)).collect()
-    }
-
-    /// The whole ring as this node sees it. `members` comes from gossip.
-    pub fn view(&self, now: BootTime, members: &BTreeSet<NodeId>) -> Vec<RingMember> {
-        let row = |(at, &node): (usize, &NodeId)| {
-            let RingNeighbours { predecessor, successor, .. } = self.neighbours(node);
-            RingMember {
-                position: at + 1,
-                node,
-                predecessor,
-                successor,
-                state: self.state(now, node, members),
-                last_heartbeat_ms: self.detector.last_seen(node).map(|heard| millis_between(heard, now)),
-                reported_by: self.suspicions.first_report(node).map(|(reporter, _)| reporter),
-            }
+    /// `members` comes from gossip.
+    pub fn snapshot(&self, now: BootTime, members: &BTreeSet<NodeId>) -> Snapshot {
+        let hears_reports =
+            self.relays() && self.informed <= now && self.detector.answering().next().is_some();
+        let vouched = match hears_reports {
+            true => self.nodes.clone(),
+            false => Arc::new(members.iter().copied().chain([self.me]).collect()),
         };
-        self.nodes.iter().enumerate().map(row).collect()
-    }
-
-    fn state(&self, now: BootTime, node: NodeId, members: &BTreeSet<NodeId>) -> &'static str {
-        if node == self.me {
-            return "alive";
-        }
-        let was_seen = members.contains(&node) || self.detector.last_seen(node).is_some();
-        match self.suspicions.first_report(node) {
-            Some((_, since)) if was_seen && now.saturating_sub(since) < nanos(DOWN_AFTER) => "suspect",
-            Some(_) => "down",
-            None if was_seen => "alive",
-            None => "down",
+        let (heard, suspects) = (self.detector.all_heard().clone(), self.suspicions.suspects());
+        Snapshot {
+            #[cfg(test)]
+            at: now,
+            nodes: self.nodes.clone(),
+            vouched,
+            heard,
+            suspects,
         }
     }
 
@@ -213,27 +238,40 @@ impl RingState {
         source: ReportSource,
         out: &mut Vec<RingAction>,
     ) {
-        if let Some(event) = self.suspicions.apply(now, verdict, source) {
-            out.push(RingAction::Event(event));
+        let before = self.suspicions.held(verdict);
+        out.extend(self.suspicions.apply(now, verdict, source).map(RingAction::Event));
+        let after = self.suspicions.held(verdict);
+        let is_change = after.1 != before.1;
+        if self.relays() && after != before {
+            self.relay.push(*verdict, is_change);
+        }
+        if is_change && self.lanes.as_ref().is_none_or(|lanes| lanes.contains(verdict.subject)) {
             self.update_neighbours(now);
         }
     }
 
-    fn neighbours(&self, of: NodeId) -> RingNeighbours {
-        neighbours(of, &self.nodes, |node| self.is_suspect(node))
+    fn arrange(&mut self, now: BootTime) {
+        let relays = self.all_relay && self.nodes.len() > SMALL_RING;
+        self.lanes = relays.then(|| Lanes::new(self.me, &self.nodes));
+        self.suspicions.witnesses = if relays { 2 } else { 1 };
+        if !relays {
+            self.relay = ReportRelay::default();
+        }
+        self.update_neighbours(now);
     }
 
     fn update_neighbours(&mut self, now: BootTime) {
-        let targets = self.neighbours(self.me).targets(self.me);
+        let is_accused = |node| self.suspicions.is_accused(node);
+        let targets = match &self.lanes {
+            Some(lanes) => lanes.targets(is_accused),
+            None => neighbours(self.me, &self.nodes, is_accused).targets(self.me),
+        };
         self.detector.set_neighbours(now, &targets);
     }
 
     fn report(&mut self, now: BootTime, subject: NodeId, status: NodeStatus, out: &mut Vec<RingAction>) {
         self.sent.insert(subject, SentReport { status, repeats: ALIVE_REPEATS });
-        let verdict = self.broadcast(subject, status, out);
-        if let Some(event) = self.suspicions.apply(now, &verdict, ReportSource::Own) {
-            out.push(RingAction::Event(event));
-        }
+        self.broadcast(now, subject, status, out);
         self.update_neighbours(now);
     }
 
@@ -245,22 +283,15 @@ impl RingState {
                 (NodeStatus::Suspect { .. }, Some(silent_ms)) => NodeStatus::Suspect { silent_ms },
                 (status, _) => status,
             };
-            let verdict = self.broadcast(subject, status, out);
-            // Only updates the report's number.
-            self.suspicions.apply(now, &verdict, ReportSource::Own);
+            self.broadcast(now, subject, status, out);
         }
         for said in self.sent.values_mut() {
             said.repeats = said.repeats.saturating_sub(1);
         }
     }
 
-    /// Sends a report directly for speed, and by gossip for reliability.
-    fn broadcast(
-        &mut self,
-        subject: NodeId,
-        status: NodeStatus,
-        out: &mut Vec<RingAction>,
-    ) -> SuspicionReport {
+    /// Makes a report. Unless it is relayed, it goes directly for speed, and by gossip for reliability.
+    fn broadcast(&mut self, now: BootTime, subject: NodeId, status: NodeStatus, out: &mut Vec<RingAction>) {
         self.number += 1;
         let verdict = SuspicionReport {
             subject,
@@ -269,10 +300,12 @@ impl RingState {
             number: self.number,
             status,
         };
-        let others = self.nodes.iter().copied().filter(|node| *node != self.me && *node != subject);
-        out.extend(others.map(|to| RingAction::Send { to, body: Body::Verdict(verdict) }));
-        out.push(RingAction::Publish(verdict));
-        verdict
+        if !self.relays() {
+            let others = self.nodes.iter().copied().filter(|node| *node != self.me && *node != subject);
+            out.extend(others.map(|to| RingAction::Send { to, body: Body::Verdict(verdict) }));
+            out.push(RingAction::Publish(verdict));
+        }
+        self.apply_report(now, &verdict, ReportSource::Own, out);
     }
 }
 

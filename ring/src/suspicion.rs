@@ -4,6 +4,8 @@
 //! undo a newer one. A node is suspect while any reporter's suspicion is active. A suspicion expires unless
 //! it is repeated, so neither a lost datagram nor a dead reporter keeps a healthy node out.
 //!
+//! In a large ring some link is always losing datagrams, so it takes two reporters, or this node itself.
+//!
 //! Suspicions from a reporter that is suspect itself, or was a moment ago, are ignored: a partitioned node
 //! finds all others silent and must not accuse them on its return. Its later repetitions count.
 
@@ -12,10 +14,13 @@ use quorate_clock::{BootTime, nanos};
 use quorate_model::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between repetitions of a report.
 pub const REPEAT_EVERY: Duration = Duration::from_millis(500);
+/// The same in a large ring, where every repetition passes through every node.
+pub const RELAY_EVERY: Duration = Duration::from_millis(1_500);
 /// Lifetime of an unrepeated suspicion; longer than the first window of a restarted reporter.
 pub const SUSPICION_LIFETIME: Duration = Duration::from_secs(5);
 
@@ -58,12 +63,14 @@ pub enum ReportSource {
     Gossip,
 }
 
-/// The latest report for each subject and reporter; bounded by the square of the number of nodes.
+/// The latest report for each subject and reporter, until two lifetimes have passed without another.
 #[derive(Debug)]
 pub struct SuspicionTable {
     me: NodeId,
-    nodes: BTreeSet<NodeId>,
+    nodes: Arc<BTreeSet<NodeId>>,
     lifetime: u64,
+    /// How many other reporters make a node suspect.
+    pub witnesses: usize,
     entries: BTreeMap<(NodeId, NodeId), Entry>,
     /// When each former suspect was cleared.
     cleared: BTreeMap<NodeId, BootTime>,
@@ -72,22 +79,25 @@ pub struct SuspicionTable {
 #[derive(Debug)]
 struct Entry {
     version: (u64, u64),
-    active: Option<ActiveSuspicion>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct ActiveSuspicion {
-    since: BootTime,
     repeated: BootTime,
+    /// The start of the suspicion, while it is active.
+    since: Option<BootTime>,
 }
 
 impl SuspicionTable {
-    pub fn new(me: NodeId, nodes: BTreeSet<NodeId>, lifetime: u64) -> Self {
-        SuspicionTable { me, nodes, lifetime, entries: BTreeMap::new(), cleared: BTreeMap::new() }
+    pub fn new(me: NodeId, nodes: Arc<BTreeSet<NodeId>>, lifetime: u64) -> Self {
+        SuspicionTable {
+            me,
+            nodes,
+            lifetime,
+            witnesses: 1,
+            entries: BTreeMap::new(),
+            cleared: BTreeMap::new(),
+        }
     }
 
     /// Replaces the nodes, and forgets the reports by and about former ones.
-    pub fn set_nodes(&mut self, nodes: BTreeSet<NodeId>) {
+    pub fn set_nodes(&mut self, nodes: Arc<BTreeSet<NodeId>>) {
         self.entries.retain(|(subject, reporter), _| nodes.contains(subject) && nodes.contains(reporter));
         self.cleared.retain(|node, _| nodes.contains(node));
         self.nodes = nodes;
@@ -105,8 +115,11 @@ impl SuspicionTable {
             return None;
         }
         let was_suspect = self.is_suspect(subject);
-        let entry =
-            self.entries.entry((subject, reporter)).or_insert(Entry { version: (0, 0), active: None });
+        let entry = self.entries.entry((subject, reporter)).or_insert(Entry {
+            version: (0, 0),
+            repeated: now,
+            since: None,
+        });
         let is_news = match source {
             ReportSource::Own => true,
             ReportSource::Direct => {
@@ -117,16 +130,19 @@ impl SuspicionTable {
         if !is_news {
             return None;
         }
-        entry.version = verdict.version();
+        (entry.version, entry.repeated) = (verdict.version(), now);
         match verdict.status {
             NodeStatus::Suspect { silent_ms } => {
-                let before = entry.active;
-                let since = before.map_or(now, |standing| standing.since);
-                entry.active = Some(ActiveSuspicion { since, repeated: now });
-                before.is_none().then_some(RingEvent::Suspect { node: subject, reporter, silent_ms })
+                let is_first = entry.since.is_none();
+                entry.since.get_or_insert(now);
+                (is_first && self.is_suspect(subject)).then_some(RingEvent::Suspect {
+                    node: subject,
+                    reporter,
+                    silent_ms,
+                })
             }
             NodeStatus::Alive => {
-                entry.active = None;
+                entry.since = None;
                 (was_suspect && !self.is_suspect(subject)).then(|| self.clear(now, subject))
             }
         }
@@ -134,34 +150,57 @@ impl SuspicionTable {
 
     /// Expires the suspicions that other nodes have not repeated.
     pub fn expire(&mut self, now: BootTime) -> Vec<RingEvent> {
-        let mut lapsed = BTreeSet::new();
-        for (&(subject, reporter), entry) in &mut self.entries {
-            if reporter != self.me
-                && let Some(standing) = entry.active
-                && now.saturating_sub(standing.repeated) >= self.lifetime
-            {
-                entry.active = None;
-                lapsed.insert(subject);
+        let (me, lifetime) = (self.me, self.lifetime);
+        let age = |entry: &Entry| now.saturating_sub(entry.repeated);
+        let has_lapsed =
+            |reporter, entry: &Entry| reporter != me && entry.since.is_some() && age(entry) >= lifetime;
+        let old = self.entries.iter().filter(|((_, reporter), entry)| has_lapsed(*reporter, entry));
+        let mut lapsed: BTreeSet<NodeId> = old.map(|((subject, _), _)| *subject).collect();
+        lapsed.retain(|node| self.is_suspect(*node));
+        self.entries.retain(|(_, reporter), entry| {
+            if has_lapsed(*reporter, entry) {
+                entry.since = None;
             }
-        }
+            entry.since.is_some() || age(entry) < 2 * lifetime
+        });
         lapsed.retain(|node| !self.is_suspect(*node));
         lapsed.into_iter().map(|node| self.clear(now, node)).collect()
     }
 
     /// Restarts all lifetimes after a scheduling gap, in which repetitions may have been missed.
     pub fn gap(&mut self, now: BootTime) {
-        for standing in self.entries.values_mut().filter_map(|entry| entry.active.as_mut()) {
-            standing.repeated = now;
-        }
+        self.entries.values_mut().for_each(|entry| entry.repeated = now);
     }
 
     pub fn is_suspect(&self, node: NodeId) -> bool {
-        self.active_suspicions(node).next().is_some()
+        self.suffice(self.reporters(node))
     }
 
-    /// The reporter and start of the oldest active suspicion.
-    pub fn first_report(&self, node: NodeId) -> Option<(NodeId, BootTime)> {
-        self.active_suspicions(node).min_by_key(|(_, since)| *since)
+    /// Whether anybody suspects the node.
+    pub fn is_accused(&self, node: NodeId) -> bool {
+        self.reporters(node).next().is_some()
+    }
+
+    /// Every suspect, with the reporter and start of its oldest active suspicion.
+    pub fn suspects(&self) -> BTreeMap<NodeId, (NodeId, BootTime)> {
+        let active: Vec<_> =
+            self.entries.iter().filter_map(|(pair, entry)| Some((*pair, entry.since?))).collect();
+        active
+            .chunk_by(|((one, _), _), ((other, _), _)| one == other)
+            .filter(|reports| self.suffice(reports.iter().map(|((_, reporter), _)| *reporter)))
+            .filter_map(|reports| reports.iter().min_by_key(|(_, since)| *since))
+            .map(|&((subject, reporter), since)| (subject, (reporter, since)))
+            .collect()
+    }
+
+    /// The version held of this report, and whether that is an active suspicion.
+    pub fn held(&self, report: &SuspicionReport) -> ((u64, u64), bool) {
+        let entry = self.entries.get(&(report.subject, report.reporter));
+        entry.map_or(((0, 0), false), |entry| (entry.version, entry.since.is_some()))
+    }
+
+    fn suffice(&self, reporters: impl Iterator<Item = NodeId>) -> bool {
+        (1..).zip(reporters).any(|(count, reporter)| count >= self.witnesses || reporter == self.me)
     }
 
     fn clear(&mut self, now: BootTime, node: NodeId) -> RingEvent {
@@ -173,10 +212,10 @@ impl SuspicionTable {
         self.cleared.get(&node).is_some_and(|since| now.saturating_sub(*since) < nanos(PROBATION))
     }
 
-    fn active_suspicions(&self, node: NodeId) -> impl Iterator<Item = (NodeId, BootTime)> + '_ {
+    fn reporters(&self, node: NodeId) -> impl Iterator<Item = NodeId> + '_ {
         self.entries
             .range((node, NodeId(u64::MIN))..=(node, NodeId(u64::MAX)))
-            .filter_map(|((_, reporter), entry)| Some((*reporter, entry.active?.since)))
+            .filter_map(|((_, reporter), entry)| entry.since.map(|_| *reporter))
     }
 
     fn is_credible(&self, now: BootTime, verdict: &SuspicionReport, source: ReportSource) -> bool {
@@ -202,7 +241,7 @@ mod tests {
     const ME: NodeId = NodeId(1);
 
     fn table() -> SuspicionTable {
-        SuspicionTable::new(ME, (1..=5).map(NodeId).collect(), 5_000 * MS)
+        SuspicionTable::new(ME, Arc::new((1..=5).map(NodeId).collect()), 5_000 * MS)
     }
 
     fn suspect(subject: u64, reporter: u64, number: u64) -> SuspicionReport {
@@ -228,7 +267,7 @@ mod tests {
         let mut table = table();
         assert_eq!(table.apply(0, &suspect(3, 2, 1), ReportSource::Direct), event(3, 2));
         assert_eq!(table.apply(1, &suspect(3, 4, 1), ReportSource::Gossip), event(3, 4));
-        assert_eq!(table.first_report(NodeId(3)), Some((NodeId(2), 0)));
+        assert_eq!(table.suspects().remove(&NodeId(3)), Some((NodeId(2), 0)));
         assert_eq!(table.apply(2, &alive(3, 2, 2), ReportSource::Direct), None);
         assert!(table.is_suspect(NodeId(3)));
         assert_eq!(
@@ -239,12 +278,26 @@ mod tests {
     }
 
     #[test]
+    fn with_two_witnesses_one_other_reporter_is_not_enough() {
+        let mut table = table();
+        table.witnesses = 2;
+        assert_eq!(table.apply(0, &suspect(3, 2, 1), ReportSource::Gossip), None);
+        assert!(table.is_accused(NodeId(3)) && table.suspects().is_empty());
+        assert_eq!(table.apply(0, &suspect(3, 4, 1), ReportSource::Gossip), event(3, 4));
+        let back = RingEvent::Alive { node: NodeId(3) };
+        assert_eq!(table.apply(0, &alive(3, 2, 2), ReportSource::Gossip), Some(back));
+        assert_eq!(table.expire(10_000 * MS), []);
+        assert!(table.entries.is_empty());
+        assert_eq!(table.apply(10_000 * MS, &suspect(5, 1, 1), ReportSource::Own), event(5, 1));
+    }
+
+    #[test]
     fn a_repetition_emits_no_event() {
         let mut table = table();
         assert_eq!(table.apply(0, &suspect(3, 2, 1), ReportSource::Direct), event(3, 2));
         assert_eq!(table.apply(1, &suspect(3, 2, 1), ReportSource::Gossip), None);
         assert_eq!(table.apply(2, &suspect(3, 2, 2), ReportSource::Direct), None);
-        assert_eq!(table.first_report(NodeId(3)), Some((NodeId(2), 0)));
+        assert_eq!(table.suspects().remove(&NodeId(3)), Some((NodeId(2), 0)));
     }
 
     #[test]
@@ -269,7 +322,7 @@ mod tests {
         table.apply(4_000 * MS, &suspect(4, 2, 3), ReportSource::Gossip);
         assert_eq!(table.expire(4_999 * MS), []);
         assert_eq!(table.expire(5_000 * MS), [], "this node still suspects 3");
-        assert_eq!(table.first_report(NodeId(3)).map(|(reporter, _)| reporter), Some(ME));
+        assert_eq!(table.suspects().remove(&NodeId(3)).map(|(reporter, _)| reporter), Some(ME));
         assert_eq!(table.expire(9_000 * MS), [RingEvent::Alive { node: NodeId(4) }]);
     }
 

@@ -97,7 +97,7 @@ async fn relay_suspicions(mut events: tokio::sync::mpsc::Receiver<RingEvent>, co
         match event {
             RingEvent::Suspect { node, reporter, silent_ms } => {
                 tracing::info!(%node, %reporter, silent_ms, "suspected");
-                coordinator.suspect(node, reporter, silent_ms);
+                coordinator.suspect(node, reporter, silent_ms).await;
             }
             RingEvent::Alive { node } => coordinator.alive(node),
         }

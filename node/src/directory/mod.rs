@@ -9,7 +9,7 @@ use crate::address;
 use crate::config::Config;
 use book::{AddressBook, Announcement, NodeAddress};
 use parking_lot::Mutex;
-use quorate_model::{NodeId, PartitionMap};
+use quorate_model::{NodeId, PartitionMap, Release};
 use quorate_ring::Ring;
 use quorate_transport::Peers;
 use std::collections::BTreeMap;
@@ -145,6 +145,9 @@ impl Directory {
             located.insert(node, found);
         }
         book.removed.iter().for_each(|node| self.peers.shut_out(*node));
+        if let Some(ring) = &state.ring {
+            ring.set_all_relay(!state.map.nodes.is_empty() && state.map.all_understand(Release::V0_6));
+        }
         if let Some(ring) = state.ring.as_ref().filter(|_| located != state.in_ring) {
             ring.set_nodes(located.clone());
             state.in_ring = located;

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The capacity of the actor's inbox. Excess reports and suspicions are dropped; they are sent periodically.
+/// The capacity of the actor's inbox. Excess reports are dropped; they are sent periodically.
 const QUEUE: usize = 4096;
 
 /// A cheap handle to the actor.
@@ -62,9 +62,11 @@ impl Coordinator {
         self.send(CoordinatorEvent::Reports { from, reports });
     }
 
-    /// A ring neighbour has received nothing from `node` for `silent_ms`.
-    pub fn suspect(&self, node: NodeId, reporter: NodeId, silent_ms: u64) {
-        self.send(CoordinatorEvent::Suspect { node, reporter, silent_ms });
+    /// A ring neighbour has received nothing from `node` for `silent_ms`. Waits for room in the inbox, because
+    /// the ring says so only once.
+    pub async fn suspect(&self, node: NodeId, reporter: NodeId, silent_ms: u64) {
+        // Fails only if the actor has stopped.
+        let _ = self.inbox.send(CoordinatorEvent::Suspect { node, reporter, silent_ms }).await;
     }
 
     /// An operator suspects `node`. If it does not respond, it is marked down; otherwise its primaries are

@@ -104,7 +104,7 @@ impl Net {
     }
 
     fn suspects(&self, at: u64) -> Vec<u64> {
-        self.nodes[&NodeId(at)].suspects().iter().map(|n| n.0).collect()
+        self.nodes[&NodeId(at)].suspicions.suspects().keys().map(|n| n.0).collect()
     }
 
     fn accused(&self) -> BTreeSet<u64> {
@@ -139,7 +139,7 @@ fn a_dead_node_is_reported_by_both_neighbours_and_everybody_hears() {
     assert_eq!(reporters, set(&[2, 4]));
     net.run(10_000);
     assert_eq!(net.accused(), set(&[3]), "nobody else is accused while the ring closes");
-    let view = net.nodes[&NodeId(2)].view(net.now, &BTreeSet::new());
+    let view = net.nodes[&NodeId(2)].snapshot(net.now, &BTreeSet::new()).view(net.now);
     assert_eq!((view[1].successor, view[3].predecessor), (NodeId(4), NodeId(2)));
     assert_eq!((view[2].state, view[2].reported_by.is_some()), ("down", true));
 }
@@ -207,7 +207,7 @@ fn nodes_that_never_started_are_down_after_the_first_window() {
     net.run(1_000);
     assert_eq!(net.accused(), set(&[3, 4]));
     assert_eq!(net.suspects(1), [3, 4]);
-    let view = net.nodes[&NodeId(1)].view(net.now, &BTreeSet::new());
+    let view = net.nodes[&NodeId(1)].snapshot(net.now, &BTreeSet::new()).view(net.now);
     assert_eq!(view[2].state, "down");
     assert_eq!(view[2].last_heartbeat_ms, None);
     net.start(3);
@@ -309,5 +309,5 @@ fn a_node_is_watched_once_it_is_added_and_forgotten_once_it_is_removed() {
     net.events.clear();
     net.run(10_000);
     assert!(net.events.is_empty() && net.flying.iter().all(|(_, to, _)| to.0 != 4), "{:?}", net.events);
-    assert_eq!(net.nodes[&NodeId(1)].view(net.now, &BTreeSet::new()).len(), 3);
+    assert_eq!(net.nodes[&NodeId(1)].snapshot(net.now, &BTreeSet::new()).view(net.now).len(), 3);
 }
