@@ -78,6 +78,12 @@ sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=
 	$(CARGO) build --workspace --bin sim
 	$(CARGO_TARGET_DIR)/debug/sim --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
+.PHONY: sim-fleet
+sim-fleet: ## a report: a thousand simulated nodes (RECORD=1: to docs/benchmarks.md)
+	$(CARGO) build --release --workspace --example thousand
+	$(CARGO_TARGET_DIR)/release/examples/thousand $(if $(RECORD),--document integration/benchmarks/ring.md)
+	$(if $(RECORD),$(CARGO) xtask docs)
+
 fuzz: ## what clients may send, by fuzzing, each target from a fresh seed (T=60: seconds together)
 	@scripts/setup --build-only --fuzz
 	@scripts/fuzz $(T)
