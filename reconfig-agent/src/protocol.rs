@@ -18,7 +18,7 @@ pub enum AgentRequest {
     Order(Order),
     /// Asks for the reports of the node's replicas.
     Reports,
-    /// From every node to the coordinator, at every change and regularly.
+    /// From every node to the coordinator, regularly: the reports of all its replicas.
     Push(Vec<ReplicaReport>),
     /// From a primary to a voter: asks it to confirm that it has promised no newer term.
     Confirm { voter: ReplicaId, epoch: Epoch },
@@ -30,6 +30,8 @@ pub enum AgentRequest {
     Capacities,
     /// From the coordinator: one step of a change of settings. Since 0.3.
     ApplyCapacity(CapacityOrder),
+    /// Between two pushes: the reports that are news. Since 0.6.
+    PushNews(Vec<ReplicaReport>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

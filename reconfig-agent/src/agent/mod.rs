@@ -162,6 +162,12 @@ impl Handler for Agent {
                 }
                 AgentResponse::Done
             }
+            AgentRequest::PushNews(reports) => {
+                if let Some(coordinator) = self.0.coordinator.get() {
+                    coordinator.submit_news(from, reports);
+                }
+                AgentResponse::Done
+            }
             AgentRequest::Doubt(node) => {
                 if let Some(coordinator) = self.0.coordinator.get() {
                     coordinator.force_suspicion(node, from);

@@ -37,8 +37,8 @@ impl PostgresHost {
     /// Registers the tunnel handler at the peer port, with no replica admitted yet. Needs a Tokio runtime.
     pub fn new(config: HostConfig, peers: Arc<Peers>) -> Arc<PostgresHost> {
         let map = config.map.clone();
-        let upstreams = Upstreams::with_residence(move |replica| {
-            map.borrow().databases.values().find_map(|database| database.node_of(replica))
+        let upstreams = Upstreams::with_residence(move |database, replica| {
+            map.borrow().databases.get(&database)?.node_of(replica)
         });
         peers.register_stream(StreamKind::Tunnel, upstreams.clone());
         Arc::new(PostgresHost { config, peers, upstreams })

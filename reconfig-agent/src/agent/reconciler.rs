@@ -9,13 +9,15 @@ use crate::decide::OrderError;
 use crate::instance::{Bootstrap, InstanceError, PostmasterState, StopMode};
 use crate::tunnel::Route;
 use quorate_clock::{boot_now, nanos};
-use quorate_model::{Database, DatabaseId, InstanceRole, PartitionMap, Phase, ReplicaId, RunState};
+use quorate_model::{
+    Database, DatabaseId, DatabaseTable, InstanceRole, PartitionMap, Phase, ReplicaId, RunState,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// A reconciler also runs after every order and every change of the map or the postmaster.
+/// A reconciler also runs after every order and every change of its database or its postmaster.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after a failed attempt to build or start, doubled up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
@@ -34,6 +36,7 @@ impl Agent {
     pub(super) async fn supervise_replicas(self) {
         let mut watch = self.0.watch.clone();
         let mut claimed = None;
+        let mut seen = DatabaseTable::default();
         loop {
             let map = watch.borrow_and_update().clone();
             if claimed.is_none() || claimed != map.cluster {
@@ -62,8 +65,13 @@ impl Agent {
                 }
             }
             self.sweep(&map).await;
+            // In a large cluster, nearly all changes are those of other databases.
+            let changed = map.databases.changed_since(&seen);
+            seen = map.databases.clone();
             for replica in self.replicas() {
-                replica.wake.notify_one();
+                if changed.is_empty() || changed.binary_search(&replica.database).is_ok() {
+                    replica.wake.notify_one();
+                }
             }
             tokio::select! {
                 changed = watch.changed() => if changed.is_err() { return },

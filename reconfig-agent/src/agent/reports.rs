@@ -3,6 +3,7 @@
 use super::Agent;
 use super::replica::LocalReplica;
 use crate::instance::{Instance, PostmasterState};
+use crate::pacing::{news_among, push_interval};
 use crate::protocol::AgentRequest;
 use quorate_model::{
     DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, Release, ReplicaId, ReplicaReport, RunState,
@@ -11,12 +12,12 @@ use quorate_model::{
 use quorate_transport::{Service, encode};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 const SAMPLE: Duration = Duration::from_millis(250);
 const SAMPLE_DEADLINE: Duration = Duration::from_millis(500);
 /// Shorter than an admin statement's wait for a node.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(250);
-const PUSH_EVERY: Duration = Duration::from_millis(200);
 const PUSH_DEADLINE: Duration = Duration::from_millis(500);
 
 impl Agent {
@@ -109,17 +110,32 @@ impl Agent {
 
     /// Pushes reports to the coordinator. A lost report is superseded by the next.
     pub(super) async fn push(self) {
-        let mut tick = tokio::time::interval(PUSH_EVERY);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut leader = self.0.leader.clone();
+        let mut due = Instant::now();
+        // What the leader has received, if it takes news.
+        let mut told: Option<(NodeId, Vec<ReplicaReport>)> = None;
         loop {
             tokio::select! {
-                _ = tick.tick() => {}
+                () = tokio::time::sleep_until(due) => {
+                    (due, told) = (Instant::now() + push_interval(&self.map()), None);
+                }
                 () = self.0.changed.notified() => {}
-                changed = leader.changed() => if changed.is_err() { return },
+                changed = leader.changed() => if changed.is_err() { return } else { told = None },
                 () = self.0.stop.cancelled() => return,
             }
-            self.push_now().await;
+            let to = leader.borrow().node.filter(|node| self.map().understands(*node, Release::V0_6));
+            let Some(to) = to else {
+                told = None;
+                self.push_now().await;
+                continue;
+            };
+            let reports = self.reports();
+            let known = told.take().filter(|(node, _)| *node == to);
+            let delivered = match known.and_then(|(_, known)| news_among(&known, &reports)) {
+                Some(news) => news.is_empty() || self.tell(to, AgentRequest::PushNews(news)).await,
+                None => self.tell(to, AgentRequest::Push(reports.clone())).await,
+            };
+            told = delivered.then_some((to, reports));
         }
     }
 
@@ -128,15 +144,13 @@ impl Agent {
         // A node whose copy of the map has failed knows no leader, and sends to all nodes.
         let told = leader.map_or_else(|| self.0.peers.nodes(), |leader| vec![leader]);
         let reports = self.reports();
-        let tell = |node: NodeId| {
-            let body = encode(&AgentRequest::Push(self.for_node(node, reports.clone())));
-            async move {
-                if let Err(error) = self.0.peers.call(node, Service::Agent, body, PUSH_DEADLINE).await {
-                    tracing::debug!(%node, %error, "a report was not delivered");
-                }
-            }
-        };
+        let tell = |node| self.tell(node, AgentRequest::Push(self.for_node(node, reports.clone())));
         futures::future::join_all(told.into_iter().map(tell)).await;
+    }
+
+    async fn tell(&self, node: NodeId, request: AgentRequest) -> bool {
+        let answer = self.0.peers.call(node, Service::Agent, encode(&request), PUSH_DEADLINE).await;
+        answer.inspect_err(|error| tracing::debug!(%node, %error, "a report was not delivered")).is_ok()
     }
 }
 

@@ -4,19 +4,21 @@ mod event_log;
 mod orders;
 mod proposals;
 
+use super::agenda::Agenda;
 use super::failpoint;
 use super::inbox::{CoordinatorEvent, FailpointSite, PendingProposal};
 use super::nodes::NodeMonitor;
 use super::refusals::Refusals;
+use super::report_book::ReportBook;
 use super::step_timer::StepTimer;
-use crate::decide::{self, ClusterView, Decision, LastReport, OperationClaim, TermProgress, Timers, Trigger};
+use crate::decide::{self, ClusterView, Decision, OperationClaim, TermProgress, Timers, Trigger, Urgency};
 use crate::map::{Leader, MapAccess, ProposeError};
 use parking_lot::Mutex;
 use proposals::failpoint_name;
 use quorate_clock::unix_ms;
 use quorate_model::{
-    Command, CommandResult, Database, DatabaseChange, DatabaseId, GateReport, NodeId, OperationId,
-    PartitionMap, ReplicaId, ReplicaReport, RunState,
+    Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, OperationId, PartitionMap, Phase,
+    ReplicaReport,
 };
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +44,12 @@ pub(super) struct Actor {
     started: Instant,
     leading_since_ms: Option<u64>,
     nodes: NodeMonitor,
-    reports: BTreeMap<ReplicaId, LastReport>,
+    reports: ReportBook,
+    agenda: Agenda,
+    /// The map and the down nodes whose changes are on the agenda.
+    seen: Arc<PartitionMap>,
+    seen_down: BTreeSet<NodeId>,
+    next_tick: Instant,
     progress: BTreeMap<DatabaseId, TermProgress>,
     laps: BTreeMap<DatabaseId, StepTimer>,
     /// Databases with a proposal that is in flight or not yet applied on this node.
@@ -81,7 +88,11 @@ impl Actor {
             started: Instant::now(),
             leading_since_ms: None,
             nodes: NodeMonitor::default(),
-            reports: BTreeMap::new(),
+            reports: ReportBook::default(),
+            agenda: Agenda::default(),
+            seen: Arc::default(),
+            seen_down: BTreeSet::new(),
+            next_tick: Instant::now(),
             progress: BTreeMap::new(),
             laps: BTreeMap::new(),
             proposing: BTreeMap::new(),
@@ -105,12 +116,15 @@ impl Actor {
         let mut watch = self.watch.clone();
         loop {
             // Only the leader makes decisions.
-            let rest = if self.leading_since_ms.is_some() { TICK } else { RECHECK };
+            let until_tick = self.next_tick.saturating_duration_since(Instant::now());
+            let rest = if self.leading_since_ms.is_some() { until_tick } else { RECHECK };
             tokio::select! {
                 event = events.recv() => {
                     let Some(event) = event else { return };
                     self.handle(event);
-                    while let Ok(event) = events.try_recv() {
+                    // Only those that wait now: a steady stream of reports must not put the decisions off.
+                    for _ in 0..events.len() {
+                        let Ok(event) = events.try_recv() else { break };
                         self.handle(event);
                     }
                 }
@@ -136,7 +150,9 @@ impl Actor {
     fn handle(&mut self, event: CoordinatorEvent) {
         let now = self.now_ms();
         match event {
-            CoordinatorEvent::Reports { from, reports } => self.on_reports(from, reports, now),
+            CoordinatorEvent::Reports { from, reports, are_all } => {
+                self.on_reports(from, reports, are_all, now)
+            }
             CoordinatorEvent::Suspect { node, reporter, silent_ms } => {
                 self.nodes.check(node, reporter, silent_ms, &self.peers, &self.inbox);
             }
@@ -147,9 +163,11 @@ impl Actor {
             }
             CoordinatorEvent::Disks(disks) => self.nodes.disks = disks,
             CoordinatorEvent::OrderFinished { database, sent, outcome } => {
+                self.agenda.note([database]);
                 self.on_order_finished(database, sent, outcome, now);
             }
             CoordinatorEvent::Proposed { database, version, proposal, point, outcome } => {
+                self.agenda.note([database]);
                 self.proposed(database, version, proposal, point, outcome);
             }
             CoordinatorEvent::Claimed { operation, point, outcome } => {
@@ -166,6 +184,7 @@ impl Actor {
 
     fn recheck(&mut self) {
         let map = self.watch.borrow().clone();
+        self.reports.forget(&map, self.now_ms());
         self.nodes.down.retain(|node, _| !map.roster.removed.contains(node));
         let down: Vec<(NodeId, NodeId, u64)> =
             self.nodes.down.iter().map(|(n, d)| (*n, d.reported_by, d.silent_ms)).collect();
@@ -174,42 +193,40 @@ impl Actor {
         }
     }
 
-    fn on_reports(&mut self, from: NodeId, reports: Vec<ReplicaReport>, now: u64) {
+    fn on_reports(&mut self, from: NodeId, reports: Vec<ReplicaReport>, are_all: bool, now: u64) {
         self.nodes.mark_up(from);
         self.publish_down();
-        let named: BTreeSet<ReplicaId> = reports.iter().map(|r| r.replica).collect();
-        // A replica that the map places on the node but that the node does not report is absent.
+        let map = self.follow_map();
+        let absent = if are_all { self.reports.absent(&map, from, &reports) } else { Vec::new() };
+        for report in absent.into_iter().chain(reports) {
+            let database = report.database;
+            if self.reports.record(&map, report, now) && self.leading_since_ms.is_some() {
+                self.agenda.note([database]);
+            }
+        }
+    }
+
+    /// Returns the newest map, and puts the databases that it changed on the agenda.
+    fn follow_map(&mut self) -> Arc<PartitionMap> {
         let map = self.watch.borrow().clone();
-        for database in map.databases.values() {
-            for id in database.replicas_on(from).filter(|r| !named.contains(r)) {
-                let unhealthy_since_ms =
-                    self.reports.get(&id).and_then(|h| h.unhealthy_since_ms).or(Some(now));
-                let last_open_term = self.reports.get(&id).and_then(|h| h.last_open_term);
-                let report = ReplicaReport::absent(database.id, id, from);
-                self.reports
-                    .insert(id, LastReport { report, at_ms: now, unhealthy_since_ms, last_open_term });
-            }
+        let changed = map.databases.changed_since(&self.seen.databases);
+        for id in &changed {
+            self.reports.follow(self.seen.databases.get(id), map.databases.get(id));
         }
-        let is_dropped = |report: &ReplicaReport| {
-            !map.databases.get(&report.database).is_some_and(|d| d.replicas.contains_key(&report.replica))
-        };
-        for report in reports {
-            // Placement needs the last report from before the drop, not reports about the deletion.
-            if is_dropped(&report) && self.reports.contains_key(&report.replica) {
-                continue;
-            }
-            let unwell = report.run != RunState::Running;
-            let known = self.reports.get(&report.replica);
-            let unhealthy_since_ms = unwell.then(|| known.and_then(|h| h.unhealthy_since_ms).unwrap_or(now));
-            let last_open_term = match report.gate {
-                GateReport::Open(term) => Some(term),
-                _ => known.and_then(|h| h.last_open_term),
-            };
-            self.reports.insert(
-                report.replica,
-                LastReport { report, at_ms: now, unhealthy_since_ms, last_open_term },
-            );
+        if self.leading_since_ms.is_some() {
+            self.agenda.note(changed);
         }
+        self.seen = map.clone();
+        map
+    }
+
+    /// Puts the databases of the nodes that went or came back on the agenda.
+    fn follow_nodes(&mut self, map: &PartitionMap) {
+        let down: BTreeSet<NodeId> = self.nodes.down.keys().copied().collect();
+        for node in down.symmetric_difference(&self.seen_down) {
+            self.agenda.note(map.databases.on_node(*node).map(|database| database.id));
+        }
+        self.seen_down = down;
     }
 
     /// A new leader starts from the map alone.
@@ -218,6 +235,7 @@ impl Actor {
         match (leads, self.leading_since_ms) {
             (true, None) => {
                 tracing::info!(node = %self.me, "coordinating");
+                let map = self.follow_map();
                 self.leading_since_ms = Some(self.now_ms());
                 self.progress.clear();
                 self.proposing.clear();
@@ -225,6 +243,11 @@ impl Actor {
                 self.laps.clear();
                 self.claims.clear();
                 self.claiming.clear();
+                self.agenda = Agenda::default();
+                self.seen_down.clear();
+                let unfinished =
+                    map.databases.values().filter(|d| d.phase != Phase::Stable || d.operation.is_some());
+                self.agenda.note(unfinished.map(|d| d.id));
                 // A new leader does not know which nodes are down, so it pings all of them.
                 for node in self.peers.nodes() {
                     if node != self.me {
@@ -241,12 +264,18 @@ impl Actor {
     }
 
     fn decide(&mut self) {
-        let map = self.watch.borrow().clone();
+        let map = self.follow_map();
+        self.follow_nodes(&map);
         let now_ms = self.now_ms();
-        self.progress.retain(|id, _| map.databases.contains_key(id));
+        let is_tick = Instant::now() >= self.next_tick;
         let mut elections = Vec::new();
-        for database in map.databases.values() {
+        for id in self.agenda.take(&map.databases, is_tick) {
+            let Some(database) = map.databases.get(&id) else {
+                self.forget(id);
+                continue;
+            };
             if let Some(p) = self.proposing.get(&database.id) {
+                // The proposal's end and the new record are both news.
                 if !p.ended || !is_past(&map, database.id, p.version) {
                     continue;
                 }
@@ -266,11 +295,12 @@ impl Actor {
                 map: &map,
                 down: &self.nodes.down,
                 disks: &self.nodes.disks,
-                reports: &self.reports,
+                reports: &self.reports.latest,
                 timers: &self.timers,
                 claims: &self.claims,
             };
             let acts = decide::next(&view, database, progress);
+            self.agenda.rate(id, decide::urgency(&view, database));
             for act in acts {
                 match act {
                     Decision::Elect(trigger) => elections.push((database.id, database.version, trigger)),
@@ -279,6 +309,16 @@ impl Actor {
             }
         }
         self.elect(&map, elections);
+        if is_tick {
+            self.next_tick = Instant::now() + TICK;
+        }
+    }
+
+    fn forget(&mut self, dropped: DatabaseId) {
+        self.agenda.rate(dropped, Urgency::Settled);
+        self.progress.remove(&dropped);
+        self.proposing.remove(&dropped);
+        self.laps.remove(&dropped);
     }
 
     /// Proposes all elections of one pass in a single log entry.
@@ -336,13 +376,13 @@ impl Actor {
             map: &map,
             down: &self.nodes.down,
             disks: &self.nodes.disks,
-            reports: &self.reports,
+            reports: &self.reports.latest,
             timers: &self.timers,
             claims: &self.claims,
         };
         let (busy, free): (Vec<_>, Vec<_>) = map
             .databases
-            .values()
+            .on_node(node)
             .filter_map(|d| {
                 let trigger = decide::failover::suspected(&view, d, node, reporter)?;
                 Some((d.id, d.version, trigger))

@@ -13,6 +13,7 @@ pub(super) enum CoordinatorEvent {
     Reports {
         from: NodeId,
         reports: Vec<ReplicaReport>,
+        are_all: bool,
     },
     Suspect {
         node: NodeId,

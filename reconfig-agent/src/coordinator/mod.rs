@@ -1,15 +1,17 @@
 //! The coordinator: carries out the decisions of [`crate::decide`] on the node that leads the partition map.
 //!
 //! One actor serves all databases. It receives reports, suspicions from the ring and replies to its orders,
-//! then runs `decide::next` for each database and dispatches the result. Everything that a successor needs is
+//! then runs `decide::next` for each database on its agenda and dispatches the result. Everything that a successor needs is
 //! in the map.
 
 mod actor;
+mod agenda;
 pub mod failpoint;
 mod inbox;
 mod nodes;
 mod refusals;
 pub mod removal;
+mod report_book;
 pub mod rollout;
 mod step_timer;
 
@@ -59,7 +61,12 @@ impl Coordinator {
 
     /// A node's report of its replicas.
     pub fn submit_reports(&self, from: NodeId, reports: Vec<ReplicaReport>) {
-        self.send(CoordinatorEvent::Reports { from, reports });
+        self.send(CoordinatorEvent::Reports { from, reports, are_all: true });
+    }
+
+    /// A node's report of those replicas whose state has changed.
+    pub fn submit_news(&self, from: NodeId, reports: Vec<ReplicaReport>) {
+        self.send(CoordinatorEvent::Reports { from, reports, are_all: false });
     }
 
     /// A ring neighbour has received nothing from `node` for `silent_ms`. Waits for room in the inbox, because

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Each round asks about every replica, so a large cluster has fewer rounds.
+const DATABASES_AN_INTERVAL: usize = 5_000;
 const REPORTS_DEADLINE: Duration = Duration::from_secs(2);
 const ORDER_DEADLINE: Duration = Duration::from_secs(60);
 /// The steps for one goal that run without backoff. A database with three replicas needs up to eight.
@@ -26,7 +28,8 @@ pub async fn run(map: Arc<dyn MapAccess>, leader: watch::Receiver<Leader>, peers
     let mut taken: BTreeMap<DatabaseId, (u32, Instant)> = BTreeMap::new();
     let mut last_goal = None;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        let databases = map.watch().borrow().databases.len();
+        tokio::time::sleep(INTERVAL * (1 + databases / DATABASES_AN_INTERVAL) as u32).await;
         if !leader.borrow().is_me {
             continue;
         }

@@ -27,6 +27,7 @@ pub mod replay;
 mod rewind;
 pub mod rollout;
 pub mod timers;
+mod urgency;
 pub mod view;
 
 pub use decision::{Decision, EventDraft};
@@ -35,6 +36,7 @@ pub use order::{
 };
 pub use progress::{TermProgress, Trigger};
 pub use timers::Timers;
+pub use urgency::{Urgency, urgency};
 pub use view::{ClusterView, LastReport, NodeDown, OperationClaim, ReplicaHealth};
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ fn trouble(disk: &DiskReport) -> Option<String> {
 /// Primaries and voters that the configurations in force put on a node.
 fn replica_counts(map: &PartitionMap, node: NodeId) -> (usize, usize) {
     let count = |holds: &dyn Fn(&quorate_model::Database) -> bool| {
-        map.databases.values().filter(|d| holds(d)).count()
+        map.databases.on_node(node).filter(|d| holds(d)).count()
     };
     let primaries = count(&|d| d.node_of(d.current.primary) == Some(node));
     let secondaries = count(&|d| d.current.voters.iter().any(|v| d.node_of(*v) == Some(node)));

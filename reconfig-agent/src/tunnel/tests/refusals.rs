@@ -160,7 +160,7 @@ async fn a_replica_speaks_only_from_the_node_on_which_it_lives() {
     let moved = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(PRIMARY_NODE.0));
     let home = moved.clone();
     let residence =
-        move |_: ReplicaId| Some(quorate_model::NodeId(home.load(std::sync::atomic::Ordering::SeqCst)));
+        move |_, _: ReplicaId| Some(quorate_model::NodeId(home.load(std::sync::atomic::Ordering::SeqCst)));
     let stage = Stage::new(Upstreams::with_residence(residence)).await;
     let downstream = stage.nodes.downstream(&stage.tunnel_dir, None);
     downstream.attach(route(1));

@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout_at};
 const MAX_STREAMS_PER_REPLICA: usize = 8;
 
 /// Finds the node that hosts a replica.
-type Residence = Box<dyn Fn(ReplicaId) -> Option<NodeId> + Send + Sync>;
+type Residence = Box<dyn Fn(DatabaseId, ReplicaId) -> Option<NodeId> + Send + Sync>;
 
 pub(super) type RevocableUpstream = RevocableStream<ReplicationRelay<PeerStream, LocalStream, AckObserver>>;
 
@@ -91,7 +91,7 @@ impl Upstreams {
 
     /// Like [`Upstreams::new`], but accepts a replica only from the node that `residence` returns.
     pub fn with_residence(
-        residence: impl Fn(ReplicaId) -> Option<NodeId> + Send + Sync + 'static,
+        residence: impl Fn(DatabaseId, ReplicaId) -> Option<NodeId> + Send + Sync + 'static,
     ) -> Arc<Upstreams> {
         Arc::new(Upstreams { served: Mutex::default(), residence: Some(Box::new(residence)) })
     }
@@ -224,7 +224,7 @@ impl Upstreams {
         hello: &TunnelHandshake,
     ) -> Result<UpstreamGuard<'_>, TunnelError> {
         if let Some(residence) = &self.residence
-            && residence(hello.replica) != Some(from)
+            && residence(hello.database, hello.replica) != Some(from)
         {
             return Err(TunnelError::WrongNode);
         }

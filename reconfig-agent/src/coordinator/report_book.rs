@@ -1,0 +1,103 @@
+//! The last report of each replica, and which reports are news.
+
+use crate::decide::LastReport;
+use crate::pacing::is_news;
+use quorate_model::{
+    Database, DatabaseId, GateReport, NodeId, PartitionMap, ReplicaId, ReplicaReport, RunState,
+};
+use std::collections::BTreeMap;
+
+/// Placement avoids a node for this long after a replica failed there.
+const DROPPED_KEPT_MS: u64 = 3_600_000;
+const FORGET_EVERY_MS: u64 = 60_000;
+
+#[derive(Default)]
+pub struct ReportBook {
+    pub latest: BTreeMap<ReplicaId, LastReport>,
+    /// The replicas that the map places on a node, for the nodes that reported since that changed.
+    placed: BTreeMap<NodeId, Vec<(ReplicaId, DatabaseId)>>,
+    forgot_ms: u64,
+}
+
+impl ReportBook {
+    /// To be called for each record that changes.
+    pub fn follow(&mut self, before: Option<&Database>, after: Option<&Database>) {
+        if before.map(|d| &d.replicas) != after.map(|d| &d.replicas) {
+            for replica in before.into_iter().chain(after).flat_map(|d| d.replicas.values()) {
+                self.placed.remove(&replica.node);
+            }
+        }
+    }
+
+    /// A report for each replica that the map places on the node, but that is not among `all` its reports.
+    pub fn absent(&mut self, map: &PartitionMap, node: NodeId, all: &[ReplicaReport]) -> Vec<ReplicaReport> {
+        let placed = self.placed.entry(node).or_insert_with(|| {
+            map.databases.on_node(node).flat_map(|d| d.replicas_on(node).map(|id| (id, d.id))).collect()
+        });
+        let mut named: Vec<ReplicaId> = all.iter().map(|report| report.replica).collect();
+        named.sort_unstable();
+        let missing = placed.iter().filter(|(id, _)| named.binary_search(id).is_err());
+        missing.map(|(id, database)| ReplicaReport::absent(*database, *id, node)).collect()
+    }
+
+    /// Returns whether the report's database needs a decision because of it.
+    pub fn record(&mut self, map: &PartitionMap, report: ReplicaReport, at_ms: u64) -> bool {
+        let is_well = report.run == RunState::Running;
+        let open_term = match report.gate {
+            GateReport::Open(term) => Some(term),
+            _ => None,
+        };
+        let Some(known) = self.latest.get_mut(&report.replica) else {
+            // A new leader hears of all replicas at once, and must get to those in trouble first.
+            let serves = is_well && (open_term.is_some() || report.streaming.is_some());
+            let unhealthy_since_ms = (!is_well).then_some(at_ms);
+            let first = LastReport { report, at_ms, unhealthy_since_ms, last_open_term: open_term };
+            self.latest.insert(first.report.replica, first);
+            return !serves;
+        };
+        let differs = is_news(&known.report, &report);
+        // Placement needs the last report from before the drop, not reports about the deletion.
+        if (differs || !is_well) && is_dropped(map, &report) {
+            return false;
+        }
+        let unhealthy_since_ms = (!is_well).then(|| known.unhealthy_since_ms.unwrap_or(at_ms));
+        *known = LastReport {
+            report,
+            at_ms,
+            unhealthy_since_ms,
+            last_open_term: open_term.or(known.last_open_term),
+        };
+        differs
+    }
+
+    /// Forgets the replicas that were dropped long ago.
+    pub fn forget(&mut self, map: &PartitionMap, now_ms: u64) {
+        if now_ms >= self.forgot_ms + FORGET_EVERY_MS {
+            self.forgot_ms = now_ms;
+            self.latest
+                .retain(|_, last| now_ms < last.at_ms + DROPPED_KEPT_MS || !is_dropped(map, &last.report));
+        }
+    }
+}
+
+fn is_dropped(map: &PartitionMap, report: &ReplicaReport) -> bool {
+    !map.databases.get(&report.database).is_some_and(|d| d.replicas.contains_key(&report.replica))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_report_of_a_dropped_replica_is_kept_for_an_hour() {
+        let (map, mut book) = (PartitionMap::default(), ReportBook::default());
+        let absent = ReplicaReport::absent(DatabaseId(1), ReplicaId(2), NodeId(3));
+        let failed = ReplicaReport { run: RunState::Failed("full".into()), ..absent.clone() };
+        assert!(book.record(&map, failed.clone(), 1));
+        assert!(!book.record(&map, absent, 2));
+        book.forget(&map, DROPPED_KEPT_MS);
+        assert_eq!(book.latest[&ReplicaId(2)].report, failed);
+        book.forget(&map, DROPPED_KEPT_MS + FORGET_EVERY_MS);
+        assert!(book.latest.is_empty());
+    }
+}
