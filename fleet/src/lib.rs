@@ -1,1 +1,31 @@
 //! Placement, balance and drains, as pure functions of the map and of what the nodes report.
+//!
+//! Everything starts from a [`Layout`]: who holds what, and how much. A decision is booked in it, so that the next one
+//! sees its effect.
+
+mod balance;
+mod dispatch;
+mod drain;
+mod explain;
+mod keeper;
+mod layout;
+mod load;
+mod mend;
+mod observations;
+mod placement;
+mod planner;
+mod rules;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+pub use dispatch::{StepProgress, next_commands};
+pub use explain::{NodeBalance, RuleVerdict, StepDescription};
+pub use keeper::FleetKeeper;
+pub use layout::Layout;
+pub use load::Measure;
+pub use observations::{CopyCondition, DatabaseObservation, NodeObservation, Observations, follows};
+pub use placement::{NewDatabase, PlacementError};
+pub use planner::{PlanScope, plan};
+pub use rules::{Objection, Strictness};
+pub use settings::{BALANCE_MODE, FleetSetting, FleetSettings, RESERVED_DISK_FACT};

@@ -25,7 +25,6 @@ pub mod map;
 pub mod node;
 pub mod objective;
 pub mod operation;
-pub mod placement;
 pub mod position;
 pub mod postgres;
 pub mod promises;

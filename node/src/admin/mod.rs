@@ -7,6 +7,7 @@
 pub mod auth;
 pub mod context;
 mod error;
+pub mod fleet;
 mod identity;
 pub(crate) mod language;
 pub(crate) mod parser;

@@ -2,9 +2,10 @@
 
 use super::context::AdminContext;
 use super::error::AdminError;
-use quorate_model::{Database, NodeId, PartitionMap, Release};
+use quorate_fleet::Layout;
+use quorate_model::{Database, DrainGoal, NodeId, PartitionMap, Release};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
-use quorate_reconfig_agent::decide::removal::{self, RemovalStep, last_safe_copy};
+use quorate_reconfig_agent::decide::removal::last_safe_copy;
 use std::collections::BTreeSet;
 
 /// Databases that a message names before it only counts the rest.
@@ -29,7 +30,7 @@ pub async fn check_removal(
     context: &dyn AdminContext,
     map: &PartitionMap,
     node: NodeId,
-    usable: &BTreeSet<NodeId>,
+    layout: &Layout<'_>,
 ) -> Result<Vec<String>, AdminError> {
     let (attendance, reports, signers) =
         tokio::join!(context.attendance(), context.reports_by_node(), context.signers());
@@ -60,13 +61,13 @@ pub async fn check_removal(
     }
     let homeless = held(map, node).filter(|database| {
         let others = database.copies().filter(|id| database.node_of(*id) != Some(node)).count();
-        others < database.copies as usize && removal::successor(map, database, node, usable).is_none()
+        others < database.copies as usize && !layout.can_move(database.id, node)
     });
     match listed(homeless.map(|database| map.full_name(database)).collect(), ", ") {
         Some(names) if runs => refused(
             format!("no other node can take its replica of {names}"),
-            "Join a node in a fault domain that these databases do not use otherwise. Or stop this node and repeat the \
-             statement, to go on with fewer replicas.",
+            "Join a node with room, in a fault domain that these databases do not use otherwise. Or stop this node and \
+             repeat the statement, to go on with fewer replicas.",
         ),
         names => {
             let unplaced = names.map(|names| {
@@ -112,17 +113,9 @@ fn check_copies(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> Re
 }
 
 /// What the removal of a leaving node is doing or waiting for.
-pub fn progress(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> String {
-    let usable = reports.keys().copied().collect();
-    let Some(database) = held(map, node).min_by_key(|database| database.operation.is_none()) else {
-        return "no replica is left; it is being taken out of the partition map".to_owned();
-    };
-    let doing = match removal::next_step(map, database, node, reports, &usable) {
-        RemovalStep::Switchover(to) => format!("its primary goes to {}", map.name_of(to)),
-        RemovalStep::Move(to) => format!("its replica goes to {}", map.name_of(to)),
-        RemovalStep::Wait(why) => why,
-    };
-    format!("{} left; {}: {doing}", held(map, node).count(), map.full_name(database))
+pub fn progress(layout: &Layout<'_>, node: NodeId) -> String {
+    let done = || "no replica is left; it is being taken out of the partition map".to_owned();
+    layout.drain_progress(node, DrainGoal::Empty).unwrap_or_else(done)
 }
 
 fn held(map: &PartitionMap, node: NodeId) -> impl Iterator<Item = &Database> {

@@ -2,12 +2,12 @@
 
 use super::context::AdminContext;
 use super::error::AdminError;
+use super::fleet;
 use super::result::{Column, StatementResult};
-use quorate_model::disk::replica_disk;
+use quorate_fleet::Layout;
 use quorate_model::postgres::CollationMismatch;
-use quorate_model::{Command, CommandResult, DiskState, NodeId, OperationId, PartitionMap};
+use quorate_model::{Command, CommandResult, OperationId, PartitionMap};
 use quorate_partition_map::MapError;
-use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,18 +80,9 @@ impl StatementContext {
         error
     }
 
-    /// Nodes eligible for a new replica, and nodes whose disks are nearly full.
-    pub async fn placement_candidates(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
-        let mut usable = self.context.usable_nodes();
-        let mut scarce = BTreeSet::new();
-        for (node, disks) in self.context.disks().await {
-            match replica_disk(&disks).map(|disk| &disk.state) {
-                None | Some(DiskState::Healthy) => {}
-                Some(DiskState::NearlyFull) => _ = scarce.insert(node),
-                Some(DiskState::Full | DiskState::Failing(_)) => _ = usable.remove(&node),
-            }
-        }
-        (usable, scarce)
+    /// The fleet as the nodes report it now.
+    pub async fn layout<'m>(&self, map: &'m PartitionMap) -> Layout<'m> {
+        Layout::of(map, &fleet::observe(self.context.as_ref(), map).await)
     }
 
     /// Proposes a command and writes the audit log line. `what` must not contain secrets.

@@ -7,6 +7,7 @@ pub mod control;
 mod disks;
 mod facts;
 mod first_database;
+mod fleet;
 mod handover;
 mod majors;
 mod run;
@@ -213,6 +214,8 @@ impl App {
             agent.clone(),
         )));
         settings::start(node, map, &agent, peers.clone(), &stop);
+
+        tokio::spawn(stop.clone().run_until_cancelled_owned(fleet::run(self.operator.clone())));
 
         let admission = SessionLimiter::new(plan.max_sessions_node, plan.max_sessions_server);
         let proxy = Proxy::start(

@@ -1,10 +1,10 @@
-//! Starts the tasks that only real instances need: applying the cluster's settings, and emptying leaving nodes.
+//! Starts the tasks that apply the cluster's settings to real instances.
 
 use super::bridges::{self, MapBridge};
 use quorate_model::{NodeId, PartitionMap};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::Agent;
-use quorate_reconfig_agent::coordinator::{removal, rollout};
+use quorate_reconfig_agent::coordinator::rollout;
 use quorate_transport::Peers;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -18,14 +18,8 @@ pub(super) fn start(
     stop: &CancellationToken,
 ) {
     let (shared, leader) = (Arc::new(MapBridge(map.clone())), bridges::leader(map));
-    let removal = removal::run(shared.clone(), leader.clone(), peers.clone());
     let rollout = rollout::run(shared, leader, peers);
-    let tasks = futures::future::join4(
-        removal,
-        rollout,
-        agent.clone().watch_replay(),
-        log_ignored(node, map.watch()),
-    );
+    let tasks = futures::future::join3(rollout, agent.clone().watch_replay(), log_ignored(node, map.watch()));
     tokio::spawn(stop.clone().run_until_cancelled_owned(tasks));
 }
 

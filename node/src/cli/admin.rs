@@ -87,7 +87,7 @@ pub async fn admin(AdminArgs { statements, wait, client }: AdminArgs) -> anyhow:
     Ok(())
 }
 
-fn print(args: &ClientArgs, table: &OutputTable) -> anyhow::Result<()> {
+pub fn print(args: &ClientArgs, table: &OutputTable) -> anyhow::Result<()> {
     let output = &args.common.output;
     Ok(if table.columns.is_empty() {
         output.record("done", &[("done", true.into())])
@@ -97,7 +97,10 @@ fn print(args: &ClientArgs, table: &OutputTable) -> anyhow::Result<()> {
 }
 
 /// Ctrl-C ends the waiting, not the work.
-async fn interruptible(waiting: impl Future<Output = anyhow::Result<()>>, hint: &str) -> anyhow::Result<()> {
+pub async fn interruptible(
+    waiting: impl Future<Output = anyhow::Result<()>>,
+    hint: &str,
+) -> anyhow::Result<()> {
     tokio::select! {
         outcome = waiting => outcome,
         _ = tokio::signal::ctrl_c() => {

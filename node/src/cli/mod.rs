@@ -4,6 +4,7 @@ mod admin;
 mod applicant;
 mod client;
 mod exit;
+mod fleet;
 mod health;
 mod init;
 mod join;
@@ -45,6 +46,16 @@ pub enum CliCommand {
     Token(admin::TokenCommand),
     /// Take a node out of the cluster for good, with its replicas moved or rebuilt elsewhere.
     Remove(admin::RemoveArgs),
+    /// Take the primaries or all replicas off a node.
+    Drain(fleet::DrainArgs),
+    /// End a drain. The node's primaries return.
+    Undrain(fleet::NodeName),
+    /// Tell by the exit status whether every database stays writable without a node.
+    CanStop(fleet::NodeName),
+    /// List each node's load beside its even share, as SHOW BALANCE does.
+    Balance(client::ClientArgs),
+    /// Print a plan that evens the nodes out, and follow it to its end.
+    Rebalance(fleet::RebalanceArgs),
     /// List the nodes, as SHOW NODES does.
     Nodes(client::ClientArgs),
     /// List what databases use of their limits and who is throttled, as SHOW THROTTLE does.
@@ -101,6 +112,11 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Join(args) => block_on(join::run(args)),
         CliCommand::Token(command) => block_on(admin::token(command)),
         CliCommand::Remove(args) => block_on(admin::remove(args)),
+        CliCommand::Drain(args) => block_on(fleet::drain(args)),
+        CliCommand::Undrain(args) => block_on(fleet::undrain(args)),
+        CliCommand::CanStop(args) => block_on(fleet::can_stop(args)),
+        CliCommand::Balance(args) => block_on(admin::run(&args, "SHOW BALANCE")),
+        CliCommand::Rebalance(args) => block_on(fleet::rebalance(args)),
         CliCommand::Nodes(args) => block_on(admin::run(&args, "SHOW NODES")),
         CliCommand::Throttle(args) => block_on(admin::run(&args, "SHOW THROTTLE")),
         CliCommand::Admin(args) => block_on(admin::admin(args)),

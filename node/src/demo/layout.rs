@@ -30,7 +30,7 @@ const MARK: &str = "quorate-demo";
 /// Short, because a Unix socket's path ends at 107 bytes.
 const LONGEST_RUN_DIR: usize = 60;
 
-pub struct Layout {
+pub struct DemoLayout {
     pub directory: PathBuf,
     pub nodes: Vec<Config>,
     /// Held while the demo runs. A second demo would otherwise stop these nodes as leftovers.
@@ -49,8 +49,8 @@ pub fn default_directory() -> anyhow::Result<PathBuf> {
     Ok(PathBuf::from(home).join(".local/share/quorate/demo"))
 }
 
-impl Layout {
-    pub fn prepare(directory: &Path, count: u16, base_port: u16, fresh: bool) -> anyhow::Result<Layout> {
+impl DemoLayout {
+    pub fn prepare(directory: &Path, count: u16, base_port: u16, fresh: bool) -> anyhow::Result<DemoLayout> {
         ensure!((1024..=65_000).contains(&base_port), "--base-port must be between 1024 and 65000");
         let mark = directory.join(MARK);
         let used = directory.is_dir() && fs::read_dir(directory)?.next().is_some();
@@ -115,7 +115,7 @@ impl Layout {
             nodes.iter().flat_map(|c| StoredMembers::load(&c.data_dir).book.removed).collect();
         nodes.retain(|config| !removed.contains(&NodeId(config.id)));
         ensure!(!nodes.is_empty(), "all nodes of this demo were removed; hint: give --fresh");
-        Ok(Layout { directory: directory.to_owned(), nodes, _lock: lock })
+        Ok(DemoLayout { directory: directory.to_owned(), nodes, _lock: lock })
     }
 
     pub fn home(&self, config: &Config) -> PathBuf {

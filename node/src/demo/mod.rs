@@ -8,7 +8,7 @@ mod setup;
 use crate::telemetry::print_line;
 use anyhow::Context;
 use clap::Args;
-use layout::Layout;
+use layout::DemoLayout;
 use nodes::DemoNodes;
 use quorate_reconfig_agent::instance::{OsUser, Postgres};
 use std::io::Write;
@@ -47,7 +47,7 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
     if let Some(there) = directory.ancestors().find(|ancestor| ancestor.is_dir()) {
         OsUser::for_instances()?.check_reaches(there)?;
     }
-    let layout = Layout::prepare(&directory, options.nodes, options.base_port, options.fresh)
+    let layout = DemoLayout::prepare(&directory, options.nodes, options.base_port, options.fresh)
         .with_context(|| format!("the demo cannot be laid out in {}", directory.display()))?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -1,6 +1,6 @@
 //! Starts, watches and stops the demo's node processes.
 
-use super::layout::Layout;
+use super::layout::DemoLayout;
 use super::leftovers::{POLL, STOP_LIMIT, is_quorate};
 use crate::pid_file::pid_line;
 use anyhow::{Context, bail};
@@ -23,7 +23,7 @@ pub struct DemoNodes {
 }
 
 impl DemoNodes {
-    pub fn start(layout: &Layout) -> anyhow::Result<DemoNodes> {
+    pub fn start(layout: &DemoLayout) -> anyhow::Result<DemoNodes> {
         let (sender, ends) = mpsc::channel(64);
         let running = tokio_util::task::TaskTracker::new();
         let mut pids = Vec::new();
@@ -67,7 +67,7 @@ impl DemoNodes {
     }
 
     /// Returns when every node's /healthz answers 200.
-    pub async fn wait_ready(&mut self, layout: &Layout) -> anyhow::Result<()> {
+    pub async fn wait_ready(&mut self, layout: &DemoLayout) -> anyhow::Result<()> {
         for config in &layout.nodes {
             while !crate::http::get(config.listen.http, "/healthz").await.is_ok_and(|(is_ok, _)| is_ok) {
                 if let Ok(ended) = self.ends.try_recv() {
@@ -96,7 +96,7 @@ impl DemoNodes {
     }
 
     /// Atomically writes demo.json, which gives scripts the addresses and pids.
-    pub fn write_json(&self, layout: &Layout) -> anyhow::Result<()> {
+    pub fn write_json(&self, layout: &DemoLayout) -> anyhow::Result<()> {
         let nodes: Vec<serde_json::Value> = layout
             .nodes
             .iter()

@@ -1,6 +1,6 @@
 //! Creates the demo's logical server and database, and formats the welcome text.
 
-use super::layout::Layout;
+use super::layout::DemoLayout;
 use super::nodes::DemoNodes;
 use anyhow::Context;
 use comfy_table::{Table, presets};
@@ -31,7 +31,7 @@ async fn rows(client: &Client, statement: &str) -> anyhow::Result<Vec<SimpleQuer
 }
 
 /// Creates what is not there yet and returns when the database takes writes.
-pub async fn bring_up(layout: &Layout, progress: &impl Fn(&str)) -> anyhow::Result<()> {
+pub async fn bring_up(layout: &DemoLayout, progress: &impl Fn(&str)) -> anyhow::Result<()> {
     let admin = connect(&layout.admin_url()).await?;
     let app = async || {
         let all = rows(&admin, "SHOW DATABASES").await?;
@@ -48,7 +48,14 @@ pub async fn bring_up(layout: &Layout, progress: &impl Fn(&str)) -> anyhow::Resu
             Err(error) if error.code() == Some(&tokio_postgres::error::SqlState::DUPLICATE_OBJECT) => {}
             Err(error) => return Err(error).context("CREATE SERVER demo"),
         }
-        rows(&admin, "CREATE DATABASE demo.app").await?;
+        match admin.simple_query("CREATE DATABASE demo.app").await {
+            // The demo shares its disk with whatever else the machine keeps.
+            Err(error) if error.code() == Some(&tokio_postgres::error::SqlState::DISK_FULL) => {
+                progress("the disk is too full for new databases; setting disk_limit_percent to 100");
+                rows(&admin, "ALTER CLUSTER SET disk_limit_percent = 100; CREATE DATABASE demo.app").await?;
+            }
+            outcome => drop(outcome.context("CREATE DATABASE demo.app")?),
+        }
     }
     loop {
         let app = app().await?;
@@ -77,7 +84,7 @@ fn is_not_admitted(error: &anyhow::Error) -> bool {
 }
 
 /// The table, the connection string, and three things to try.
-pub fn welcome(layout: &Layout, nodes: &DemoNodes) -> String {
+pub fn welcome(layout: &DemoLayout, nodes: &DemoNodes) -> String {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_BORDERS_ONLY);
     table.set_header(["node", "client", "admin", "http", "pid", "data"]);

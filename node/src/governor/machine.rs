@@ -45,6 +45,10 @@ pub fn facts(config: &ThrottleConfig, replicas_dir: &Path) -> Facts {
         (CORES_FACT, Some(millicores(config))),
         (MEMORY_FACT, memory().map(|(_, total)| total)),
         (DISK_FACT, disk),
+        (
+            quorate_fleet::RESERVED_DISK_FACT,
+            replicas_dir.ancestors().find_map(|there| DiskSpace::reserved_bytes(there).ok()),
+        ),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.to_string()))).collect()
 }

@@ -3,6 +3,7 @@
 mod event_log;
 mod orders;
 mod proposals;
+mod rebuilds;
 
 use super::agenda::Agenda;
 use super::failpoint;
@@ -58,6 +59,7 @@ pub(super) struct Actor {
     /// Operations claimed since this node became leader.
     claims: BTreeMap<OperationId, OperationClaim>,
     claiming: BTreeSet<OperationId>,
+    rebuilds: rebuilds::RebuildQueue,
 }
 
 struct Proposing {
@@ -99,6 +101,7 @@ impl Actor {
             refusals: Refusals::default(),
             claims: BTreeMap::new(),
             claiming: BTreeSet::new(),
+            rebuilds: rebuilds::RebuildQueue::default(),
         }
     }
 
@@ -243,6 +246,7 @@ impl Actor {
                 self.laps.clear();
                 self.claims.clear();
                 self.claiming.clear();
+                self.rebuilds = rebuilds::RebuildQueue::default();
                 self.agenda = Agenda::default();
                 self.seen_down.clear();
                 let unfinished =
@@ -269,11 +273,13 @@ impl Actor {
         let now_ms = self.now_ms();
         let is_tick = Instant::now() >= self.next_tick;
         let mut elections = Vec::new();
+        let troubles = decide::TroubleCache::default();
         for id in self.agenda.take(&map.databases, is_tick) {
             let Some(database) = map.databases.get(&id) else {
                 self.forget(id);
                 continue;
             };
+            self.rebuilds.wanting.remove(&id);
             if let Some(p) = self.proposing.get(&database.id) {
                 // The proposal's end and the new record are both news.
                 if !p.ended || !is_past(&map, database.id, p.version) {
@@ -298,17 +304,22 @@ impl Actor {
                 reports: &self.reports.latest,
                 timers: &self.timers,
                 claims: &self.claims,
+                troubles: troubles.clone(),
             };
             let acts = decide::next(&view, database, progress);
             self.agenda.rate(id, decide::urgency(&view, database));
             for act in acts {
                 match act {
                     Decision::Elect(trigger) => elections.push((database.id, database.version, trigger)),
+                    act if decide::rebuilds::wants_copy(&act) => {
+                        _ = self.rebuilds.wanting.insert(id, database.version)
+                    }
                     act => self.dispatch(&map, database, act),
                 }
             }
         }
         self.elect(&map, elections);
+        self.rebuild(&map, troubles);
         if is_tick {
             self.next_tick = Instant::now() + TICK;
         }
@@ -379,6 +390,7 @@ impl Actor {
             reports: &self.reports.latest,
             timers: &self.timers,
             claims: &self.claims,
+            troubles: decide::TroubleCache::default(),
         };
         let (busy, free): (Vec<_>, Vec<_>) = map
             .databases

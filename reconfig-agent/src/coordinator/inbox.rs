@@ -3,7 +3,7 @@
 use crate::decide::{OrderError, OrderKind, OrderReply, Trigger};
 use crate::map::ProposeError;
 use quorate_model::{
-    CommandResult, DatabaseChange, DatabaseId, DiskState, Epoch, NodeId, OperationId, ReplicaId,
+    CommandResult, DatabaseChange, DatabaseId, DiskReport, Epoch, NodeId, OperationId, ReplicaId,
     ReplicaReport,
 };
 use std::collections::BTreeMap;
@@ -30,8 +30,8 @@ pub(super) enum CoordinatorEvent {
         silent_ms: u64,
         answered: bool,
     },
-    /// Nodes with unhealthy disks.
-    Disks(BTreeMap<NodeId, DiskState>),
+    /// Each node's disk for replicas.
+    Disks(BTreeMap<NodeId, DiskReport>),
     OrderFinished {
         database: DatabaseId,
         sent: SentOrder,

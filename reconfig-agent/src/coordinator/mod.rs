@@ -10,7 +10,6 @@ pub mod failpoint;
 mod inbox;
 mod nodes;
 mod refusals;
-pub mod removal;
 mod report_book;
 pub mod rollout;
 mod step_timer;

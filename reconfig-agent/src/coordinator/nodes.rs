@@ -1,11 +1,11 @@
-//! Tracks unhealthy disks and down nodes. A node is down if the ring suspects it and the coordinator cannot
+//! Tracks disks and down nodes. A node is down if the ring suspects it and the coordinator cannot
 //! reach it.
 
 use super::inbox::CoordinatorEvent;
 use crate::decide::NodeDown;
 use crate::protocol::{AgentRequest, AgentResponse, ask_disks};
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskState, NodeId, PartitionMap};
+use quorate_model::{DiskReport, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const DISKS_DEADLINE: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct NodeMonitor {
     pub down: BTreeMap<NodeId, NodeDown>,
-    pub disks: BTreeMap<NodeId, DiskState>,
+    pub disks: BTreeMap<NodeId, DiskReport>,
     checking: BTreeSet<NodeId>,
     disks_asked: Option<Instant>,
 }
@@ -76,12 +76,10 @@ impl NodeMonitor {
         let (peers, inbox) = (peers.clone(), inbox.clone());
         tokio::spawn(async move {
             let reports = ask_disks(peers.as_ref(), &map, DISKS_DEADLINE).await;
-            let states = reports
-                .into_iter()
-                .filter_map(|(node, disks)| Some((node, replica_disk(&disks)?.state.clone())));
-            let unwell = states.filter(|(_, state)| *state != DiskState::Healthy).collect();
+            let disks =
+                reports.into_iter().filter_map(|(node, disks)| Some((node, replica_disk(&disks)?.clone())));
             // Fails only if the actor has stopped.
-            let _ = inbox.send(CoordinatorEvent::Disks(unwell)).await;
+            let _ = inbox.send(CoordinatorEvent::Disks(disks.collect())).await;
         });
     }
 

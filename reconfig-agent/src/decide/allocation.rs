@@ -1,23 +1,23 @@
-//! Chooses the node for a new replica. Adds node health and recent failures to the rules of [`placement`].
+//! Whether a database can get another replica. [`super::rebuilds`] chooses among the possible nodes.
 
 use super::decision::{Decision, EventDraft};
 use super::loss::needs_replacement;
 use super::view::ClusterView;
-use quorate_model::{Database, DatabaseChange, DiskState, EventKind, NodeId, ReplicaId, RunState, placement};
-use std::collections::{BTreeMap, BTreeSet};
+use quorate_model::{Database, DatabaseChange, EventKind, NodeId};
+use std::collections::BTreeSet;
 
-/// A new learner on the best node, if there is one.
+/// A new learner, if there is a node for one.
 pub(super) fn allocate(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
-    place(view, database, None).map(|node| allocate_on(view, database, node))
+    possible_node(view, database, &kept(view, database)).map(|node| allocate_on(view, database, node))
 }
 
 /// A new learner for a primary whose other replicas are all given up: it may share a fault domain with them.
 pub(super) fn allocate_second(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
-    let node = place_apart_from(view, database, &database.primary_node().into_iter().collect())?;
+    let node = possible_node(view, database, &database.primary_node().into_iter().collect())?;
     Some(allocate_on(view, database, node))
 }
 
-fn allocate_on(view: &ClusterView<'_>, database: &Database, node: NodeId) -> Decision {
+pub(super) fn allocate_on(view: &ClusterView<'_>, database: &Database, node: NodeId) -> Decision {
     let note = view.map.collation_mismatch(database, node).map_or(EventDraft::Nothing, |mismatch| {
         EventDraft::Event {
             kind: EventKind::CollationsDiffer,
@@ -32,40 +32,36 @@ fn allocate_on(view: &ClusterView<'_>, database: &Database, node: NodeId) -> Dec
     Decision::Propose { change: DatabaseChange::AllocateReplica { node }, note }
 }
 
-pub(super) fn place(
+/// The nodes of the replicas that stay.
+pub(super) fn kept(view: &ClusterView<'_>, database: &Database) -> BTreeSet<NodeId> {
+    let staying = database.copies().filter(|id| !needs_replacement(view, database, *id));
+    staying.filter_map(|id| database.node_of(id)).collect()
+}
+
+/// The first node outside the fault domains of `kept` that could run a replica.
+pub(super) fn possible_node(
     view: &ClusterView<'_>,
     database: &Database,
-    without: Option<ReplicaId>,
+    kept: &BTreeSet<NodeId>,
 ) -> Option<NodeId> {
-    let kept: BTreeSet<NodeId> = database
-        .copies()
-        .filter(|id| Some(*id) != without && !needs_replacement(view, database, *id))
-        .filter_map(|id| database.node_of(id))
-        .collect();
-    place_apart_from(view, database, &kept)
+    let domain = |node: &NodeId| view.map.nodes.get(node).map(|record| &record.fault_domain);
+    let taken: Vec<_> = kept.iter().filter_map(domain).collect();
+    let outside = view.map.nodes.values().filter(|record| !taken.contains(&&record.fault_domain));
+    outside.map(|record| record.id).find(|node| {
+        !view.down.contains_key(node)
+            && !view.map.is_leaving(*node)
+            && database.replicas_on(*node).next().is_none()
+            && view.map.missing_major(database.id, *node).is_none()
+            && failures_on(view, database, *node).is_some()
+    })
 }
 
-/// The best node outside the fault domains of `kept`.
-fn place_apart_from(view: &ClusterView<'_>, database: &Database, kept: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let usable: BTreeSet<NodeId> =
-        view.usable_nodes().into_iter().filter(|node| !is_impaired(view, *node)).collect();
-    let scarce = view.disks.keys().copied().collect();
-    // Nodes on which the fewest replicas failed are tried first.
-    let mut by_failures: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
-    for node in usable {
-        let failed = view.failed_copies(database, node);
-        if failed.is_none_or(|f| f.may_retry(view.now_ms)) {
-            by_failures.entry(failed.map_or(0, |f| f.count)).or_default().insert(node);
-        }
-    }
-    by_failures.values().find_map(|nodes| placement::place_replica(view.map, nodes, &scarce, database, kept))
-}
-
-/// Whether the node's disk is unwritable or a replica of any database is impaired there.
-fn is_impaired(view: &ClusterView<'_>, node: NodeId) -> bool {
-    if view.disks.get(&node).is_some_and(DiskState::is_unwritable) {
-        return true;
-    }
-    let mut reports = view.reports.keys().filter_map(|id| view.report(*id));
-    reports.any(|report| report.node == node && matches!(report.run, RunState::Impaired(_)))
+/// How many replicas of the database have failed on a node lately; the fewest are tried first. `None` while the node is
+/// impaired or must rest after a failure.
+pub(super) fn failures_on(view: &ClusterView<'_>, database: &Database, node: NodeId) -> Option<u32> {
+    let troubles = view.troubles();
+    let is_unwritable = view.disks.get(&node).is_some_and(|disk| disk.state.is_unwritable());
+    let failed = troubles.failed.get(&(database.id, node)).copied().unwrap_or_default();
+    (!is_unwritable && !troubles.impaired.contains(&node) && failed.may_retry(view.now_ms))
+        .then_some(failed.count)
 }

@@ -3,9 +3,6 @@
 use quorate_model::{Database, NodeId, OperationKind, PartitionMap, Phase, ReplicaId, ReplicaReport};
 use std::collections::BTreeMap;
 
-/// A standby that is further behind would make a switchover long.
-const MAX_LAG_BYTES: u64 = 16 << 20;
-
 /// The replica reports of each node that answers and is not stopping.
 pub type ReportsByNode = BTreeMap<NodeId, Vec<ReplicaReport>>;
 
@@ -53,7 +50,8 @@ pub fn next_step(
     let primaries = |node| map.databases.values().filter(|d| d.primary_node() == Some(node)).count();
     let targets = database.current.voters.iter().filter(|r| is_ready(r)).filter_map(|r| database.node_of(*r));
     let cost = |node: &NodeId| {
-        (map.is_leaving(*node), map.collation_mismatch(database, *node).is_some(), primaries(*node))
+        let is_going = map.is_leaving(*node) || map.drain_goal(*node).is_some();
+        (is_going, map.collation_mismatch(database, *node).is_some(), primaries(*node))
     };
     // A replica that runs is about to catch up, or to be admitted.
     targets.min_by_key(cost).map_or(HandoverStep::Wait, HandoverStep::Switchover)
@@ -68,10 +66,5 @@ pub(super) fn report_of<'a>(
 }
 
 pub(super) fn follows_closely(database: &Database, replica: ReplicaId, reports: &ReportsByNode) -> bool {
-    !database.is_barred(replica)
-        && report_of(database, replica, reports).is_some_and(|report| {
-            report.is_healthy()
-                && report.streaming.is_some_and(|term| term.same_term(database.epoch))
-                && report.lag_bytes <= MAX_LAG_BYTES
-        })
+    report_of(database, replica, reports).is_some_and(|report| quorate_fleet::follows(database, report))
 }

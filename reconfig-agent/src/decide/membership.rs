@@ -1,6 +1,6 @@
 //! Adds and removes the voters and learners of a stable database.
 
-use super::allocation::{allocate, place};
+use super::allocation::allocate;
 use super::decision::{Decision, EventDraft};
 use super::loss::{is_abandoned, is_down, lost, needs_replacement};
 use super::view::{ClusterView, ReplicaHealth};
@@ -106,7 +106,7 @@ pub(super) fn admit_learner(view: &ClusterView<'_>, database: &Database) -> Opti
     Some(join(database, voters))
 }
 
-/// Drops an unusable learner at once, and an unavailable one when a node exists for its replacement.
+/// Drops an unusable learner at once, and an unavailable one when its replacement is placed.
 pub(super) fn drop_lost_learner(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
     let mut lost = database.learners().filter(|r| needs_replacement(view, database, *r));
     lost.find_map(|gone| drop_unless_needed(view, database, gone))
@@ -119,9 +119,9 @@ fn drop_unless_needed(view: &ClusterView<'_>, database: &Database, gone: Replica
     // Its data is intact, and it runs again once its major is installed.
     let lacks_major = !view.is_failed_or_divergent(gone)
         && database.node_of(gone).is_some_and(|n| view.map.missing_major(database.id, n).is_some());
-    let successor_elsewhere = place(view, database, Some(gone)).is_some();
+    // Its replacement may wait for its turn, and the node may return meanwhile.
     let enough = database.copies().count() > database.copies as usize;
-    if node_is_down && !successor_elsewhere && !enough && !is_abandoned(view, database, gone) {
+    if node_is_down && !enough && !is_abandoned(view, database, gone) {
         return None;
     }
     // It may be the only other copy that can be reached, until its successor works.

@@ -21,12 +21,14 @@ pub mod order;
 mod ownership;
 mod placeholders;
 pub mod progress;
+pub mod rebuilds;
 mod recovery;
 pub mod removal;
 pub mod replay;
 mod rewind;
 pub mod rollout;
 pub mod timers;
+pub mod troubles;
 mod urgency;
 pub mod view;
 
@@ -36,6 +38,7 @@ pub use order::{
 };
 pub use progress::{TermProgress, Trigger};
 pub use timers::Timers;
+pub use troubles::TroubleCache;
 pub use urgency::{Urgency, urgency};
 pub use view::{ClusterView, LastReport, NodeDown, OperationClaim, ReplicaHealth};
 

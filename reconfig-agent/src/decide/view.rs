@@ -1,11 +1,12 @@
 //! What a coordinator knows about the cluster: the map, the nodes' reports and its own claims.
 
 use super::timers::Timers;
+use super::troubles::TroubleCache;
 use quorate_model::{
-    Database, DiskState, Epoch, GateReport, InstanceRole, NodeId, OperationId, PartitionMap, ReplicaId,
+    Database, DiskReport, Epoch, GateReport, InstanceRole, NodeId, OperationId, PartitionMap, ReplicaId,
     ReplicaReport, RunState,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A replica's last report and its arrival time, in the coordinator's monotonic milliseconds.
 #[derive(Clone, Debug)]
@@ -37,12 +38,13 @@ pub struct ClusterView<'a> {
     pub leading_since_ms: u64,
     pub map: &'a PartitionMap,
     pub down: &'a BTreeMap<NodeId, NodeDown>,
-    /// Nodes whose disk for replicas is unhealthy.
-    pub disks: &'a BTreeMap<NodeId, DiskState>,
+    /// The disk for replicas of each node that has told.
+    pub disks: &'a BTreeMap<NodeId, DiskReport>,
     pub reports: &'a BTreeMap<ReplicaId, LastReport>,
     pub timers: &'a Timers,
     /// Operations claimed since this node became leader. It acts for no others.
     pub claims: &'a BTreeMap<OperationId, OperationClaim>,
+    pub troubles: TroubleCache,
 }
 
 /// A coordinator's ownership of an operation.
@@ -122,11 +124,13 @@ impl ClusterView<'_> {
             })
     }
 
-    /// The voter that a switchover without a target goes to: a ready one, with the database's collations if possible.
+    /// The voter that a switchover without a target goes to: a ready one, if possible with the database's collations
+    /// and on a node that is not drained.
     pub fn successor(&self, database: &Database) -> Option<ReplicaId> {
         let ready = database.current.voters.iter().copied().filter(|r| self.is_ready(database, *r));
         ready.min_by_key(|r| {
-            database.node_of(*r).and_then(|n| self.map.collation_mismatch(database, n)).is_some()
+            let differs = |node| self.map.collation_mismatch(database, node).is_some();
+            database.node_of(*r).map(|node| (differs(node), self.map.drain_goal(node).is_some()))
         })
     }
 
@@ -135,48 +139,8 @@ impl ClusterView<'_> {
             .is_some_and(|r| matches!(r.gate, GateReport::Open(e) if e.same_term(database.epoch)))
     }
 
-    /// The database's replicas on a node that were recently dropped while failed, stopped or impaired. A new
-    /// replica there may fail for the same reason, such as a setting, a package or a full disk.
-    pub fn failed_copies(&self, database: &Database, node: NodeId) -> Option<FailedCopies> {
-        let failed = self.reports.iter().filter(|(id, latest)| {
-            latest.report.database == database.id
-                && latest.report.node == node
-                && matches!(
-                    latest.report.run,
-                    RunState::Failed(_) | RunState::Impaired(_) | RunState::Stopped(_)
-                )
-                && !database.replicas.contains_key(id)
-                && self.now_ms.saturating_sub(latest.at_ms) < FailedCopies::REMEMBERED_MS
-        });
-        let times: Vec<u64> = failed.map(|(_, latest)| latest.at_ms).collect();
-        Some(FailedCopies { count: times.len() as u32, last_ms: times.into_iter().max()? })
-    }
-
     /// Nodes that may get new replicas.
-    pub fn usable_nodes(&self) -> BTreeSet<NodeId> {
-        self.map.nodes.keys().copied().filter(|n| !self.down.contains_key(n)).collect()
-    }
-}
-
-/// The recent failures of one database's replicas on one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FailedCopies {
-    pub count: u32,
-    last_ms: u64,
-}
-
-impl FailedCopies {
-    const REMEMBERED_MS: u64 = 3_600_000;
-    /// After the second failure; doubled with each further one.
-    const FIRST_PAUSE_MS: u64 = 10_000;
-    const LONGEST_PAUSE_MS: u64 = 600_000;
-
-    /// Whether the node may be tried again. The first failure causes no pause.
-    pub fn may_retry(self, now_ms: u64) -> bool {
-        let pause = match self.count {
-            0 | 1 => 0,
-            more => (Self::FIRST_PAUSE_MS << (more - 2).min(10)).min(Self::LONGEST_PAUSE_MS),
-        };
-        now_ms.saturating_sub(self.last_ms) >= pause
+    pub fn usable_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.map.nodes.keys().copied().filter(|n| !self.down.contains_key(n))
     }
 }

@@ -32,6 +32,12 @@ impl DiskSpace {
         })
     }
 
+    /// The free bytes that the file system keeps from ordinary users.
+    pub fn reserved_bytes(path: &Path) -> io::Result<u64> {
+        let found = rustix::fs::statvfs(path)?;
+        Ok(found.f_bfree.saturating_sub(found.f_bavail).saturating_mul(found.f_frsize))
+    }
+
     pub fn is_full(self, was_full: bool) -> bool {
         self.free_bytes < if was_full { RECOVERED_BYTES } else { FULL_BYTES }
     }

@@ -171,6 +171,7 @@ fn decide(
         ..Timers::default()
     };
     let view = ClusterView {
+        troubles: Default::default(),
         me: coordinator.me,
         now_ms,
         unix_ms: 0,

@@ -1,6 +1,6 @@
 //! `ALTER CLUSTER`: the PostgreSQL settings that are equal in all instances.
 
-use super::{StatementSpec, option};
+use super::{StatementSpec, fleet_settings, option};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::TokenCursor;
 use crate::admin::result::{Column, StatementResult};
@@ -11,17 +11,24 @@ use std::sync::Arc;
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "CLUSTER"],
     syntax: "ALTER CLUSTER SET max_connections = 200, or RESET max_connections",
-    help: "changes a setting of SHOW CLUSTER in every database, by restarts of standbys and a switchover; \
-        RESET returns to the value from the nodes' files",
+    help: "changes a setting of SHOW CLUSTER in every database, by restarts of standbys and a switchover, \
+        or one of SHOW FLEET; RESET returns to the value from the nodes' files, or to the default",
     example: "ALTER CLUSTER SET max_connections = 200",
     parse: |cursor| {
         let reset = cursor.accept("RESET");
         if !reset && !cursor.accept("SET") {
             return Err(cursor.unexpected(&["SET", "RESET"]));
         }
+        if let Some(statement) = fleet_settings::parse_change(cursor, reset)? {
+            return Ok(statement);
+        }
+        let names: Vec<&str> = ClusterSetting::ALL
+            .map(ClusterSetting::name)
+            .into_iter()
+            .chain(fleet_settings::names())
+            .collect();
         let setting = ClusterSetting::ALL.into_iter().find(|setting| cursor.accept(setting.name()));
-        let setting =
-            setting.ok_or_else(|| cursor.unexpected(&ClusterSetting::ALL.map(ClusterSetting::name)))?;
+        let setting = setting.ok_or_else(|| cursor.unexpected(&names))?;
         let value = if reset { None } else { Some(read_value(cursor, setting)?) };
         Ok(Arc::new(AlterCluster { setting, value }))
     },

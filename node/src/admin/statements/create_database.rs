@@ -2,13 +2,13 @@
 
 use super::{StatementSpec, lookup, objective};
 use crate::admin::error::AdminError;
+use crate::admin::fleet;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use quorate_fleet::{NewDatabase, PlacementError, Strictness};
 use quorate_model::objective::as_facts;
-use quorate_model::placement::{place_database, place_on_tested_major};
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
-use quorate_model::promises::Promised;
 use quorate_model::{Command, Facts, NodeId, PartitionMap, Release};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,29 +80,22 @@ impl CreateDatabase {
         session: &StatementContext,
         map: &PartitionMap,
     ) -> Result<(Vec<NodeId>, Option<Facts>), AdminError> {
-        let (usable, mut scarce) = session.placement_candidates().await;
-        let has_room = self.room(map);
-        scarce.extend(usable.iter().filter(|node| !has_room(**node, false)));
-        let anywhere = place_database(map, &usable, &scarce, COPIES).map_err(|no_place| {
-            AdminError::new("53000", format!("there is no place for {}: {no_place}", self.name))
-                .with_hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks.")
-        })?;
+        let layout = session.layout(map).await;
+        let inherited = map.server_named(&self.name.server).map(|server| map.server_objective(server.id));
+        let objective = map.layered(inherited.unwrap_or_default(), &self.objective);
+        let promised = NewDatabase { copies: COPIES, objective, strictness: Strictness::All };
+        // The map has the last word on promises, and refuses with the numbers.
+        let unpromised = NewDatabase { strictness: Strictness::DiskOnly, ..promised.clone() };
+        let anywhere = layout.place_anywhere(&promised).or_else(|_| layout.place_anywhere(&unpromised));
+        let anywhere = anywhere.map_err(|error| self.no_place(error))?;
         // During an upgrade from 0.2 the majors are unknown: the primary's node chooses one, and records it later.
+        let usable = session.context.usable_nodes();
         if !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none()) {
             return Ok((anywhere, None));
         }
-        let (mut major, mut nodes) = place_on_tested_major(map, &usable, &scarce, COPIES)
-            .ok_or_else(|| self.no_major(map, &usable))?;
-        if !nodes.iter().any(|node| has_room(*node, true)) {
-            scarce.extend(usable.iter().filter(|node| !has_room(**node, true)));
-            let again = place_on_tested_major(map, &usable, &scarce, COPIES);
-            (major, nodes) = again
-                .filter(|(_, nodes)| nodes.iter().all(|node| has_room(*node, false)))
-                .unwrap_or((major, nodes));
-        }
-        if let Some(at) = nodes.iter().position(|node| has_room(*node, true)) {
-            nodes.swap(0, at);
-        }
+        let placed =
+            layout.place_on_tested_major(&promised).or_else(|| layout.place_on_tested_major(&unpromised));
+        let (major, nodes) = placed.ok_or_else(|| self.no_major(map, &usable))?;
         let collations = |node| map.node_collations(node, major).unwrap_or_default().to_owned();
         for &node in &nodes[1..] {
             let (expected, found) = (collations(nodes[0]), collations(node));
@@ -115,14 +108,15 @@ impl CreateDatabase {
         Ok((nodes, facts))
     }
 
-    /// Whether a node can promise the objective to a primary, or to a secondary. The map has the last word.
-    fn room(&self, map: &PartitionMap) -> impl Fn(NodeId, bool) -> bool {
-        let inherited = map.server_named(&self.name.server).map(|server| map.server_objective(server.id));
-        let (objective, promised) =
-            (map.layered(inherited.unwrap_or_default(), &self.objective), map.promised());
-        move |node, is_primary| {
-            let before: Promised = promised.get(&node).copied().unwrap_or_default();
-            map.shortfall(node, before, before.plus(&objective, is_primary)).is_none()
+    fn no_place(&self, PlacementError { found, lacks_disk, why }: PlacementError) -> AdminError {
+        let name = &self.name;
+        let message = format!(
+            "there is no place for {name}: {COPIES} nodes in different fault domains are needed, {found} are usable; {why}"
+        );
+        match lacks_disk {
+            true => AdminError::new("53100", message).with_hint(fleet::DISK_HINT),
+            false => AdminError::new("53000", message)
+                .with_hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks."),
         }
     }
 

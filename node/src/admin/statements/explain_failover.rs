@@ -5,7 +5,6 @@ use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
-use quorate_model::placement::lack_of_place;
 use quorate_model::{PartitionMap, ReplicaId};
 use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain};
 use std::collections::BTreeSet;
@@ -50,7 +49,7 @@ impl AdminStatement for ExplainFailover {
         for sentence in explanation.summary {
             session.notice(sentence).await;
         }
-        if let Some(warning) = lack_of_place(&map, &session.placement_candidates().await.0, database) {
+        if let Some(warning) = session.layout(&map).await.lack_of_place(database) {
             session.warn(warning).await;
         }
         session.warn_of(map.collation_mismatches(database)).await;

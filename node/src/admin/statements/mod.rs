@@ -6,21 +6,26 @@ mod alter_server;
 mod cancel_operation;
 mod create_database;
 mod create_server;
+mod drain;
 mod drop_database;
 mod drop_replica;
 mod drop_server;
 mod explain_failover;
+mod explain_placement;
 mod failpoint;
+mod fleet_settings;
 mod force_recover;
 mod lookup;
 mod move_replica;
 mod objective;
 mod option;
+mod rebalance;
 mod reconnect;
 mod refresh_collation;
 mod remove_node;
 mod select;
 pub mod settings;
+mod show_balance;
 mod show_cluster;
 mod show_databases;
 mod show_events;
@@ -65,6 +70,9 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_servers::SPEC,
     show_databases::SPEC,
     show_replicas::SPEC,
+    show_balance::SPEC,
+    rebalance::SHOW,
+    fleet_settings::SHOW,
     show_ring::SPEC,
     show_pools::SPEC,
     show_throttle::SPEC,
@@ -86,6 +94,13 @@ pub const STATEMENTS: &[StatementSpec] = &[
     tiers::DROP,
     switchover::SPEC,
     move_replica::SPEC,
+    explain_placement::SPEC,
+    rebalance::SPEC,
+    rebalance::WAIT,
+    rebalance::CANCEL,
+    drain::CAN_STOP,
+    drain::DRAIN,
+    drain::UNDRAIN,
     reconnect::SPEC,
     wait_operation::SPEC,
     cancel_operation::SPEC,

@@ -2,10 +2,12 @@
 
 use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
+use crate::admin::fleet;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::{Command, NodeId};
+use quorate_fleet::Objection;
+use quorate_model::{Command, DatabaseId, NodeId, PartitionMap};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -43,7 +45,7 @@ impl AdminStatement for MoveReplica {
         let from = lookup::node(&map, &self.from)?.id;
         let to = lookup::node(&map, &self.to)?.id;
         if !lookup::is_repeated(&map, self.key.as_ref()) {
-            self.check_target(session, to).await?;
+            self.check_target(session, &map, database, from, to).await?;
             if let Some(major) = map.missing_major(database, to) {
                 let message =
                     format!("{} needs PostgreSQL {major}, which node \"{}\" lacks", self.name, self.to);
@@ -62,19 +64,31 @@ impl AdminStatement for MoveReplica {
 }
 
 impl MoveReplica {
-    async fn check_target(&self, session: &StatementContext, to: NodeId) -> Result<(), AdminError> {
+    async fn check_target(
+        &self,
+        session: &StatementContext,
+        map: &PartitionMap,
+        database: DatabaseId,
+        from: NodeId,
+        to: NodeId,
+    ) -> Result<(), AdminError> {
         let name = &self.to;
         if !session.context.usable_nodes().contains(&to) {
             return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
                 .with_hint("SHOW NODES shows which nodes are."));
         }
-        if !session.placement_candidates().await.0.contains(&to) {
-            return Err(AdminError::new(
-                "53100",
-                format!("the disk of node \"{name}\" cannot take a new replica"),
-            )
-            .with_hint("SHOW NODES shows what is wrong with it."));
-        }
-        Ok(())
+        let Some((objection, why)) = session.layout(map).await.move_objection(database, from, to) else {
+            return Ok(());
+        };
+        let (code, hint) = match objection {
+            Objection::Impaired => ("53100", "SHOW NODES shows what is wrong with it."),
+            Objection::Disk => ("53100", fleet::DISK_HINT),
+            Objection::Promise => ("53400", "SHOW NODES shows what each node promises."),
+            Objection::Drained => ("55000", "UNDRAIN NODE opens it again."),
+            // The map refuses the others.
+            _ => return Ok(()),
+        };
+        Err(AdminError::new(code, format!("node \"{name}\" cannot take a new replica: {why}"))
+            .with_hint(hint))
     }
 }

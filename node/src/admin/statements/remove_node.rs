@@ -54,8 +54,8 @@ impl AdminStatement for RemoveNode {
         let map = session.current_map().await?;
         let node = find(&map, &self.name)?;
         if !map.is_leaving(node) {
-            let usable = session.placement_candidates().await.0;
-            let warnings = check_removal(session.context.as_ref(), &map, node, &usable).await?;
+            let layout = session.layout(&map).await;
+            let warnings = check_removal(session.context.as_ref(), &map, node, &layout).await?;
             session.propose(&format!("remove node {}", self.name), Command::BeginRemoval(node)).await?;
             for warning in warnings {
                 session.warn(warning).await;
@@ -77,7 +77,7 @@ impl RemoveNode {
             if !map.is_leaving(node) {
                 return Err(AdminError::new("57014", format!("the removal of {} was cancelled", self.name)));
             }
-            let now = progress(&map, node, &session.context.reports_by_node().await);
+            let now = progress(&session.layout(&map).await, node);
             if now != told {
                 session.notice(format!("{}: {now}", self.name)).await;
                 told = now;

@@ -1,19 +1,18 @@
-//! `SHOW DATABASES`: placement, state and options of each database.
+//! `SHOW DATABASES`: state and options of each database.
 
 use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
-use quorate_model::{
-    Database, GateReport, NodeId, PartitionMap, Phase, ReplicaId, ReplicaReport, placement, postgres,
-};
-use std::collections::BTreeSet;
+use quorate_fleet::Layout;
+use quorate_model::{Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, postgres};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["SHOW", "DATABASES"],
     syntax: "SHOW DATABASES",
-    help: "lists the databases with their placement, state and options",
+    help: "lists the databases with their state and options",
     example: "SHOW DATABASES",
     parse: |_| Ok(Arc::new(ShowDatabases)),
 };
@@ -53,8 +52,9 @@ impl AdminStatement for ShowDatabases {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
-        let (reports, (usable, _)) = tokio::join!(session.context.reports(), session.placement_candidates());
-        let rows = map.databases.values().map(|d| row(&map, d, &reports, &usable)).collect();
+        let (reports, layout) = tokio::join!(session.context.reports(), session.layout(&map));
+        let reports = reports.iter().map(|report| (report.replica, report)).collect();
+        let rows = map.databases.values().map(|d| row(&map, d, &reports, &layout)).collect();
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
@@ -67,12 +67,12 @@ pub fn shown_primary(database: &Database) -> Option<ReplicaId> {
 fn row(
     map: &PartitionMap,
     database: &Database,
-    reports: &[ReplicaReport],
-    usable: &BTreeSet<NodeId>,
+    reports: &BTreeMap<ReplicaId, &ReplicaReport>,
+    layout: &Layout<'_>,
 ) -> ResultRow {
     let name_of = |replica| database.node_of(replica).map(|n| lookup::node_name(map, n));
     let primary = shown_primary(database);
-    let report = primary.and_then(|p| reports.iter().find(|r| r.replica == p));
+    let report = primary.and_then(|p| reports.get(&p));
     let open = report.is_some_and(|r| is_open(database, r.gate));
     let secondaries: Vec<String> =
         database.current.members().filter(|r| Some(*r) != primary).filter_map(name_of).collect();
@@ -94,12 +94,12 @@ fn row(
         u32::from(database.options.pool_size).into(),
         map.database_major(database.id).into(),
         map.database_collations(database.id).into(),
-        warning(map, database, usable).into(),
+        warning(map, database, layout).into(),
     ]
 }
 
-fn warning(map: &PartitionMap, database: &Database, usable: &BTreeSet<NodeId>) -> Option<String> {
-    let mut warnings = Vec::from_iter(placement::lack_of_place(map, usable, database));
+fn warning(map: &PartitionMap, database: &Database, layout: &Layout<'_>) -> Option<String> {
+    let mut warnings = Vec::from_iter(layout.lack_of_place(database));
     warnings.extend(map.database_major(database.id).and_then(postgres::untested));
     warnings.extend(map.collation_mismatches(database).iter().map(ToString::to_string));
     (!warnings.is_empty()).then(|| warnings.join("; "))

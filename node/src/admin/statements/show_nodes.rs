@@ -3,14 +3,15 @@
 use super::StatementSpec;
 use crate::admin::context::RingRow;
 use crate::admin::error::AdminError;
+use crate::admin::fleet;
 use crate::admin::removal::progress;
 use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
 use crate::governor::exchange::ThrottleReport;
+use quorate_fleet::Layout;
 use quorate_model::disk::Size;
 use quorate_model::promises::{CORES_FACT, DISK_FACT, Promised};
 use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, Unit, postgres};
-use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,6 +51,7 @@ const COLUMNS: &[Column] = &[
         "The processors and storage that objectives promise there, and what it has. It promises up to 80 %.",
     ),
     text("busy", "Which resource is beyond its hard threshold, or NULL."),
+    text("drain", "What the node is drained for, until when, and what is left to do. NULL if it is not."),
 ];
 
 #[derive(Debug)]
@@ -64,11 +66,13 @@ impl AdminStatement for ShowNodes {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let map = session.fresh_map().await;
         let context = &session.context;
-        let reports = async {
-            if map.roster.leaving.is_empty() { ReportsByNode::new() } else { context.reports_by_node().await }
+        let layout = async {
+            let is_needed = !(map.roster.leaving.is_empty() && map.fleet.drains.is_empty());
+            if is_needed { Some(session.layout(&map).await) } else { None }
         };
-        let (disks, reports, throttles) = tokio::join!(context.disks(), reports, context.throttles(false));
-        let rows = rows(&map, &context.ring(), &disks, &reports, &throttles, |node| context.raft_role(node));
+        let (disks, layout, throttles) = tokio::join!(context.disks(), layout, context.throttles(false));
+        let rows =
+            rows(&map, &context.ring(), &disks, layout.as_ref(), &throttles, |node| context.raft_role(node));
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }
 }
@@ -77,7 +81,7 @@ fn rows(
     map: &PartitionMap,
     ring: &[RingRow],
     disks: &BTreeMap<NodeId, Vec<DiskReport>>,
-    reports: &ReportsByNode,
+    layout: Option<&Layout<'_>>,
     throttles: &BTreeMap<NodeId, ThrottleReport>,
     raft_role: impl Fn(NodeId) -> String,
 ) -> Vec<ResultRow> {
@@ -86,10 +90,10 @@ fn rows(
         .values()
         .chain(map.roster.joining.values().map(|node| &node.record))
         .map(|node| {
-            let membership = match map.nodes.contains_key(&node.id) {
-                true if map.is_leaving(node.id) => format!("leaving: {}", progress(map, node.id, reports)),
-                true => "member".to_owned(),
-                false => "joining".to_owned(),
+            let membership = match layout {
+                _ if !map.nodes.contains_key(&node.id) => "joining".to_owned(),
+                Some(layout) if map.is_leaving(node.id) => format!("leaving: {}", progress(layout, node.id)),
+                _ => "member".to_owned(),
             };
             let state = ring.iter().find(|r| r.node == node.id).map_or("unknown", |r| r.state.as_str());
             let (primaries, secondaries) = replica_counts(map, node.id);
@@ -113,6 +117,7 @@ fn rows(
                 throttles.get(&node.id).map(|report| report.shares.as_str()).into(),
                 promises(map, node.id, promised.get(&node.id).copied().unwrap_or_default()).into(),
                 throttles.get(&node.id).and_then(|report| report.condition.busy.as_deref()).into(),
+                layout.and_then(|layout| fleet::drain_state(map, layout, node.id)).into(),
             ]
         })
         .collect()

@@ -5,7 +5,8 @@ use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::Command;
+use quorate_fleet::Objection;
+use quorate_model::{Command, Term};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -53,6 +54,24 @@ impl AdminStatement for Switchover {
         {
             return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
                 .with_hint("SHOW NODES shows which nodes are."));
+        }
+        // Without drains and promises the nodes need not be asked.
+        let may_object = |node| {
+            map.drain_goal(node).is_some()
+                || map.databases.get(&database).is_some_and(|d| map.objective(d).get(Term::Cpu).is_some())
+        };
+        if let Some(node) =
+            to.filter(|node| may_object(*node) && !lookup::is_repeated(&map, self.key.as_ref()))
+        {
+            match session.layout(&map).await.primary_objection(database, node) {
+                Some((Objection::Drained, why)) => {
+                    return Err(AdminError::new("55000", why).with_hint("UNDRAIN NODE opens it again."));
+                }
+                Some((Objection::Promise, why)) => {
+                    session.warn(format!("{why}; a primary moves on when it can")).await
+                }
+                _ => {}
+            }
         }
         if let Some(record) = map.databases.get(&database) {
             // Without a target, any voter may become the primary.

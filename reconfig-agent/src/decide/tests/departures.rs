@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::decide::handover::{self, HandoverStep, ReportsByNode};
-use crate::decide::removal::{self, RemovalStep, last_safe_copy};
+use crate::decide::removal::last_safe_copy;
+use quorate_fleet::{Layout, Observations, next_commands};
+use quorate_model::{DrainGoal, FleetCommand};
 
 fn idle(nodes: u64) -> World {
     let mut world = World::new(nodes);
@@ -40,21 +42,11 @@ fn a_primary_goes_only_to_a_node_that_stays() {
 #[test]
 fn the_primary_of_a_leaving_node_is_switched_and_then_moved() {
     let mut world = idle(4);
-    let (leaver, database, now_ms) = (NodeId(1), world.id, world.now);
+    let leaver = NodeId(1);
     world.map.apply(Command::BeginRemoval(leaver)).unwrap();
     for _ in 0..2 {
-        let reports = reports(&mut world);
-        let command = match removal::next_step(
-            &world.map,
-            world.db(),
-            leaver,
-            &reports,
-            &reports.keys().copied().collect(),
-        ) {
-            RemovalStep::Switchover(to) => Command::BeginSwitchover { database, to: Some(to), now_ms },
-            RemovalStep::Move(to) => Command::BeginMove { database, from: leaver, to, now_ms },
-            RemovalStep::Wait(why) => panic!("{why}"),
-        };
+        let mut layout = Layout::of(&world.map, &Observations::all_well(&world.map));
+        let (_, command) = next_commands(&mut layout, world.now, |_| false).remove(0);
         world.map.apply(command).unwrap();
         world.run_until("whole", |w| w.db().operation.is_none() && w.is_whole());
         assert!(world.commit());
@@ -98,4 +90,20 @@ fn a_primary_without_a_follower_is_the_last_safe_copy() {
     world.lose_node(2);
     world.lose_node(3);
     assert_eq!([1, 2].map(|node| is_needed(&mut world, node)), [true, false]);
+}
+
+#[test]
+fn the_replica_of_a_node_that_restarts_is_waited_for_until_the_deadline() {
+    let mut world = idle(4);
+    let (node, until_ms) = (NodeId(3), world.now + 3 * world.timers.replace_after);
+    world
+        .map
+        .apply(Command::Fleet(FleetCommand::BeginDrain { node, goal: DrainGoal::Restart, until_ms }))
+        .unwrap();
+    world.lose_node(3);
+    world.run_for(2 * world.timers.replace_after);
+    assert!(world.db().replicas.len() == 3 && world.db().replicas_on(node).next().is_some());
+    assert!(world.commit());
+    world.run_until("replaced", |w| w.db().replicas_on(node).next().is_none() && w.is_whole());
+    assert!(world.now >= until_ms);
 }

@@ -118,7 +118,7 @@ fn a_new_copy_goes_where_there_is_room() {
         (vec![(4, DiskState::Full), (5, DiskState::NearlyFull)], 5),
     ] {
         let mut world = World::new(5);
-        world.disks = disks.into_iter().map(|(node, state)| (NodeId(node), state)).collect();
+        world.disks = disks.into_iter().map(|(node, state)| (NodeId(node), disk(state, 0))).collect();
         world.lose_node(3);
         world.run_until("whole", |w| w.is_whole() && !nodes(w).contains(&NodeId(3)));
         assert!(nodes(&world).contains(&NodeId(expected)), "{:?} with {:?}", nodes(&world), world.disks);
@@ -180,4 +180,20 @@ fn a_primary_whose_disk_fills_during_a_change_of_voters_is_replaced() {
     world.run_until("a voter is being added", |w| w.db().phase == Phase::Joint);
     world.run_until("open elsewhere", |w| w.db().phase == Phase::Stable && w.db().current.primary != first);
     assert!(world.commit());
+}
+
+fn disk(state: DiskState, used_percent: u64) -> quorate_model::DiskReport {
+    let (total_bytes, free_bytes) = (100 << 30, (100 - used_percent) << 30);
+    quorate_model::DiskReport { directory: String::new(), keeps: Vec::new(), total_bytes, free_bytes, state }
+}
+
+#[test]
+fn a_disk_beyond_its_limit_gets_a_copy_only_if_commits_wait_for_one() {
+    let mut world = World::new(4);
+    world.disks.insert(NodeId(4), disk(DiskState::Healthy, 81));
+    world.lose_node(3);
+    world.run_for(2 * world.timers.replace_after);
+    assert!(nodes(&world).contains(&NodeId(3)) && !nodes(&world).contains(&NodeId(4)));
+    world.lose_node(2);
+    world.run_until("a copy on n4", |w| nodes(w).contains(&NodeId(4)));
 }

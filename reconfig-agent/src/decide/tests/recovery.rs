@@ -120,6 +120,7 @@ fn a_suspected_node_that_answers_keeps_its_primary() {
     let mut world = World::new(4);
     let reports = world.reports();
     let view = ClusterView {
+        troubles: Default::default(),
         me: world.me,
         now_ms: world.now,
         unix_ms: world.now,

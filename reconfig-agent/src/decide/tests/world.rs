@@ -57,7 +57,7 @@ pub(super) struct World {
     /// Nodes without room even for a promise or a configuration file.
     pub unwritable: BTreeSet<NodeId>,
     /// The disk states that nodes report.
-    pub disks: BTreeMap<NodeId, DiskState>,
+    pub disks: BTreeMap<NodeId, quorate_model::DiskReport>,
     /// Nodes on which PostgreSQL does not start.
     pub broken: BTreeSet<NodeId>,
     /// The last reports of copies that failed or were impaired.
@@ -249,6 +249,7 @@ impl World {
 
     pub fn view<'a>(&'a self, reports: &'a BTreeMap<ReplicaId, LastReport>) -> ClusterView<'a> {
         ClusterView {
+            troubles: Default::default(),
             me: self.me,
             now_ms: self.now,
             unix_ms: self.now,
@@ -301,7 +302,12 @@ impl World {
             self.progress = TermProgress::new(term);
         }
         self.progress.enter(d.phase.name(), self.now);
-        let acts = { next(&self.view(&reports), &d, &self.progress) };
+        let view = self.view(&reports);
+        let scheduled = |act| match rebuilds::wants_copy(&act) {
+            true => rebuilds::schedule(&view, vec![&d], &BTreeMap::new()).pop().map(|(.., act)| act),
+            false => Some(act),
+        };
+        let acts: Vec<Decision> = next(&view, &d, &self.progress).into_iter().filter_map(scheduled).collect();
         let mut changed = false;
         for act in acts {
             match act {

@@ -1,0 +1,5 @@
+#![allow(clippy::unwrap_used)]
+
+mod cases;
+mod fleet;
+mod properties;

@@ -1,0 +1,52 @@
+//! What the statements about the fleet and its leader share: asking the nodes, and some words.
+
+use super::context::AdminContext;
+use super::error::AdminError;
+use super::timestamp::iso8601;
+use quorate_fleet::{Layout, Observations};
+use quorate_model::disk::replica_disk;
+use quorate_model::{DrainGoal, NodeId, PartitionMap, Release};
+use quorate_throttle::Resource;
+use std::collections::BTreeMap;
+
+pub const DISK_HINT: &str =
+    "Make room, add a node, or raise the limit with ALTER CLUSTER SET disk_limit_percent.";
+
+/// Asks all nodes at once.
+pub async fn observe(context: &dyn AdminContext, map: &PartitionMap) -> Observations {
+    let (reports, disks, throttles) =
+        tokio::join!(context.reports_by_node(), context.disks(), context.throttles(true));
+    let by_replica: BTreeMap<_, _> =
+        reports.values().flatten().map(|report| (report.replica, report)).collect();
+    // A node that is only slow to answer is not down, but its copies do not count as ready.
+    let nodes = context
+        .usable_nodes()
+        .into_iter()
+        .map(|node| (node, disks.get(&node).and_then(|all| replica_disk(all))));
+    let mut seen = Observations::gather(map, nodes, |replica| by_replica.get(&replica).copied());
+    for (id, throttle) in throttles.values().flat_map(|report| &report.databases) {
+        if let Some((database, used)) = seen.databases.get_mut(id).zip(throttle.used.get(&Resource::Cpu)) {
+            database.millicores = *used;
+        }
+    }
+    seen
+}
+
+pub fn require_release(map: &PartitionMap, statement: &str) -> Result<(), AdminError> {
+    if map.all_understand(Release::V0_6) {
+        return Ok(());
+    }
+    Err(AdminError::new("55000", format!("{statement} needs release 0.6 or later on every node"))
+        .with_hint("SHOW NODES lists the versions. Finish the upgrade first."))
+}
+
+/// For the column of `SHOW NODES`.
+pub fn drain_state(map: &PartitionMap, layout: &Layout<'_>, node: NodeId) -> Option<String> {
+    let drain = map.fleet.drains.get(&node)?;
+    let (goal, until) = (drain.goal.name(), iso8601(drain.until_ms));
+    Some(match layout.drain_progress(node, drain.goal) {
+        Some(progress) => format!("{goal} until {until}: {progress}"),
+        None if drain.goal == DrainGoal::Empty => "empty: done".to_owned(),
+        None => format!("{goal} until {until}: done"),
+    })
+}

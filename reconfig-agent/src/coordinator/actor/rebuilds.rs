@@ -1,0 +1,50 @@
+//! Proposes the new copies that [`rebuilds::schedule`] admits.
+
+use super::Actor;
+use crate::decide::{ClusterView, TroubleCache, rebuilds};
+use quorate_clock::unix_ms;
+use quorate_model::{DatabaseId, NodeId, PartitionMap};
+use std::collections::BTreeMap;
+
+/// Scheduling looks at every database, so it pauses for a millisecond for this many.
+const DATABASES_PER_MS: u64 = 30;
+
+#[derive(Default)]
+pub(super) struct RebuildQueue {
+    /// The databases whose last decision asked for a copy, with the version that it was made from.
+    pub wanting: BTreeMap<DatabaseId, u64>,
+    proposed: BTreeMap<DatabaseId, NodeId>,
+    due_ms: u64,
+}
+
+impl Actor {
+    pub(super) fn rebuild(&mut self, map: &PartitionMap, troubles: TroubleCache) {
+        let now_ms = self.now_ms();
+        if self.rebuilds.wanting.is_empty() || now_ms < self.rebuilds.due_ms {
+            return;
+        }
+        self.rebuilds.due_ms = now_ms + map.databases.len() as u64 / DATABASES_PER_MS;
+        self.rebuilds.proposed.retain(|database, _| self.proposing.contains_key(database));
+        self.rebuilds.wanting.retain(|id, version| {
+            !self.proposing.contains_key(id) && map.databases.get(id).is_some_and(|d| d.version == *version)
+        });
+        let wanting = self.rebuilds.wanting.keys().filter_map(|id| map.databases.get(id)).collect();
+        let view = ClusterView {
+            me: self.me,
+            now_ms,
+            unix_ms: unix_ms(),
+            leading_since_ms: self.leading_since_ms.unwrap_or(now_ms),
+            map,
+            down: &self.nodes.down,
+            disks: &self.nodes.disks,
+            reports: &self.reports.latest,
+            timers: &self.timers,
+            claims: &self.claims,
+            troubles,
+        };
+        for (database, node, decision) in rebuilds::schedule(&view, wanting, &self.rebuilds.proposed) {
+            self.rebuilds.proposed.insert(database.id, node);
+            self.dispatch(map, database, decision);
+        }
+    }
+}
