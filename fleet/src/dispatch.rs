@@ -33,13 +33,6 @@ pub fn next_commands(
             _ if map.is_leaving(id) => DrainGoal::Empty,
             None => continue,
             Some(drain) if drain.until_ms > now_ms => drain.goal,
-            // A node that was emptied in time stays drained.
-            Some(drain)
-                if drain.goal == DrainGoal::Empty
-                    && round.layout.drain_progress(id, drain.goal).is_none() =>
-            {
-                continue;
-            }
             Some(drain) => {
                 let end = FleetCommand::EndDrain { node: id, lapsed_ms: Some(drain.until_ms), now_ms };
                 commands.push((None, Command::Fleet(end)));

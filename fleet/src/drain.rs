@@ -1,8 +1,8 @@
 //! Whether a node can stop or be emptied, and the steps that take its databases off it.
 
 use crate::layout::{Layout, NodeState, Step};
-use crate::rules::Strictness;
-use quorate_model::{DatabaseId, DrainGoal, NodeId, StepAction, StepReason};
+use crate::rules::{Objection, Strictness};
+use quorate_model::{Database, DatabaseId, DrainGoal, NodeId, ReplicaState, StepAction, StepReason};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Databases that an obstacle names before it only counts the rest.
@@ -18,13 +18,19 @@ impl Layout<'_> {
         voters: &BTreeSet<NodeId>,
         answering: &BTreeSet<NodeId>,
     ) -> Vec<String> {
-        // A node that is only suspected may still be needed.
-        let Some(node) = self
-            .node(id)
-            .filter(|node| answering.contains(&id) || self.nodes[*node].state != NodeState::Down)
-        else {
-            return Vec::new();
-        };
+        let Some(node) = self.node(id) else { return Vec::new() };
+        // Others may still reach a node that seems down from here. The map knows where it counts.
+        if !answering.contains(&id) && self.nodes[node].state == NodeState::Down {
+            let counts = |database: &usize| {
+                let record = self.map.databases.get(&self.databases[*database].id);
+                record.is_some_and(|record| {
+                    record.replicas_on(id).any(|replica| record.current.contains(replica))
+                })
+            };
+            return self.grouped(
+                self.held(node).filter(counts).filter_map(|d| Some((self.why_needed(d, node)?, d))),
+            );
+        }
         let mut obstacles = Vec::from_iter(self.map.restart_conflict(id));
         let stays = |voter: &&NodeId| {
             answering.contains(*voter)
@@ -106,7 +112,14 @@ impl Layout<'_> {
         let Some(node) = self.node(id) else { return Vec::new() };
         let mut trial = self.clone();
         trial.nodes[node].state = NodeState::Drained;
-        let mut reasons = Vec::new();
+        let is_kept = |record: &&Database| {
+            let mut here = record.replicas.values().filter(|replica| replica.node == id);
+            goal == DrainGoal::Empty && here.any(|replica| replica.state == ReplicaState::Quarantined)
+        };
+        let quarantined =
+            self.map.databases.values().filter(is_kept).filter_map(|record| self.database(record.id));
+        let why = "a quarantined replica is there, until DROP REPLICA deletes it";
+        let mut reasons: Vec<_> = quarantined.map(|database| (why.to_owned(), database)).collect();
         for database in trial.left_on(node, goal) {
             while trial.is_left_on(database, node, goal) {
                 match trial.evacuation(database, node, goal, |_| true) {
@@ -168,7 +181,14 @@ impl Layout<'_> {
         if goal == DrainGoal::Empty {
             place()?;
         }
-        let to = self.best_successor(entry).ok_or_else(|| {
+        // A removal has no deadline, so it overbooks a node as a failover would. That is mended later.
+        let overbooked = || {
+            let is_leaving = self.nodes[from].state == NodeState::Leaving;
+            kept.iter()
+                .copied()
+                .find(|node| is_leaving && self.swap_objection(entry, *node) == Some(Objection::Promise))
+        };
+        let to = self.best_successor(entry).or_else(overbooked).ok_or_else(|| {
             let objections = kept.iter().filter_map(|node| Some((*node, self.swap_objection(entry, *node)?)));
             let why = self.summary(entry, objections).unwrap_or_else(|| "it has none".to_owned());
             format!("no secondary can become its primary: {why}")

@@ -132,7 +132,7 @@ fn log_line(map: &PartitionMap, command: &Command) -> String {
     let name = |id: &DatabaseId| map.databases.get(id).map_or_else(|| id.to_string(), |d| map.full_name(d));
     match command {
         Command::Fleet(FleetCommand::EndDrain { node, .. }) => {
-            format!("the drain of {} has lapsed", map.name_of(*node))
+            format!("the drain of {} has reached its deadline", map.name_of(*node))
         }
         Command::Fleet(FleetCommand::SkipStep(step)) => {
             format!("a step of {} no longer fits", name(&step.database))

@@ -99,7 +99,7 @@ impl Planner<'_, '_> {
     fn separate(&mut self, reason: StepReason) {
         let open = self.layout.open_domains(reason);
         for database in 0..self.layout.databases.len() {
-            if self.may_move(database) && !self.layout.databases[database].is_resting {
+            if self.may_move(database) {
                 while self.take(self.layout.separate(database, reason, &open)) {}
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! Both are in the map, so that a new leader continues where the last one stopped.
 
-use crate::{DatabaseId, NodeId, PartitionMap};
+use crate::{DatabaseId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub struct Fleet {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     pub goal: DrainGoal,
-    /// Unix milliseconds. The drain lapses then, unless it has emptied its node.
+    /// Unix milliseconds. The drain lapses then, unless it has emptied its node: that makes this `u64::MAX`.
     pub until_ms: u64,
     /// The databases whose primary was on the node when the drain began.
     pub primaries: Vec<DatabaseId>,
@@ -80,13 +80,15 @@ pub enum StepReason {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FleetCommand {
-    /// Also changes the goal or the deadline of a drain. Refused if another drain for a restart is in the way.
+    /// Also changes the goal or the deadline of a drain. One for a restart is refused if another is in the way, or is not
+    /// among those that it was `checked_beside`.
     BeginDrain {
         node: NodeId,
         goal: DrainGoal,
         until_ms: u64,
+        checked_beside: Vec<NodeId>,
     },
-    /// With `lapsed_ms`, only a drain with that deadline ends. Otherwise the node's primaries are planned back.
+    /// With `lapsed_ms`, only a drain with that deadline ends. The node's primaries are planned back.
     EndDrain {
         node: NodeId,
         lapsed_ms: Option<u64>,
@@ -108,15 +110,4 @@ pub enum FleetCommand {
         step: PlanStep,
         now_ms: u64,
     },
-}
-
-impl PartitionMap {
-    pub fn drain_goal(&self, node: NodeId) -> Option<DrainGoal> {
-        self.fleet.drains.get(&node).map(|drain| drain.goal)
-    }
-
-    /// Whether the node was drained for a restart and its deadline has not passed.
-    pub fn is_waited_for(&self, node: NodeId, unix_ms: u64) -> bool {
-        self.fleet.drains.get(&node).is_some_and(|d| d.goal == DrainGoal::Restart && unix_ms < d.until_ms)
-    }
 }

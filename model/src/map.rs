@@ -3,8 +3,8 @@
 
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::{
-    ClusterId, Database, DatabaseId, DatabaseTable, Event, Facts, Fleet, NodeId, NodeRecord, Objectives,
-    Operation, OperationId, Release, Roster, Server, ServerId,
+    ClusterId, Database, DatabaseId, DatabaseTable, DrainGoal, Event, Facts, Fleet, NodeId, NodeRecord,
+    Objectives, Operation, OperationId, Release, Roster, Server, ServerId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -118,6 +118,15 @@ impl PartitionMap {
 
     pub fn is_leaving(&self, node: NodeId) -> bool {
         self.roster.leaving.contains(&node)
+    }
+
+    pub fn drain_goal(&self, node: NodeId) -> Option<DrainGoal> {
+        self.fleet.drains.get(&node).map(|drain| drain.goal)
+    }
+
+    /// Whether the node was drained for a restart and its deadline has not passed.
+    pub fn is_waited_for(&self, node: NodeId, unix_ms: u64) -> bool {
+        self.fleet.drains.get(&node).is_some_and(|d| d.goal == DrainGoal::Restart && unix_ms < d.until_ms)
     }
 
     /// Whether a leaving node holds no replica any more.

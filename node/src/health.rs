@@ -29,6 +29,8 @@ pub enum Readiness {
     Serving,
     /// No majority is reachable.
     CutOff(Option<String>),
+    /// It serves, but is about to stop.
+    Drained,
     /// It hands its primaries over, or stops its instances.
     Stopping,
 }
@@ -47,6 +49,9 @@ impl Readiness {
                 "cut off: {}; hint: start the missing nodes; if they run, look at SHOW RING here and on another node",
                 shortfall.as_deref().unwrap_or("the majority of nodes does not confirm the partition map")
             )),
+            Readiness::Drained => Some(
+                "drained: it serves, but new clients should go elsewhere until it is undrained".to_owned(),
+            ),
             Readiness::Stopping => Some("stopping".to_owned()),
         }
     }
@@ -102,7 +107,11 @@ pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readin
         let unconfirmed = confirmed.elapsed();
         let attendance =
             if unconfirmed < CUT_OFF_AFTER { Attendance::default() } else { context.attendance().await };
-        publish(readiness, decide_readiness(unconfirmed, &attendance));
+        let now = match decide_readiness(unconfirmed, &attendance) {
+            Readiness::Serving if context.map().drain_goal(context.node()).is_some() => Readiness::Drained,
+            now => now,
+        };
+        publish(readiness, now);
     }
 }
 
@@ -113,7 +122,7 @@ fn publish(readiness: &watch::Sender<Readiness>, now: Readiness) {
     }
     match now.reason(None) {
         Some(reason) => tracing::warn!("{reason}"),
-        None => tracing::info!("this node is not cut off any more"),
+        None => tracing::info!("this node is ready for clients again"),
     }
     readiness.send_replace(now);
 }

@@ -51,7 +51,7 @@ pub async fn serve(listener: TcpListener, health: HealthPage, stop: Cancellation
 
 async fn index(State(health): State<HealthPage>) -> String {
     format!(
-        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off or busy) 503 and why; with warnings of its disks and certificate\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
+        "Quorate {} on node {}\n\n/healthz  200 while this node serves, else (it starts, stops, is cut off, drained or busy) 503 and why; with warnings of its disks and certificate\n/livez    200 while the daemon answers\n/metrics  for Prometheus\n",
         crate::VERSION,
         health.node
     )
@@ -63,7 +63,9 @@ async fn healthz(State(health): State<HealthPage>) -> Response {
     let Condition { busy, short_of_space } = health.condition.borrow().clone();
     let busy =
         busy.map(|why| format!("busy: {why}; hint: SHOW THROTTLE tells who is throttled; it ends by itself"));
-    let word = if unready.is_some() {
+    let word = if *health.readiness.borrow() == Readiness::Drained {
+        "drained"
+    } else if unready.is_some() {
         "unavailable"
     } else if busy.is_some() {
         "busy"

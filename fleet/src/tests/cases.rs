@@ -235,6 +235,10 @@ fn a_node_is_emptied_and_stays_so_unless_its_copies_have_no_place() {
     fleet.drain(1, DrainGoal::Empty, 60).unwrap();
     fleet.run(&mut keeper, 100);
     assert_eq!((fleet.count(1), fleet.map.drain_goal(NodeId(1))), ((0, 0), Some(DrainGoal::Empty)));
+    // As when commits wait for a copy and no other node can take it.
+    fleet.create_on("a", nodes([3, 5, 1]), GB, 0);
+    fleet.run(&mut keeper, 5);
+    assert_eq!((fleet.count(1), fleet.map.drain_goal(NodeId(1))), ((0, 0), Some(DrainGoal::Empty)));
 
     let mut fleet = TestFleet::of(&[1, 2, 3, 3]);
     (0..3).for_each(|_| _ = fleet.create_on("a", nodes([1, 2, 3]), 20 * GB, 0));
@@ -262,4 +266,55 @@ fn rebuilds_keep_the_budget_of_both_ends() {
         assert!(begun.iter().filter(|(from, _)| *from == node).count() <= 2);
         assert!(begun.iter().filter(|(_, to)| *to == node).count() <= 2);
     }
+}
+
+#[test]
+fn primaries_return_home_when_the_next_drain_follows_at_once() {
+    let (mut fleet, mut keeper) = (eight(), FleetKeeper::default());
+    let primaries =
+        |fleet: &TestFleet| Vec::from_iter(fleet.map.databases.values().map(Database::primary_node));
+    let before = primaries(&fleet);
+    for node in 1..=8 {
+        fleet.drain(node, DrainGoal::Restart, 100).unwrap();
+        fleet.run(&mut keeper, 10);
+        fleet.undrain(node);
+    }
+    fleet.run(&mut keeper, 10);
+    assert!(primaries(&fleet) == before && fleet.map.fleet.resting.is_empty());
+}
+
+#[test]
+fn a_drain_is_refused_if_another_began_after_its_check() {
+    let mut fleet = TestFleet::of(&[]);
+    (1..=2).for_each(|fault| _ = fleet.add_node(fault, 1, GB));
+    fleet.drain(1, DrainGoal::Restart, 100).unwrap();
+    assert_eq!(fleet.drain(2, DrainGoal::Restart, 100).unwrap_err().to_string(), "n1 was drained meanwhile");
+    let (goal, checked_beside) = (DrainGoal::Restart, vec![NodeId(1)]);
+    fleet.apply(Command::Fleet(FleetCommand::BeginDrain {
+        node: NodeId(2),
+        goal,
+        until_ms: 1,
+        checked_beside,
+    }));
+}
+
+#[test]
+fn a_removal_ends_even_if_no_secondary_can_promise_the_primary() {
+    let mut fleet = TestFleet::of(&[1, 2, 3, 1]);
+    for placement in [[1, 2, 3], [2, 3, 1], [3, 1, 2]] {
+        let database = fleet.create_on("a", nodes(placement), GB, 0);
+        fleet.promise(database, 2_000);
+    }
+    assert!(fleet.layout().drain_obstacles(NodeId(1), DrainGoal::Empty)[0].contains("cannot promise"));
+    fleet.apply(Command::BeginRemoval(NodeId(1)));
+    fleet.run(&mut FleetKeeper::default(), 20);
+    assert!(fleet.map.is_vacated(NodeId(1)));
+}
+
+#[test]
+fn a_node_that_only_seems_down_cannot_stop_while_it_is_needed() {
+    let mut fleet = TestFleet::of(&[1, 2, 3]);
+    fleet.create(1);
+    fleet.down.extend([NodeId(2), NodeId(3)]);
+    assert_eq!(fleet.layout().stop_obstacles(NodeId(2), &BTreeSet::new(), &fleet.up()).len(), 1);
 }

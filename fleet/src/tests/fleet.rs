@@ -224,7 +224,12 @@ impl TestFleet {
 
     pub fn drain(&mut self, node: u64, goal: DrainGoal, seconds: u64) -> Result<CommandResult, CommandError> {
         let until_ms = self.keeper_ms + 1_000 * seconds;
-        self.map.apply(Command::Fleet(FleetCommand::BeginDrain { node: NodeId(node), goal, until_ms }))
+        self.map.apply(Command::Fleet(FleetCommand::BeginDrain {
+            node: NodeId(node),
+            goal,
+            until_ms,
+            checked_beside: Vec::new(),
+        }))
     }
 
     pub fn undrain(&mut self, node: u64) {

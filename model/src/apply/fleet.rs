@@ -2,16 +2,19 @@
 
 use crate::fleet::MAX_PLAN_STEPS;
 use crate::{
-    CommandError, CommandResult, DatabaseId, Drain, DrainGoal, FleetCommand, NodeId, OperationId,
-    OperationKind, PartitionMap, PlanStep, StepAction, StepReason,
+    CommandError, CommandResult, Database, DatabaseId, Drain, DrainGoal, FleetCommand, NodeId, OperationId,
+    OperationKind, PartitionMap, PlanStep, ReplicaState, StepAction, StepReason,
 };
+use std::collections::BTreeMap;
 
 type Applied = Result<CommandResult, CommandError>;
 
 impl PartitionMap {
     pub(super) fn apply_fleet(&mut self, command: FleetCommand) -> Applied {
         match command {
-            FleetCommand::BeginDrain { node, goal, until_ms } => self.begin_drain(node, goal, until_ms)?,
+            FleetCommand::BeginDrain { node, goal, until_ms, checked_beside } => {
+                self.begin_drain(node, goal, until_ms, &checked_beside)?;
+            }
             FleetCommand::EndDrain { node, lapsed_ms, now_ms } => self.end_drain(node, lapsed_ms, now_ms)?,
             FleetCommand::BeginPlan(_) if !self.fleet.plan.is_empty() => {
                 let pending = self.fleet.plan.len();
@@ -27,7 +30,9 @@ impl PartitionMap {
                 let begun = self.begin_step(step, now_ms)?;
                 self.fleet.plan.remove(position);
                 self.fleet.resting.retain(|_, until_ms| *until_ms > now_ms);
-                self.fleet.resting.insert(step.database, rest_until_ms);
+                if step.reason != StepReason::Undrain {
+                    self.fleet.resting.insert(step.database, rest_until_ms);
+                }
                 return Ok(begun);
             }
             FleetCommand::SkipStep(step) => {
@@ -70,14 +75,20 @@ impl PartitionMap {
             if domain(other) != domain(node) {
                 return Some(format!("{drained}, and is in another update domain"));
             }
-            let mut databases = self.databases.values();
+            let mut databases = self.databases.on_node(node);
             let shared =
                 databases.find(|d| [node, other].iter().all(|n| d.replicas_on(*n).next().is_some()))?;
             Some(format!("{drained}, and has a copy of {} too", self.full_name(shared)))
         })
     }
 
-    fn begin_drain(&mut self, node: NodeId, goal: DrainGoal, until_ms: u64) -> Result<(), CommandError> {
+    fn begin_drain(
+        &mut self,
+        node: NodeId,
+        goal: DrainGoal,
+        until_ms: u64,
+        checked_beside: &[NodeId],
+    ) -> Result<(), CommandError> {
         if !self.nodes.contains_key(&node) {
             return Err(CommandError::NoSuchNode(node.to_string()));
         }
@@ -85,20 +96,32 @@ impl PartitionMap {
             return Err(CommandError::WrongPhase(format!("{} is being removed", self.name_of(node))));
         }
         // Two orders may have been checked at the same time.
-        if let Some(conflict) = self.restart_conflict(node).filter(|_| goal == DrainGoal::Restart) {
+        let is_unchecked = |other: &&NodeId| {
+            **other != node
+                && self.drain_goal(**other) == Some(DrainGoal::Restart)
+                && !checked_beside.contains(other)
+        };
+        let unchecked = self.fleet.drains.keys().find(is_unchecked);
+        let unchecked = unchecked.map(|other| format!("{} was drained meanwhile", self.name_of(*other)));
+        if let Some(conflict) =
+            self.restart_conflict(node).or(unchecked).filter(|_| goal == DrainGoal::Restart)
+        {
             return Err(CommandError::Unsafe(conflict));
         }
         let primaries = match self.fleet.drains.remove(&node) {
             Some(earlier) => earlier.primaries,
             None => {
-                // Primaries that are still on their way back from the last drain belong here too.
-                let returning =
-                    self.fleet.plan.iter().filter(|s| s.to == node && s.reason == StepReason::Undrain);
-                let here = self.databases.values().filter(|d| d.primary_node() == Some(node));
-                here.map(|d| d.id).chain(returning.map(|step| step.database)).collect()
+                // A primary that is still on its way back from a drain belongs where it is going.
+                let returning = self.fleet.plan.iter().filter(|step| step.reason == StepReason::Undrain);
+                let homes: BTreeMap<DatabaseId, NodeId> =
+                    returning.map(|step| (step.database, step.to)).collect();
+                let is_home = |d: &&Database| homes.get(&d.id).copied().or(d.primary_node()) == Some(node);
+                self.databases.on_node(node).filter(is_home).map(|database| database.id).collect()
             }
         };
-        self.fleet.plan.retain(|step| step.to != node && step.from != node);
+        self.fleet
+            .plan
+            .retain(|step| step.to != node && (step.from != node || step.reason == StepReason::Undrain));
         self.fleet.drains.insert(node, Drain { goal, until_ms, primaries });
         Ok(())
     }
@@ -107,6 +130,16 @@ impl PartitionMap {
         let Drain { goal, until_ms, primaries } = self.drain(node)?.clone();
         if lapsed_ms.is_some_and(|lapsed_ms| lapsed_ms != until_ms) {
             return Err(CommandError::WrongPhase("the drain has another deadline now".to_owned()));
+        }
+        let held =
+            self.databases.on_node(node).filter(|database| database.replicas_on(node).next().is_some());
+        let held: Vec<DatabaseId> = held.map(|database| database.id).collect();
+        if lapsed_ms.is_some() && goal == DrainGoal::Empty && held.is_empty() {
+            self.fleet.drains.insert(node, Drain { goal, until_ms: u64::MAX, primaries: Vec::new() });
+            return Ok(());
+        }
+        if lapsed_ms.is_none() && goal == DrainGoal::Restart {
+            held.into_iter().for_each(|database| self.restart_replacement_timer(database, node, now_ms));
         }
         self.fleet.drains.remove(&node);
         for operation in self.operations_off(node, goal) {
@@ -118,6 +151,17 @@ impl PartitionMap {
             primaries.iter().filter_map(|id| self.step_back(*id, node)).take(room).collect();
         self.fleet.plan.extend(back);
         Ok(())
+    }
+
+    /// A replica that is still starting when its drain ends gets the usual time.
+    fn restart_replacement_timer(&mut self, id: DatabaseId, node: NodeId, now_ms: u64) {
+        let Some(mut database) = self.databases.get(&id).cloned() else { return };
+        let mut here = database.replicas.values_mut().filter(|replica| replica.node == node);
+        if let Some(replica) = here.find(|replica| matches!(replica.state, ReplicaState::Down { .. })) {
+            replica.state = ReplicaState::Down { since_ms: now_ms };
+            database.version += 1;
+            self.databases.insert(id, database);
+        }
     }
 
     /// The running operations that do what the drain asked for.

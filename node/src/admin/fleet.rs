@@ -19,10 +19,10 @@ pub async fn observe(context: &dyn AdminContext, map: &PartitionMap) -> Observat
     let by_replica: BTreeMap<_, _> =
         reports.values().flatten().map(|report| (report.replica, report)).collect();
     // A node that is only slow to answer is not down, but its copies do not count as ready.
-    let nodes = context
-        .usable_nodes()
-        .into_iter()
-        .map(|node| (node, disks.get(&node).and_then(|all| replica_disk(all))));
+    let mut up = context.usable_nodes();
+    // One that only the ring cannot reach can still be emptied.
+    up.extend(reports.keys().filter(|node| map.is_leaving(**node) || map.drain_goal(**node).is_some()));
+    let nodes = up.into_iter().map(|node| (node, disks.get(&node).and_then(|all| replica_disk(all))));
     let mut seen = Observations::gather(map, nodes, |replica| by_replica.get(&replica).copied());
     for (id, throttle) in throttles.values().flat_map(|report| &report.databases) {
         if let Some((database, used)) = seen.databases.get_mut(id).zip(throttle.used.get(&Resource::Cpu)) {
@@ -45,6 +45,7 @@ pub fn drain_state(map: &PartitionMap, layout: &Layout<'_>, node: NodeId) -> Opt
     let drain = map.fleet.drains.get(&node)?;
     let (goal, until) = (drain.goal.name(), iso8601(drain.until_ms));
     Some(match layout.drain_progress(node, drain.goal) {
+        Some(progress) if drain.until_ms == u64::MAX => format!("{goal}: {progress}"),
         Some(progress) => format!("{goal} until {until}: {progress}"),
         None if drain.goal == DrainGoal::Empty => "empty: done".to_owned(),
         None => format!("{goal} until {until}: done"),

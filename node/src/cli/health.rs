@@ -36,7 +36,8 @@ pub async fn run(args: HealthArgs) -> anyhow::Result<()> {
     for warning in body["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         say(&format!("warning: {warning}"));
     }
-    if is_ok { Ok(()) } else { Err(exit::with(exit::NO_MAJORITY, "")) }
+    // Scripts wait for a restarted node before they undrain it.
+    if is_ok || body["status"] == "drained" { Ok(()) } else { Err(exit::with(exit::NO_MAJORITY, "")) }
 }
 
 /// A probe must not restart a healthy daemon because its file is being edited, so a single valid line suffices.

@@ -29,10 +29,10 @@ pub(super) fn is_abandoned(view: &ClusterView<'_>, database: &Database, replica:
         && lost(view, database, replica)
 }
 
-/// Whether a replica is away with a node that was drained for a restart.
+/// Whether a replica is on a node that was drained for a restart, and commits go on without it.
 fn is_waited_for(view: &ClusterView<'_>, database: &Database, replica: ReplicaId) -> bool {
     database.node_of(replica).is_some_and(|node| view.map.is_waited_for(node, view.unix_ms))
-        && is_down(view, database, replica)
+        && !database.current.voters.iter().all(|r| lost(view, database, *r))
 }
 
 /// Whether a replica's data is unusable, or it has been unavailable for longer than a reboot takes.
@@ -49,12 +49,12 @@ pub(super) fn needs_replacement(view: &ClusterView<'_>, database: &Database, rep
     match run {
         Some(RunState::Failed(_)) => return true,
         _ if is_abandoned(view, database, replica) => return true,
-        _ if is_waited_for(view, database, replica) => return false,
         Some(RunState::Divergent) if !rewind::can_be_rewound(view, database, replica) => return true,
         // Commits are blocked, so there is no time to wait for an operator to free disk space.
         Some(RunState::Impaired(_)) if database.current.voters.iter().all(|r| lost(view, database, *r)) => {
             return lost(view, database, replica);
         }
+        _ if is_waited_for(view, database, replica) => return false,
         _ => {}
     }
     match database.replicas.get(&replica).map(|r| r.state) {

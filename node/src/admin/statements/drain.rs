@@ -132,7 +132,9 @@ impl AdminStatement for DrainNode {
         if !is_repeated || self.deadline.is_some() {
             let default = if self.goal == DrainGoal::Restart { HOUR } else { 24 * HOUR };
             let until_ms = session.context.now_ms() + self.deadline.unwrap_or(default).as_millis() as u64;
-            let command = Command::Fleet(FleetCommand::BeginDrain { node, goal: self.goal, until_ms });
+            let checked_beside = map.fleet.drains.keys().copied().collect();
+            let command =
+                Command::Fleet(FleetCommand::BeginDrain { node, goal: self.goal, until_ms, checked_beside });
             session.propose(&format!("drain node {name}: {}", self.goal.name()), command).await?;
         }
         let sentence = match self.waits {
@@ -171,18 +173,19 @@ impl DrainNode {
     }
 
     async fn wait(&self, session: &StatementContext, node: NodeId) -> Result<String, AdminError> {
-        let (name, mut told, mut until_ms) = (&self.name, String::new(), u64::MAX);
+        let (name, mut told, mut until_ms) = (&self.name, String::new(), 0);
         loop {
             // The map may be without a leader for a moment, and the drain goes on then.
-            let map = if until_ms == u64::MAX { session.current_map().await? } else { session.context.map() };
+            let map = if told.is_empty() { session.current_map().await? } else { session.context.map() };
             match map.fleet.drains.get(&node).filter(|drain| drain.goal == self.goal) {
                 Some(drain) => until_ms = drain.until_ms,
-                None if session.context.now_ms() < until_ms => {
+                None if told.is_empty() || session.context.now_ms() < until_ms => {
                     return Err(AdminError::new("57014", format!("the drain of {name} was cancelled")));
                 }
                 None => until_ms = 0,
             }
-            if until_ms == 0 || session.context.now_ms() > until_ms + 10_000 && !told.is_empty() {
+            if until_ms == 0 || session.context.now_ms() > until_ms.saturating_add(10_000) && !told.is_empty()
+            {
                 let message = format!("the drain of {name} did not end before its deadline: {told}");
                 return Err(AdminError::new("57014", message)
                     .with_hint("It is taken back. Repeat it with a later DEADLINE."));

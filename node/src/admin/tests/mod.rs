@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod fake;
+mod fleet;
 mod majors;
 mod membership;
 mod objectives;

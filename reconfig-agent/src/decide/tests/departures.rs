@@ -92,18 +92,50 @@ fn a_primary_without_a_follower_is_the_last_safe_copy() {
     assert_eq!([1, 2].map(|node| is_needed(&mut world, node)), [true, false]);
 }
 
-#[test]
-fn the_replica_of_a_node_that_restarts_is_waited_for_until_the_deadline() {
+/// Node 3 is drained, and has been away for twice the usual delay.
+fn restarting() -> (World, u64) {
     let mut world = idle(4);
-    let (node, until_ms) = (NodeId(3), world.now + 3 * world.timers.replace_after);
-    world
-        .map
-        .apply(Command::Fleet(FleetCommand::BeginDrain { node, goal: DrainGoal::Restart, until_ms }))
-        .unwrap();
+    let until_ms = world.now + 5 * world.timers.replace_after;
+    let drain = FleetCommand::BeginDrain {
+        node: NodeId(3),
+        goal: DrainGoal::Restart,
+        until_ms,
+        checked_beside: Vec::new(),
+    };
+    world.map.apply(Command::Fleet(drain)).unwrap();
     world.lose_node(3);
     world.run_for(2 * world.timers.replace_after);
-    assert!(world.db().replicas.len() == 3 && world.db().replicas_on(node).next().is_some());
-    assert!(world.commit());
-    world.run_until("replaced", |w| w.db().replicas_on(node).next().is_none() && w.is_whole());
+    (world, until_ms)
+}
+
+fn is_untouched(world: &World) -> bool {
+    world.db().replicas.len() == 3 && world.db().replicas_on(NodeId(3)).next().is_some()
+}
+
+#[test]
+fn the_replica_of_a_node_that_restarts_is_waited_for_until_the_deadline() {
+    let (mut world, until_ms) = restarting();
+    assert!(is_untouched(&world) && world.commit());
+    world.run_until("replaced", |w| w.db().replicas_on(NodeId(3)).next().is_none() && w.is_whole());
     assert!(world.now >= until_ms);
+}
+
+#[test]
+fn a_replica_that_is_slow_to_start_after_a_long_restart_is_kept() {
+    let (mut world, _) = restarting();
+    world.down.clear();
+    world.run_for(world.timers.replace_after);
+    let end = FleetCommand::EndDrain { node: NodeId(3), lapsed_ms: None, now_ms: world.now };
+    world.map.apply(Command::Fleet(end)).unwrap();
+    world.run_for(world.timers.replace_after / 2);
+    assert!(is_untouched(&world) && !world.is_whole());
+}
+
+#[test]
+fn a_drained_replica_is_not_waited_for_while_commits_wait() {
+    let (mut world, until_ms) = restarting();
+    world.map.nodes.get_mut(&NodeId(4)).unwrap().fault_domain = "fd3".to_owned();
+    world.lose_node(2);
+    world.run_until("a copy on n4", |w| w.db().replicas_on(NodeId(4)).next().is_some());
+    assert!(world.now < until_ms);
 }
