@@ -1,5 +1,6 @@
 //! The commands of the partition map, their results and their errors.
 
+use crate::availability::AvailabilityCommand;
 use crate::roster::{Applicant, Fingerprint, TokenRecord};
 use crate::{
     ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, FleetCommand, HistoryEntry, NodeId,
@@ -166,6 +167,7 @@ pub enum Command {
     DropTier(String),
     /// Since 0.6, like the commands below.
     Fleet(FleetCommand),
+    Availability(AvailabilityCommand),
 }
 
 /// A change of one database's record, compare-and-set on its version.

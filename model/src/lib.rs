@@ -8,6 +8,7 @@
 
 pub mod allow;
 mod apply;
+pub mod availability;
 pub mod capacity;
 pub mod command;
 pub mod configuration;

@@ -1,6 +1,7 @@
 //! The partition map: the replicated record of nodes, servers, databases, operations and events. Only
 //! [`PartitionMap::apply`] changes it.
 
+use crate::availability::Availability;
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::{
     ClusterId, Database, DatabaseId, DatabaseTable, DrainGoal, Event, Facts, Fleet, NodeId, NodeRecord,
@@ -60,6 +61,8 @@ pub struct PartitionMap {
     /// Since 0.6, likewise.
     #[serde(skip)]
     pub fleet: Fleet,
+    #[serde(skip)]
+    pub availability: Availability,
 }
 
 impl PartitionMap {

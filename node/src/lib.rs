@@ -7,6 +7,7 @@ pub mod address;
 pub mod admin;
 pub mod app;
 pub mod attendance;
+mod availability;
 pub mod cli;
 pub mod config;
 pub mod demo;

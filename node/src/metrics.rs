@@ -4,6 +4,7 @@
 //! Only the new primary's node counts a reconfiguration, so a sum over nodes counts it once.
 
 use crate::admin::AdminContext;
+use crate::availability::gauges::AvailabilityGauges;
 use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use quorate_model::{Event, EventKind, NodeId, PartitionMap, RunState};
@@ -77,6 +78,7 @@ pub fn record_certificate_end(unix_s: u64) {
 pub async fn follow(context: Arc<dyn AdminContext>, stop: CancellationToken) {
     let me = context.node();
     let mut map = context.map_watch();
+    let mut availability = AvailabilityGauges::default();
     let mut seen = map.borrow_and_update().last_event;
     let mut observing = tokio::time::interval(OBSERVE);
     observing.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -94,6 +96,7 @@ pub async fn follow(context: Arc<dyn AdminContext>, stop: CancellationToken) {
         seen = now.last_event;
         if tick {
             observe(&now, context.as_ref(), me);
+            availability.observe(&now, context.now_ms());
         }
     }
 }

@@ -63,8 +63,8 @@ impl MapState {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
         let map = &self.map;
         let beside = (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts);
-        if map.fleet != Fleet::default() {
-            let all = (self, beside, &map.roster, &map.objectives, &map.fleet);
+        if map.fleet != Fleet::default() || map.availability.is_measured() {
+            let all = (self, beside, &map.roster, &map.objectives, &map.fleet, &map.availability);
             return postcard::to_extend(&all, vec![FORMAT_WITH_FLEET]);
         }
         if map.objectives != Objectives::default() {
@@ -103,7 +103,7 @@ impl MapState {
                 } else if format == FORMAT_WITH_OBJECTIVES {
                     (map.roster, map.objectives) = postcard::from_bytes(rest).map_err(|e| e.to_string())?;
                 } else if format == FORMAT_WITH_FLEET {
-                    (map.roster, map.objectives, map.fleet) =
+                    (map.roster, map.objectives, map.fleet, map.availability) =
                         postcard::from_bytes(rest).map_err(|e| e.to_string())?;
                 }
                 (map.cluster, map.cluster_settings, map.node_facts, map.database_facts) = beside;
@@ -179,8 +179,12 @@ mod tests {
         assert_eq!(state.encode().unwrap()[0], 5);
         Arc::make_mut(&mut state.map).objectives.tiers.insert("gold".to_owned(), facts("tier"));
         assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
-        // Release 0.5 reads it as long as nothing was drained or planned.
+        // Release 0.5 reads it as long as nothing was drained, planned or measured.
         assert_eq!(state.encode().unwrap()[0], 6);
+        let mut measuring = state.clone();
+        let begin = quorate_model::availability::AvailabilityCommand::Begin { now_ms: 1 };
+        Arc::make_mut(&mut measuring.map).apply(Command::Availability(begin)).unwrap();
+        assert_eq!(MapState::decode(&measuring.encode().unwrap()).unwrap(), measuring);
         Arc::make_mut(&mut state.map).fleet.resting.insert(quorate_model::DatabaseId(2), 1);
         assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
         assert!(MapState::decode(&[9, 0]).is_err());

@@ -18,11 +18,20 @@ pub enum Service {
     Admin = 5,
     /// Whom a node throttles, and what its replicas use. Since 0.5.
     Throttle = 6,
+    /// Interruptions, for the map's leader to record. Since 0.6.
+    Availability = 7,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 6] =
-        [Service::Raft, Service::Map, Service::Agent, Service::Proxy, Service::Admin, Service::Throttle];
+    pub(crate) const ALL: [Service; 7] = [
+        Service::Raft,
+        Service::Map,
+        Service::Agent,
+        Service::Proxy,
+        Service::Admin,
+        Service::Throttle,
+        Service::Availability,
+    ];
 
     pub(crate) fn from_wire(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|s| *s as u8 == number)

@@ -7,6 +7,7 @@
 
 mod admin;
 mod alter_cluster;
+mod availability;
 mod certificates;
 mod cold_start;
 mod commit;

@@ -127,6 +127,7 @@ impl PartitionMap {
     pub(super) fn remove_database(&mut self, id: DatabaseId) {
         self.databases.remove(&id);
         self.database_facts.remove(&id);
+        self.availability.forget_database(id);
     }
 }
 

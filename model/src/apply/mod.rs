@@ -1,5 +1,6 @@
 //! The only code that changes the partition map. It is deterministic, so all Raft replicas compute the same map.
 
+mod availability;
 mod databases;
 mod facts;
 mod fleet;
@@ -93,6 +94,7 @@ impl PartitionMap {
             Command::CreateTier { name, values } => self.create_tier(name, values),
             Command::DropTier(name) => self.drop_tier(&name),
             Command::Fleet(command) => self.apply_fleet(command),
+            Command::Availability(command) => Ok(self.apply_availability(command)),
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);
@@ -103,6 +105,7 @@ impl PartitionMap {
     }
 
     fn record(&mut self, mut event: Event) {
+        self.measure_event(&event);
         self.last_event += 1;
         event.id = self.last_event;
         self.events.push_back(event);

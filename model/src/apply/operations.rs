@@ -141,6 +141,7 @@ impl PartitionMap {
         // A drop supersedes any other operation. The record stays until the drop ends.
         self.supersede(id, "the database is being dropped", now_ms)?;
         if let Some(database) = self.databases.get_mut(&id) {
+            self.availability.retire(database, now_ms);
             database.phase = Phase::Dropping;
             database.version += 1;
         }

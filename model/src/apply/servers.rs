@@ -33,6 +33,7 @@ impl PartitionMap {
         }
         self.servers.remove(&id);
         self.objectives.servers.remove(&id);
+        self.availability.forget_server(id);
         Ok(CommandResult::Done)
     }
 

@@ -22,6 +22,7 @@ pub use first_database::FirstDatabase;
 pub use run::{Unstartable, run};
 use streams::StreamRuntime;
 
+use crate::availability::Measurement;
 use crate::config::{Config, ThrottleConfig};
 use crate::directory::Directory;
 use crate::directory::stored::StoredMembers;
@@ -195,6 +196,8 @@ impl App {
             host: PostgresHost::new(host_config, peers.clone()),
         };
         let agent = control::start(platform, stop.clone()).await?;
+        let measurement = Measurement::resume(node, &map.last_known(), &plan.data_dir);
+        measurement.start(map.clone(), peers.clone(), agent.clone(), gates.clone(), &stop);
         let governed = GovernorParts {
             node,
             config: plan.throttle,

@@ -37,6 +37,20 @@ pub struct RemoveArgs {
     client: ClientArgs,
 }
 
+#[derive(Args)]
+pub struct AvailabilityArgs {
+    /// A server, or a database as server.database: all its months. Default: this month of all.
+    target: Option<String>,
+    /// Only this month, as in 2026-03.
+    #[arg(long)]
+    month: Option<String>,
+    /// List the interruptions instead, as SHOW INTERRUPTIONS does.
+    #[arg(long)]
+    interruptions: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
 #[derive(Subcommand)]
 pub enum TokenCommand {
     /// Make a token and print it. Whoever has it can make a machine a node, with access to all data.
@@ -107,6 +121,17 @@ pub async fn interruptible(
             Err(exit::with(exit::UNKNOWN_OUTCOME, format!("interrupted; what has begun goes on; hint: {hint}")))
         }
     }
+}
+
+pub async fn availability(args: AvailabilityArgs) -> anyhow::Result<()> {
+    let what = if args.interruptions { "INTERRUPTIONS" } else { "AVAILABILITY" };
+    let target = args.target.as_deref().map(str::trim).map(|target| match target.split_once('.') {
+        Some((server, database)) => format!(" DATABASE {}.{}", quote::name(server), quote::name(database)),
+        None => format!(" SERVER {}", quote::name(target)),
+    });
+    let month = args.month.map(|month| format!(" MONTH {}", quote::text(&month)));
+    run(&args.client, &format!("SHOW {what}{}{}", target.unwrap_or_default(), month.unwrap_or_default()))
+        .await
 }
 
 pub async fn token(command: TokenCommand) -> anyhow::Result<()> {

@@ -60,6 +60,8 @@ pub enum CliCommand {
     Nodes(client::ClientArgs),
     /// List what databases use of their limits and who is throttled, as SHOW THROTTLE does.
     Throttle(client::ClientArgs),
+    /// Show how available databases and servers were, as SHOW AVAILABILITY does.
+    Availability(admin::AvailabilityArgs),
     /// Run statements of the admin port; "SHOW HELP" lists them.
     Admin(admin::AdminArgs),
     /// Tell whether this machine's node serves, in one line and by the exit status.
@@ -119,6 +121,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Rebalance(args) => block_on(fleet::rebalance(args)),
         CliCommand::Nodes(args) => block_on(admin::run(&args, "SHOW NODES")),
         CliCommand::Throttle(args) => block_on(admin::run(&args, "SHOW THROTTLE")),
+        CliCommand::Availability(args) => block_on(admin::availability(args)),
         CliCommand::Admin(args) => block_on(admin::admin(args)),
         CliCommand::Health(args) => block_on(health::run(args)),
         CliCommand::Man { directory } => manual::write_pages(Cli::command(), &directory),

@@ -322,7 +322,7 @@ impl Gate {
         self.inner.lock().sessions.len() as u32
     }
 
-    pub(crate) fn is_leased(&self) -> bool {
+    pub fn is_leased(&self) -> bool {
         boot_now() < self.lease_until.load(Ordering::SeqCst)
     }
 

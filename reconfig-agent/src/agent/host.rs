@@ -180,6 +180,10 @@ pub trait PrimaryTunnels: Send + Sync + 'static {
     fn flushes(&self, _database: DatabaseId) -> BTreeMap<ReplicaId, Lsn> {
         BTreeMap::new()
     }
+    /// The replicas that are connected to the primary here.
+    fn followers(&self, _database: DatabaseId) -> BTreeSet<ReplicaId> {
+        BTreeSet::new()
+    }
     /// Waits until a replica has acknowledged `lsn`; false when `limit` is over.
     async fn flushed(&self, _database: DatabaseId, _replica: ReplicaId, _lsn: Lsn, _limit: Duration) -> bool {
         false

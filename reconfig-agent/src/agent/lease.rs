@@ -102,7 +102,11 @@ impl Agent {
         let newest = self.replica_of(database);
         newest.filter(|replica| asked.is_none_or(|asked| asked == replica.id)).is_some_and(|replica| {
             let mut state = replica.state();
-            state.has_promise_history() && state.grant(epoch, until)
+            let is_granted = state.has_promise_history() && state.grant(epoch, until);
+            if is_granted {
+                state.granted_at = Some(boot_now());
+            }
+            is_granted
         })
     }
 

@@ -18,6 +18,7 @@ mod lost_slots;
 mod orders;
 mod postgres_host;
 mod promise;
+mod pulse;
 mod quorum_checks;
 mod reconciler;
 mod replay;
@@ -34,6 +35,7 @@ pub use gate::GateControl;
 pub use host::ReplicaHost;
 pub use lease::MAX_LEASE;
 pub use postgres_host::{HostConfig, PostgresHost};
+pub use pulse::ReplicaPulse;
 pub use quorate_clock::BootTime;
 pub use restored::mark_all_restored;
 

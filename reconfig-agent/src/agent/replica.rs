@@ -42,6 +42,8 @@ pub struct LocalState {
     pub latest_order_for: Option<OperationAttempt>,
     /// When its instance ended or was retired as a primary, until it is started again.
     pub led_until: Option<Instant>,
+    /// When it last granted a lease.
+    pub granted_at: Option<BootTime>,
     /// The slots that were last set up, with the postmaster's pid at that time.
     pub slots: Option<(u32, BTreeSet<String>)>,
     /// Where its WAL ended when it was found divergent: the floor of a rewind.
@@ -102,6 +104,7 @@ impl LocalReplica {
             capacity: CapacityChange::default(),
             latest_order_for: None,
             led_until: None,
+            granted_at: None,
             slots: None,
             divergent_at: None,
         };

@@ -25,6 +25,7 @@ mod refresh_collation;
 mod remove_node;
 mod select;
 pub mod settings;
+mod show_availability;
 mod show_balance;
 mod show_cluster;
 mod show_databases;
@@ -80,6 +81,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_objectives::TIERS,
     show_operations::SPEC,
     show_events::SPEC,
+    show_availability::AVAILABILITY,
+    show_availability::INTERRUPTIONS,
     show_version::SPEC,
     show_help::SPEC,
     create_server::SPEC,

@@ -27,6 +27,7 @@ pub struct FakeCluster {
     pub suspected: Mutex<Vec<NodeId>>,
     /// The number of upcoming commands that conflict with a coordinator's change to `app`.
     pub conflicts: Mutex<u32>,
+    pub now_ms: Mutex<u64>,
 }
 
 impl FakeCluster {
@@ -56,6 +57,7 @@ impl FakeCluster {
             disks: Mutex::default(),
             suspected: Mutex::new(Vec::new()),
             conflicts: Mutex::new(0),
+            now_ms: Mutex::new(1_000),
         })
     }
 
@@ -255,7 +257,7 @@ impl AdminContext for FakeCluster {
     }
 
     fn now_ms(&self) -> u64 {
-        1_000
+        *self.now_ms.lock()
     }
 }
 

@@ -208,6 +208,10 @@ impl PrimaryTunnels for Upstreams {
         Upstreams::flushes(self, database).into_iter().map(|(replica, flush)| (replica, flush.lsn)).collect()
     }
 
+    fn followers(&self, database: DatabaseId) -> BTreeSet<ReplicaId> {
+        Upstreams::followers(self, database)
+    }
+
     async fn flushed(&self, database: DatabaseId, replica: ReplicaId, lsn: Lsn, limit: Duration) -> bool {
         Upstreams::flushed(self, database, replica, lsn, limit).await
     }

@@ -190,6 +190,12 @@ impl Upstreams {
         }
     }
 
+    /// The replicas that have a stream now.
+    pub fn followers(&self, database: DatabaseId) -> BTreeSet<ReplicaId> {
+        let served = self.served.lock();
+        served.get(&database).into_iter().flat_map(|s| s.streams.values()).map(|s| s.replica).collect()
+    }
+
     /// What each replica acknowledged to the primary in the current term.
     pub fn flushes(&self, database: DatabaseId) -> BTreeMap<ReplicaId, Flush> {
         let served = self.served.lock();

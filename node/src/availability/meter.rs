@@ -1,0 +1,178 @@
+//! Turns a node's sights into reports of interruptions. It reads no clock.
+
+use super::sight::Sight;
+use quorate_model::availability::{Interruption, InterruptionCause};
+use quorate_model::{Database, DatabaseId, NodeId, PartitionMap, Phase};
+use std::collections::{BTreeMap, VecDeque};
+
+/// An interruption is told before its end once it has been seen for this long.
+const LASTING_MS: u64 = 1_000;
+/// A voter whose lease requests are lost takes its stream as a sign of the primary's life this long ago:
+/// `wal_receiver_timeout`.
+const STREAM_OUTLIVES_MS: u64 = 30_000;
+/// Reports that wait for the map, for each database. Beyond that the oldest two become one.
+pub const MAX_UNTOLD: usize = 32;
+
+pub type InterruptionReport = (DatabaseId, Interruption);
+
+pub struct Meter {
+    me: NodeId,
+    witnesses: BTreeMap<DatabaseId, Witness>,
+}
+
+/// What this node knows of one database.
+#[derive(Default)]
+struct Witness {
+    /// When a commit was last known to be possible. Only members know: a voter that loses touch stops being
+    /// one within seconds, unless commits depend on it.
+    good_ms: Option<u64>,
+    /// `good_ms` dates from before this node stopped.
+    was_stopped: bool,
+    /// The gate opens a moment after the creation, which is no interruption.
+    is_new: bool,
+    writable_since_ms: Option<u64>,
+    gap: Option<OpenGap>,
+    untold: VecDeque<Interruption>,
+}
+
+struct OpenGap {
+    interruption: Interruption,
+    noticed_ms: u64,
+    /// The next primary may not know this beginning.
+    is_firsthand: bool,
+}
+
+impl Meter {
+    pub fn resume(me: NodeId, map: &PartitionMap, last_ran_ms: u64) -> Meter {
+        let stopped = || Witness { good_ms: Some(last_ran_ms), was_stopped: true, ..Witness::default() };
+        let own = map.databases.on_node(me).filter(|database| is_member(me, database));
+        Meter { me, witnesses: own.map(|database| (database.id, stopped())).collect() }
+    }
+
+    pub fn sample(
+        &mut self,
+        map: &PartitionMap,
+        local: impl Iterator<Item = DatabaseId>,
+        now_ms: u64,
+        was_suspended: bool,
+        sight: impl Fn(&Database) -> Sight,
+    ) {
+        local.for_each(|database| _ = self.witnesses.entry(database).or_default());
+        self.witnesses.retain(|id, witness| {
+            let Some(database) = map.databases.get(id).filter(|d| d.phase != Phase::Dropping) else {
+                return false;
+            };
+            if was_suspended && witness.writable_since_ms.is_some() {
+                witness.interrupt(InterruptionCause::NodesStopped, now_ms);
+            }
+            witness.see(sight(database), is_member(self.me, database), now_ms);
+            if !map.availability.is_measured() {
+                witness.untold.clear();
+            }
+            database.replicas_on(self.me).next().is_some() || !witness.untold.is_empty()
+        });
+    }
+
+    /// What the map should be told now. It includes what the map has lost or got wrong, so the map follows
+    /// whichever node was lost in between.
+    pub fn untold(&self, map: &PartitionMap, now_ms: u64) -> Vec<InterruptionReport> {
+        let mut reports = Vec::new();
+        for (id, witness) in &self.witnesses {
+            let Some(database) = map.databases.get(id) else { continue };
+            let gap = witness.gap.as_ref().filter(|gap| now_ms.saturating_sub(gap.noticed_ms) >= LASTING_MS);
+            let lasting =
+                gap.map(|gap| gap.interruption).filter(|gap| map.availability.lacks(database, *gap));
+            let over =
+                witness.writable_since_ms.zip(map.availability.ongoing(*id)).map(|(since_ms, open)| {
+                    let end_ms = since_ms.max(open.from_ms);
+                    Interruption { from_ms: end_ms, until_ms: Some(end_ms), ..open }
+                });
+            reports.extend(
+                witness.untold.iter().copied().chain(lasting).chain(over).map(|report| (*id, report)),
+            );
+        }
+        reports
+    }
+
+    pub fn told(&mut self, reports: &[InterruptionReport]) {
+        for (id, report) in reports {
+            if let Some(witness) = self.witnesses.get_mut(id) {
+                witness.untold.retain(|untold| untold != report);
+            }
+        }
+    }
+
+    /// The time from which a stop of this node must be counted, so that nothing is lost with its memory.
+    pub fn accounted_until(&self, map: &PartitionMap, now_ms: u64) -> u64 {
+        let times = self.witnesses.iter().flat_map(|(id, witness)| {
+            let unconfirmed = witness.good_ms.filter(|_| map.availability.ongoing(*id).is_none());
+            witness.untold.iter().map(|report| report.from_ms).chain(unconfirmed)
+        });
+        times.fold(now_ms, u64::min)
+    }
+}
+
+impl Witness {
+    fn see(&mut self, sight: Sight, is_member: bool, now_ms: u64) {
+        if !is_member && self.writable_since_ms.is_none() {
+            (self.good_ms, self.was_stopped) = (None, false);
+        }
+        match sight {
+            Sight::Creating => *self = Witness { is_new: true, ..Witness::default() },
+            Sight::Blocked(cause) => self.interrupt(cause, now_ms),
+            Sight::Writable => {
+                if self.writable_since_ms.is_none() {
+                    // The whole election may have passed between two samples.
+                    self.interrupt(InterruptionCause::Failover, now_ms);
+                    if let Some(gap) = self.gap.take().filter(|_| !self.is_new) {
+                        self.push(Interruption { until_ms: Some(now_ms), ..gap.interruption });
+                    }
+                    self.writable_since_ms = Some(now_ms);
+                }
+                self.confirm(now_ms);
+            }
+            Sight::Following { heard_ago_ms, is_streaming } => {
+                if self.writable_since_ms.is_some() {
+                    self.interrupt(InterruptionCause::Failover, now_ms);
+                }
+                if let Some(gap) = self.gap.take() {
+                    if gap.is_firsthand {
+                        self.push(gap.interruption);
+                    }
+                    self.confirm(now_ms);
+                } else if let Some(ago_ms) = heard_ago_ms {
+                    self.confirm(now_ms.saturating_sub(ago_ms));
+                } else if is_streaming && let Some(good_ms) = self.good_ms {
+                    self.confirm(good_ms.max(now_ms.saturating_sub(STREAM_OUTLIVES_MS)));
+                }
+            }
+        }
+    }
+
+    fn confirm(&mut self, good_ms: u64) {
+        (self.good_ms, self.was_stopped, self.is_new) = (Some(good_ms), false, false);
+    }
+
+    fn interrupt(&mut self, cause: InterruptionCause, now_ms: u64) {
+        let from_ms = self.good_ms.unwrap_or(now_ms);
+        let is_late = now_ms.saturating_sub(from_ms) >= LASTING_MS;
+        let is_firsthand = self.writable_since_ms.take().is_some() || self.was_stopped || is_late;
+        let first = if self.was_stopped { InterruptionCause::NodesStopped } else { cause };
+        let begun = Interruption { from_ms, until_ms: None, cause: first };
+        let gap = self.gap.get_or_insert(OpenGap { interruption: begun, noticed_ms: now_ms, is_firsthand });
+        gap.interruption.cause = gap.interruption.cause.then(cause);
+    }
+
+    fn push(&mut self, report: Interruption) {
+        self.untold.push_back(report);
+        if self.untold.len() > MAX_UNTOLD
+            && let (Some(oldest), Some(next)) = (self.untold.pop_front(), self.untold.front_mut())
+        {
+            next.from_ms = oldest.from_ms;
+        }
+    }
+}
+
+fn is_member(me: NodeId, database: &Database) -> bool {
+    database.replicas_on(me).any(|replica| database.configurations().any(|c| c.contains(replica)))
+}

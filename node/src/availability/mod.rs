@@ -1,0 +1,122 @@
+//! Measures when databases cannot commit. See docs/availability.md.
+//!
+//! Each node watches the databases of which it holds a replica, so measuring needs neither the map's leader nor
+//! a majority. A primary knows when it can commit. A voter knows when its primary last asked for a lease, which
+//! dates the loss of a primary that can no longer tell. A node that was stopped knows when it last ran.
+
+mod collector;
+pub mod gauges;
+mod meter;
+mod sight;
+mod stamp;
+#[cfg(test)]
+mod tests;
+
+use meter::Meter;
+use parking_lot::Mutex;
+use quorate_clock::{boot_now, millis_between, unix_ms};
+use quorate_model::{NodeId, PartitionMap};
+use quorate_partition_map::MapHandle;
+use quorate_proxy::Gates;
+use quorate_reconfig_agent::agent::Agent;
+use quorate_transport::Peers;
+use sight::Evidence;
+use stamp::Stamp;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+/// A sample is taken this often, and after each change of the map.
+const SAMPLE: Duration = Duration::from_millis(25);
+const LEAST_PAUSE: Duration = Duration::from_millis(5);
+/// A daemon that took no sample for this long was suspended, and its gates with it.
+const SUSPENDED_MS: u64 = 2_000;
+const TELL: Duration = Duration::from_millis(250);
+const STAMP: Duration = Duration::from_secs(1);
+
+/// A node's measurement before its agent runs.
+pub struct Measurement {
+    node: NodeId,
+    meter: Arc<Mutex<Meter>>,
+    stamp: Stamp,
+}
+
+impl Measurement {
+    /// `map` must be current, so that only members of a configuration take their stop for an interruption.
+    pub fn resume(node: NodeId, map: &PartitionMap, data_dir: &Path) -> Measurement {
+        let stamp = Stamp::in_directory(data_dir);
+        let last_ran_ms = stamp.read().unwrap_or(u64::MAX).min(unix_ms());
+        Measurement { node, meter: Arc::new(Mutex::new(Meter::resume(node, map, last_ran_ms))), stamp }
+    }
+
+    pub fn start(
+        self,
+        map: MapHandle,
+        peers: Arc<Peers>,
+        agent: Agent,
+        gates: Arc<Gates>,
+        stop: &CancellationToken,
+    ) {
+        let tasks = async move {
+            tokio::join!(
+                self.sample(&map, &agent, &gates),
+                self.tell(&map, &peers),
+                self.keep_stamp(&map),
+                collector::run(&map, &peers)
+            )
+        };
+        tokio::spawn(stop.clone().run_until_cancelled_owned(tasks));
+    }
+
+    async fn sample(&self, map: &MapHandle, agent: &Agent, gates: &Gates) {
+        let (mut changes, mut sampled_at) = (map.watch(), boot_now());
+        loop {
+            let (known, pulses) = (changes.borrow_and_update().clone(), agent.pulses());
+            let (now, now_ms) = (boot_now(), unix_ms());
+            let was_suspended = millis_between(std::mem::replace(&mut sampled_at, now), now) > SUSPENDED_MS;
+            self.meter.lock().sample(&known, pulses.keys().copied(), now_ms, was_suspended, |database| {
+                let (gate, pulse) = (gates.find(database.id), pulses.get(&database.id));
+                let evidence = Evidence {
+                    pulse,
+                    is_open: gate.as_ref().is_some_and(|gate| gate.report().is_open()),
+                    is_leased: gate.is_some_and(|gate| gate.is_leased()),
+                    granted_ago_ms: pulse
+                        .and_then(|pulse| pulse.granted_at)
+                        .map(|at| millis_between(at, now)),
+                };
+                sight::of(self.node, database, &evidence)
+            });
+            drop(known);
+            match timeout(SAMPLE, changes.changed()).await {
+                Ok(Ok(())) => sleep(LEAST_PAUSE).await,
+                Ok(Err(_)) => return,
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn tell(&self, map: &MapHandle, peers: &Peers) {
+        loop {
+            sleep(TELL).await;
+            let reports = self.meter.lock().untold(&map.last_known(), unix_ms());
+            if !reports.is_empty() && collector::submit(map, peers, &reports).await {
+                self.meter.lock().told(&reports);
+            }
+        }
+    }
+
+    async fn keep_stamp(&self, map: &MapHandle) {
+        let mut has_failed = false;
+        loop {
+            sleep(STAMP).await;
+            let accounted_ms = self.meter.lock().accounted_until(&map.last_known(), unix_ms());
+            let written = self.stamp.write(accounted_ms).await;
+            if let (Err(error), false) = (&written, has_failed) {
+                tracing::warn!(%error, "the time cannot be stored; a stop of all nodes would be counted as too long");
+            }
+            has_failed = written.is_err();
+        }
+    }
+}

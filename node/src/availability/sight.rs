@@ -1,0 +1,63 @@
+//! What one node can tell about a database at one moment.
+
+use quorate_model::availability::InterruptionCause;
+use quorate_model::{Database, NodeId, Phase, ReplicaId, ReplicaState};
+use quorate_reconfig_agent::agent::ReplicaPulse;
+
+/// An older grant may date from an earlier time as a voter.
+const FRESH_GRANT_MS: u64 = 1_000;
+
+pub struct Evidence<'a> {
+    pub pulse: Option<&'a ReplicaPulse>,
+    /// Of the gate on this node.
+    pub is_open: bool,
+    pub is_leased: bool,
+    pub granted_ago_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sight {
+    Creating,
+    /// The primary is here and can commit.
+    Writable,
+    /// The primary is here and cannot commit, or one is being elected.
+    Blocked(InterruptionCause),
+    /// The primary is elsewhere. It may have asked for a lease a moment ago.
+    Following {
+        heard_ago_ms: Option<u64>,
+        is_streaming: bool,
+    },
+}
+
+pub fn of(me: NodeId, database: &Database, evidence: &Evidence<'_>) -> Sight {
+    let is_primary = database.node_of(database.current.primary) == Some(me);
+    let serving = evidence.pulse.filter(|pulse| pulse.leads && evidence.is_open);
+    // The gate comes before the phase, because this node's map may be behind.
+    let cause = match (serving, &database.phase) {
+        (_, Phase::Creating) => return Sight::Creating,
+        (Some(_), _) if database.is_read_only() => InterruptionCause::ForcedRecovery,
+        (Some(pulse), _) if !evidence.is_leased || !has_quorum(database, pulse) => InterruptionCause::NoVoter,
+        (Some(pulse), _) if pulse.is_disk_unwritable => InterruptionCause::Disk,
+        (Some(_), _) => return Sight::Writable,
+        (None, Phase::Stable | Phase::Joint | Phase::Switching { .. }) if !is_primary => {
+            let heard_ago_ms = evidence.granted_ago_ms.filter(|ms| *ms < FRESH_GRANT_MS);
+            return Sight::Following {
+                heard_ago_ms,
+                is_streaming: evidence.pulse.is_some_and(|p| p.is_streaming),
+            };
+        }
+        (None, Phase::Switching { .. }) => InterruptionCause::Switchover,
+        (None, Phase::QuorumLost { .. }) => InterruptionCause::QuorumLost,
+        (None, _) => InterruptionCause::Failover,
+    };
+    Sight::Blocked(cause)
+}
+
+fn has_quorum(database: &Database, pulse: &ReplicaPulse) -> bool {
+    // A voter that hangs stays connected, but the coordinator marks it.
+    let is_live = |voter: &&ReplicaId| {
+        pulse.followers.contains(voter)
+            && database.replicas.get(voter).is_some_and(|replica| replica.state == ReplicaState::Up)
+    };
+    database.configurations().any(|c| c.voters.iter().filter(is_live).count() >= c.k as usize)
+}

@@ -1,0 +1,29 @@
+//! The file that tells a starting node up to when it had measured.
+
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+pub struct Stamp(PathBuf);
+
+impl Stamp {
+    pub fn in_directory(data_dir: &Path) -> Stamp {
+        Stamp(data_dir.join("measured-until"))
+    }
+
+    /// Unix milliseconds.
+    pub fn read(&self) -> Option<u64> {
+        std::fs::read_to_string(&self.0).ok()?.trim().parse().ok()
+    }
+
+    /// In place and at a fixed length: that needs no space on a full disk, and no write to its journal.
+    pub async fn write(&self, unix_ms: u64) -> io::Result<()> {
+        let path = self.0.clone();
+        let write = move || {
+            let file = std::fs::File::options().write(true).create(true).truncate(false).open(path)?;
+            file.write_all_at(format!("{unix_ms:020}\n").as_bytes(), 0)?;
+            file.sync_data()
+        };
+        tokio::task::spawn_blocking(write).await?
+    }
+}

@@ -1,0 +1,182 @@
+//! Several nodes' meters against one map.
+
+#![allow(clippy::unwrap_used)]
+
+use super::gauges::{AvailabilityGauges, MAX_SERIES};
+use super::meter::{MAX_UNTOLD, Meter};
+use super::sight::{self, Evidence, Sight};
+use quorate_model::availability::InterruptionCause::{self, *};
+use quorate_model::availability::{AvailabilityCommand, Interruption};
+use quorate_model::*;
+use quorate_reconfig_agent::agent::ReplicaPulse;
+
+const HEARING: Sight = Sight::Following { heard_ago_ms: Some(0), is_streaming: true };
+const SILENT: Sight = Sight::Following { heard_ago_ms: None, is_streaming: false };
+
+/// `app` has its primary on node 1 and voters on 2 and 3. Node 4 has nothing.
+struct World {
+    map: PartitionMap,
+    app: DatabaseId,
+}
+
+impl World {
+    fn new() -> World {
+        let mut map = PartitionMap::default();
+        for node in 1..=4 {
+            map.apply(Command::RegisterNode(NodeRecord::sample(NodeId(node)))).unwrap();
+        }
+        map.apply(Command::CreateServer { name: "s".into(), admin: "u".into(), verifier: "v".into() })
+            .unwrap();
+        map.apply(Command::Availability(AvailabilityCommand::Begin { now_ms: 0 })).unwrap();
+        let app = create(&mut map, "app");
+        World { map, app }
+    }
+
+    fn start(&self, node: u64, last_ran_ms: u64) -> Meter {
+        Meter::resume(NodeId(node), &self.map, last_ran_ms)
+    }
+
+    fn see(&self, meter: &mut Meter, sights: &[(u64, Sight)]) {
+        for (now_ms, sight) in sights {
+            meter.sample(&self.map, [self.app].into_iter(), *now_ms, false, |_| *sight);
+        }
+    }
+
+    /// Tells twice, as after a lost reply. Then nothing may be left to tell.
+    fn tell(&mut self, meter: &mut Meter, now_ms: u64) -> Vec<(u64, Option<u64>, InterruptionCause)> {
+        let reports = meter.untold(&self.map, now_ms);
+        for _ in 0..2 {
+            self.map.apply(Command::Availability(AvailabilityCommand::Record(reports.clone()))).unwrap();
+        }
+        meter.told(&reports);
+        assert_eq!(meter.untold(&self.map, now_ms), []);
+        let recorded = self.map.availability.interruptions(self.app).iter();
+        recorded.map(|one| (one.from_ms, one.until_ms, one.cause)).collect()
+    }
+}
+
+fn create(map: &mut PartitionMap, name: &str) -> DatabaseId {
+    let (server, placement) = ("s".to_owned(), [1, 2, 3].map(NodeId).into());
+    map.apply(Command::CreateDatabase { server, name: name.into(), placement, now_ms: 0 }).unwrap();
+    let Database { id: database, version, .. } = *map.database_named("s", name).unwrap();
+    let change = DatabaseChange::Stabilize { lineage: None };
+    map.apply(Command::Reconfigure { database, version, change }).unwrap();
+    database
+}
+
+#[test]
+fn a_failover_counts_from_the_primarys_last_sign_of_life() {
+    let mut world = World::new();
+    let (mut old, mut new) = (world.start(1, 0), world.start(2, 0));
+    world.see(&mut old, &[(0, Sight::Writable), (990, Sight::Writable), (1_400, Sight::Blocked(NoVoter))]);
+    world.see(&mut new, &[(1_000, HEARING), (5_000, SILENT), (5_100, Sight::Blocked(Failover))]);
+    assert_eq!(world.tell(&mut new, 5_150), [], "a short election costs one report");
+    world.see(&mut new, &[(5_200, Sight::Writable)]);
+    assert_eq!(world.tell(&mut new, 5_300), [(1_000, Some(5_200), Failover)]);
+    // The old primary was only cut off. Its hour alone is no interruption.
+    world.see(&mut old, &[(3_600_000, SILENT)]);
+    assert_eq!(world.tell(&mut old, 3_600_000), [(990, Some(5_200), NoVoter)]);
+}
+
+#[test]
+fn what_lasts_is_told_before_its_end_and_ended_by_whoever_commits() {
+    let mut world = World::new();
+    let mut primary = world.start(1, 0);
+    world.see(&mut primary, &[(0, Sight::Writable), (100, Sight::Writable), (125, Sight::Blocked(NoVoter))]);
+    assert_eq!(world.tell(&mut primary, 2_000), [(100, None, NoVoter)]);
+    assert_eq!(primary.accounted_until(&world.map, 2_000), 2_000);
+    let mut stranger = Meter::resume(NodeId(2), &PartitionMap::default(), 0);
+    world.see(&mut stranger, &[(9_000, Sight::Writable)]);
+    assert_eq!(world.tell(&mut stranger, 9_100), [(100, Some(9_000), NoVoter)]);
+}
+
+#[test]
+fn a_stop_counts_from_what_members_had_accounted_for() {
+    let mut world = World::new();
+    let mut primary = world.start(1, 0);
+    world.see(&mut primary, &[(0, Sight::Writable)]);
+    assert_eq!(world.tell(&mut primary, 250), []);
+    world.see(&mut primary, &[(700, Sight::Writable), (725, Sight::Blocked(NoVoter))]);
+    // Without a majority nothing is told, and the stop must not hide that.
+    let stamp = primary.accounted_until(&world.map, 60_000);
+    let (mut member, mut stranger) = (world.start(1, stamp), world.start(4, 5));
+    world.see(&mut stranger, &[(90_000, Sight::Blocked(Failover))]);
+    assert_eq!(world.tell(&mut stranger, 95_000), []);
+    world.see(&mut member, &[(90_000, Sight::Blocked(Failover)), (90_500, Sight::Writable)]);
+    assert_eq!(world.tell(&mut member, 95_000), [(700, Some(90_500), NodesStopped)]);
+}
+
+#[test]
+fn a_voters_restart_or_deafness_and_a_creation_are_no_interruptions() {
+    let mut world = World::new();
+    let mut voter = world.start(2, 100);
+    let deaf = Sight::Following { heard_ago_ms: None, is_streaming: true };
+    world.see(&mut voter, &[(900, SILENT), (1_000, HEARING), (500_000, deaf)]);
+    assert_eq!(voter.accounted_until(&world.map, 500_000), 470_000);
+    assert_eq!(world.tell(&mut voter, 500_000), []);
+    let mut primary = world.start(1, 0);
+    world.see(&mut primary, &[(10, Sight::Creating), (20, Sight::Blocked(Failover)), (30, Sight::Writable)]);
+    assert_eq!(world.tell(&mut primary, 5_000), []);
+    primary.sample(&world.map, std::iter::empty(), 8_000, true, |_| Sight::Writable);
+    assert_eq!(world.tell(&mut primary, 8_000), [(30, Some(8_000), NodesStopped)], "but a suspension is");
+}
+
+#[test]
+fn reports_that_wait_are_bounded_and_lose_no_time() {
+    let world = World::new();
+    let mut primary = world.start(1, 0);
+    world.see(&mut primary, &[(0, Sight::Writable)]);
+    for at in (1..=100).map(|round| round * 100) {
+        world.see(
+            &mut primary,
+            &[(at, Sight::Writable), (at + 5, Sight::Blocked(Disk)), (at + 9, Sight::Writable)],
+        );
+    }
+    let untold: Vec<Interruption> = primary.untold(&world.map, 20_000).into_iter().map(|(_, r)| r).collect();
+    assert_eq!(untold.len(), MAX_UNTOLD);
+    let is_covered = |at| untold.iter().any(|one| one.from_ms <= at && one.until_ms >= Some(at + 9));
+    assert!((1..=100).all(|round| is_covered(round * 100)));
+}
+
+#[test]
+fn a_commit_needs_an_open_gate_a_lease_a_voter_and_a_disk() {
+    let world = World::new();
+    let app = &world.map.databases[&world.app];
+    let sight = |node, app: &Database, pulse: &ReplicaPulse, is_open, is_leased| {
+        let evidence = Evidence { pulse: Some(pulse), is_open, is_leased, granted_ago_ms: Some(60_000) };
+        sight::of(NodeId(node), app, &evidence)
+    };
+    let voter = *app.current.voters.first().unwrap();
+    let well = ReplicaPulse { leads: true, followers: [voter].into(), ..ReplicaPulse::default() };
+    assert_eq!(sight(1, app, &well, true, true), Sight::Writable);
+    assert_eq!(sight(2, app, &ReplicaPulse::default(), false, false), SILENT);
+
+    let switching = Database { phase: Phase::Switching { coordinator: NodeId(1), to: None }, ..app.clone() };
+    let lone = Database { current: Configuration::lone(app.current.primary), ..app.clone() };
+    let mut hung = app.clone();
+    hung.replicas.get_mut(&voter).unwrap().state = ReplicaState::Down { since_ms: 0 };
+    for (seen, cause) in [
+        (sight(1, app, &well, false, true), Failover),
+        (sight(1, app, &ReplicaPulse { leads: false, ..well.clone() }, true, true), Failover),
+        (sight(1, app, &well, true, false), NoVoter),
+        (sight(1, app, &ReplicaPulse { followers: [].into(), ..well.clone() }, true, true), NoVoter),
+        (sight(1, &hung, &well, true, true), NoVoter),
+        (sight(1, app, &ReplicaPulse { is_disk_unwritable: true, ..well.clone() }, true, true), Disk),
+        (sight(1, &switching, &well, false, true), Switchover),
+        (sight(1, &lone, &well, true, true), ForcedRecovery),
+    ] {
+        assert_eq!(seen, Sight::Blocked(cause));
+    }
+}
+
+#[test]
+fn series_are_bounded_and_those_of_dropped_databases_have_no_value() {
+    let (mut world, mut gauges) = (World::new(), AvailabilityGauges::default());
+    (0..MAX_SERIES + 5).for_each(|number| _ = create(&mut world.map, &format!("d{number}")));
+    gauges.observe(&world.map, 1_000);
+    assert_eq!((gauges.databases["s.app"], gauges.servers["s"]), (1.0, 1.0));
+    world.map.apply(Command::DropDatabase { server: "s".into(), name: "app".into(), now_ms: 1_000 }).unwrap();
+    gauges.observe(&world.map, 2_000);
+    assert_eq!(gauges.databases.len(), MAX_SERIES);
+    assert!(gauges.databases["s.app"].is_nan());
+}

@@ -1,0 +1,43 @@
+//! The little that the measurement of availability needs to know of local replicas. It is read many times a
+//! second, so it costs no query.
+
+use super::Agent;
+use crate::instance::PostmasterState;
+use quorate_clock::BootTime;
+use quorate_model::disk::replica_disk;
+use quorate_model::{DatabaseId, ReplicaId};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Debug, Default)]
+pub struct ReplicaPulse {
+    /// It is a primary whose instance answers.
+    pub leads: bool,
+    /// The replicas that are connected to it.
+    pub followers: BTreeSet<ReplicaId>,
+    pub is_disk_unwritable: bool,
+    /// It is connected to a primary.
+    pub is_streaming: bool,
+    /// When it last granted a primary a lease.
+    pub granted_at: Option<BootTime>,
+}
+
+impl Agent {
+    /// Of each database's newest replica on this node.
+    pub fn pulses(&self) -> BTreeMap<DatabaseId, ReplicaPulse> {
+        let is_disk_unwritable = replica_disk(&self.0.host.disks()).is_some_and(|d| d.state.is_unwritable());
+        let mut pulses = BTreeMap::new();
+        for replica in self.replicas() {
+            let runs = matches!(*replica.instance.process().borrow(), PostmasterState::Running { .. });
+            let (leads, granted_at) = {
+                let state = replica.state();
+                (runs && state.leading.is_some(), state.granted_at)
+            };
+            let followers =
+                if leads { self.0.upstreams.followers(replica.database) } else { BTreeSet::new() };
+            let is_streaming = replica.downstream.status().streaming.is_some();
+            let pulse = ReplicaPulse { leads, followers, is_disk_unwritable, is_streaming, granted_at };
+            pulses.insert(replica.database, pulse);
+        }
+        pulses
+    }
+}
