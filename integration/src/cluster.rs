@@ -34,7 +34,7 @@ pub struct ClusterOptions {
     pub failpoints: bool,
     /// Runs the daemons as an ordinary user even if the tests run as root.
     pub ordinary: bool,
-    /// Another daemon binary to start with; see [`Cluster::upgrade`].
+    /// Another daemon binary to start with; see [`Cluster::use_binary`].
     pub first: Option<PathBuf>,
     /// Gives each node its own file system, if mounting is allowed.
     pub disks: bool,
@@ -155,10 +155,9 @@ impl Cluster {
         self.disks.is_some()
     }
 
-    /// Makes later starts use the daemon under test.
-    pub fn upgrade(&mut self) -> anyhow::Result<()> {
-        self.binary = binaries::quorate()?;
-        Ok(())
+    /// Makes later starts use this daemon.
+    pub fn use_binary(&mut self, binary: PathBuf) {
+        self.binary = binary;
     }
 
     pub fn links(&self) -> Option<&Links> {

@@ -38,6 +38,7 @@ pub mod service;
 pub mod sessions;
 pub mod sql;
 pub mod throttling;
+pub mod upgrade;
 pub mod wait;
 
 pub use admin::AdminClient;

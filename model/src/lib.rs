@@ -34,6 +34,7 @@ pub mod report;
 pub mod roster;
 pub mod server;
 pub mod shared;
+pub mod upgrade;
 
 pub use allow::{AllowError, AllowList};
 pub use apply::check_node_name;

@@ -31,15 +31,22 @@ impl Release {
     }
 }
 
+impl std::fmt::Display for Release {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
+    }
+}
+
 impl PartitionMap {
     /// Whether a node runs at least this release. False for a node that never registered.
     pub fn understands(&self, node: NodeId, release: Release) -> bool {
         self.nodes.get(&node).is_some_and(|record| Release::of(&record.version) >= release)
     }
 
-    /// Whether all nodes run at least this release, so that its new commands may be proposed.
+    /// Whether all nodes run at least this release and none may go back, so that its new commands may be proposed.
     pub fn all_understand(&self, release: Release) -> bool {
-        self.nodes.values().all(|record| Release::of(&record.version) >= release)
+        self.held_release().is_none_or(|held| held >= release)
+            && self.nodes.values().all(|record| Release::of(&record.version) >= release)
     }
 }
 

@@ -21,6 +21,7 @@ pub mod health;
 pub mod http;
 pub mod metrics;
 mod pid_file;
+pub mod restart;
 mod service_manager;
 pub mod telemetry;
 pub mod token;

@@ -1,53 +1,71 @@
-//! Promise: the previous release and this one form one cluster, so a rolling upgrade under load loses no
-//! acknowledged commit.
+//! Promise: `quorate upgrade` takes a cluster under load to a new program, from the previous release too, and back if
+//! that program does not work. No acknowledged commit is lost.
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
+use quorate_integration::upgrade::{self, UPGRADE_LIMIT, UpgradeHook, VERSION};
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, binaries, cluster_settings, copies, operations,
-    wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, binaries, cluster_settings, copies, driver,
+    operations, process, wait, with_cluster,
 };
-use std::collections::BTreeSet;
+use rustix::process::Signal;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
 use std::time::Duration;
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
+/// Proposes a command that the previous release cannot read.
+const NEW_STATEMENT: &str = "DRAIN NODE n1 FOR RESTART";
 
 #[test]
-fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
+fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back() {
     let Some(previous) = binaries::previous_release().unwrap() else { return };
     with_cluster(ClusterOptions { first: Some(previous), ..ClusterOptions::default() }, async |cluster| {
-        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let former = versions(cluster).await?;
-        ensure!(former.len() == 1, "one release runs: {former:?}");
-        let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-        let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
-        ledger.progress(200, GAP_LIMIT).await?;
+        let ledger = begin_load(cluster).await?;
+        let former = column(cluster, "SHOW NODES", "version").await?.remove(0);
+        ensure!(former != VERSION, "the previous release is {former}");
+        refused(cluster, &["--to", VERSION], "--restart-command").await?;
 
-        cluster.upgrade()?;
-        let names: Vec<String> = cluster.nodes().iter().map(|n| n.name.clone()).collect();
-        for (done, name) in names.iter().enumerate() {
-            cluster.stop_node(name).await?;
-            cluster.start_node(name).await?;
-            cluster
-                .wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT)
-                .await
-                .with_context(|| format!("after {name}"))?;
+        let mut calls = Vec::new();
+        let stopped = upgrade::with_hooks(cluster, Duration::ZERO, async |cluster, hook, node| {
+            calls.push(format!("{hook:?} {node}"));
             ledger.progress(100, GAP_LIMIT).await?;
-            if done == 1 {
+            if node == "n3" {
                 // With half of the nodes upgraded, statements, elections and replication cross releases.
                 let order = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
                 cluster.admin().await?.run_operation(&order, operations::OPERATION_LIMIT).await?;
-                ensure!(versions(cluster).await?.len() == 2, "two releases run");
-                let (code, _) = cluster.admin().await?.expect_error("CREATE TIER t").await?;
-                ensure!(
-                    code == "55000",
-                    "a command that the old release cannot read was refused with {code}"
-                );
+                cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+                expect(cluster, "SHOW NODES", "version", &[VERSION, VERSION, &former, &former]).await?;
+                new_statement_is_refused(cluster).await?;
             }
-        }
-        let now = versions(cluster).await?;
-        ensure!(now.len() == 1 && now != former, "only the new release runs: {now:?} after {former:?}");
+            upgrade::restart(cluster, hook, node).await?;
+            let fails = (hook, node) == (UpgradeHook::Restart, "n4");
+            if fails {
+                cluster.wait_alive(node).await?;
+                expect(cluster, "SHOW NODES", "version", &[VERSION; 4]).await?;
+                new_statement_is_refused(cluster).await?;
+            }
+            Ok(!fails)
+        });
+        let stopped = stopped.await?;
+        eprintln!("{}", stopped.err);
+        ensure!(stopped.code == Some(1) && stopped.err.contains("n4 went back"), "{stopped:?}");
+        ensure!(
+            calls == ["Restart n1", "Restart n2", "Restart n3", "Restart n4", "Rollback n4"],
+            "{calls:?}"
+        );
+        cluster.wait_alive("n4").await?;
+        expect(cluster, "SHOW NODES", "version", &[VERSION, VERSION, VERSION, &former]).await?;
+        expect(cluster, "SHOW UPGRADE", "held", &[former.rsplit_once('.').context("a version")?.0; 4])
+            .await?;
+
+        let resumed = upgrade::from_previous(cluster, Duration::from_secs(1)).await?;
+        eprintln!("{resumed}");
+        ensure!(resumed.contains("(1 of 1): n4"), "more than the last node was taken");
+        expect(cluster, "SHOW NODES", "version", &[VERSION; 4]).await?;
+        cluster.admin().await?.rows(NEW_STATEMENT).await?;
+        cluster.admin().await?.rows("UNDRAIN NODE n1").await?;
         cluster.admin().await?.rows("CREATE TIER t").await?;
         wait::until("the database's major is recorded", HEAL_LIMIT, async || {
             let row = cluster.admin().await?.rows("SHOW DATABASES").await?.remove(0);
@@ -55,17 +73,130 @@ fn a_cluster_is_restarted_node_by_node_from_the_release_before() {
         })
         .await?;
         cluster_settings::wait_for(cluster, "max_connections", 120, "applied").await?;
-
-        ledger.progress(100, GAP_LIMIT).await?;
-        let verdict = ledger.end(&ports[0]).await?;
-        eprintln!("{verdict}");
-        verdict.verify()?;
-        let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
-        Ok(())
+        end_load(cluster, ledger).await
     });
 }
 
-async fn versions(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
-    cluster.admin().await?.rows("SHOW NODES").await?.iter().map(|row| row.text("version")).collect()
+#[test]
+fn nodes_restart_on_an_order_and_go_back_from_a_program_that_does_not_work() {
+    let built = binaries::quorate().unwrap();
+    let directory = tempfile::tempdir_in(built.parent().unwrap()).unwrap();
+    let installed = directory.path().join("quorate");
+    std::fs::hard_link(&built, &installed).unwrap();
+    let options = ClusterOptions { nodes: 3, first: Some(installed.clone()), ..ClusterOptions::default() };
+    with_cluster(options, async |cluster| {
+        let ledger = begin_load(cluster).await?;
+        let former = installed.metadata()?.ino();
+        install_script(&installed, "9.9.9", "exit 1")?;
+        refused(cluster, &["--to", VERSION], "n3 has 9.9.9 installed").await?;
+        refused(cluster, &["--to", "9.9.9"], "does not follow").await?;
+        expect(cluster, "SHOW UPGRADE", "state", &["settled"; 3]).await?;
+
+        // The command can reach neither of these, so the node has to go back by itself.
+        for (script, timeout, why) in
+            [("exit 7", "600s", "exit status: 7"), ("exec sleep 600", "2s", "not confirmed")]
+        {
+            install_script(&installed, VERSION, script)?;
+            refused(cluster, &["--to", VERSION, "--timeout", timeout], "n1 went back").await?;
+            expect(cluster, "SHOW UPGRADE", "state", &["went back", "settled", "settled"]).await?;
+            let detail = column(cluster, "SHOW UPGRADE", "detail").await?.remove(0);
+            ensure!(detail.contains(why), "{detail}");
+            ensure!(programs(cluster)? == [former; 3], "another program runs");
+            ledger.progress(100, GAP_LIMIT).await?;
+        }
+        cluster.admin().await?.rows("FINISH UPGRADE").await?;
+        expect(cluster, "SHOW UPGRADE", "held", &[""; 3]).await?;
+
+        // Another build of the same version.
+        std::fs::remove_file(&installed)?;
+        std::fs::copy(&built, &installed)?;
+        let mut first = upgrade::command(cluster, &["--to", VERSION])?.kill_on_drop(true).spawn()?;
+        wait::until("n1 is on trial", HEAL_LIMIT, async || {
+            expect(cluster, "SHOW UPGRADE", "state", &["on trial", "settled", "settled"])
+                .await
+                .map(Ok::<_, ()>)
+        })
+        .await?;
+        refused(cluster, &["--to", VERSION], "another upgrade is running").await?;
+        process::signal(first.id().context("the first command has ended")?, Signal::INT)?;
+        ensure!(first.wait().await?.code() == Some(5), "the command was not interrupted");
+        let (code, why) = cluster.admin().await?.expect_error("FINISH UPGRADE").await?;
+        ensure!(code == "55000" && why.contains("n1 is on trial"), "{code} {why}");
+
+        let resumed = upgrade::command(cluster, &["--to", VERSION, "--healthy-for", "1s"])?;
+        let resumed = driver::run(resumed, "", UPGRADE_LIMIT).await?;
+        eprintln!("{}", resumed.err);
+        ensure!(resumed.success && !resumed.err.contains("restarting n1"), "{resumed:?}");
+        let new = installed.metadata()?.ino();
+        ensure!(new != former && programs(cluster)? == [new; 3], "the former program runs");
+        for (name, value) in [("state", "settled"), ("held", ""), ("drain", "")] {
+            expect(cluster, "SHOW UPGRADE", name, &[value; 3]).await?;
+        }
+
+        // The way back now leads to the program that was kept.
+        install_script(&installed, VERSION, "exit 1")?;
+        refused(cluster, &["--to", VERSION], "n1 went back").await?;
+        ensure!(programs(cluster)? == [new; 3], "a node went back too far");
+        end_load(cluster, ledger).await
+    });
+}
+
+/// Replaces the program, as a package does, by one that tells its version and otherwise runs `script`.
+fn install_script(path: &Path, version: &str, script: &str) -> anyhow::Result<()> {
+    std::fs::remove_file(path)?;
+    std::fs::write(
+        path,
+        format!("#!/bin/sh\n[ $1 = --version ] && exec echo quorate {version}\n{script}\n"),
+    )?;
+    Ok(std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?)
+}
+
+/// The inode of the file that each daemon runs.
+fn programs(cluster: &Cluster) -> anyhow::Result<Vec<u64>> {
+    let inode = |data_dir: &Path| {
+        let line = std::fs::read_to_string(data_dir.join("pid"))?;
+        Ok(std::fs::metadata(format!("/proc/{}/exe", line.split(' ').next().context("a pid")?))?.ino())
+    };
+    cluster.nodes().iter().map(|node| inode(&node.data_dir)).collect()
+}
+
+async fn refused(cluster: &Cluster, args: &[&str], why: &str) -> anyhow::Result<()> {
+    let output = driver::run(upgrade::command(cluster, args)?, "", UPGRADE_LIMIT).await?;
+    eprintln!("{}", output.err);
+    ensure!(output.code == Some(1) && output.err.contains(why), "not refused with {why:?}: {output:?}");
+    Ok(())
+}
+
+async fn new_statement_is_refused(cluster: &Cluster) -> anyhow::Result<()> {
+    let (code, _) = cluster.admin().await?.expect_error(NEW_STATEMENT).await?;
+    ensure!(code == "55000", "a command that the old release cannot read was refused with {code}");
+    Ok(())
+}
+
+async fn column(cluster: &Cluster, statement: &str, name: &str) -> anyhow::Result<Vec<String>> {
+    cluster.admin().await?.rows(statement).await?.iter().map(|row| row.text(name)).collect()
+}
+
+async fn expect(cluster: &Cluster, statement: &str, name: &str, values: &[&str]) -> anyhow::Result<()> {
+    let found = column(cluster, statement, name).await?;
+    ensure!(found == values, "{name} of {statement} is {found:?}, not {values:?}");
+    Ok(())
+}
+
+async fn begin_load(cluster: &Cluster) -> anyhow::Result<Ledger> {
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
+    let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
+    ledger.progress(200, GAP_LIMIT).await?;
+    Ok(ledger)
+}
+
+async fn end_load(cluster: &Cluster, ledger: Ledger) -> anyhow::Result<()> {
+    ledger.progress(100, GAP_LIMIT).await?;
+    let verdict = ledger.end(&cluster.nodes()[0].app()).await?;
+    eprintln!("{verdict}");
+    verdict.verify()?;
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    eprintln!("every copy: {}", copies::ledgers_agree(&view).await?);
+    Ok(())
 }

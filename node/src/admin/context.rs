@@ -3,6 +3,7 @@
 use super::error::AdminError;
 use crate::attendance::Attendance;
 use crate::governor::exchange::ThrottleReport;
+use crate::restart::order::{ProgramStatus, RestartOrder};
 use crate::token::JoinToken;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::MapError;
@@ -51,6 +52,8 @@ pub trait AdminContext: Send + Sync + 'static {
     fn raft_role(&self, node: NodeId) -> String;
     /// Reports a node to the coordinator as suspected.
     async fn suspect(&self, node: NodeId) -> Result<(), AdminError>;
+    /// Passes an order to a node of 0.6 or later.
+    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, AdminError>;
     /// Arms a failpoint in this process. Fails unless failpoints are enabled.
     fn failpoint(&self, name: &str, action: &str) -> Result<(), String>;
     /// The failpoints that this process has passed.

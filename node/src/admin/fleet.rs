@@ -37,7 +37,7 @@ pub fn require_release(map: &PartitionMap, statement: &str) -> Result<(), AdminE
         return Ok(());
     }
     Err(AdminError::new("55000", format!("{statement} needs release 0.6 or later on every node"))
-        .with_hint("SHOW NODES lists the versions. Finish the upgrade first."))
+        .with_hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
 }
 
 /// For the column of `SHOW NODES`.

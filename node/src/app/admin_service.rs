@@ -7,6 +7,7 @@ use crate::attendance::Attendance;
 use crate::enrolment::certificates::key_holders;
 use crate::enrolment::link::EnrolmentLink;
 use crate::governor::exchange::{self, ThrottleReport};
+use crate::restart::order::{ProgramStatus, RestartOrder};
 use crate::token::{JoinToken, MAX_ADDRESSES};
 use futures::future::BoxFuture;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
@@ -179,6 +180,18 @@ impl AdminContext for AdminService {
             .await
             .map(|_| ())
             .map_err(|e| AdminError::new("57P03", format!("the coordinator could not be reached: {e}")))
+    }
+
+    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, AdminError> {
+        let name = self.map().name_of(node);
+        match super::requests::order_restart(&self.peers, node, order).await {
+            Ok(answer) => answer.map_err(|why| {
+                AdminError::new("55000", format!("{name} refuses: {why}")).with_hint("See SHOW UPGRADE.")
+            }),
+            Err(_) => {
+                Err(AdminError::new("08007", format!("{name} does not answer")).with_hint("See SHOW NODES."))
+            }
+        }
     }
 
     fn failpoint(&self, name: &str, action: &str) -> Result<(), String> {

@@ -1,18 +1,15 @@
 //! Switches this node's primaries over before it stops. It is a courtesy to the clients: whatever is not handed over in
 //! time fails over as usual.
 
-use bytes::Bytes;
+use super::requests;
 use quorate_model::{Command, Database, DatabaseId, NodeId, PartitionMap};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::decide::handover::{HandoverStep, ReportsByNode, next_step};
 use quorate_reconfig_agent::protocol::ask_reports;
-use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
-use serde::{Deserialize, Serialize};
+use quorate_transport::Peers;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 /// Also the time in which nodes that are stopped together all get their signal.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -23,27 +20,6 @@ const MAP_LIMIT: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(8);
 const MAX_ATTEMPTS: u32 = 3;
 const SWITCHOVERS_AT_ONCE: usize = 16;
-
-/// `Service::Admin`. Since 0.4.
-#[derive(Serialize, Deserialize)]
-enum NodeRequest {
-    IsStopping,
-}
-
-/// Keeps other nodes from handing their primaries to this one once it is stopping.
-struct StopStatus(CancellationToken);
-
-#[async_trait::async_trait]
-impl Handler for StopStatus {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        let NodeRequest::IsStopping = decode(&body)?;
-        Ok(encode(&self.0.is_cancelled()))
-    }
-}
-
-pub fn announce_when(stopping: CancellationToken, peers: &Peers) {
-    peers.register(Service::Admin, Arc::new(StopStatus(stopping)));
-}
 
 /// Returns when no database depends on this node, or nothing more can be done. The caller sets the time limit.
 pub async fn run(handle: &MapHandle, peers: &Peers, now_ms: impl Fn() -> u64) {
@@ -111,11 +87,7 @@ fn warn_of_primaries(map: &PartitionMap, me: NodeId, why: impl Fn(&Database) -> 
 
 /// The reports of the other nodes that are not stopping.
 async fn staying_reports(peers: &Peers) -> ReportsByNode {
-    let is_stopping = async |node| {
-        let answer =
-            peers.call(node, Service::Admin, encode(&NodeRequest::IsStopping), REPORTS_DEADLINE).await;
-        answer.is_ok_and(|body| decode(&body) == Ok(true)).then_some(node)
-    };
+    let is_stopping = async |node| requests::is_stopping(peers, node, REPORTS_DEADLINE).await.then_some(node);
     let (mut reports, stopping) = tokio::join!(
         ask_reports(peers, REPORTS_DEADLINE),
         futures::future::join_all(peers.nodes().into_iter().map(is_stopping))

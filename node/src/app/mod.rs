@@ -10,6 +10,7 @@ mod first_database;
 mod fleet;
 mod handover;
 mod majors;
+mod requests;
 mod run;
 mod settings;
 mod streams;

@@ -1,6 +1,6 @@
 //! `quorate node`: opens the ports, starts the node, and stops it on a signal.
 
-use super::{AdminService, App, FirstDatabase, NodeSettings, Unserved, disks, handover, open};
+use super::{AdminService, App, FirstDatabase, NodeSettings, Unserved, disks, handover, open, requests};
 use crate::address::{self, DEFAULT_PEER_PORT, HostPort};
 use crate::admin::{AdminLogin, AdminServer, socket};
 use crate::config::Config;
@@ -9,6 +9,7 @@ use crate::enrolment::greeter::Greeter;
 use crate::governor::Condition;
 use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
+use crate::restart::Restarter;
 use crate::{service_manager, telemetry};
 use anyhow::Context;
 use quorate_clock::unix_ms;
@@ -35,13 +36,14 @@ const ADMIN_DELAY: Duration = Duration::from_secs(2);
 #[error("{0}")]
 pub struct Unstartable(String);
 
-/// Runs until SIGTERM or SIGINT, or until the node is removed from its cluster.
+/// Runs until SIGTERM or SIGINT, or until the node is removed from its cluster or ordered to restart.
 pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyhow::Result<()> {
     failpoint::arm_from_environment().map_err(anyhow::Error::msg)?;
     // `leave` begins the handover, and `stop` ends everything.
     let stop = CancellationToken::new();
     let leave = stop.child_token();
-    tokio::spawn(cancel_on_signals(leave.clone(), stop.clone())?);
+    let has_signal = CancellationToken::new();
+    tokio::spawn(cancel_on_signals([has_signal.clone(), leave.clone()], stop.clone())?);
     let metrics = telemetry::init_metrics()?;
     let readiness = watch::Sender::new(Readiness::Starting(None));
     let (warning, certificate_warning) = watch::channel(None);
@@ -95,8 +97,9 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
         tls,
         warning,
     )));
-    handover::announce_when(leave.clone(), &operator.peers);
-    tokio::spawn(service_manager::follow(readiness.subscribe()));
+    let restarter = Restarter::new(config.pg_bin.clone(), &unserved.postgres, leave.clone());
+    requests::serve(&operator.peers, leave.clone(), restarter.clone());
+    tokio::spawn(service_manager::follow(readiness.subscribe(), restarter.clone()));
     let removed = operator.link.directory.removed.clone();
     let (on_removal, stop_all) = (removed.clone().cancelled_owned(), stop.clone());
     tokio::spawn(async move {
@@ -126,7 +129,9 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
         );
         return Err(Unstartable(format!("node {name} was removed from its cluster; hint: {hint}")).into());
     }
-    proxy.map(drop)
+    drop(proxy?);
+    // A signal outranks an order to restart.
+    if has_signal.is_cancelled() { Ok(()) } else { restarter.restart().await }
 }
 
 /// Returns `None` if the node is stopped first.
@@ -220,7 +225,7 @@ async fn keep_membership(
 /// A second Ctrl-C skips the handover. A second SIGTERM does not: some supervisors send one to the process and one to its
 /// group.
 fn cancel_on_signals(
-    leave: CancellationToken,
+    first: [CancellationToken; 2],
     stop: CancellationToken,
 ) -> anyhow::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate())?;
@@ -230,7 +235,7 @@ fn cancel_on_signals(
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        leave.cancel();
+        first.iter().for_each(CancellationToken::cancel);
         interrupt.recv().await;
         stop.cancel();
     })

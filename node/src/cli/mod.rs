@@ -15,6 +15,7 @@ mod output;
 mod port_checks;
 mod remains;
 mod trust;
+mod upgrade;
 
 use crate::{demo, telemetry};
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -56,6 +57,8 @@ pub enum CliCommand {
     Balance(client::ClientArgs),
     /// Print a plan that evens the nodes out, and follow it to its end.
     Rebalance(fleet::RebalanceArgs),
+    /// Restart the nodes with the installed version, by update domain; a domain that does not become healthy goes back.
+    Upgrade(upgrade::UpgradeArgs),
     /// List the nodes, as SHOW NODES does.
     Nodes(client::ClientArgs),
     /// List what databases use of their limits and who is throttled, as SHOW THROTTLE does.
@@ -119,6 +122,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::CanStop(args) => block_on(fleet::can_stop(args)),
         CliCommand::Balance(args) => block_on(admin::run(&args, "SHOW BALANCE")),
         CliCommand::Rebalance(args) => block_on(fleet::rebalance(args)),
+        CliCommand::Upgrade(args) => block_on(upgrade::run(args)),
         CliCommand::Nodes(args) => block_on(admin::run(&args, "SHOW NODES")),
         CliCommand::Throttle(args) => block_on(admin::run(&args, "SHOW THROTTLE")),
         CliCommand::Availability(args) => block_on(admin::availability(args)),

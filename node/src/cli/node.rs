@@ -5,6 +5,7 @@ use super::remains::unfinished_marker;
 use crate::app::{self, FirstDatabase, Unstartable};
 use crate::config::{Config, DEFAULT_PATH};
 use crate::exclusive::ExclusiveUse;
+use crate::restart::supervisor;
 use crate::telemetry;
 use clap::Args;
 use rustix::process::{Resource, Rlimit};
@@ -26,6 +27,9 @@ pub struct NodeArgs {
 
 pub fn run(args: NodeArgs) -> anyhow::Result<()> {
     telemetry::init();
+    if let Some(seconds) = supervisor::first_trial() {
+        return supervise(seconds);
+    }
     raise_descriptor_limit();
     let config = load(&args.config).map_err(|error| exit::with(BAD_CONFIG, error))?;
     let password = std::env::var("QUORATE_PASSWORD").ok();
@@ -38,6 +42,17 @@ pub fn run(args: NodeArgs) -> anyhow::Result<()> {
     let outcome =
         tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(app::run(config, first));
     outcome.map_err(|error| if error.is::<Unstartable>() { exit::with(BAD_CONFIG, error) } else { error })
+}
+
+/// Ends as the last daemon has, so that the service manager does what it would have done for that one.
+fn supervise(seconds: u32) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let status = runtime.block_on(supervisor::run(seconds))?;
+    match status.code().and_then(|code| u8::try_from(code).ok()) {
+        Some(0) => Ok(()),
+        Some(code) => Err(exit::with(code, "")),
+        None => anyhow::bail!("the daemon has ended ({status})"),
+    }
 }
 
 /// The configuration, or what to do if there is none.

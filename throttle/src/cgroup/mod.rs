@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 /// Begins the name of a daemon's `top` under version 1. Its pid follows.
 const TOP_PREFIX: &str = "quorate-";
+const DAEMON: &str = "daemon";
 const LEAST_SYSTEM_WEIGHT: u64 = 100;
 /// Short, because a backend that has used up its quota waits for the next period with all its locks.
 const PERIOD_US: u64 = 20_000;
@@ -58,7 +59,11 @@ impl CpuGroups {
     pub fn open() -> Result<CpuGroups, String> {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
         let found = locate::own_group(&read("/proc/self/mountinfo"), &read("/proc/self/cgroup"));
-        let (version, home) = found.ok_or("no cgroup file system is mounted")?;
+        let (version, mut home) = found.ok_or("no cgroup file system is mounted")?;
+        // A supervisor stays in the group that an earlier daemon has built, and starts the next one there.
+        if version == CgroupVersion::V2 && home.ends_with(DAEMON) && supervisor().is_some() {
+            home.pop();
+        }
         CpuGroups::at(version, home)
     }
 
@@ -72,7 +77,10 @@ impl CpuGroups {
             if !controllers.split_whitespace().any(|name| name == "cpu") {
                 return Err("the cpu controller is not delegated to the daemon's cgroup".to_owned());
             }
-            if !members(&home).into_iter().all(|pid| is_ours(pid) || pid > 0 && process::times(pid).is_none())
+            let is_gone = |pid| pid > 0 && process::times(pid).is_none();
+            if !members(&home)
+                .into_iter()
+                .all(|pid| is_ours(pid) || Some(pid) == supervisor() || is_gone(pid))
             {
                 return Err("the daemon shares its cgroup with other programs".to_owned());
             }
@@ -90,7 +98,7 @@ impl CpuGroups {
         if self.is_built {
             return Ok(());
         }
-        let daemon = self.top.join("daemon");
+        let daemon = self.top.join(DAEMON);
         fs::create_dir_all(&daemon)?;
         join(&daemon, std::process::id())?;
         // Under version 2 a group with controllers for its children holds no process.
@@ -98,6 +106,7 @@ impl CpuGroups {
             join(&daemon, pid)?;
         }
         if self.version == CgroupVersion::V2 {
+            supervisor().into_iter().try_for_each(|pid| join(&daemon, pid))?;
             put(&self.top, "cgroup.subtree_control", "+cpu")?;
         }
         self.set_weight(&daemon, daemon_weight)?;
@@ -214,6 +223,13 @@ fn members(group: &Path) -> Vec<u32> {
 fn is_ours(pid: u32) -> bool {
     let ancestors = std::iter::successors(Some(pid), |pid| Some(process::times(*pid)?.parent));
     ancestors.take(MAX_GENERATIONS).any(|pid| pid == std::process::id())
+}
+
+/// After an upgrade, the daemon's parent is its supervisor, which has the same command line.
+fn supervisor() -> Option<u32> {
+    let parent = std::os::unix::process::parent_id();
+    (fs::read(format!("/proc/{parent}/cmdline")).ok()? == fs::read("/proc/self/cmdline").ok()?)
+        .then_some(parent)
 }
 
 /// The kernel refuses to remove a group that holds a process.

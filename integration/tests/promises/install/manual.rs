@@ -5,6 +5,7 @@ use super::reader::Reader;
 use anyhow::{Context, ensure};
 use futures::future::try_join_all;
 use quorate_integration::machines::{ManualPage, TestMachine, packages, with_machines};
+use quorate_integration::upgrade::VERSION;
 
 const THREE: [&str; 3] = ["n1", "n2", "n3"];
 const FOUR: [&str; 4] = ["n1", "n2", "n3", "n4"];
@@ -81,14 +82,36 @@ async fn client_certificate(reader: &mut Reader<'_>) -> anyhow::Result<()> {
 }
 
 async fn upgrade(reader: &mut Reader<'_>) -> anyhow::Result<()> {
-    let machine = reader.site.machine("n2")?;
-    machine.put_package(&packages::build("deb", 2, &reader.site.scratch().join("packages")).await?).await?;
+    let package = packages::build("deb", 2, &reader.site.scratch().join("packages")).await?;
+    for name in THREE {
+        reader.site.machine(name)?.put_package(&package).await?;
+    }
+    let (machine, desk) = (reader.site.machine("n2")?, reader.desk);
+    let programs = async || lines(desk, "SHOW UPGRADE", &["runs_installed", "state"]).await;
     let before = machine.unit("MainPID").await?;
     reader.follow("Upgrade").await?;
     ensure!(machine.run("dpkg-query -W quorate").await?.ends_with("-2"), "the package was not upgraded");
-    ensure!(machine.unit("MainPID").await? == before, "the upgrade restarted the daemon");
+    ensure!(programs().await? == ["false settled"; 3], "the package restarted a daemon");
     reader.follow("Upgrade").await?;
-    ensure!(machine.unit("MainPID").await? != before, "the daemon was not restarted");
+    ensure!(programs().await? == ["true settled"; 3], "a daemon was not restarted");
+
+    // A program that does not start must not end the unit.
+    let broken = "[ $1 = --version ] && exec /usr/bin/quorate.good $1";
+    machine.put("broken", format!("#!/bin/sh\n{broken}\n").as_bytes())?;
+    machine
+        .run("sudo mv /usr/bin/quorate /usr/bin/quorate.good && sudo install broken /usr/bin/quorate")
+        .await?;
+    let stopped = desk.attempt(&format!("sudo quorate upgrade --to {VERSION}")).await?;
+    ensure!(stopped.code == Some(1) && stopped.stderr.contains("n2 went back"), "{stopped:?}");
+    machine.run("sudo mv /usr/bin/quorate.good /usr/bin/quorate").await?;
+    desk.run("sudo quorate admin 'FINISH UPGRADE'").await?;
+    ensure!(machine.unit("MainPID").await? == before, "systemd has restarted the service");
+    eventually("the status line follows the daemon", async || {
+        let unit = (machine.unit("ActiveState").await?, machine.unit("StatusText").await?);
+        ensure!(unit == ("active".into(), "serving".into()), "{unit:?}");
+        Ok(())
+    })
+    .await?;
     reader.check_data().await.map(drop)
 }
 

@@ -45,6 +45,7 @@ mod switchover;
 mod tiers;
 mod tokens;
 mod transaction;
+mod upgrade;
 mod wait_operation;
 
 use super::error::AdminError;
@@ -83,6 +84,7 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_events::SPEC,
     show_availability::AVAILABILITY,
     show_availability::INTERRUPTIONS,
+    upgrade::SHOW,
     show_version::SPEC,
     show_help::SPEC,
     create_server::SPEC,
@@ -116,6 +118,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     tokens::DROP,
     remove_node::SPEC,
     remove_node::CANCEL,
+    upgrade::FINISH,
+    upgrade::STEP,
     failpoint::SPEC,
     failpoint::SHOW,
     select::SPEC,

@@ -5,6 +5,7 @@ use crate::admin::context::{PoolView, RingRow};
 use crate::admin::{AdminContext, AdminError, AdminServer};
 use crate::attendance::Attendance;
 use crate::governor::exchange::ThrottleReport;
+use crate::restart::order::{ProgramStatus, RestartOrder, TrialState};
 use crate::token::JoinToken;
 use parking_lot::Mutex;
 use quorate_model::*;
@@ -242,6 +243,12 @@ impl AdminContext for FakeCluster {
     async fn suspect(&self, node: NodeId) -> Result<(), AdminError> {
         self.suspected.lock().push(node);
         Ok(())
+    }
+
+    async fn order_restart(&self, node: NodeId, _: RestartOrder) -> Result<ProgramStatus, AdminError> {
+        let state =
+            if self.usable.lock().contains(&node) { TrialState::Settled } else { TrialState::OnTrial };
+        Ok(ProgramStatus { state, postgres: "15.1".to_owned(), installed: None })
     }
 
     fn failpoint(&self, _name: &str, _action: &str) -> Result<(), String> {

@@ -10,3 +10,4 @@ mod membership;
 mod objectives;
 mod protocol;
 mod statements;
+mod upgrade;

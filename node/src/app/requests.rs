@@ -1,0 +1,57 @@
+//! `Service::Admin`: what nodes ask each other about stopping and restarting.
+
+use crate::restart::Restarter;
+use crate::restart::order::{ProgramStatus, RestartOrder};
+use bytes::Bytes;
+use quorate_model::NodeId;
+use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Longer than a node takes to inspect its programs or to ask its supervisor.
+const ORDER_DEADLINE: Duration = Duration::from_secs(7);
+
+#[derive(Serialize, Deserialize)]
+enum NodeRequest {
+    /// Keeps other nodes from handing their primaries to this one. Since 0.4.
+    IsStopping,
+    /// Since 0.6.
+    Restart(RestartOrder),
+}
+
+struct NodeService {
+    stopping: CancellationToken,
+    restarter: Arc<Restarter>,
+}
+
+#[async_trait::async_trait]
+impl Handler for NodeService {
+    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
+        Ok(match decode(&body)? {
+            NodeRequest::IsStopping => encode(&self.stopping.is_cancelled()),
+            NodeRequest::Restart(order) => encode(&self.restarter.obey(order).await),
+        })
+    }
+}
+
+pub fn serve(peers: &Peers, stopping: CancellationToken, restarter: Arc<Restarter>) {
+    peers.register(Service::Admin, Arc::new(NodeService { stopping, restarter }));
+}
+
+pub async fn is_stopping(peers: &Peers, node: NodeId, deadline: Duration) -> bool {
+    let answer = peers.call(node, Service::Admin, encode(&NodeRequest::IsStopping), deadline).await;
+    answer.is_ok_and(|body| decode(&body) == Ok(true))
+}
+
+/// The inner error is the node's refusal.
+pub async fn order_restart(
+    peers: &Peers,
+    node: NodeId,
+    order: RestartOrder,
+) -> anyhow::Result<Result<ProgramStatus, String>> {
+    Ok(decode(
+        &peers.call(node, Service::Admin, encode(&NodeRequest::Restart(order)), ORDER_DEADLINE).await?,
+    )?)
+}
