@@ -40,6 +40,8 @@ pub struct ClusterOptions {
     pub disks: bool,
     /// Overrides the directory of PostgreSQL's programs.
     pub pg_bin: Option<PathBuf>,
+    /// Overrides the time that the test's steps may take.
+    pub limit: Option<Duration>,
 }
 
 impl Default for ClusterOptions {
@@ -52,6 +54,7 @@ impl Default for ClusterOptions {
             first: None,
             disks: false,
             pg_bin: None,
+            limit: None,
         }
     }
 }
@@ -399,6 +402,27 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Adds a node by `quorate join`, and starts it.
+    pub async fn join_node(&mut self, name: &str, fault_domain: &str) -> anyhow::Result<()> {
+        let token = self.admin().await?.rows("CREATE TOKEN").await?[0].text("token")?;
+        let (home, base) = (self.demo_dir().join(name), ports::free_base(1)?);
+        let [client, admin, peer, http] = ports::OFFSETS.map(|offset| base + offset);
+        let (data_dir, config) = (home.join("data"), home.join("node.toml"));
+        let mut join = self.quorate()?;
+        join.args(["join", &token, "--node-name", name, "--fault-domain", fault_domain]);
+        join.args(["--listen", "127.0.0.1", "--advertise", "localhost", "--base-port", &base.to_string()]);
+        join.arg("--config")
+            .arg(&config)
+            .arg("--data-dir")
+            .arg(&data_dir)
+            .arg("--run-dir")
+            .arg(home.join("run"));
+        let joined = crate::driver::run(join.into(), "", START_LIMIT).await?;
+        ensure!(joined.success, "join of {name}: {}", joined.err);
+        self.nodes.push(Node { name: name.to_owned(), client, admin, peer, http, pid: 0, data_dir, config });
+        self.start_node(name).await
     }
 
     /// Waits until the node serves and the others see it.

@@ -21,6 +21,7 @@ pub fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resul
 pub fn with_cluster(options: ClusterOptions, body: impl AsyncFnOnce(&mut Cluster) -> anyhow::Result<()>) {
     let outcome = block_on(async {
         let started = Instant::now();
+        let limit = options.limit.unwrap_or(BODY_LIMIT);
         let mut cluster = Cluster::start(options).await.context("starting the cluster")?;
         eprintln!(
             "cluster ready after {:.1} s in {}",
@@ -28,7 +29,7 @@ pub fn with_cluster(options: ClusterOptions, body: impl AsyncFnOnce(&mut Cluster
             cluster.directory().display()
         );
         let started = Instant::now();
-        let steps = tokio::time::timeout(BODY_LIMIT, body(&mut cluster));
+        let steps = tokio::time::timeout(limit, body(&mut cluster));
         match AssertUnwindSafe(steps).catch_unwind().await {
             Ok(Ok(Ok(()))) => {
                 eprintln!("steps took {:.1} s", started.elapsed().as_secs_f64());
@@ -43,7 +44,7 @@ pub fn with_cluster(options: ClusterOptions, body: impl AsyncFnOnce(&mut Cluster
             }
             Ok(Err(_)) => {
                 cluster.show_logs();
-                Err(anyhow::anyhow!("the steps did not end within {BODY_LIMIT:?}"))
+                Err(anyhow::anyhow!("the steps did not end within {limit:?}"))
             }
             Err(panic) => {
                 cluster.show_logs();

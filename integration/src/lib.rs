@@ -17,6 +17,7 @@ pub mod driver;
 pub mod driver_programs;
 pub mod failpoints;
 pub mod faults;
+pub mod fleet_load;
 pub mod gaps;
 pub mod harness;
 pub mod joined;

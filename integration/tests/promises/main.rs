@@ -18,6 +18,7 @@ mod cut_node;
 mod drivers;
 mod false_alarm;
 mod faults;
+mod fleet;
 mod force_recover;
 mod idle_sessions;
 mod install;
