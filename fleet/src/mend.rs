@@ -31,7 +31,10 @@ impl Layout<'_> {
     pub(crate) fn clashing(&self, database: usize, reason: StepReason) -> impl Iterator<Item = usize> {
         let (nodes, domain) = (&self.databases[database].nodes, domain_of(reason));
         let shares = move |a: usize, b: usize| a != b && domain(&self.nodes[a]) == domain(&self.nodes[b]);
-        nodes[1..].iter().copied().filter(move |node| nodes.iter().any(|other| shares(*node, *other)))
+        let sharing =
+            nodes[1..].iter().copied().filter(|node| nodes.iter().any(|other| shares(*node, *other)));
+        // In an order that does not depend on how the layout came about.
+        sharing.collect::<BTreeSet<usize>>().into_iter()
     }
 
     /// The domains of the open nodes.

@@ -2,8 +2,8 @@
 
 use crate::cluster::HEAL_LIMIT;
 use crate::gaps::Distribution;
-use crate::sql::{Endpoint, TestSession, error_text};
 use crate::node::Node;
+use crate::sql::{Endpoint, TestSession, error_text};
 use crate::wait;
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
