@@ -45,8 +45,11 @@ impl PartitionMap {
 
     /// Whether all nodes run at least this release and none may go back, so that its new commands may be proposed.
     pub fn all_understand(&self, release: Release) -> bool {
+        // A node that has joined reads the log when it starts. Earlier releases did not count it, and must agree.
+        let joining =
+            self.roster.joining.values().map(|node| &node.record).filter(|_| release >= Release::V0_6);
         self.held_release().is_none_or(|held| held >= release)
-            && self.nodes.values().all(|record| Release::of(&record.version) >= release)
+            && self.nodes.values().chain(joining).all(|record| Release::of(&record.version) >= release)
     }
 }
 

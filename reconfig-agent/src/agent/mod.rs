@@ -160,13 +160,13 @@ impl Handler for Agent {
             AgentRequest::Order(order) => AgentResponse::OrderResult(self.execute_order(order).await),
             AgentRequest::Push(reports) => {
                 if let Some(coordinator) = self.0.coordinator.get() {
-                    coordinator.submit_reports(from, reports);
+                    coordinator.submit_reports(from, reports).await;
                 }
                 AgentResponse::Done
             }
             AgentRequest::PushNews(reports) => {
                 if let Some(coordinator) = self.0.coordinator.get() {
-                    coordinator.submit_news(from, reports);
+                    coordinator.submit_news(from, reports).await;
                 }
                 AgentResponse::Done
             }

@@ -159,7 +159,7 @@ impl Actor {
             CoordinatorEvent::Suspect { node, reporter, silent_ms } => {
                 self.nodes.check(node, reporter, silent_ms, &self.peers, &self.inbox);
             }
-            CoordinatorEvent::Alive { node } => self.nodes.check(node, self.me, 0, &self.peers, &self.inbox),
+            CoordinatorEvent::Alive { node } => self.nodes.recall(node, self.me, &self.peers, &self.inbox),
             CoordinatorEvent::Checked { node, reporter, silent_ms, answered } => {
                 self.nodes.checked(node, reporter, silent_ms, answered, now);
                 self.publish_down();
@@ -203,7 +203,8 @@ impl Actor {
         let absent = if are_all { self.reports.absent(&map, from, &reports) } else { Vec::new() };
         for report in absent.into_iter().chain(reports) {
             let database = report.database;
-            if self.reports.record(&map, report, now) && self.leading_since_ms.is_some() {
+            // Nodes report to a new leader before it knows that it leads.
+            if self.reports.record(&map, report, now) {
                 self.agenda.note([database]);
             }
         }
@@ -247,23 +248,18 @@ impl Actor {
                 self.claims.clear();
                 self.claiming.clear();
                 self.rebuilds = rebuilds::RebuildQueue::default();
-                self.agenda = Agenda::default();
                 self.seen_down.clear();
                 let unfinished =
                     map.databases.values().filter(|d| d.phase != Phase::Stable || d.operation.is_some());
                 self.agenda.note(unfinished.map(|d| d.id));
-                // A new leader does not know which nodes are down, so it pings all of them.
-                for node in self.peers.nodes() {
-                    if node != self.me {
-                        self.nodes.check(node, self.me, 0, &self.peers, &self.inbox);
-                    }
-                }
+                self.nodes.lead(self.me, &self.peers, &self.inbox);
             }
             (false, Some(_)) => {
                 tracing::info!(node = %self.me, "no longer coordinating");
                 self.leading_since_ms = None;
             }
-            _ => {}
+            (false, None) => self.nodes.follow(self.watch.borrow().nodes.len()),
+            (true, Some(_)) => {}
         }
     }
 
@@ -273,7 +269,7 @@ impl Actor {
         let now_ms = self.now_ms();
         let is_tick = Instant::now() >= self.next_tick;
         let mut elections = Vec::new();
-        let troubles = decide::TroubleCache::default();
+        let troubles = self.rebuilds.troubles(now_ms);
         for id in self.agenda.take(&map.databases, is_tick) {
             let Some(database) = map.databases.get(&id) else {
                 self.forget(id);

@@ -58,14 +58,14 @@ impl Coordinator {
         }
     }
 
-    /// A node's report of its replicas.
-    pub fn submit_reports(&self, from: NodeId, reports: Vec<ReplicaReport>) {
-        self.send(CoordinatorEvent::Reports { from, reports, are_all: true });
+    /// A node's report of its replicas. It waits for room, or a flood of replies to orders would keep all reports out.
+    pub async fn submit_reports(&self, from: NodeId, reports: Vec<ReplicaReport>) {
+        let _ = self.inbox.send(CoordinatorEvent::Reports { from, reports, are_all: true }).await;
     }
 
     /// A node's report of those replicas whose state has changed.
-    pub fn submit_news(&self, from: NodeId, reports: Vec<ReplicaReport>) {
-        self.send(CoordinatorEvent::Reports { from, reports, are_all: false });
+    pub async fn submit_news(&self, from: NodeId, reports: Vec<ReplicaReport>) {
+        let _ = self.inbox.send(CoordinatorEvent::Reports { from, reports, are_all: false }).await;
     }
 
     /// A ring neighbour has received nothing from `node` for `silent_ms`. Waits for room in the inbox, because

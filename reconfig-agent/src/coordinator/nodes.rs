@@ -14,6 +14,10 @@ use tokio::sync::mpsc;
 
 /// A suspect that answers a call in this time is not down.
 const CHECK_DEADLINE: Duration = Duration::from_millis(120);
+/// For a new leader that calls all nodes of a large cluster at once, most of them for the first time.
+const ROLL_CALL_DEADLINE: Duration = Duration::from_secs(2);
+/// Up to this size every node checks suspects, so that a new leader knows who is down.
+const SMALL_CLUSTER: usize = 12;
 /// The interval at which disk states are polled for placement.
 const DISKS_EVERY: Duration = Duration::from_secs(5);
 const DISKS_DEADLINE: Duration = Duration::from_secs(1);
@@ -23,10 +27,33 @@ pub struct NodeMonitor {
     pub down: BTreeMap<NodeId, NodeDown>,
     pub disks: BTreeMap<NodeId, DiskReport>,
     checking: BTreeSet<NodeId>,
+    /// Of a large cluster, while this node does not lead: the suspects that it would check.
+    unchecked: Option<BTreeMap<NodeId, (NodeId, u64)>>,
     disks_asked: Option<Instant>,
 }
 
 impl NodeMonitor {
+    /// A follower of a large cluster calls nobody: a thousand calls would keep a suspect from answering the leader's.
+    pub fn follow(&mut self, cluster_size: usize) {
+        if cluster_size > SMALL_CLUSTER && self.unchecked.is_none() {
+            let down = std::mem::take(&mut self.down).into_iter();
+            self.unchecked =
+                Some(down.map(|(node, down)| (node, (down.reported_by, down.silent_ms))).collect());
+        }
+    }
+
+    /// A new leader does not know which nodes are down, so it pings all of them.
+    pub fn lead(&mut self, me: NodeId, peers: &Arc<dyn PeerNetwork>, inbox: &mpsc::Sender<CoordinatorEvent>) {
+        for (node, (reporter, silent_ms)) in self.unchecked.take().unwrap_or_default() {
+            self.check(node, reporter, silent_ms, peers, inbox);
+        }
+        let nodes = peers.nodes();
+        let deadline = if nodes.len() > SMALL_CLUSTER { ROLL_CALL_DEADLINE } else { CHECK_DEADLINE };
+        for node in nodes.into_iter().filter(|node| *node != me) {
+            self.ping(node, (me, 0), deadline, peers, inbox);
+        }
+    }
+
     /// Pings a suspect, unless a ping is in flight.
     pub fn check(
         &mut self,
@@ -36,12 +63,40 @@ impl NodeMonitor {
         peers: &Arc<dyn PeerNetwork>,
         inbox: &mpsc::Sender<CoordinatorEvent>,
     ) {
+        match &mut self.unchecked {
+            Some(suspects) => _ = suspects.insert(node, (reporter, silent_ms)),
+            None => self.ping(node, (reporter, silent_ms), CHECK_DEADLINE, peers, inbox),
+        }
+    }
+
+    /// The ring has heard a suspect again.
+    pub fn recall(
+        &mut self,
+        node: NodeId,
+        me: NodeId,
+        peers: &Arc<dyn PeerNetwork>,
+        inbox: &mpsc::Sender<CoordinatorEvent>,
+    ) {
+        match &mut self.unchecked {
+            Some(suspects) => _ = suspects.remove(&node),
+            None => self.check(node, me, 0, peers, inbox),
+        }
+    }
+
+    fn ping(
+        &mut self,
+        node: NodeId,
+        (reporter, silent_ms): (NodeId, u64),
+        deadline: Duration,
+        peers: &Arc<dyn PeerNetwork>,
+        inbox: &mpsc::Sender<CoordinatorEvent>,
+    ) {
         if !self.checking.insert(node) {
             return;
         }
         let (peers, inbox) = (peers.clone(), inbox.clone());
         tokio::spawn(async move {
-            let answer = peers.call(node, Service::Agent, encode(&AgentRequest::Ping), CHECK_DEADLINE).await;
+            let answer = peers.call(node, Service::Agent, encode(&AgentRequest::Ping), deadline).await;
             let answered = answer.is_ok_and(|a| decode::<AgentResponse>(&a).is_ok());
             // Fails only if the actor has stopped.
             let _ = inbox.send(CoordinatorEvent::Checked { node, reporter, silent_ms, answered }).await;
@@ -54,6 +109,10 @@ impl NodeMonitor {
             if self.down.remove(&node).is_some() {
                 tracing::info!(%node, "the node answers again");
             }
+            return;
+        }
+        if let Some(suspects) = &mut self.unchecked {
+            suspects.insert(node, (reporter, silent_ms));
             return;
         }
         self.down.entry(node).or_insert_with(|| {

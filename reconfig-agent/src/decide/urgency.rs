@@ -5,7 +5,7 @@ use quorate_model::{Database, Phase, ReplicaState};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// A change is under way, whose delays are milliseconds.
+    /// It is closed or a change is under way. Its delays are milliseconds.
     Busy,
     /// It serves, but a replica is missing, surplus, unwell or silent. Its delays are seconds.
     Ailing,
@@ -14,7 +14,7 @@ pub enum Urgency {
 }
 
 pub fn urgency(view: &ClusterView<'_>, database: &Database) -> Urgency {
-    if database.phase != Phase::Stable || database.operation.is_some() {
+    if database.phase != Phase::Stable || database.operation.is_some() || !view.is_gate_open(database) {
         return Urgency::Busy;
     }
     let is_well = |id| {
@@ -23,9 +23,5 @@ pub fn urgency(view: &ClusterView<'_>, database: &Database) -> Urgency {
     };
     let is_whole = database.copies().count() == database.copies as usize
         && database.current.voters.len() == database.wanted_voters();
-    if is_whole && database.copies().all(is_well) && view.is_gate_open(database) {
-        Urgency::Settled
-    } else {
-        Urgency::Ailing
-    }
+    if is_whole && database.copies().all(is_well) { Urgency::Settled } else { Urgency::Ailing }
 }

@@ -15,6 +15,17 @@ pub(super) struct RebuildQueue {
     pub wanting: BTreeMap<DatabaseId, u64>,
     proposed: BTreeMap<DatabaseId, NodeId>,
     due_ms: u64,
+    troubles: TroubleCache,
+}
+
+impl RebuildQueue {
+    /// Finding them reads all reports, so they are kept between two schedulings.
+    pub fn troubles(&mut self, now_ms: u64) -> TroubleCache {
+        if now_ms >= self.due_ms {
+            self.troubles = TroubleCache::default();
+        }
+        self.troubles.clone()
+    }
 }
 
 impl Actor {
