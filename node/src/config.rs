@@ -24,7 +24,8 @@ pub struct Config {
     /// Names what fails together with this node, such as a rack. A database's replicas are placed in
     /// different fault domains.
     pub fault_domain: String,
-    /// Names the nodes that are upgraded together. Only shown in `SHOW NODES`.
+    /// Names the nodes that are upgraded together. A database's replicas are placed in
+    /// different ones if possible.
     pub update_domain: String,
     /// A label that is recorded in the partition map. It does not affect placement.
     #[serde(default = "default_region")]

@@ -34,6 +34,8 @@ const LEAST_PAUSE: Duration = Duration::from_millis(5);
 /// A daemon that took no sample for this long was suspended, and its gates with it.
 const SUSPENDED_MS: u64 = 2_000;
 const TELL: Duration = Duration::from_millis(250);
+/// How long a stopping node tries to hand its last reports in.
+const FAREWELL: Duration = Duration::from_secs(1);
 const STAMP: Duration = Duration::from_secs(1);
 
 /// A node's measurement before its agent runs.
@@ -59,15 +61,25 @@ impl Measurement {
         gates: Arc<Gates>,
         stop: &CancellationToken,
     ) {
-        let tasks = async move {
-            tokio::join!(
-                self.sample(&map, &agent, &gates),
-                self.tell(&map, &peers),
-                self.keep_stamp(&map),
-                collector::run(&map, &peers)
-            )
-        };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(tasks));
+        let stop = stop.clone();
+        tokio::spawn(async move {
+            let measuring = async {
+                tokio::join!(
+                    self.sample(&map, &agent, &gates),
+                    self.tell(&map, &peers),
+                    self.keep_stamp(&map)
+                )
+            };
+            let until_told = async {
+                stop.run_until_cancelled(measuring).await;
+                // Only this node knows when the switchovers of its handover began.
+                let _ = timeout(FAREWELL, self.tell_once(&map, &peers)).await;
+            };
+            tokio::select! {
+                () = until_told => {}
+                () = collector::run(&map, &peers) => {}
+            }
+        });
     }
 
     async fn sample(&self, map: &MapHandle, agent: &Agent, gates: &Gates) {
@@ -100,10 +112,14 @@ impl Measurement {
     async fn tell(&self, map: &MapHandle, peers: &Peers) {
         loop {
             sleep(TELL).await;
-            let reports = self.meter.lock().untold(&map.last_known(), unix_ms());
-            if !reports.is_empty() && collector::submit(map, peers, &reports).await {
-                self.meter.lock().told(&reports);
-            }
+            self.tell_once(map, peers).await;
+        }
+    }
+
+    async fn tell_once(&self, map: &MapHandle, peers: &Peers) {
+        let reports = self.meter.lock().untold(&map.last_known(), unix_ms());
+        if !reports.is_empty() && collector::submit(map, peers, &reports).await {
+            self.meter.lock().told(&reports);
         }
     }
 

@@ -96,7 +96,12 @@ impl Scope {
             return Err(AdminError::new("22023", format!("there are no figures for {month}")).with_hint(hint));
         }
         if !map.availability.is_measured() {
-            session.notice("measuring begins when all nodes run release 0.6".to_owned()).await;
+            session
+                .notice(
+                    "measuring begins when all nodes run release 0.6 and SHOW UPGRADE shows no hold"
+                        .to_owned(),
+                )
+                .await;
         }
         Ok((map, now_ms))
     }

@@ -160,9 +160,13 @@ async fn finish(session: &StatementContext) -> Result<(), AdminError> {
     let map = unclaimed(session, None).await?;
     let Some(held) = map.held_release() else { return Ok(()) };
     // A node on trial may yet go back, and would then not read the map.
-    let answers = join_all(map.nodes.values().map(|node| ask(session, node, RestartOrder::Report))).await;
+    let answers = join_all(map.nodes.values().map(|node| ask(session, node, RestartOrder::Inspect))).await;
     for (node, answer) in map.nodes.values().zip(answers) {
+        let installed =
+            answer.as_ref().ok().and_then(|status| status.installed.as_ref()?.quorate.clone().ok());
+        let older = installed.filter(|installed| Release::of(installed) < Release::of(&node.version));
         let why = match answer.map(|status| status.state) {
+            Ok(_) if older.is_some() => format!("{} has {} installed", node.name, older.unwrap_or_default()),
             Ok(TrialState::Settled | TrialState::WentBack { .. }) => continue,
             Ok(state) => format!("{} is {}", node.name, state.name()),
             Err(_) if Release::of(&node.version) <= held => continue,

@@ -85,11 +85,17 @@ pub async fn run(args: UpgradeArgs) -> anyhow::Result<()> {
     let text = match &run.goal {
         UpgradeGoal::Postgres => "every node runs the PostgreSQL that it has installed".to_owned(),
         UpgradeGoal::Version(version) => {
-            until("the upgrade is finished", args.timeout, async || {
+            let finishing = until("the upgrade is finished", args.timeout, async || {
                 run.leave().await?;
                 run.port.rows("FINISH UPGRADE").await.map(drop)
-            })
-            .await?;
+            });
+            let interrupted =
+                || exit::with(exit::UNKNOWN_OUTCOME, "interrupted; hint: FINISH UPGRADE ends the upgrade");
+            tokio::select! {
+                finished = finishing => finished?,
+                _ = terminate.recv() => return Err(interrupted()),
+                _ = interrupt.recv() => return Err(interrupted()),
+            }
             format!("every node runs {version}")
         }
     };

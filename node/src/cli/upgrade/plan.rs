@@ -100,9 +100,10 @@ pub fn domains(
     if !obstacles.is_empty() {
         return Err(obstacles.join("; "));
     }
-    let mut domains: BTreeMap<&str, Vec<UpgradeNode>> = BTreeMap::new();
+    let mut domains: BTreeMap<(&str, &str), Vec<UpgradeNode>> = BTreeMap::new();
     for node in nodes.iter().filter(|node| node.is_on_trial() || !goal.is_reached(node)) {
-        domains.entry(node.domain()).or_default().push(node.clone());
+        // Trials may lapse together, and only nodes of one fault domain have no database in common.
+        domains.entry((node.domain(), node.shown.get("fault_domain"))).or_default().push(node.clone());
     }
     let rank = |node: &UpgradeNode| (!node.is_on_trial(), node.name() != first);
     let mut domains = Vec::from_iter(domains.into_values());
@@ -137,6 +138,7 @@ mod tests {
     fn what_is_done_is_left_out_and_what_was_begun_comes_first() {
         let goal = &UpgradeGoal::Version("0.6.1".to_owned());
         assert_eq!(plan(goal, &["", "", "", ""], "n4").unwrap(), "n4 n2, n1 n3");
+        assert_eq!(plan(goal, &["", "", "fault_domain=f", ""], "").unwrap(), "n1, n3, n2 n4");
         let (done, rebuilt) = ("version=0.6.1", "version=0.6.1,runs_installed=false");
         assert_eq!(plan(goal, &[done, rebuilt, done, ""], "").unwrap(), "n2 n4");
         assert_eq!(plan(goal, &["", "", "", "version=0.6.1,state=on trial"], "n1").unwrap(), "n4 n2, n1 n3");

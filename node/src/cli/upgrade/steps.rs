@@ -19,7 +19,7 @@ use tokio::time::Instant;
 const RESTART_LIMIT: Duration = Duration::from_secs(150);
 /// How long a node is waited for until it can stop, however short `--timeout` is.
 const LEAST_PATIENCE: Duration = Duration::from_secs(60);
-/// How long a node that has to go back waits for a good moment.
+/// How long a failed upgrade tries to end a drain.
 const COURTESY: Duration = Duration::from_secs(10);
 
 pub struct UpgradeRun<'a> {
@@ -89,7 +89,7 @@ impl<'a> UpgradeRun<'a> {
                 say(&format!("{} goes back: {}", node.name(), reason(&error)));
                 outcome += &match self.go_back(node).await {
                     Ok(()) => format!("; {} went back", node.name()),
-                    Err(error) => format!("; {} did not come back: {}", node.name(), reason(&error)),
+                    Err(error) => format!("; {} did not go back: {}", node.name(), reason(&error)),
                 };
             }
             for node in domain {
@@ -236,15 +236,20 @@ impl<'a> UpgradeRun<'a> {
 
     async fn go_back(&self, node: &UpgradeNode) -> anyhow::Result<()> {
         let (name, limit) = (node.name(), self.args.timeout + RESTART_LIMIT);
-        self.vouched.borrow_mut().retain(|vouched| vouched != name);
-        let began = Instant::now();
-        let _ = until(&format!("{name} can stop"), COURTESY, async || {
-            // Nothing is gained by keeping a node that does not work.
+        let spare = until(&format!("{name} can stop"), self.args.timeout.max(LEAST_PATIENCE), async || {
+            // The node that does not work may be the one that is asked.
             let Ok(cluster) = self.port.cluster().await else { return Ok(()) };
-            let works = cluster.check_health(name, self.goal.version(node)).is_ok();
-            if works { cluster.check_stop(name).map_err(anyhow::Error::msg) } else { Ok(()) }
+            cluster.check_spare(name).map_err(anyhow::Error::msg)
         })
         .await;
+        self.vouched.borrow_mut().retain(|vouched| vouched != name);
+        if let Err(needed) = spare {
+            if self.args.hooks.is_none() {
+                self.order(name, "KEEP").await?;
+            }
+            anyhow::bail!("it keeps the new program, because {}", reason(&needed));
+        }
+        let began = Instant::now();
         if let Some(hooks) = &self.args.hooks {
             hooks.roll_back(&node.shown, limit).await?;
         }
@@ -260,6 +265,10 @@ impl<'a> UpgradeRun<'a> {
                     matches!(report.get("state"), "went back" | "settled"),
                     "{name} is {}",
                     report.get("state")
+                );
+                ensure!(
+                    report.get("state") == "went back" || report.get("version") == version,
+                    Hopeless("its service was restarted, so it runs what is installed".to_owned())
                 );
                 report.get("version").clone_into(&mut version);
             }

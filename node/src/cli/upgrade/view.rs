@@ -85,6 +85,14 @@ impl ShownCluster {
         Ok(())
     }
 
+    /// Why a node may not be stopped to go back: it works for a database or a map that has nothing to spare.
+    pub fn check_spare(&self, node: &str) -> Result<(), String> {
+        let row = self.nodes.iter().find(|row| row.node() == node && row.is_up());
+        let votes = row.is_some_and(|row| matches!(row.get("raft"), "leader" | "follower"));
+        let holds = row.is_some() && self.copies_on(node).any(|(_, _, here, _)| here.counts());
+        if votes || holds { self.check_stop(node) } else { Ok(()) }
+    }
+
     /// Why the node may not stop, as far as can be told without `CAN STOP`.
     pub fn check_stop(&self, node: &str) -> Result<(), String> {
         let voters = self.nodes.iter().filter(|row| matches!(row.get("raft"), "leader" | "follower"));
@@ -158,5 +166,12 @@ pub mod tests {
             Ok(())
         );
         assert_eq!(cluster("", "phase=creating", "state=absent", &[]).check_health("n3", "1"), Ok(()));
+    }
+
+    #[test]
+    fn a_node_that_is_needed_does_not_go_back() {
+        let lost = cluster("state=down", "", "state=unreachable", &[]);
+        assert!(lost.check_spare("n1").is_err());
+        assert_eq!((lost.check_spare("n3"), lost.check_spare("n4")), (Ok(()), Ok(())));
     }
 }
