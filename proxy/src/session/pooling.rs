@@ -236,7 +236,8 @@ impl ClientSession {
         let Some(idle) = place.server() else { return };
         let foreign: Vec<_> =
             self.relay.tracker.state().settings().foreign_to(&idle.state.settings).collect();
-        if foreign.is_empty() {
+        // A failed block ignores the statement, so the client would be left with a variable that it never set.
+        if foreign.is_empty() || self.relay.tracker.status() == b'E' {
             return;
         }
         let made = self.relay.makes_variables();
