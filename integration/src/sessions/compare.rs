@@ -6,6 +6,7 @@
 
 use super::program::{ProgramFault, ProgramMessage, ProgramMode, Segment};
 use super::reply::{ReplyError, ReplyMessage, SegmentReply};
+use super::schema::VARIABLES;
 
 /// Words by which an error names session state that cannot move to another backend.
 const UNMOVABLE: [&str; 6] = ["temporary", "cursor", "lock", "load", "random", "names are not known"];
@@ -94,15 +95,38 @@ pub fn permitted_loss(standing: FaultExposure, answer: &SegmentReply) -> Option<
     ((loss == ReportedLoss::Session) == answer.status().is_none()).then_some(loss)
 }
 
-/// The Parse messages that completed in a failed segment. A later error does not undo them.
-pub fn prepared(segment: &Segment, answer: &SegmentReply) -> Option<Segment> {
+/// A failed batch up to its last Parse or Bind that succeeded, and then an error. Prepared statements and custom
+/// variables outlive that error.
+pub fn completed_part(segment: &Segment, answer: &SegmentReply) -> Option<Segment> {
     let count = answer
         .messages
         .iter()
-        .filter(|word| matches!(word, ReplyMessage::Other(text) if text == "parsed"))
+        .filter(|word| matches!(word, ReplyMessage::Other(text) if text == "parsed" || text == "bound"))
         .count();
-    let parses = segment.messages.iter().filter(|ask| matches!(ask, ProgramMessage::Parse { .. }));
-    (count > 0).then(|| Segment::batch(parses.take(count).cloned()))
+    let (last, _) = (segment.messages.iter().enumerate())
+        .filter(|(_, ask)| matches!(ask, ProgramMessage::Parse { .. } | ProgramMessage::Bind { .. }))
+        .nth(count.checked_sub(1)?)?;
+    Some(Segment::batch(segment.messages[..=last].iter().cloned().chain([failing()])))
+}
+
+fn failing() -> ProgramMessage {
+    ProgramMessage::Describe("never prepared".to_owned())
+}
+
+/// The custom variables that these requests may set.
+pub fn variables_set_by(segments: &[Segment]) -> Vec<&'static str> {
+    let asks = segments.iter().flat_map(|segment| &segment.messages);
+    let texts: Vec<String> = asks
+        .filter(|ask| match ask {
+            ProgramMessage::Query(text) => !text.contains("current_setting"),
+            ProgramMessage::Parse { name, text } => name.is_empty() && !text.contains("current_setting"),
+            ProgramMessage::Bind { .. } => true,
+            _ => false,
+        })
+        .map(ProgramMessage::to_string)
+        .collect();
+    let is_used = |word: &&str| texts.iter().any(|text| text.contains(word));
+    VARIABLES.iter().filter(|(_, words)| words.iter().any(is_used)).map(|(name, _)| *name).collect()
 }
 
 fn names_state(problem: &ReplyError, fault: ProgramFault) -> bool {
@@ -296,14 +320,28 @@ mod tests {
     }
 
     #[test]
-    fn statements_outlive_the_error_behind_them() {
+    fn a_failed_batch_is_mirrored_as_far_as_it_ran() {
         let parse = |name: &str| ProgramMessage::Parse { name: name.to_owned(), text: "SELECT 1".to_owned() };
-        let segment = Segment::batch([parse("a"), ProgramMessage::Execute, parse("b")]);
+        let bind = ProgramMessage::Bind { name: "a".to_owned(), values: Vec::new() };
+        let ran = [parse("a"), bind.clone(), ProgramMessage::Execute, bind];
+        let segment = Segment::batch(ran.iter().cloned().chain([ProgramMessage::Execute, parse("b")]));
         let mut failed =
             failed("55000", "lastval is not yet defined in this session", "", ReplyMessage::Ready('I'));
-        assert_eq!(prepared(&segment, &failed), None);
-        failed.messages.insert(0, ReplyMessage::Other("parsed".to_owned()));
-        assert_eq!(prepared(&segment, &failed), Some(Segment::batch([parse("a")])));
+        assert_eq!(completed_part(&segment, &failed), None);
+        let before =
+            ["parsed", "bound", "SELECT 1", "bound"].map(|text| ReplyMessage::Other(text.to_owned()));
+        failed.messages.splice(..0, before);
+        let mirrored = Segment::batch(ran.into_iter().chain([failing()]));
+        assert_eq!(completed_part(&segment, &failed), Some(mirrored));
+    }
+
+    #[test]
+    fn reading_a_variable_does_not_set_it() {
+        let set_by = |text: &str| variables_set_by(&[Segment::query(text)]);
+        assert_eq!(set_by("INSERT INTO visit VALUES (1, 't1')"), ["app.tenant"]);
+        assert_eq!(set_by("SELECT name FROM shelf"), ["app.reader"]);
+        assert!(set_by("SELECT current_setting('app.tenant', true)").is_empty());
+        assert!(set_by("SELECT 1/0").is_empty());
     }
 
     #[test]

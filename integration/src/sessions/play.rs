@@ -3,12 +3,12 @@
 
 use super::compare::{self, FaultExposure, ReportedLoss};
 use super::program::{FaultMoment, ProgramFault, ProgramMessage, ProgramStep, Segment, SessionProgram};
-use super::reply::SegmentReply;
+use super::reply::{ReplyMessage, SegmentReply};
 use super::requests;
 use super::testbed::Testbed;
 use super::wire::WireClient;
 use anyhow::Context;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -20,6 +20,8 @@ const QUIET: Duration = Duration::from_millis(50);
 const NOTIFY_LIMIT: Duration = Duration::from_secs(3);
 /// The proxy reads a session's state once it has been idle for 20 ms.
 const PAUSE: Duration = Duration::from_millis(80);
+/// A lost transaction takes its savepoints along, and the settings that were made before them.
+const LOSE_BLOCK: [&str; 2] = ["ROLLBACK AND CHAIN", "SELECT 1/0"];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Score {
@@ -62,6 +64,10 @@ struct Pair {
     in_block_since: Option<usize>,
     /// Steps whose notifications were pending when a transaction was lost.
     undelivered: Vec<Range<usize>>,
+    /// Custom variables that failed requests of the open transaction may have set.
+    unverified: BTreeSet<&'static str>,
+    /// Those of a lost transaction, for which the proxy could not ask the backend.
+    guessed: BTreeSet<&'static str>,
 }
 
 pub struct Play<'a, 'b> {
@@ -94,6 +100,8 @@ pub async fn play(
             uncommitted: Vec::new(),
             in_block_since: None,
             undelivered: Vec::new(),
+            unverified: BTreeSet::new(),
+            guessed: BTreeSet::new(),
         });
     }
     let mut play =
@@ -115,6 +123,7 @@ impl Play<'_, '_> {
             let target = self.arena.target().await?;
             self.arena.inject(fault, &target).await?;
             self.record_fault(fault, step.mark);
+            self.mirror_failed_blocks().await?;
         }
         if let Some(wrong) = self.settle_lock(step).await? {
             return Ok(Some(wrong));
@@ -131,6 +140,9 @@ impl Play<'_, '_> {
         }
         pair.exposure.current_fault = meanwhile;
         pair.exposure.refusable = step.refusable;
+        if pair.status != 'E' && answers.iter().any(|answer| answer.problem().is_some()) {
+            pair.unverified.extend(compare::variables_set_by(&step.segments));
+        }
         for (segment, answer) in step.segments.iter().zip(&answers) {
             if let Some(wrong) = self.check_reply(step, segment, answer).await? {
                 return Ok(Some(wrong));
@@ -141,6 +153,42 @@ impl Play<'_, '_> {
         pair.uncommitted.push(step.mark);
         if pair.status == 'I' || step.segments.contains(&Segment::query("COMMIT AND CHAIN")) {
             self.ends.extend(pair.uncommitted.drain(..).map(|mark| (mark, step.mark)));
+        }
+        if pair.status == 'I' {
+            pair.unverified.clear();
+        }
+        let can_be_asked = pair.status == 'I' || pair.status == 'T' && meanwhile.is_none();
+        if meanwhile.is_some() {
+            self.mirror_failed_blocks().await?;
+        }
+        if can_be_asked { self.mirror_guesses(step).await } else { Ok(None) }
+    }
+
+    /// A block that had already failed is lost without another error, and with what preceded its savepoints.
+    async fn mirror_failed_blocks(&mut self) -> anyhow::Result<()> {
+        for pair in self.pairs.iter_mut().filter(|pair| pair.status == 'E') {
+            pair.plain.exchange(&LOSE_BLOCK.map(Segment::query)).await?;
+        }
+        Ok(())
+    }
+
+    /// Only the lost backend knew whether a request had created its variable before it failed, so the variable may be
+    /// empty instead of NULL (docs/guarantees.md). If it is, plain PostgreSQL gets it too. Values must still be equal.
+    async fn mirror_guesses(&mut self, step: &ProgramStep) -> anyhow::Result<Option<ReplyMismatch>> {
+        while let Some(name) = self.pairs[step.client].guessed.pop_first() {
+            let pair = &mut self.pairs[step.client];
+            let value = format!("current_setting('{name}', true)");
+            let segments = vec![Segment::query(format!("SELECT {value}"))];
+            let look = ProgramStep { segments, fault: None, ..step.clone() };
+            let answers = pair.quorate.exchange(&look.segments).await?;
+            let answer = answers.first().context("an answer of Quorate")?;
+            if answer.messages.contains(&ReplyMessage::Other("row ".to_owned())) {
+                let create = format!("SELECT set_config('{name}', '', true) WHERE {value} IS NULL");
+                pair.plain.exchange(&[Segment::query(create)]).await?;
+            }
+            if let Some(wrong) = self.check_reply(&look, &look.segments[0], answer).await? {
+                return Ok(Some(wrong));
+            }
         }
         Ok(None)
     }
@@ -198,6 +246,7 @@ impl Play<'_, '_> {
             pair.exposure.past_fault = pair.exposure.past_fault.max(Some(fault));
             pair.exposure.transaction_hit |= pair.status != 'I';
             pair.undelivered.extend(pair.in_block_since.map(|since| since..mark));
+            pair.guessed.append(&mut pair.unverified);
         }
     }
 
@@ -248,26 +297,25 @@ impl Play<'_, '_> {
             [pair.quorate.notified, pair.plain.notified] = heard;
             pair.exposure = FaultExposure::new(self.program.mode);
             (pair.status, pair.in_block_since) = ('I', None);
+            pair.guessed.clear();
             former.end().await?;
             return Ok(None);
         }
         let pair = &mut self.pairs[step.client];
-        if let Some(prepared) = compare::prepared(segment, answer) {
-            pair.plain.exchange(&[prepared]).await?;
+        if let Some(completed) = compare::completed_part(segment, answer) {
+            let plain = pair.plain.exchange(&[completed]).await?;
+            pair.status = plain.first().and_then(SegmentReply::status).context("a session that goes on")?;
         }
         let wanted = answer.status().context("a session that goes on")?;
         let way: &[&str] = match (pair.status, wanted) {
-            // A lost transaction takes its savepoints along, and the settings that were made before them.
-            ('T' | 'E', 'E') if loss == ReportedLoss::Transaction => &["ROLLBACK AND CHAIN", "SELECT 1/0"],
+            ('T' | 'E', 'E') if loss == ReportedLoss::Transaction => &LOSE_BLOCK,
             ('T', 'E') => &["SELECT 1/0"],
             ('I', 'E') => &["BEGIN", "SELECT 1/0"],
             ('T' | 'E', 'I') => &["ROLLBACK"],
             (now, wanted) if now == wanted && now != 'T' => &[],
             (now, _) => {
-                let plain = SegmentReply {
-                    messages: vec![super::reply::ReplyMessage::Ready(now)],
-                    ..SegmentReply::default()
-                };
+                let plain =
+                    SegmentReply { messages: vec![ReplyMessage::Ready(now)], ..SegmentReply::default() };
                 let difference = "an error leaves the transaction in another state".to_owned();
                 return Ok(Some(wrong(step, difference, answer, &plain)));
             }

@@ -58,6 +58,12 @@ impl Segment {
     pub fn batch(asks: impl IntoIterator<Item = ProgramMessage>) -> Segment {
         Segment { messages: asks.into_iter().chain([ProgramMessage::Sync]).collect(), copy: String::new() }
     }
+
+    /// One batch with the messages of several.
+    pub fn joined(batches: impl IntoIterator<Item = Segment>) -> Segment {
+        let asks = batches.into_iter().flat_map(|segment| segment.messages);
+        Segment::batch(asks.filter(|ask| *ask != ProgramMessage::Sync))
+    }
 }
 
 /// What happens to the primary, the mildest first. Plain PostgreSQL is left alone.

@@ -201,11 +201,7 @@ pub fn pipeline(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> Gen
         (0..random.random_range(2..5)).map(|_| batch_of(random, hand, mark)).collect();
     hand.statements = statements;
     if random.random_bool(0.5) {
-        let asks = segments
-            .drain(..)
-            .flat_map(|segment| segment.messages)
-            .filter(|ask| *ask != ProgramMessage::Sync);
-        segments = vec![Segment::batch(asks.collect::<Vec<_>>())];
+        segments = vec![Segment::joined(segments)];
     }
     GeneratedRequest { segments, refusable: false }
 }

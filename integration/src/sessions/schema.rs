@@ -46,6 +46,10 @@ pub const TABLES: &str = "
     -- Else the text that opens a block and writes leaves it open, and keeps a server.
     GRANT INSERT ON entry, late TO clerk";
 
+/// The custom variables, each with the words by which a request may set it.
+pub const VARIABLES: [(&str, &[&str]); 2] =
+    [("app.tenant", &["app.tenant", "become", "visit", "successor"]), ("app.reader", &["shelf"])];
+
 /// Run between programs.
 pub const EMPTY: &str = "TRUNCATE entry, orders, bill, visit, late";
 

@@ -14,6 +14,8 @@ pub enum ScriptAction {
     Run(&'static str, &'static [&'static str]),
     /// Several actions in one write.
     Pipeline(&'static [ScriptAction]),
+    /// Several actions of the extended protocol before one Sync.
+    Batch(&'static [ScriptAction]),
     /// All clients idle before the next action.
     Pause,
     /// A fault before the next action.
@@ -56,6 +58,7 @@ fn segments(act: ScriptAction) -> Vec<Segment> {
             ])]
         }
         ScriptAction::Pipeline(acts) => acts.iter().copied().flat_map(segments).collect(),
+        ScriptAction::Batch(acts) => vec![Segment::joined(acts.iter().copied().flat_map(segments))],
         ScriptAction::Pause | ScriptAction::Inject(_) => Vec::new(),
     }
 }

@@ -6,9 +6,11 @@ use quorate_integration::ledger::{LedgerPlan as Writers, Style};
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::sessions::generate::program;
 use quorate_integration::sessions::play::play;
-use quorate_integration::sessions::program::ProgramFault::Switchover;
+use quorate_integration::sessions::program::ProgramFault::{Kill, Switchover};
 use quorate_integration::sessions::program::SessionProgram;
-use quorate_integration::sessions::script::ScriptAction::{Inject, Pause, Pipeline, Prepare, Query, Run};
+use quorate_integration::sessions::script::ScriptAction::{
+    Batch, Inject, Pause, Pipeline, Prepare, Query, Run,
+};
 use quorate_integration::sessions::script::{self, ScriptAction};
 use quorate_integration::sessions::testbed::{set_pooling, switch_over};
 use quorate_integration::sessions::{self, ProgramMode, SessionsPlan, Testbed};
@@ -33,7 +35,7 @@ const FIVE: ScriptAction = Prepare("five", "SELECT 5");
 type Acts = &'static [(usize, ScriptAction)];
 
 /// Regression programs, each with the behaviour that it checks.
-const KNOWN: [(&str, ProgramMode, Acts); 17] = [
+const KNOWN: [(&str, ProgramMode, Acts); 21] = [
     (
         "rows are those of the tenant that a prepared statement named",
         ProgramMode::Transaction,
@@ -168,6 +170,72 @@ const KNOWN: [(&str, ProgramMode, Acts); 17] = [
             (0, Inject(Switchover)),
             (0, Query("SHOW work_mem")),
             (1, Query("SHOW work_mem")),
+        ],
+    ),
+    (
+        "a variable is at most empty if a request of a lost transaction failed before or after setting it",
+        ProgramMode::Session,
+        &[
+            (0, Query("SET ROLE clerk")),
+            (1, Query("SET ROLE clerk")),
+            (0, Pause),
+            (0, Query("BEGIN")),
+            (1, Query("BEGIN")),
+            (2, Query("BEGIN")),
+            (0, Query("INSERT INTO visit VALUES (0, 't0')")),
+            (1, Query("INSERT INTO visit VALUES (1, 't1')")),
+            (2, Query("INSERT INTO visit VALUES (2, 't2') RETURNING 1 / (step - 2)")),
+            (0, Inject(Kill)),
+            (0, Query("ROLLBACK")),
+            (1, Query("COMMIT AND CHAIN")),
+            (2, Query("ROLLBACK")),
+            (0, WHO),
+            (1, WHO),
+            (2, WHO),
+        ],
+    ),
+    (
+        "a SET that a lost transaction ignores does not bring another client's variable",
+        ProgramMode::Transaction,
+        &[
+            (0, Query("BEGIN")),
+            (0, Query("SELECT 1/0")),
+            (0, Inject(Switchover)),
+            (1, Query("SET app.tenant = 'c1'")),
+            (0, Pause),
+            (0, Query("SET app.tenant = 'c0'")),
+            (0, Query("ROLLBACK")),
+            (0, WHO),
+        ],
+    ),
+    (
+        "a failed block is lost with the settings made before its savepoint",
+        ProgramMode::Session,
+        &[
+            (0, Query("BEGIN")),
+            (0, Query("SET DateStyle = 'German'")),
+            (0, Query("SAVEPOINT a")),
+            (0, Query("SELECT 1/0")),
+            (0, Inject(Switchover)),
+            (0, Query("SELECT 1")),
+            (0, Query("ROLLBACK")),
+            (0, Query("SHOW DateStyle")),
+        ],
+    ),
+    (
+        "a batch that fails for lack of a last value has run up to there",
+        ProgramMode::Transaction,
+        &[
+            (
+                0,
+                Batch(&[
+                    BECOME,
+                    Run("become", &["c0"]),
+                    Prepare("last", "SELECT lastval()"),
+                    Run("last", &[]),
+                ]),
+            ),
+            (0, WHO),
         ],
     ),
     (
