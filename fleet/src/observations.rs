@@ -58,7 +58,7 @@ impl Observations {
     ) -> Observations {
         let mut nodes: BTreeMap<NodeId, NodeObservation> =
             nodes.into_iter().map(|(node, disk)| (node, disk.map(of_disk).unwrap_or_default())).collect();
-        let mut of_database = |database: &Database| {
+        let of_database = |database: &Database| {
             let mut seen = DatabaseObservation::default();
             for (id, replica) in database.replicas.iter().filter(|(id, _)| !database.is_quarantined(**id)) {
                 let Some(node) = nodes.get_mut(&replica.node) else {
@@ -73,7 +73,7 @@ impl Observations {
             }
             (database.id, seen)
         };
-        let databases = map.databases.values().map(|database| of_database(database)).collect();
+        let databases = map.databases.values().map(of_database).collect();
         Observations { nodes, databases }
     }
 }

@@ -142,7 +142,7 @@ impl TestFleet {
             let (mut primary, mut members) = (current.primary, BTreeSet::from_iter(current.members()));
             match operation.kind {
                 OperationKind::MoveReplica { built, .. } if is_cancelled => {
-                    drop(database.replicas.remove(&built))
+                    _ = database.replicas.remove(&built)
                 }
                 OperationKind::MoveReplica { from, built, .. } => {
                     database.replicas.remove(&from);
