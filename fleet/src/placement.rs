@@ -77,6 +77,7 @@ impl Layout<'_> {
                 differs,
                 self.nodes[node].is_nearly_full,
                 self.update_clashes(kept, node),
+                sharing.is_some() && self.takes_room_of_primary(database, node),
                 cost.to_bits(),
                 node,
             ))
@@ -84,6 +85,14 @@ impl Layout<'_> {
         let allowed =
             (0..self.nodes.len()).filter(|node| self.objection(database, kept, *node, strictness).is_none());
         allowed.filter_map(key).min().map(|(.., node)| node)
+    }
+
+    /// Whether a secondary would leave the node unable to promise a primary like its own. Such room is the scarce part.
+    fn takes_room_of_primary(&self, database: &DatabaseEntry, node: usize) -> bool {
+        let has_room =
+            |millicores| self.shortfall(node, Promised { millicores, ..Promised::default() }).is_none();
+        let [primary, secondary] = database.promises.map(|promise| promise.millicores);
+        has_room(primary) && !has_room(primary + secondary)
     }
 
     /// The best secondary to become the primary.

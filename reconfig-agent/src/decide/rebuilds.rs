@@ -33,7 +33,7 @@ pub fn schedule<'d>(
     let place = |database: &'d Database| {
         let mut kept = allocation::kept(view, database);
         // Copies that were given up may share a fault domain with the new one, if there is no other way.
-        if allocation::possible_node(view, database, &kept).is_none() {
+        if is_blocked(database) && allocation::possible_node(view, database, &kept).is_none() {
             kept = database.primary_node().into_iter().collect();
         }
         let rank = |node| allocation::failures_on(view, database, node);

@@ -139,6 +139,11 @@ async fn no_new_copy_goes_to_a_full_disk() {
     tell(2, DiskState::Failing("it does not answer".to_owned()));
     assert_eq!(refused(&client, "CREATE DATABASE demo.other").await.0, "53000");
     tell(1, DiskState::NearlyFull);
+    port.cluster.disks.lock().get_mut(&NodeId(1)).unwrap()[0].free_bytes = 50_000_000;
+    assert_eq!(refused(&client, "CREATE DATABASE demo.other").await.0, "53100");
+    port.cluster
+        .apply(Command::SetClusterSettings([("disk_limit_percent".into(), "100".into())].into()))
+        .unwrap();
     client.batch_execute("CREATE DATABASE demo.other").await.unwrap();
     assert_eq!(nodes("other"), [3, 4, 1]);
 }

@@ -123,6 +123,8 @@ fn the_replica_of_a_node_that_restarts_is_waited_for_until_the_deadline() {
 #[test]
 fn a_replica_that_is_slow_to_start_after_a_long_restart_is_kept() {
     let (mut world, _) = restarting();
+    let replica = world.db().replicas_on(NodeId(3)).next().unwrap();
+    world.replicas.get_mut(&replica).unwrap().alive = false;
     world.down.clear();
     world.run_for(world.timers.replace_after);
     let end = FleetCommand::EndDrain { node: NodeId(3), lapsed_ms: None, now_ms: world.now };

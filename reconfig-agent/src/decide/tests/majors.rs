@@ -18,7 +18,7 @@ fn world_with(nodes: u64, others: &[(u64, u32, &str)]) -> World {
 
 fn allocated(mut world: World) -> Option<(u64, EventDraft)> {
     let reports = world.reports();
-    match allocation::allocate(&world.view(&reports), world.db())? {
+    match rebuilds::schedule(&world.view(&reports), vec![world.db()], &BTreeMap::new()).pop()?.2 {
         Decision::Propose { change: DatabaseChange::AllocateReplica { node }, note } => Some((node.0, note)),
         other => panic!("{other:?}"),
     }
