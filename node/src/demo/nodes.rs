@@ -66,10 +66,11 @@ impl DemoNodes {
         self.pids.iter().find(|(n, _)| n == name).map(|(_, pid)| *pid)
     }
 
-    /// Returns when every node's /healthz answers 200.
+    /// Returns when every node serves. One that was drained before the last stop still is.
     pub async fn wait_ready(&mut self, layout: &DemoLayout) -> anyhow::Result<()> {
+        let serves = |(is_ok, body): (bool, String)| is_ok || body.contains(r#""status":"drained""#);
         for config in &layout.nodes {
-            while !crate::http::get(config.listen.http, "/healthz").await.is_ok_and(|(is_ok, _)| is_ok) {
+            while !crate::http::get(config.listen.http, "/healthz").await.is_ok_and(serves) {
                 if let Ok(ended) = self.ends.try_recv() {
                     let log = layout.directory.join(&ended.name).join("log");
                     let text = fs::read_to_string(&log).unwrap_or_default();
