@@ -271,18 +271,18 @@ impl Actor {
         let mut elections = Vec::new();
         let troubles = self.rebuilds.troubles(now_ms);
         for id in self.agenda.take(&map.databases, is_tick) {
+            self.rebuilds.wanting.remove(&id);
+            if let Some(p) = self.proposing.get(&id) {
+                // The proposal's end and the new record are both news.
+                if !p.ended || !is_past(&map, id, p.version) {
+                    continue;
+                }
+                self.proposing.remove(&id);
+            }
             let Some(database) = map.databases.get(&id) else {
                 self.forget(id);
                 continue;
             };
-            self.rebuilds.wanting.remove(&id);
-            if let Some(p) = self.proposing.get(&database.id) {
-                // The proposal's end and the new record are both news.
-                if !p.ended || !is_past(&map, database.id, p.version) {
-                    continue;
-                }
-                self.proposing.remove(&database.id);
-            }
             let term = database.epoch.term();
             let progress = self.progress.entry(database.id).or_insert_with(|| TermProgress::new(term));
             if progress.term != term {
@@ -324,7 +324,6 @@ impl Actor {
     fn forget(&mut self, dropped: DatabaseId) {
         self.agenda.rate(dropped, Urgency::Settled);
         self.progress.remove(&dropped);
-        self.proposing.remove(&dropped);
         self.laps.remove(&dropped);
     }
 

@@ -14,7 +14,7 @@ const FORGET_EVERY_MS: u64 = 60_000;
 #[derive(Default)]
 pub struct ReportBook {
     pub latest: BTreeMap<ReplicaId, LastReport>,
-    /// The replicas that the map places on a node, for the nodes that reported since that changed.
+    /// The replicas that the map places on a node, for the nodes that have reported.
     placed: BTreeMap<NodeId, Vec<(ReplicaId, DatabaseId)>>,
     forgot_ms: u64,
 }
@@ -22,10 +22,15 @@ pub struct ReportBook {
 impl ReportBook {
     /// To be called for each record that changes.
     pub fn follow(&mut self, before: Option<&Database>, after: Option<&Database>) {
-        if before.map(|d| &d.replicas) != after.map(|d| &d.replicas) {
-            for replica in before.into_iter().chain(after).flat_map(|d| d.replicas.values()) {
-                self.placed.remove(&replica.node);
-            }
+        let Some(id) = before.or(after).map(|database| database.id) else { return };
+        if copies(before).eq(copies(after)) {
+            return;
+        }
+        for (replica, node) in copies(before) {
+            self.placed.entry(node).and_modify(|placed| placed.retain(|(other, _)| *other != replica));
+        }
+        for (replica, node) in copies(after) {
+            self.placed.entry(node).and_modify(|placed| placed.push((replica, id)));
         }
     }
 
@@ -42,6 +47,8 @@ impl ReportBook {
 
     /// Returns whether the report's database needs a decision because of it.
     pub fn record(&mut self, map: &PartitionMap, report: ReplicaReport, at_ms: u64) -> bool {
+        // No decision reads the paths, and keeping them costs more than all the rest.
+        let report = ReplicaReport { data_directory: String::new(), socket: String::new(), ..report };
         let is_well = report.run == RunState::Running;
         let open_term = match report.gate {
             GateReport::Open(term) => Some(term),
@@ -80,6 +87,10 @@ impl ReportBook {
     }
 }
 
+fn copies(database: Option<&Database>) -> impl Iterator<Item = (ReplicaId, NodeId)> {
+    database.into_iter().flat_map(|d| d.copies().filter_map(|id| Some((id, d.node_of(id)?))))
+}
+
 fn is_dropped(map: &PartitionMap, report: &ReplicaReport) -> bool {
     !map.databases.get(&report.database).is_some_and(|d| d.replicas.contains_key(&report.replica))
 }
@@ -87,6 +98,26 @@ fn is_dropped(map: &PartitionMap, report: &ReplicaReport) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_model::{Command, NodeRecord};
+
+    #[test]
+    fn absence_follows_the_map() -> Result<(), quorate_model::CommandError> {
+        let (mut map, mut book) = (PartitionMap::default(), ReportBook::default());
+        for id in 1..=2 {
+            map.apply(Command::RegisterNode(NodeRecord::sample(NodeId(id))))?;
+        }
+        map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "x".into() })?;
+        assert_eq!(book.absent(&map, NodeId(1), &[]), []);
+        let placement = vec![NodeId(1), NodeId(2)];
+        map.apply(Command::CreateDatabase { server: "s".into(), name: "d".into(), placement, now_ms: 0 })?;
+        book.follow(None, map.databases.values().next());
+        let absent = book.absent(&map, NodeId(1), &[]);
+        assert_eq!(absent.len(), 1);
+        assert_eq!(book.absent(&map, NodeId(1), &absent), []);
+        book.follow(map.databases.values().next(), None);
+        assert_eq!(book.absent(&map, NodeId(1), &[]), []);
+        Ok(())
+    }
 
     #[test]
     fn the_last_report_of_a_dropped_replica_is_kept_for_an_hour() {
