@@ -79,8 +79,9 @@ sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=
 	$(CARGO_TARGET_DIR)/debug/sim --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
 .PHONY: sim-fleet
-sim-fleet: ## a report: a thousand simulated nodes (RECORD=1: to docs/benchmarks.md)
-	$(CARGO) build --release --workspace --example thousand
+sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to docs/benchmarks.md)
+	$(CARGO) build --release --workspace --bin sim-fleet --example thousand
+	$(CARGO_TARGET_DIR)/release/sim-fleet $(if $(RECORD),--document integration/benchmarks/fleet.md) $(ARGS)
 	$(CARGO_TARGET_DIR)/release/examples/thousand $(if $(RECORD),--document integration/benchmarks/ring.md)
 	$(if $(RECORD),$(CARGO) xtask docs)
 

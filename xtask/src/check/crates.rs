@@ -35,6 +35,8 @@ const LAYERS: &[(&str, &[&str])] = &[
         "sim",
         &["clock", "model", "transport", "ring", "fleet", "partition-map", "reconfig-agent", "proxy", "node"],
     ),
+    // Runs the daemon's coordinator and planner against modelled nodes.
+    ("fleet-sim", &["model", "transport", "fleet", "reconfig-agent"]),
     // Looks at the daemon from outside, as its users do.
     ("integration", &["model"]),
     // Runs the daemon's decisions inside models.
@@ -49,9 +51,9 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("foca", &["ring"]),
     ("pgwire", &["proxy", "node"]),
     ("axum", &["node"]),
-    ("clap", &["node", "integration", "checker", "sim"]),
+    ("clap", &["node", "integration", "checker", "sim", "fleet-sim"]),
     ("stateright", &["checker"]),
-    ("anyhow", &["node", "integration", "sim", "xtask"]),
+    ("anyhow", &["node", "integration", "sim", "fleet-sim", "xtask"]),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
