@@ -10,6 +10,8 @@ use quorate_model::StepAction;
 /// A move is tried with this many of the nodes at the other end of the scale, and as many of the node's fault domain,
 /// to which any of its copies may go.
 const PARTNERS: usize = 8;
+/// Where every database counts the same, the best of this many possible steps is good enough.
+const CHOICES: usize = 32;
 /// A database that weighs less than this part of a tolerance is not worth a step for its load.
 const LEAST_WEIGHT: f64 = 0.02;
 /// Above the error of the arithmetic.
@@ -44,7 +46,7 @@ impl<F: Fn(&Step) -> bool> StepSearch<'_, '_, F> {
             let reason = self.measure.reason();
             targets.map(move |&to| Step { database, action: StepAction::Swap, from: nodes[0], to, reason })
         });
-        highest(swaps.filter_map(|step| {
+        self.highest(swaps.filter_map(|step| {
             let (gain, entry) = (self.gain(&step)?, &layout.databases[step.database]);
             let is_allowed = layout.nodes[step.from].is_open()
                 && layout.fits[entry.kind][step.to] == Fit::Same
@@ -56,7 +58,7 @@ impl<F: Fn(&Step) -> bool> StepSearch<'_, '_, F> {
     fn best_move(&self, from: usize, to: usize) -> Option<Step> {
         let layout = self.layout;
         let (mut sharing, mut kept) = (Vec::new(), Vec::new());
-        highest(layout.nodes[from].databases.iter().filter_map(|&database| {
+        self.highest(layout.nodes[from].databases.iter().filter_map(|&database| {
             let entry = Some(&layout.databases[database]).filter(|entry| entry.nodes[0] != from)?;
             let step = Step { database, action: StepAction::Move, from, to, reason: self.measure.reason() };
             let gain = self.gain(&step)?;
@@ -116,11 +118,16 @@ impl<F: Fn(&Step) -> bool> StepSearch<'_, '_, F> {
             Measure::ALL.iter().map(|measure| self.scales.gain(from, to, amount, *measure)).sum();
         (in_all > LEAST_GAIN).then_some(in_all)
     }
-}
 
-/// Of equal ones, that of the oldest database.
-fn highest(steps: impl Iterator<Item = (f64, Step)>) -> Option<Step> {
-    let best =
-        steps.max_by(|a, b| a.0.total_cmp(&b.0).then((b.1.database, b.1.to).cmp(&(a.1.database, a.1.to))));
-    best.map(|(_, step)| step)
+    /// Of equal ones, that of the oldest database.
+    fn highest(&self, steps: impl Iterator<Item = (f64, Step)>) -> Option<Step> {
+        let steps = steps.take(if matches!(self.measure, Measure::Cpu | Measure::Data) {
+            usize::MAX
+        } else {
+            CHOICES
+        });
+        let best = steps
+            .max_by(|a, b| a.0.total_cmp(&b.0).then((b.1.database, b.1.to).cmp(&(a.1.database, a.1.to))));
+        best.map(|(_, step)| step)
+    }
 }
