@@ -2,8 +2,8 @@
 //!
 //! A step must lower the sum of all squared deviations, in all measures together. So steps end, and none undoes another.
 
+use crate::layout::load::{Measure, Scales};
 use crate::layout::{Fit, Layout, Step};
-use crate::load::{Measure, Scales};
 use crate::rules::Strictness;
 use quorate_model::StepAction;
 

@@ -1,7 +1,7 @@
 //! The fleet in words and figures, for operators.
 
+use crate::layout::load::Measure;
 use crate::layout::{Fit, Layout, NodeState, Step};
-use crate::load::Measure;
 use crate::planner::PlanScope;
 use crate::rules::Strictness;
 use crate::settings::FleetSetting;

@@ -1,7 +1,7 @@
 //! The soft rules: which of the nodes that the hard rules allow gets a copy or a primary.
 
+use crate::layout::load::{Measure, add};
 use crate::layout::{DatabaseEntry, Fit, Layout, NodeState};
-use crate::load::{Measure, add};
 use crate::observations::CopyCondition;
 use crate::rules::{Objection, Strictness};
 use crate::settings::FleetSetting;

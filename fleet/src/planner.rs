@@ -1,8 +1,8 @@
 //! Makes a plan: rules first, then roles, then data. It ends with a round that finds nothing, so a second plan is empty.
 
 use crate::balance::StepSearch;
+use crate::layout::load::{Measure, Scales};
 use crate::layout::{Layout, Step};
-use crate::load::{Measure, Scales};
 use quorate_model::fleet::MAX_PLAN_STEPS;
 use quorate_model::{NodeId, PlanStep, ServerId, StepAction, StepReason};
 

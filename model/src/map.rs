@@ -5,7 +5,7 @@ use crate::availability::Availability;
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::{
     ClusterId, Database, DatabaseId, DatabaseTable, DrainGoal, Event, Facts, Fleet, NodeId, NodeRecord,
-    Objectives, Operation, OperationId, Release, Roster, Server, ServerId,
+    Objectives, Operation, OperationId, Roster, Server, ServerId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -82,17 +82,6 @@ impl PartitionMap {
     /// Databases of that name on any server. Routing by name alone works if there is exactly one.
     pub fn databases_called<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Database> {
         self.databases.called(name, None).into_iter()
-    }
-
-    /// The limit that the map has reached, if it takes no further database.
-    pub(crate) fn reached_limit(&self) -> Option<usize> {
-        let held = self.databases.len();
-        if held >= MAX_DATABASES {
-            return Some(MAX_DATABASES);
-        }
-        // A node of release 0.5 would refuse what the others accept.
-        (held >= MAX_DATABASES_BEFORE_0_6 && !self.all_understand(Release::V0_6))
-            .then_some(MAX_DATABASES_BEFORE_0_6)
     }
 
     pub fn node_fact(&self, node: NodeId, name: &str) -> Option<&str> {

@@ -3,6 +3,7 @@
 //! Two consecutive releases form one cluster during a rolling upgrade. A new message or command is used only
 //! once all its readers run the new release. Each daemon records its version when it registers.
 
+use crate::map::{MAX_DATABASES, MAX_DATABASES_BEFORE_0_6};
 use crate::{NodeId, PartitionMap};
 
 /// The part of a version that determines protocol support.
@@ -38,6 +39,17 @@ impl std::fmt::Display for Release {
 }
 
 impl PartitionMap {
+    /// The limit that the map has reached, if it takes no further database.
+    pub(crate) fn reached_limit(&self) -> Option<usize> {
+        let held = self.databases.len();
+        if held >= MAX_DATABASES {
+            return Some(MAX_DATABASES);
+        }
+        // A node of release 0.5 would refuse what the others accept.
+        (held >= MAX_DATABASES_BEFORE_0_6 && !self.all_understand(Release::V0_6))
+            .then_some(MAX_DATABASES_BEFORE_0_6)
+    }
+
     /// Whether a node runs at least this release. False for a node that never registered.
     pub fn understands(&self, node: NodeId, release: Release) -> bool {
         self.nodes.get(&node).is_some_and(|record| Release::of(&record.version) >= release)

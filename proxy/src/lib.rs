@@ -43,8 +43,8 @@ mod tls;
 pub use config::{ProxyConfig, default_workers};
 pub use entry::InMemoryProxy;
 pub use gate::{
-    BackendActivity, Commits, DrainResult, Gate, GateView, Gates, InstanceActivity, Interruption, NotOpen,
-    QuorumChecks, Reads, SessionPermit, read_catalog,
+    BackendActivity, BackendInterruption, Commits, DrainResult, Gate, GateView, Gates, InstanceActivity,
+    NotOpen, QuorumChecks, Reads, SessionPermit, read_catalog,
 };
 pub use known_catalog::{DdlGuard, KnownCatalog};
 pub use listener::Proxy;

@@ -59,7 +59,7 @@ pub struct RunningSimNode {
 }
 
 /// A node's state, for the oracle.
-pub struct NodeObservation {
+pub struct ObservedNode {
     /// Set if the map has changed.
     pub map: Option<Arc<PartitionMap>>,
     pub gates: Vec<(DatabaseId, GateReport)>,
@@ -120,7 +120,7 @@ impl SimNode {
         self.live.lock().clone()
     }
 
-    pub fn observe(&self) -> Option<NodeObservation> {
+    pub fn observe(&self) -> Option<ObservedNode> {
         let mut live = self.live.lock();
         let live = live.as_mut()?;
         let map = match live.view.has_changed() {
@@ -128,7 +128,7 @@ impl SimNode {
             Ok(false) | Err(_) => None,
         };
         let gates = live.gates.all().iter().map(|gate| (gate.database(), gate.report())).collect();
-        Some(NodeObservation { map, gates })
+        Some(ObservedNode { map, gates })
     }
 
     pub fn set_drift(&mut self, millionths: i64) {

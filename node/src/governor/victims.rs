@@ -1,7 +1,7 @@
 //! Chooses the backends to interrupt. Pure.
 
 use quorate_model::{Objective, Term};
-use quorate_proxy::{BackendActivity, Interruption};
+use quorate_proxy::{BackendActivity, BackendInterruption};
 use quorate_throttle::{Mode, Resource};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,7 +68,7 @@ pub struct Excess<'a> {
     pub resource: Resource,
     pub used: u64,
     pub limit: u64,
-    pub how: Interruption,
+    pub how: BackendInterruption,
 }
 
 /// The open transactions of one instance, by backend and start.
@@ -123,7 +123,7 @@ impl OpenTransactions {
                 let cancels = backend.is_active && transaction.cancels < MAX_CANCELS;
                 // A parallel worker ends with its leader meanwhile.
                 transaction.cancels += u32::from(backend.lacks_session);
-                let how = if cancels { Interruption::Cancel } else { Interruption::Terminate };
+                let how = if cancels { BackendInterruption::Cancel } else { BackendInterruption::Terminate };
                 excesses.push(Excess { backend, resource, used, limit, how });
             }
             self.open.insert((backend.pid, began), transaction);
@@ -161,7 +161,7 @@ mod tests {
             excesses.iter().map(|excess| (excess.backend.pid, excess.used, excess.how)).collect::<Vec<_>>()
         };
         assert_eq!([step(), step()], [vec![], vec![]]);
-        assert_eq!(step(), [(1, 2_500, Interruption::Cancel)]);
+        assert_eq!(step(), [(1, 2_500, BackendInterruption::Cancel)]);
     }
 
     #[test]
@@ -172,8 +172,12 @@ mod tests {
         let mut transactions = OpenTransactions::default();
         for reached in 0..=MAX_CANCELS {
             let excesses = transactions.step(&objective, &backends, 0, &BTreeMap::new());
-            let first = if reached < MAX_CANCELS { Interruption::Cancel } else { Interruption::Terminate };
-            assert_eq!([0, 1, 2].map(|at| excesses[at].how), [first, Interruption::Cancel, first]);
+            let first = if reached < MAX_CANCELS {
+                BackendInterruption::Cancel
+            } else {
+                BackendInterruption::Terminate
+            };
+            assert_eq!([0, 1, 2].map(|at| excesses[at].how), [first, BackendInterruption::Cancel, first]);
             transactions.note_cancelled(&[1]);
         }
     }

@@ -51,7 +51,7 @@ pub struct InstanceActivity {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Interruption {
+pub enum BackendInterruption {
     /// Fails the statement.
     Cancel,
     /// Ends the backend, and with it the transaction. The session gets a new one if its state can be restored.
@@ -143,14 +143,14 @@ impl Gate {
     pub async fn interrupt(
         &self,
         victims: &[(BackendActivity, Verdict)],
-        how: Interruption,
+        how: BackendInterruption,
     ) -> Result<Vec<u32>, GateQueryError> {
         const SQL: &str = "SELECT pid, CASE WHEN $3 THEN pg_terminate_backend(pid) ELSE pg_cancel_backend(pid) END \
             FROM unnest($1, $2) AS victim (pid, began) JOIN pg_stat_activity USING (pid) \
             WHERE coalesce((extract(epoch FROM xact_start) * 1e6)::int8, 0) = began \
                 AND coalesce(wait_event, '') !~* '^(SyncRep|Wal)'";
         let Ok(OpenGate { generation, socket, .. }) = self.passing() else { return Ok(Vec::new()) };
-        let terminates = how == Interruption::Terminate;
+        let terminates = how == BackendInterruption::Terminate;
         let (mut pids, mut began, mut begin_nothing) = (Vec::new(), Vec::new(), Vec::new());
         for (backend, verdict) in victims {
             if let Some((session, request)) = &backend.session {

@@ -21,7 +21,7 @@ mod quorum_checks;
 mod registry;
 mod shared_checks;
 
-pub use activity::{BackendActivity, InstanceActivity, Interruption};
+pub use activity::{BackendActivity, BackendInterruption, InstanceActivity};
 pub use census::{LocalSession, LocalSessions};
 pub use definitions::read_catalog;
 pub use permit::SessionPermit;

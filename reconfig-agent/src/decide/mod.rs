@@ -28,7 +28,6 @@ pub mod replay;
 mod rewind;
 pub mod rollout;
 pub mod timers;
-pub mod troubles;
 mod urgency;
 pub mod view;
 
@@ -38,8 +37,8 @@ pub use order::{
 };
 pub use progress::{TermProgress, Trigger};
 pub use timers::Timers;
-pub use troubles::TroubleCache;
 pub use urgency::{Urgency, urgency};
+pub use view::troubles::TroubleCache;
 pub use view::{ClusterView, LastReport, NodeDown, OperationClaim, ReplicaHealth};
 
 #[cfg(test)]

@@ -1,12 +1,14 @@
 //! What a coordinator knows about the cluster: the map, the nodes' reports and its own claims.
 
+pub mod troubles;
+
 use super::timers::Timers;
-use super::troubles::TroubleCache;
 use quorate_model::{
     Database, DiskReport, Epoch, GateReport, InstanceRole, NodeId, OperationId, PartitionMap, ReplicaId,
     ReplicaReport, RunState,
 };
 use std::collections::BTreeMap;
+use troubles::TroubleCache;
 
 /// A replica's last report and its arrival time, in the coordinator's monotonic milliseconds.
 #[derive(Clone, Debug)]

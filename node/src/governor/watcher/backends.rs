@@ -6,7 +6,7 @@ use crate::governor::files::trim_log;
 use crate::governor::victims::{self, Growth, OpenTransactions};
 use quorate_clock::unix_ms;
 use quorate_model::{Objective, Term};
-use quorate_proxy::{BackendActivity, InstanceActivity, Interruption};
+use quorate_proxy::{BackendActivity, BackendInterruption, InstanceActivity};
 use quorate_reconfig_agent::instance::{DiskUse, PostmasterState};
 use quorate_throttle::{Level, Mode, Resource, Verdict, process};
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,7 +125,7 @@ impl BackendWatch {
             self.interrupt(
                 round,
                 victims.into_iter().map(|victim| (victim.clone(), verdict.clone())).collect(),
-                Interruption::Cancel,
+                BackendInterruption::Cancel,
             )
             .await;
         }
@@ -186,7 +186,12 @@ impl BackendWatch {
             if let Some(verdict) = verdict.filter(|_| round.attention.is_short_of_memory)
                 && let Some(victim) = victims::of_memory(&activity.backends, &now.memory)
             {
-                self.interrupt(round, vec![(victim.clone(), verdict.clone())], Interruption::Terminate).await;
+                self.interrupt(
+                    round,
+                    vec![(victim.clone(), verdict.clone())],
+                    BackendInterruption::Terminate,
+                )
+                .await;
             }
         } else if is_idle {
             self.transactions = OpenTransactions::default();
@@ -225,7 +230,7 @@ impl BackendWatch {
         if let Err(error) = outcome {
             self.log_fault(round, "session_memory is not applied", &error);
         }
-        for how in [Interruption::Cancel, Interruption::Terminate] {
+        for how in [BackendInterruption::Cancel, BackendInterruption::Terminate] {
             let reached = |size| {
                 round.gate.allowance.reached(
                     Resource::SessionMemory,
@@ -261,7 +266,7 @@ impl BackendWatch {
         // Vacuums and backends that have ended wrote some of the log.
         cpu_ms.insert(0, spent_ms.saturating_sub(cpu_ms.values().sum()));
         let excesses = self.transactions.step(&round.tenant.objective, backends, log_bytes, &cpu_ms);
-        for how in [Interruption::Cancel, Interruption::Terminate] {
+        for how in [BackendInterruption::Cancel, BackendInterruption::Terminate] {
             let victims = excesses.iter().filter(|excess| excess.how == how).map(|excess| {
                 (
                     excess.backend.clone(),
@@ -286,7 +291,7 @@ impl BackendWatch {
         &mut self,
         round: &WatchRound,
         victims: Vec<(BackendActivity, Verdict)>,
-        how: Interruption,
+        how: BackendInterruption,
     ) -> Vec<u32> {
         let signalled = round.gate.interrupt(&victims, how).await;
         signalled

@@ -3,7 +3,7 @@
 //! The kernel refuses a large allocation at once. A backend that grows step by step is stopped here, while it still has
 //! the memory to abort its transaction: see [`process::limit_memory`].
 
-use quorate_proxy::{BackendActivity, Interruption};
+use quorate_proxy::{BackendActivity, BackendInterruption};
 use quorate_throttle::process;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -51,7 +51,7 @@ impl MemoryWatch {
         &mut self,
         limit: Option<u64>,
         backends: &'a [BackendActivity],
-    ) -> (Vec<(&'a BackendActivity, u64, Interruption)>, io::Result<()>) {
+    ) -> (Vec<(&'a BackendActivity, u64, BackendInterruption)>, io::Result<()>) {
         let has_changed = std::mem::replace(&mut self.limit, limit) != limit;
         let (limited, oversized) = (std::mem::take(&mut self.limited), std::mem::take(&mut self.oversized));
         let (mut victims, mut outcome) = (Vec::new(), Ok(()));
@@ -79,9 +79,9 @@ impl MemoryWatch {
                 self.oversized.insert(pid, Oversized { was_active, size, ..before });
                 let grows = backend.is_active && size > before.size;
                 if now - was_active >= IDLE_PATIENCE || grows && now - before.since >= ACTIVE_PATIENCE {
-                    victims.push((backend, size, Interruption::Terminate));
+                    victims.push((backend, size, BackendInterruption::Terminate));
                 } else if grows {
-                    victims.push((backend, size, Interruption::Cancel));
+                    victims.push((backend, size, BackendInterruption::Cancel));
                 }
             }
         }

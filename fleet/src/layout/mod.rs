@@ -1,8 +1,10 @@
 //! Who holds what, in arrays. Switchovers and moves under way count as done, so a decision still helps after them.
 
-use crate::load::{Scales, add};
+pub(crate) mod load;
+
 use crate::observations::{CopyCondition, DatabaseObservation, Observations};
 use crate::settings::{FleetSetting, FleetSettings, RESERVED_DISK_FACT};
+use load::{Scales, add};
 use quorate_model::promises::{CORES_FACT, Promised};
 use quorate_model::{
     Database, DatabaseId, NodeId, NodeRecord, OperationKind, PartitionMap, Phase, PlanStep, ServerId,

@@ -1,6 +1,6 @@
 //! Where replicas are impaired or have failed lately. New replicas avoid these nodes.
 
-use super::view::ClusterView;
+use super::ClusterView;
 use quorate_model::{DatabaseId, NodeId, RunState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 pub struct TroubleCache(Arc<OnceLock<Troubles>>);
 
 #[derive(Default)]
-pub(super) struct Troubles {
+pub(crate) struct Troubles {
     pub impaired: BTreeSet<NodeId>,
     /// Replicas that were dropped while failed, stopped or impaired. A new one on that node may fail for the same
     /// reason, such as a setting, a package or a full disk.
@@ -18,7 +18,7 @@ pub(super) struct Troubles {
 }
 
 impl ClusterView<'_> {
-    pub(super) fn troubles(&self) -> &Troubles {
+    pub(crate) fn troubles(&self) -> &Troubles {
         self.troubles.0.get_or_init(|| {
             let mut troubles = Troubles::default();
             for (id, latest) in self.reports {

@@ -1,6 +1,6 @@
 //! The four measures in which nodes should be even, and how uneven they are.
 
-use crate::layout::{DatabaseEntry, Layout, NodeEntry};
+use super::{DatabaseEntry, Layout, NodeEntry};
 use crate::settings::FleetSetting;
 use quorate_model::{ServerId, StepAction, StepReason};
 
@@ -27,17 +27,17 @@ impl Measure {
 }
 
 /// An amount of each [`Measure`].
-pub(crate) type Load = [i64; 4];
+pub(crate) type Amounts = [i64; 4];
 
 impl DatabaseEntry {
-    pub fn load(&self, is_primary: bool) -> Load {
+    pub fn load(&self, is_primary: bool) -> Amounts {
         // A secondary only replays.
         let cpu = if is_primary { self.millicores } else { self.millicores / 4 };
         [is_primary.into(), cpu as i64, 1, self.bytes as i64]
     }
 
     /// What a step takes from one node to the other.
-    pub fn shift(&self, action: StepAction) -> Load {
+    pub fn shift(&self, action: StepAction) -> Amounts {
         let (primary, secondary) = (self.load(true), self.load(false));
         match action {
             StepAction::Swap => std::array::from_fn(|m| primary[m] - secondary[m]),
@@ -46,7 +46,7 @@ impl DatabaseEntry {
     }
 }
 
-pub(crate) fn add(load: &mut Load, amount: Load, sign: i64) {
+pub(crate) fn add(load: &mut Amounts, amount: Amounts, sign: i64) {
     for (sum, amount) in load.iter_mut().zip(amount) {
         *sum += sign * amount;
     }
@@ -55,7 +55,7 @@ pub(crate) fn add(load: &mut Load, amount: Load, sign: i64) {
 /// Each node's load beside its even share. Only open nodes have a share.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scales {
-    pub loads: Vec<Load>,
+    pub loads: Vec<Amounts>,
     pub shares: Vec<[f64; 4]>,
     /// The distance from its share at which a node is out of balance.
     pub tolerances: Vec<[f64; 4]>,
@@ -64,7 +64,7 @@ pub(crate) struct Scales {
 impl Scales {
     /// Of all databases, or of one server's. These are spread as evenly as their number allows.
     pub fn of(layout: &Layout<'_>, server: Option<ServerId>) -> Scales {
-        let mut loads = vec![Load::default(); layout.nodes.len()];
+        let mut loads = vec![Amounts::default(); layout.nodes.len()];
         for database in layout.databases.iter().filter(|d| server.is_none_or(|server| d.server == server)) {
             for (position, node) in database.nodes.iter().enumerate() {
                 add(&mut loads[*node], database.load(position == 0), 1);
@@ -102,7 +102,7 @@ impl Scales {
     }
 
     /// The deviations of both nodes before and after `amount` goes from one to the other.
-    fn outcome(&self, from: usize, to: usize, amount: Load, measure: Measure) -> [(f64, f64); 2] {
+    fn outcome(&self, from: usize, to: usize, amount: Amounts, measure: Measure) -> [(f64, f64); 2] {
         let m = measure as usize;
         [(from, -1.0), (to, 1.0)].map(|(node, sign)| {
             let before = self.deviation(node, measure);
@@ -111,7 +111,7 @@ impl Scales {
     }
 
     /// By how much a step lowers the sum of the squared deviations.
-    pub fn gain(&self, from: usize, to: usize, amount: Load, measure: Measure) -> f64 {
+    pub fn gain(&self, from: usize, to: usize, amount: Amounts, measure: Measure) -> f64 {
         self.outcome(from, to, amount, measure)
             .iter()
             .map(|(before, after)| before * before - after * after)
@@ -119,13 +119,13 @@ impl Scales {
     }
 
     /// Whether a step takes a node out of balance, or further out.
-    pub fn upsets(&self, from: usize, to: usize, amount: Load) -> bool {
+    pub fn upsets(&self, from: usize, to: usize, amount: Amounts) -> bool {
         let mut outcomes =
             Measure::ALL.into_iter().flat_map(|measure| self.outcome(from, to, amount, measure));
         outcomes.any(|(before, after)| after.abs() >= 1.0 && after.abs() > before.abs())
     }
 
-    pub fn shift(&mut self, from: usize, to: usize, amount: Load) {
+    pub fn shift(&mut self, from: usize, to: usize, amount: Amounts) {
         add(&mut self.loads[from], amount, -1);
         add(&mut self.loads[to], amount, 1);
     }
