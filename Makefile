@@ -78,6 +78,10 @@ sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=
 	$(CARGO) build --workspace --bin sim
 	$(CARGO_TARGET_DIR)/debug/sim --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
+.PHONY: fleet
+fleet: ## eight real nodes and 60 databases (N=30) are upgraded, drained, lost and joined under load, with figures
+	QUORATE_TEST_DATABASES=$(or $(N),60) $(CARGO) xtask test cluster fleet
+
 .PHONY: sim-fleet
 sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to docs/benchmarks.md)
 	$(CARGO) build --release --workspace --bin sim-fleet --example thousand

@@ -70,16 +70,37 @@ impl Layout<'_> {
         let mut uneven = self.balance();
         uneven.retain(|node| node.shares.is_some() && node.state != "even" && is_meant(node));
         let unsettled = self.databases.iter().filter(|database| !database.is_settled).count();
-        let uneven = uneven.first().map(|first| {
-            let (count, name) = (uneven.len(), self.map.name_of(first.node));
+        let mut all = Vec::from_iter(uneven.first().map(|first| {
+            let (more, name) = (uneven.len() - 1, self.map.name_of(first.node));
+            let others = if more > 0 { format!(", and so do {more} more") } else { String::new() };
             format!(
-                "{count} nodes stay uneven, such as {name} ({}): no step within the rules helps",
+                "{name} stays uneven ({}){others}: no step that keeps the rules of placement helps",
                 first.state
             )
-        });
-        let unsettled = (unsettled > 0)
-            .then(|| format!("{unsettled} databases are left alone, because they are busy or not all their copies are ready"));
-        uneven.into_iter().chain(unsettled).collect()
+        }));
+        if let PlanScope::Node(id) = scope {
+            let closed = self.balance().into_iter().find(|node| node.node == id && node.shares.is_none());
+            all.extend(
+                closed.map(|node| format!("{} is {}, so it has no share", self.map.name_of(id), node.state)),
+            );
+        }
+        let is_broken = |database: &usize| {
+            let entry = &self.databases[*database];
+            let is_over = |node: &usize| {
+                self.nodes[*node].used_bytes > self.disk_limit(*node)
+                    || self.is_overbooked_in(*node, entry.promise(*node == entry.nodes[0]))
+            };
+            self.clashing(*database, StepReason::FaultDomain).next().is_some()
+                || entry.nodes.iter().any(is_over)
+        };
+        all.extend((0..self.databases.len()).find(is_broken).map(|database| {
+            format!("a hard rule stays broken; EXPLAIN PLACEMENT {} tells why", self.database_name(database))
+        }));
+        all.extend(
+            (unsettled > 0)
+                .then(|| format!("databases that are busy or lack a ready copy are left alone: {unsettled}")),
+        );
+        all
     }
 
     /// Describes each step as things stand after those before it.
@@ -193,14 +214,18 @@ impl Layout<'_> {
             _ if !entry.is_ready_on(node) => "not ready".to_owned(),
             _ => if node == entry.nodes[0] { "primary" } else { "secondary" }.to_owned(),
         });
-        let lack = self.lack_of_place(record).map(|lack| format!("; {lack}")).unwrap_or_default();
+        let lack = self.lack_of_place(record).or_else(|| {
+            (up < record.copies as usize)
+                .then(|| "a lost copy is rebuilt after timings.replace_after_s".to_owned())
+        });
+        let lack = lack.map(|lack| format!("; {lack}")).unwrap_or_default();
         vec![
             plain("copies", true, up >= record.copies as usize, roles + &lack),
             apart("fault domains", StepReason::FaultDomain),
             verdict("disk", true, disks, breaking(StepReason::DiskLimit, &is_full)),
             verdict("promises", true, promises, breaking(StepReason::Promise, &is_overbooked)),
             apart("update domains", StepReason::UpdateDomain),
-            plain("postgres", false, entry.nodes.iter().all(|node| fit(*node) == Fit::Same), postgres),
+            plain("collations", false, entry.nodes.iter().all(|node| fit(*node) == Fit::Same), postgres),
             plain(
                 "balance",
                 false,

@@ -200,7 +200,10 @@ fn a_node_can_stop_only_while_no_other_copy_is_missing() {
     assert!(all[1].ends_with("more: another copy is on n1, which is down"), "{all:?}");
     fleet.down.clear();
     fleet.drain(1, DrainGoal::Restart, 60).unwrap();
-    assert_eq!(obstacles(&fleet, 2), ["n1 is drained for a restart, and is in another update domain"]);
+    assert_eq!(
+        obstacles(&fleet, 2),
+        ["n1 is drained for a restart until it is undrained, and is in another update domain"]
+    );
     assert!(fleet.drain(2, DrainGoal::Restart, 60).is_err());
 }
 

@@ -1,4 +1,4 @@
-//! Promise: eight nodes in four fault domains keep 60 databases writable and whole while they are upgraded, drained,
+//! Promise: eight nodes in four fault domains keep their databases writable and whole while they are upgraded, drained,
 //! emptied, lost and joined, and then come to rest in balance. Only the loss of a node may fail a statement.
 
 use anyhow::{Context, ensure};
@@ -8,10 +8,14 @@ use quorate_integration::{Cluster, ClusterOptions, binaries, driver, nemesis, up
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-const DATABASES: usize = 60;
 const STEP_LIMIT: Duration = Duration::from_secs(400);
 /// Asking all nodes for all replicas is not free.
 const POLL: Duration = Duration::from_millis(500);
+
+/// Each is three instances, and all share the test's processors. `make fleet` takes 60.
+fn databases() -> usize {
+    std::env::var("QUORATE_TEST_DATABASES").map_or(12, |count| count.parse().unwrap())
+}
 
 #[test]
 fn a_fleet_is_upgraded_drained_healed_and_balanced_under_load() {
@@ -20,8 +24,8 @@ fn a_fleet_is_upgraded_drained_healed_and_balanced_under_load() {
     let options =
         ClusterOptions { nodes: 8, first, limit: Some(4 * STEP_LIMIT), ..ClusterOptions::default() };
     with_cluster(options, async |cluster| {
-        let databases = populate(cluster).await?;
-        let load = FleetLoad::begin(cluster.nodes(), &databases).await?;
+        let names = populate(cluster).await?;
+        let load = FleetLoad::begin(cluster.nodes(), &names).await?;
         eprintln!(
             "| Event | Took | Inserts | Errors | Insert, p99 | Slowest of a database, median / worst |"
         );
@@ -74,8 +78,8 @@ async fn populate(cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
     }
     cluster.start_demo().await?;
     let (admin, began) = (cluster.admin().await?, Instant::now());
-    let names: Vec<String> = (1..DATABASES).map(|index| format!("d{index}")).collect();
-    for some in names.chunks(3) {
+    let names: Vec<String> = (1..databases()).map(|index| format!("d{index}")).collect();
+    for some in names.chunks(2) {
         let orders: Vec<String> = some.iter().map(|name| format!("CREATE DATABASE demo.{name}")).collect();
         let mut operations = Vec::new();
         for order in orders {
@@ -86,7 +90,7 @@ async fn populate(cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
         }
     }
     whole(cluster, &[]).await?;
-    eprintln!("{DATABASES} databases after {:.0?}", began.elapsed());
+    eprintln!("{} databases after {:.0?}", databases(), began.elapsed());
     Ok(names.into_iter().chain(["app".to_owned()]).collect())
 }
 
@@ -133,6 +137,7 @@ async fn restart(cluster: &mut Cluster, load: &FleetLoad, name: &str) -> anyhow:
 
 async fn balance(cluster: &Cluster) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
+    admin.rows("ALTER CLUSTER SET balance_count = 2").await?;
     let plan = admin.rows("REBALANCE DRY RUN").await?;
     ensure!(plan.iter().any(|step| step.text("to_node").is_ok_and(|node| node == "n9")), "{plan:?}");
     eprintln!("a plan of {} steps", plan.len());
@@ -141,9 +146,9 @@ async fn balance(cluster: &Cluster) -> anyhow::Result<()> {
     admin.rows("ALTER CLUSTER SET balance = 'automatic'").await?;
     wait::until("every node even", STEP_LIMIT, async || {
         tokio::time::sleep(POLL).await;
-        admin.rows("WAIT REBALANCE").await?;
         let mut rows = admin.rows("SHOW BALANCE").await?;
         rows.retain(|row| row.text("balance").is_ok_and(|s| s.contains("primaries") || s.contains("copies")));
+        rows.extend(admin.rows("SHOW PLAN").await?);
         Ok(if rows.is_empty() { Ok(()) } else { Err(rows) })
     })
     .await?;
@@ -167,7 +172,7 @@ async fn whole(cluster: &Cluster, without: &[&str]) -> anyhow::Result<()> {
             admin.nodes().await?.into_iter().map(|n| (n.node, n.fault_domain)).collect();
         let mut replicas = admin.replicas().await?;
         let places: BTreeSet<_> = replicas.iter().map(|r| (r.database.clone(), &domains[&r.node])).collect();
-        let is_apart = places.len() == 3 * DATABASES && replicas.len() == places.len();
+        let is_apart = places.len() == 3 * databases() && replicas.len() == places.len();
         let is_stable =
             admin.databases().await?.iter().all(|database| database.open && database.phase == "stable");
         replicas.retain(|r| !r.is_healthy() || r.role == "learner" || without.contains(&r.node.as_str()));

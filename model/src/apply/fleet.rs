@@ -71,7 +71,7 @@ impl PartitionMap {
         let mut others =
             self.fleet.drains.iter().filter(|(id, d)| **id != node && d.goal == DrainGoal::Restart);
         others.find_map(|(&other, _)| {
-            let drained = format!("{} is drained for a restart", self.name_of(other));
+            let drained = format!("{} is drained for a restart until it is undrained", self.name_of(other));
             if domain(other) != domain(node) {
                 return Some(format!("{drained}, and is in another update domain"));
             }
@@ -111,10 +111,12 @@ impl PartitionMap {
         let primaries = match self.fleet.drains.remove(&node) {
             Some(earlier) => earlier.primaries,
             None => {
-                // A primary that is still on its way back from a drain belongs where it is going.
+                // A primary that is away for another drain belongs where it will return to.
                 let returning = self.fleet.plan.iter().filter(|step| step.reason == StepReason::Undrain);
+                let away =
+                    self.fleet.drains.iter().flat_map(|(home, d)| d.primaries.iter().map(|id| (*id, *home)));
                 let homes: BTreeMap<DatabaseId, NodeId> =
-                    returning.map(|step| (step.database, step.to)).collect();
+                    returning.map(|step| (step.database, step.to)).chain(away).collect();
                 let is_home = |d: &&Database| homes.get(&d.id).copied().or(d.primary_node()) == Some(node);
                 self.databases.on_node(node).filter(is_home).map(|database| database.id).collect()
             }
@@ -177,10 +179,12 @@ impl PartitionMap {
         leaving.map(|operation| operation.id).collect()
     }
 
-    /// It is planned even if the primary is still here: a switchover may be under way. Otherwise it is skipped.
+    /// A primary that is still here may be about to leave. If it stays, the step is skipped.
     fn step_back(&self, id: DatabaseId, node: NodeId) -> Option<PlanStep> {
         let database = self.databases.get(&id).filter(|d| d.replicas_on(node).next().is_some())?;
-        let from = database.node_of(database.current.primary)?;
+        let from = database
+            .node_of(database.current.primary)
+            .filter(|from| *from != node || database.operation.is_some())?;
         Some(PlanStep { database: id, action: StepAction::Swap, from, to: node, reason: StepReason::Undrain })
     }
 }

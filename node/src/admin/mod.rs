@@ -11,6 +11,7 @@ pub mod fleet;
 mod identity;
 pub(crate) mod language;
 pub(crate) mod parser;
+mod plan_outcome;
 pub(crate) mod removal;
 pub(crate) mod result;
 pub mod server;

@@ -85,7 +85,8 @@ async fn ask_stop<'m>(
     (layout, obstacles)
 }
 
-const STOP_HINT: &str = "SHOW NODES and SHOW REPLICAS tell more. Ask again when that is over.";
+const STOP_HINT: &str =
+    "SHOW NODES and SHOW REPLICAS tell more. Ask again when that is over; UNDRAIN NODE ends a drain.";
 
 #[derive(Debug)]
 struct CanStop {
@@ -156,6 +157,15 @@ impl DrainNode {
         let is_up = session.context.usable_nodes().contains(&node);
         let (layout, obstacles) = ask_stop(session, map, node).await;
         let hint = match self.goal {
+            DrainGoal::Restart if map.drain_goal(node).is_some() => {
+                let message = format!(
+                    "{} is drained to be empty, and would take replicas again after this drain",
+                    self.name
+                );
+                return Err(
+                    AdminError::new("55000", message).with_hint("CAN STOP NODE tells whether it may stop.")
+                );
+            }
             DrainGoal::Restart => {
                 refusal(what(), &obstacles, STOP_HINT)?;
                 "EXPLAIN PLACEMENT tells more about a database."
@@ -167,7 +177,7 @@ impl DrainNode {
                     "Start it, or give it up with REMOVE NODE.",
                 );
             }
-            DrainGoal::Empty => "Add a node with room in the same fault domain, or drain it FOR RESTART.",
+            DrainGoal::Empty => "Make room: add or undrain a node, or free a disk. Or drain it FOR RESTART.",
         };
         if is_up { refusal(what(), &layout.drain_obstacles(node, self.goal), hint) } else { Ok(()) }
     }
@@ -234,7 +244,7 @@ impl AdminStatement for Undrain {
                 session.propose(&format!("undrain node {name}"), Command::Fleet(end)).await?;
                 match goal {
                     DrainGoal::Restart => {
-                        format!("the primaries of {name} return; WAIT REBALANCE follows them")
+                        format!("{name} is undrained; the primaries that it had return")
                     }
                     DrainGoal::Empty => format!("{name} takes replicas again; REBALANCE brings it its share"),
                 }

@@ -17,7 +17,7 @@ pub const SPEC: StatementSpec = StatementSpec {
 };
 
 const COLUMNS: &[Column] = &[
-    text("rule", "copies, fault domains, disk, promises, update domains, postgres, balance or spread."),
+    text("rule", "copies, fault domains, disk, promises, update domains, collations, balance or spread."),
     text("kind", "hard if no step may break it, otherwise soft."),
     boolean("kept", "Whether it holds now."),
     text("detail", "The facts for each copy's node, and what becomes of a rule that is broken."),

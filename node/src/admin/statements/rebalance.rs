@@ -4,14 +4,13 @@ use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::fleet::{observe, require_release};
 use crate::admin::language::cursor::TokenCursor;
+use crate::admin::plan_outcome::{PlanOutcome, goal_of};
 use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_fleet::{Layout, PlanScope, StepDescription, StepProgress, plan};
 use quorate_model::disk::Size;
 use quorate_model::fleet::MAX_PLAN_STEPS;
-use quorate_model::{
-    Command, FleetCommand, OperationId, OperationKind, OperationState, PartitionMap, PlanStep, StepAction,
-};
+use quorate_model::{Command, FleetCommand, PartitionMap, PlanStep, StepAction};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ pub const SHOW: StatementSpec = StatementSpec {
 pub const WAIT: StatementSpec = StatementSpec {
     words: &["WAIT", "REBALANCE"],
     syntax: "WAIT REBALANCE",
-    help: "returns when the plan is empty and no switchover or move runs, with a notice for each step",
+    help: "returns when the plan is empty and no switchover or move runs; fails if a step failed or was skipped",
     example: "WAIT REBALANCE",
     parse: |_| Ok(Arc::new(WaitRebalance)),
 };
@@ -133,12 +132,12 @@ impl AdminStatement for Rebalance {
             session.warn(leftover).await;
         }
         if steps.is_empty() {
-            session.notice("there is nothing to do".to_owned()).await;
+            session.notice("the plan has no steps".to_owned()).await;
         } else if self.is_dry {
             session.notice(format!("{summary}; nothing was changed")).await;
         } else {
             session.propose("rebalance", Command::Fleet(FleetCommand::BeginPlan(steps))).await?;
-            session.notice(format!("{summary}; WAIT REBALANCE follows them")).await;
+            session.notice(format!("{summary}; the plan has begun")).await;
         }
         Ok(StatementResult::Rows { tag: "REBALANCE", columns: COLUMNS, rows })
     }
@@ -194,36 +193,27 @@ impl AdminStatement for WaitRebalance {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
-        let (mut told, mut watched) = (String::new(), Vec::<OperationId>::new());
+        let mut map = session.current_map().await?;
+        let (mut told, mut outcome) = (String::new(), PlanOutcome::awaiting(&map));
         loop {
-            let map = session.current_map().await?;
-            for operation in watched.drain(..).filter_map(|id| map.operations.get(&id)) {
-                if let OperationState::Failed(why) = &operation.state {
-                    session
-                        .warn(format!("{} of {} failed: {why}", operation.kind.name(), operation.target))
-                        .await;
-                }
-            }
-            let is_step = |kind: &_| {
-                matches!(kind, OperationKind::Switchover { .. } | OperationKind::MoveReplica { .. })
-            };
+            outcome.follow(&map);
             let running: Vec<_> =
-                map.operations.values().filter(|o| !o.state.is_over() && is_step(&o.kind)).collect();
-            watched.extend(running.iter().map(|operation| operation.id));
+                map.operations.values().filter(|o| !o.state.is_over() && goal_of(o).is_some()).collect();
             let doing = match running.first() {
                 Some(operation) => format!("{} of {}", operation.kind.name(), operation.target),
-                None if map.fleet.plan.is_empty() => return Ok(StatementResult::Done("WAIT")),
+                None if map.fleet.plan.is_empty() => return outcome.verdict(&map),
                 None => match session.layout(&map).await.plan_progress().into_iter().next() {
                     Some((_, StepProgress::Waits(why))) => format!("waiting: {why}"),
                     _ => String::new(),
                 },
             };
-            let now = format!("{} steps left; {doing}", map.fleet.plan.len() + running.len());
+            let now = format!("{} left; {doing}", map.fleet.plan.len() + running.len());
             if now != told && !doing.is_empty() {
                 session.notice(now.clone()).await;
                 told = now;
             }
             tokio::time::sleep(PROGRESS_INTERVAL).await;
+            map = session.context.map();
         }
     }
 }

@@ -116,3 +116,19 @@ async fn an_earlier_release_gets_no_command_that_it_cannot_read() {
     assert_eq!(column(&client, "EXPLAIN PLACEMENT s.d0", "rule").await.len(), 8);
     assert_eq!(port.cluster.map().fleet, Fleet::default());
 }
+
+#[tokio::test]
+async fn a_plan_whose_steps_were_dropped_is_no_success() {
+    let (port, client) = lopsided("0.6.0").await;
+    client.batch_execute("REBALANCE").await.unwrap();
+    let outcome = crate::admin::plan_outcome::PlanOutcome::awaiting(&port.cluster.map());
+    client.batch_execute("CANCEL REBALANCE").await.unwrap();
+    assert!(outcome.verdict(&port.cluster.map()).is_err_and(|error| error.message.contains("were skipped")));
+}
+
+#[tokio::test]
+async fn a_node_that_was_emptied_is_not_opened_by_a_drain_for_a_restart() {
+    let (_port, client) = lopsided("0.6.0").await;
+    client.batch_execute("DRAIN NODE n4 EMPTY").await.unwrap();
+    assert!(refusal(&client, "DRAIN NODE n4 FOR RESTART").await.contains("drained to be empty"));
+}

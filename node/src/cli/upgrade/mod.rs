@@ -70,7 +70,8 @@ pub async fn run(args: UpgradeArgs) -> anyhow::Result<()> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        let hint = "repeat the command to resume; otherwise the nodes on trial go back after --timeout";
+        let hint = "repeat the command to resume; otherwise the nodes on trial go back after --timeout, and SHOW UPGRADE \
+            shows what is left for UNDRAIN NODE and FINISH UPGRADE";
         Err(exit::with(exit::UNKNOWN_OUTCOME, format!("interrupted; hint: {hint}")))
     };
     let renewals = async {

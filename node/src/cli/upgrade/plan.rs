@@ -105,7 +105,15 @@ pub fn domains(
         // Trials may lapse together, and only nodes of one fault domain have no database in common.
         domains.entry((node.domain(), node.shown.get("fault_domain"))).or_default().push(node.clone());
     }
-    let rank = |node: &UpgradeNode| (!node.is_on_trial(), node.name() != first);
+    // No other node can stop beside one that is drained, and its turn ends that drain.
+    let is_drained = |node: &UpgradeNode| node.programs.get("drain") == "restart";
+    let is_done = |node: &&UpgradeNode| !node.is_on_trial() && goal.is_reached(node);
+    if let Some(node) =
+        nodes.iter().filter(is_done).find(|node| is_drained(node)).filter(|_| !domains.is_empty())
+    {
+        return Err(format!("{0} is drained for a restart, which \"quorate undrain {0}\" ends", node.name()));
+    }
+    let rank = |node: &UpgradeNode| (!is_drained(node), !node.is_on_trial(), node.name() != first);
     let mut domains = Vec::from_iter(domains.into_values());
     domains.iter_mut().for_each(|domain| domain.sort_by_key(rank));
     domains.sort_by_key(|domain| domain.first().map(rank));
@@ -142,6 +150,10 @@ mod tests {
         let (done, rebuilt) = ("version=0.6.1", "version=0.6.1,runs_installed=false");
         assert_eq!(plan(goal, &[done, rebuilt, done, ""], "").unwrap(), "n2 n4");
         assert_eq!(plan(goal, &["", "", "", "version=0.6.1,state=on trial"], "n1").unwrap(), "n4 n2, n1 n3");
+        assert_eq!(plan(goal, &["", "", "", "drain=restart"], "n1").unwrap(), "n4 n2, n1 n3");
+        assert!(
+            plan(goal, &["", "version=0.6.1,drain=restart"], "").unwrap_err().contains("quorate undrain n2")
+        );
         let refusal =
             plan(goal, &["installed=0.6.0", "installed=", "membership=joining", ""], "").unwrap_err();
         assert!(["n1 has 0.6.0", "what n2 has", "n3 is joining"].iter().all(|why| refusal.contains(why)));
