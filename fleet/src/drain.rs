@@ -2,7 +2,7 @@
 
 use crate::layout::{Layout, NodeState, Step};
 use crate::rules::{Objection, Strictness};
-use quorate_model::{Database, DatabaseId, DrainGoal, NodeId, ReplicaState, StepAction, StepReason};
+use quorate_model::{Database, DatabaseId, DrainGoal, NodeId, Phase, ReplicaState, StepAction, StepReason};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Databases that an obstacle names before it only counts the rest.
@@ -60,7 +60,11 @@ impl Layout<'_> {
     fn why_needed(&self, database: usize, node: usize) -> Option<String> {
         let entry = &self.databases[database];
         let others = entry.nodes_but(node);
-        if let Some(busy) = self.why_busy(database) {
+        // A change of voters ends without this node, as when its former primary has just become a voter again.
+        let is_joining = |record: &Database| record.phase == Phase::Joint && record.operation.is_none();
+        if let Some(busy) =
+            self.why_busy(database).filter(|_| !self.map.databases.get(&entry.id).is_some_and(is_joining))
+        {
             return Some(busy);
         }
         if others.iter().filter(|other| entry.is_ready_on(**other)).count() >= 2 {
@@ -220,7 +224,7 @@ impl Layout<'_> {
                 || record.is_some_and(|record| {
                     // A switchover is over when the database is open again.
                     record.node_of(record.current.primary) == Some(id)
-                        || was_here(&record.id) && !self.databases[*database].is_idle
+                        || was_here(&record.id) && record.operation.is_some()
                 })
         };
         let left: Vec<usize> = self.held(node).filter(is_left).collect();

@@ -321,3 +321,15 @@ fn a_node_that_only_seems_down_cannot_stop_while_it_is_needed() {
     fleet.down.extend([NodeId(2), NodeId(3)]);
     assert_eq!(fleet.layout().stop_obstacles(NodeId(2), &BTreeSet::new(), &fleet.up()).len(), 1);
 }
+
+#[test]
+fn a_node_can_still_stop_while_its_copy_becomes_a_voter_again() {
+    let mut fleet = TestFleet::of(&[1, 2, 3]);
+    let id = fleet.create_on("a", nodes([1, 2, 3]), GB, 0);
+    let obstacles =
+        |fleet: &TestFleet| fleet.layout().stop_obstacles(NodeId(3), &BTreeSet::new(), &fleet.up()).len();
+    for (phase, expected) in [(Phase::Joint, 0), (Phase::Electing { coordinator: NodeId(1) }, 1)] {
+        fleet.map.databases.get_mut(&id).unwrap().phase = phase;
+        assert_eq!(obstacles(&fleet), expected);
+    }
+}
