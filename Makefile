@@ -80,7 +80,7 @@ sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=
 
 .PHONY: fleet
 fleet: ## eight real nodes and 60 databases (N=30) are upgraded, drained, lost and joined under load, with figures
-	QUORATE_TEST_DATABASES=$(or $(N),60) $(CARGO) xtask test cluster fleet
+	QUORATE_PREVIOUS_OPT_LEVEL=1 QUORATE_TEST_DATABASES=$(or $(N),60) $(CARGO) xtask test cluster fleet
 
 .PHONY: sim-fleet
 sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to docs/benchmarks.md)

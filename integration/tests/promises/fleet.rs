@@ -35,8 +35,16 @@ fn a_fleet_is_upgraded_drained_healed_and_balanced_under_load() {
             tell("Upgrade from the previous release", began, &load, false).await?;
         }
 
+        // The restarts have left the primaries on the nodes that came first.
         let began = Instant::now();
-        restart(cluster, &load, "n3").await?;
+        cluster.admin().await?.rows("ALTER CLUSTER SET balance_count = 1").await?;
+        let said = quorate(cluster, &["rebalance"]).await?;
+        ensure!(said.success, "{}", said.err);
+        whole(cluster, &[]).await?;
+        tell("Rebalancing", began, &load, false).await?;
+
+        let began = Instant::now();
+        restart(cluster, &load, &busiest(&primaries(cluster).await?)?).await?;
         tell("Drain for a restart, restart, undrain", began, &load, false).await?;
 
         let began = Instant::now();
@@ -45,23 +53,30 @@ fn a_fleet_is_upgraded_drained_healed_and_balanced_under_load() {
         whole(cluster, &["n5"]).await?;
         tell("Emptying a node", began, &load, false).await?;
 
-        let _out = load.take_out("n8").await?;
         let before = primaries(cluster).await?;
-        let fault = nemesis::kill_node(cluster, "n8")?;
+        let victim = &*busiest(&before)?;
+        let _out = load.take_out(victim).await?;
+        let replicas = cluster.admin().await?.replicas().await?;
+        let lost = replicas.iter().find(|r| r.node == victim && r.is_primary()).context("a primary")?;
+        let partner = replicas
+            .iter()
+            .find(|r| r.database == lost.database && !r.is_primary())
+            .context("a secondary")?;
+        let fault = nemesis::kill_node(cluster, victim)?;
         load.hurry();
         eprintln!("all writable {:.2?} after the kill", load.report(fault.at).await?.all_wrote_after);
-        let refused = quorate(cluster, &["can-stop", "n1"]).await?;
-        ensure!(!refused.success && refused.err.contains("n8"), "{}", refused.err);
+        let refused = quorate(cluster, &["can-stop", &partner.node]).await?;
+        ensure!(!refused.success && refused.err.contains("cannot stop"), "{}", refused.err);
         let after = primaries(cluster).await?;
         let heirs: BTreeSet<_> =
-            before.iter().filter(|(_, node)| *node == "n8").map(|(name, _)| &after[name]).collect();
-        eprintln!("the primaries of n8 went to {heirs:?}");
-        whole(cluster, &["n5", "n8"]).await?;
+            before.iter().filter(|(_, node)| *node == victim).map(|(name, _)| &after[name]).collect();
+        eprintln!("its primaries went to {heirs:?}");
+        whole(cluster, &["n5", victim]).await?;
         tell("A kill, until all have three copies", fault.at, &load, true).await?;
 
         let began = Instant::now();
-        cluster.join_node("n9", "fd4").await?;
-        balance(cluster).await?;
+        cluster.join_node("n9", "fd1").await?;
+        balance(cluster, victim).await?;
         tell("A new node, until all is even", began, &load, false).await?;
         eprintln!("{} acknowledged rows are there", load.end(&cluster.nodes()[0].app()).await?);
         Ok(())
@@ -112,9 +127,10 @@ async fn restart(cluster: &mut Cluster, load: &FleetLoad, name: &str) -> anyhow:
     let said = quorate(cluster, &["drain", name, "--for-restart"]).await?;
     ensure!(said.success && said.out.contains("may be stopped"), "{}", said.err);
     ensure!(primaries(cluster).await?.values().all(|node| node != name), "{name} has kept a primary");
-    ensure!(quorate(cluster, &["can-stop", name]).await?.success, "{name} cannot stop");
-    let refused = quorate(cluster, &["drain", "n2", "--for-restart"]).await?;
-    ensure!(!refused.success && refused.err.contains("n3 is drained"), "{}", refused.err);
+    let said = quorate(cluster, &["can-stop", name]).await?;
+    ensure!(said.success, "{}", said.err);
+    let refused = quorate(cluster, &["drain", "n1", "--for-restart"]).await?;
+    ensure!(!refused.success && refused.err.contains(&format!("{name} is drained")), "{}", refused.err);
     let http = cluster.node(name)?.http;
     let tells_balancers = async || {
         let (status, body) = driver::http_get(http, "/healthz").await?;
@@ -135,7 +151,7 @@ async fn restart(cluster: &mut Cluster, load: &FleetLoad, name: &str) -> anyhow:
     Ok(())
 }
 
-async fn balance(cluster: &Cluster) -> anyhow::Result<()> {
+async fn balance(cluster: &Cluster, victim: &str) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
     admin.rows("ALTER CLUSTER SET balance_count = 2").await?;
     let plan = admin.rows("REBALANCE DRY RUN").await?;
@@ -153,7 +169,7 @@ async fn balance(cluster: &Cluster) -> anyhow::Result<()> {
     })
     .await?;
     admin.rows("WAIT REBALANCE").await?;
-    whole(cluster, &["n5", "n8"]).await?;
+    whole(cluster, &["n5", victim]).await?;
     let rest = admin.map().await?;
     tokio::time::sleep(Duration::from_secs(7)).await;
     ensure!(
@@ -186,6 +202,15 @@ async fn primaries(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, String>
     rows.into_iter()
         .map(|row| Ok((row.database, row.primary.context("a database without a primary")?)))
         .collect()
+}
+
+/// The node with the most primaries, but for n1, to which the commands talk, and n5, which is emptied.
+fn busiest(primaries: &BTreeMap<String, String>) -> anyhow::Result<String> {
+    let others = primaries.values().filter(|node| !["n1", "n5"].contains(&node.as_str()));
+    others
+        .max_by_key(|node| primaries.values().filter(|other| other == node).count())
+        .cloned()
+        .context("no primary")
 }
 
 async fn replica_ids(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
