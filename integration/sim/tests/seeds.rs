@@ -52,7 +52,9 @@ fn finds(plant: &str, invariants: &[&str], seeds: u64) {
 
 #[test]
 fn a_disk_that_forgets_what_it_flushed_is_found() {
-    finds("forgotten-flush", &["durable-commits", "log-matching", "stable-reads", "fresh-reads"], 40);
+    // The application may be the first to miss a commit: a payment that was done.
+    let invariants = ["durable-commits", "log-matching", "stable-reads", "fresh-reads", "OUTCOME"];
+    finds("forgotten-flush", &invariants, 40);
 }
 
 #[test]
