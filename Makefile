@@ -79,7 +79,7 @@ sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=
 	$(CARGO_TARGET_DIR)/debug/sim --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
 .PHONY: fleet
-fleet: ## eight real nodes and 60 databases (N=30) are upgraded, drained, lost and joined under load, with figures
+fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and joined under load, with figures (on two cores: N=30)
 	QUORATE_PREVIOUS_OPT_LEVEL=1 QUORATE_TEST_DATABASES=$(or $(N),60) $(CARGO) xtask test cluster fleet
 
 .PHONY: sim-fleet
