@@ -79,8 +79,8 @@ sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=
 	$(CARGO_TARGET_DIR)/debug/sim --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
 .PHONY: fleet
-fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and joined under load, with figures (on two cores: N=30)
-	QUORATE_PREVIOUS_OPT_LEVEL=1 QUORATE_TEST_DATABASES=$(or $(N),60) $(CARGO) xtask test cluster fleet
+fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and joined under load, with figures (N=12: fewer)
+	QUORATE_PREVIOUS_OPT_LEVEL=1 QUORATE_TEST_DATABASES=$(or $(N),60) scripts/in-cpu-group $(CARGO) xtask test cluster fleet
 
 .PHONY: sim-fleet
 sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to docs/benchmarks.md)
@@ -117,6 +117,12 @@ regress: ## PostgreSQL's own regression and isolation suites, at a primary and t
 	@scripts/setup --no-python
 	$(CARGO) build --workspace --bin quorate
 	@scripts/regress $(ARGS)
+
+.PHONY: suites
+suites: ## the suites of Django and asyncpg and Rails' database tasks, on plain PostgreSQL and through Quorate (ARGS='django schema')
+	@scripts/setup --drivers --suites
+	$(if $(QUORATE_BIN),,$(CARGO) build --workspace --bin quorate)
+	@scripts/suites $(ARGS)
 
 # A run that is written down has everything in it.
 bench-failover: PATRONI_ROUNDS = $(or $(PATRONI_N),$(if $(N),0,10))

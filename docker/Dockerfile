@@ -9,6 +9,8 @@ ARG DEBIAN=debian:bookworm-slim
 
 # The image of docker/make-base, and the binary of the host's build.
 FROM ${BASE} AS offline
+COPY packages/scripts/make-users /usr/local/bin/
+RUN make-users --image
 COPY docker/entrypoint target/release/quorat[e] /usr/local/bin/
 ENV QUORATE_CONFIG=/var/lib/quorate/config/node.toml QUORATE_DATA_DIR=/var/lib/quorate/data
 ENTRYPOINT ["entrypoint"]
@@ -25,7 +27,8 @@ RUN mkdir -p /etc/postgresql-common \
     && apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends postgresql-15 \
     && rm -rf /var/lib/apt/lists/*
-COPY docker/entrypoint /usr/local/bin/
+COPY docker/entrypoint packages/scripts/make-users /usr/local/bin/
+RUN make-users --image
 COPY --from=build /quorate /usr/local/bin/
 ENV QUORATE_CONFIG=/var/lib/quorate/config/node.toml QUORATE_DATA_DIR=/var/lib/quorate/data LANG=C.UTF-8
 ENTRYPOINT ["entrypoint"]

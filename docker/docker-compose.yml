@@ -10,7 +10,8 @@ x-environment: &environment
   QUORATE_TOKEN_FILE: /var/lib/quorate-token/token
   # These count only when a node is made.
   QUORATE_ADMIN_PASSWORD: ${QUORATE_ADMIN_PASSWORD:-admin}
-  QUORATE_SET: ${QUORATE_SET:-timings.replace_after_s=60}
+  # The ports are published on loopback only, but Docker forwards them from another address.
+  QUORATE_SET: tls.rule=optional,${QUORATE_SET:-timings.replace_after_s=60}
   # The first database.
   QUORATE_DATABASE: demo.app
   QUORATE_USER: demo
@@ -28,7 +29,7 @@ x-node: &node
   stop_grace_period: 60s
   read_only: true
   tmpfs: ["/run/quorate:mode=0755", /tmp]
-  # The daemon is root and its instances are postgres, so that they cannot read the cluster's keys.
+  # The daemon is root and its instances are other users, so that they cannot read the cluster's keys.
   cap_drop: [ALL]
   cap_add: [CHOWN, DAC_OVERRIDE, FOWNER, KILL, SETGID, SETUID, SYS_PTRACE]
   security_opt: ["no-new-privileges:true"]

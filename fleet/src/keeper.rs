@@ -36,7 +36,9 @@ pub struct FleetKeeper {
 }
 
 fn has_work(map: &PartitionMap) -> bool {
-    !(map.roster.leaving.is_empty() && map.fleet.drains.is_empty() && map.fleet.plan.is_empty())
+    // An empty node may stay drained for good. Its deadline, if it has one, is seen by the slow rounds.
+    let is_draining = |node: &NodeId| map.databases.on_node(*node).next().is_some();
+    !(map.roster.leaving.is_empty() && map.fleet.plan.is_empty()) || map.fleet.drains.keys().any(is_draining)
 }
 
 fn running(map: &PartitionMap) -> usize {

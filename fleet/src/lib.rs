@@ -24,7 +24,7 @@ pub use keeper::FleetKeeper;
 pub use layout::Layout;
 pub use layout::load::Measure;
 pub use observations::{CopyCondition, DatabaseObservation, NodeObservation, Observations, follows};
-pub use placement::{NewDatabase, PlacementError};
+pub use placement::{NewDatabase, PlacementError, SpecialNeeds};
 pub use planner::{PlanScope, plan};
 pub use rules::{Objection, Strictness};
 pub use settings::{BALANCE_MODE, FleetSetting, FleetSettings, RESERVED_DISK_FACT};

@@ -24,6 +24,15 @@ pub struct NewDatabase {
     pub strictness: Strictness,
 }
 
+/// What only some new databases ask for.
+#[derive(Clone, Debug, Default)]
+pub struct SpecialNeeds {
+    /// See [`quorate_model::needs`].
+    pub needs: Vec<String>,
+    /// It begins as a copy of this one, on the node of its primary.
+    pub template: Option<DatabaseId>,
+}
+
 /// Too few nodes are usable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementError {
@@ -108,14 +117,18 @@ impl Layout<'_> {
     fn fill(
         &self,
         new: &NewDatabase,
+        template: Option<&DatabaseEntry>,
         rank: impl Fn(usize) -> Option<u32>,
     ) -> Result<DatabaseEntry, PlacementError> {
         let promises = [true, false].map(|is_primary| Promised::default().plus(&new.objective, is_primary));
         let millicores = promises[0].millicores;
-        let mut entry =
-            DatabaseEntry { bytes: EMPTY_BYTES, millicores, promises, ..DatabaseEntry::default() };
+        let bytes = EMPTY_BYTES + template.map_or(0, |template| template.bytes);
+        let mut entry = DatabaseEntry { bytes, millicores, promises, ..DatabaseEntry::default() };
         while entry.nodes.len() < new.copies {
-            let Some(node) = self.best_place(&entry, &entry.nodes, new.strictness, &rank) else {
+            let only =
+                template.and_then(|template| template.nodes.first()).filter(|_| entry.nodes.is_empty());
+            let rank = |node| rank(node).filter(|_| only.is_none_or(|only| *only == node));
+            let Some(node) = self.best_place(&entry, &entry.nodes, new.strictness, rank) else {
                 let objection = |node| self.objection(&entry, &entry.nodes, node, new.strictness);
                 return Err(PlacementError {
                     found: entry.nodes.len(),
@@ -134,14 +147,14 @@ impl Layout<'_> {
 
     /// The nodes for a new database, the primary's first, whatever PostgreSQL they have.
     pub fn place_anywhere(&self, new: &NewDatabase) -> Result<Vec<NodeId>, PlacementError> {
-        self.fill(new, |_| Some(0)).map(|entry| self.ids(&entry.nodes))
+        self.fill(new, None, |_| Some(0)).map(|entry| self.ids(&entry.nodes))
     }
 
     /// Chooses and books the nodes of a new database without an objective.
     pub fn place_new(&mut self, copies: usize) -> Option<Vec<NodeId>> {
         let new = NewDatabase { copies, objective: Objective::default(), strictness: Strictness::All };
         let id = DatabaseId(self.databases.last().map_or(0, |last| last.id.0) + 1);
-        let entry = DatabaseEntry { id, ..self.fill(&new, |_| Some(0)).ok()? };
+        let entry = DatabaseEntry { id, ..self.fill(&new, None, |_| Some(0)).ok()? };
         for (position, node) in entry.nodes.iter().enumerate() {
             add(&mut self.scales.loads[*node], entry.load(position == 0), 1);
             self.nodes[*node].used_bytes += entry.bytes;
@@ -153,8 +166,26 @@ impl Layout<'_> {
 
     /// A tested major for a new database, and its nodes among those that offer it. The major that most nodes prefer
     /// wins, then the newest. As many copies as possible get the primary's collations.
-    pub fn place_on_tested_major(&self, new: &NewDatabase) -> Option<(u32, Vec<NodeId>)> {
-        let offered = |node: usize| self.map.offered_majors(self.nodes[node].id).unwrap_or_default();
+    pub fn place_on_tested_major(
+        &self,
+        new: &NewDatabase,
+        special: &SpecialNeeds,
+    ) -> Option<(u32, Vec<NodeId>)> {
+        let template = match special.template {
+            Some(id) => Some(self.databases.iter().find(|entry| entry.id == id)?),
+            None => None,
+        };
+        let offered = |node: usize| {
+            let id = self.nodes[node].id;
+            let mut majors = match special.template.map(|template| self.map.database_major(template)) {
+                Some(major) => Vec::from_iter(
+                    major.filter(|m| self.map.installed_majors(id).is_some_and(|all| all.contains(m))),
+                ),
+                None => self.map.offered_majors(id).unwrap_or_default(),
+            };
+            majors.retain(|major| !special.needs.iter().any(|need| self.map.lacks(id, *major, need)));
+            majors
+        };
         let offers: Vec<Vec<u32>> = (0..self.nodes.len()).map(offered).collect();
         let mut choices = Vec::new();
         for major in TESTED_MAJORS {
@@ -165,7 +196,8 @@ impl Layout<'_> {
                 self.nodes.iter().map(|node| self.map.node_collations(node.id, major)).collect();
             for collations in able().map(|node| libraries[node]).collect::<BTreeSet<_>>() {
                 let differs = |node: usize| libraries[node] != collations;
-                let Ok(entry) = self.fill(new, |node| is_able(node).then(|| differs(node).into())) else {
+                let Ok(entry) = self.fill(new, template, |node| is_able(node).then(|| differs(node).into()))
+                else {
                     continue;
                 };
                 let sum = |of: &dyn Fn(usize) -> i64| entry.nodes.iter().map(|node| of(*node)).sum::<i64>();

@@ -163,10 +163,8 @@ impl Layout<'_> {
             Objection::Drained => format!("{name} is drained"),
             Objection::Impaired => format!("{name} has a full or failing disk, or an impaired replica"),
             Objection::NoMajor => {
-                format!(
-                    "{name} lacks PostgreSQL {}",
-                    self.map.database_major(database.id).unwrap_or_default()
-                )
+                let missing = self.map.missing_on(database.id, self.nodes[node].id);
+                format!("{name} lacks {}", missing.unwrap_or_default())
             }
             Objection::Unready => format!("the copy on {name} does not follow the primary"),
             Objection::Disk => {

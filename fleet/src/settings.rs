@@ -19,10 +19,11 @@ pub enum FleetSetting {
     MovesAtOnce,
     RebuildsPerNode,
     DiskLimitPercent,
+    KeepDropped,
 }
 
 impl FleetSetting {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Count,
         Self::PrimariesPercent,
         Self::LoadPercent,
@@ -32,6 +33,7 @@ impl FleetSetting {
         Self::MovesAtOnce,
         Self::RebuildsPerNode,
         Self::DiskLimitPercent,
+        Self::KeepDropped,
     ];
 
     /// Name, default, range and meaning.
@@ -77,6 +79,12 @@ impl FleetSetting {
             Self::DiskLimitPercent => {
                 ("disk_limit_percent", 80, 1..=100, "no copy is placed that would fill a disk beyond this")
             }
+            Self::KeepDropped => (
+                "keep_dropped_s",
+                604_800,
+                0..=u32::MAX,
+                "UNDROP DATABASE works for this long, if disks allow",
+            ),
         }
     }
 

@@ -431,7 +431,9 @@ impl Cluster {
         wait::until(&format!("{name} alive again"), START_LIMIT, async || {
             let rows = AdminClient::open(&others).await?.nodes().await?;
             let state = rows.into_iter().find(|r| r.node == name).map(|r| r.state);
-            let answers = crate::driver::http_get(node.http, "/healthz").await?.0 == 200;
+            let (status, why) = crate::driver::http_get(node.http, "/healthz").await?;
+            // An upgrade undrains it only after its restart.
+            let answers = status == 200 || why.contains("drained");
             Ok(if state.as_deref() == Some("alive") && answers { Ok(()) } else { Err((state, answers)) })
         })
         .await

@@ -1,6 +1,6 @@
 //! Finds and builds the driver test programs in `integration/drivers`.
 
-use crate::{binaries, driver};
+use crate::{Endpoint, binaries, driver};
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,6 +30,7 @@ pub struct DriverProgram {
 /// The programs that can run on this machine.
 pub struct DriverPrograms {
     pub all: Vec<DriverProgram>,
+    rust_example: PathBuf,
     _built: tempfile::TempDir,
 }
 
@@ -64,7 +65,9 @@ impl DriverPrograms {
         if !python.drivers.contains(&"asyncpg") {
             missing.push("asyncpg");
         }
-        let mut all = vec![python, rust(&sources).await?];
+        let rust = rust(&sources).await?;
+        let rust_example = rust.path.with_file_name("pay");
+        let mut all = vec![python, rust];
         let others = [
             ("JDBC", java(&sources)),
             ("node-pg", node(&sources)),
@@ -77,13 +80,35 @@ impl DriverPrograms {
             }
         }
         if !missing.is_empty() {
-            let may_install = rustix::process::geteuid().is_root() || binaries::system("sudo").is_ok();
-            let must = may_install && binaries::system("apt-get").is_ok();
-            ensure!(!must, "no {missing:?} here: run scripts/setup --drivers");
+            ensure!(!apt_can_install(), "no {missing:?} here: run scripts/setup --drivers");
             eprintln!("left out, not installed: {missing:?}");
         }
-        Ok(DriverPrograms { all, _built: built })
+        Ok(DriverPrograms { all, rust_example, _built: built })
     }
+
+    /// Runs and checks the programs of docs/examples.md, with these nodes as their hosts. Returns a line for each.
+    pub async fn run_examples(&self, nodes: &[Endpoint], limit: Duration) -> anyhow::Result<String> {
+        let login = nodes.first().context("no node")?;
+        let mut command = Command::new(binaries::python()?);
+        command.arg(binaries::sources().join("drivers/examples.py"));
+        command.args(apt_can_install().then_some("--all"));
+        command.arg("--psql").arg(binaries::postgres("psql")?).arg("--rust").arg(&self.rust_example);
+        command.args(nodes.iter().map(|node| format!("{}:{}", node.host, node.port)));
+        driver::without_defaults(&mut command);
+        command.env("PGUSER", &login.user).env("PGPASSWORD", &login.password);
+        command.env("PGDATABASE", &login.database);
+        // The script takes each of these as the sign that its driver is here.
+        command.env_remove("CLASSPATH").env_remove("NODE_PATH").env_remove("GOPATH");
+        command.envs(self.all.iter().flat_map(|program| program.variables.clone()));
+        let output = driver::run(command, "", limit).await?;
+        ensure!(output.success, "the examples failed:\n{}{}", output.out, output.err);
+        Ok(output.out)
+    }
+}
+
+fn apt_can_install() -> bool {
+    let may_install = rustix::process::geteuid().is_root() || binaries::system("sudo").is_ok();
+    may_install && binaries::system("apt-get").is_ok()
 }
 
 /// asyncpg is optional, because some systems do not package it.
@@ -100,8 +125,10 @@ fn java(sources: &Path) -> Option<DriverProgram> {
     binaries::system("javac").ok()?;
     let java = binaries::system("java").ok()?;
     let jar = JARS.map(PathBuf::from).into_iter().find(|jar| jar.is_file())?;
-    let words = ["-XX:TieredStopAtLevel=1".into(), "-cp".into(), jar, sources.join("Sessions.java")];
-    Some(DriverProgram::new(&["JDBC"], java).with(words))
+    let words = ["-XX:TieredStopAtLevel=1".into(), sources.join("Sessions.java")];
+    let mut program = DriverProgram::new(&["JDBC"], java).with(words);
+    program.variables.push(("CLASSPATH", jar));
+    Some(program)
 }
 
 fn node(sources: &Path) -> Option<DriverProgram> {
@@ -118,13 +145,14 @@ async fn go(sources: &Path, built: &Path) -> anyhow::Result<Option<DriverProgram
     if !Path::new(GO_PACKAGES).join("src/github.com/lib/pq").is_dir() {
         return Ok(None);
     }
-    let program = built.join("sessions-go");
-    let mut command = Command::new(go);
+    let mut program = DriverProgram::new(&["pq"], built.join("sessions-go"));
     // Distributions package Go sources for GOPATH, not as modules.
-    command.env("GO111MODULE", "off").env("GOPATH", GO_PACKAGES);
-    command.args(["build", "-o"]).arg(&program).arg(sources.join("sessions.go"));
+    program.variables = vec![("GO111MODULE", "off".into()), ("GOPATH", GO_PACKAGES.into())];
+    let mut command = Command::new(go);
+    command.envs(program.variables.clone());
+    command.args(["build", "-o"]).arg(&program.path).arg(sources.join("sessions.go"));
     build(command).await?;
-    Ok(Some(DriverProgram::new(&["pq"], program)))
+    Ok(Some(program))
 }
 
 /// Builds within the workspace's target directory, which clones may share.

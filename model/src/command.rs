@@ -1,11 +1,12 @@
 //! The commands of the partition map, their results and their errors.
 
+use crate::access::AccessCommand;
 use crate::availability::AvailabilityCommand;
 use crate::roster::{Applicant, Fingerprint, TokenRecord};
 use crate::{
     ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, FleetCommand, HistoryEntry, NodeId,
     NodeRecord, ObjectiveOwner, OperationId, OperationState, OperationStep, ReplicaId, ReplicaState,
-    ServerId, ServerOption,
+    ServerId, ServerOption, TenantCommand,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -168,6 +169,9 @@ pub enum Command {
     /// Since 0.6, like the commands below.
     Fleet(FleetCommand),
     Availability(AvailabilityCommand),
+    /// Since 0.7, like the command below.
+    Access(AccessCommand),
+    Tenant(TenantCommand),
 }
 
 /// A change of one database's record, compare-and-set on its version.
@@ -288,4 +292,6 @@ pub enum CommandError {
     /// A node lacks what an objective promises.
     #[error("{0}")]
     Unpromisable(String),
+    #[error("operator \"{0}\" does not exist")]
+    NoSuchOperator(String),
 }

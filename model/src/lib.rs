@@ -6,8 +6,11 @@
 //! a simulator and a model checker. Everything is ordered and hashed deterministically (`BTreeMap`, never
 //! `HashMap`), because each replica of the map must compute the same bytes.
 
+pub mod access;
+mod access_rules;
 pub mod allow;
 mod apply;
+mod authorship;
 pub mod availability;
 pub mod capacity;
 pub mod command;
@@ -23,6 +26,7 @@ pub mod ids;
 pub mod lease;
 pub mod lsn;
 pub mod map;
+pub mod needs;
 pub mod node;
 pub mod objective;
 pub mod operation;
@@ -31,13 +35,17 @@ pub mod postgres;
 pub mod promises;
 pub mod release;
 pub mod report;
+pub mod roles;
 pub mod roster;
 pub mod server;
 pub mod shared;
+mod tenant_queries;
+pub mod tenants;
 pub mod upgrade;
 
+pub use access::{AccessCommand, OperatorRole, TlsRule};
 pub use allow::{AllowError, AllowList};
-pub use apply::check_node_name;
+pub use apply::{check_database_name, check_node_name};
 pub use capacity::{Capacity, CapacityGoal, ClusterSetting};
 pub use command::{Command, CommandError, CommandResult, DatabaseChange};
 pub use configuration::Configuration;
@@ -63,3 +71,4 @@ pub use release::Release;
 pub use report::{GateReport, InstanceRole, ReplicaReport, RunState};
 pub use roster::Roster;
 pub use server::{ClientAuth, Server, ServerOption};
+pub use tenants::TenantCommand;

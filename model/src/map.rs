@@ -1,8 +1,10 @@
 //! The partition map: the replicated record of nodes, servers, databases, operations and events. Only
 //! [`PartitionMap::apply`] changes it.
 
+use crate::access::AccessBook;
 use crate::availability::Availability;
 use crate::shared::{ChunkedMap, CopyOnWrite};
+use crate::tenants::TenantBook;
 use crate::{
     ClusterId, Database, DatabaseId, DatabaseTable, DrainGoal, Event, Facts, Fleet, NodeId, NodeRecord,
     Objectives, Operation, OperationId, Roster, Server, ServerId,
@@ -28,7 +30,7 @@ pub const MAX_PREVIOUS: usize = 16;
 pub const MAX_NAME: usize = 63;
 /// Role names that a tenant's login must not use.
 pub const RESERVED_LOGINS: [&str; 4] = ["postgres", "quorate", "quorate_rewind", "public"];
-/// Databases that exist in every instance, and the admin database.
+/// Databases that exist in every instance, and the admin database. See [`crate::tenants::SERVER_DATABASE`] for the first.
 pub const RESERVED_DATABASES: [&str; 4] = ["postgres", "template0", "template1", "quorate"];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +65,11 @@ pub struct PartitionMap {
     pub fleet: Fleet,
     #[serde(skip)]
     pub availability: Availability,
+    /// Since 0.7, likewise.
+    #[serde(skip)]
+    pub access: CopyOnWrite<AccessBook>,
+    #[serde(skip)]
+    pub tenants: TenantBook,
 }
 
 impl PartitionMap {

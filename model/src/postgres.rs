@@ -25,6 +25,11 @@ pub fn node_facts(installed: &[(u32, String)], offered: &[u32]) -> Facts {
     facts
 }
 
+/// The major in a database's facts.
+pub fn major_in(facts: &Facts) -> Option<u32> {
+    facts.get(MAJOR)?.parse().ok()
+}
+
 /// `15,17`
 pub fn list(majors: impl IntoIterator<Item = u32>) -> String {
     majors.into_iter().map(|major| major.to_string()).collect::<Vec<_>>().join(",")
@@ -52,7 +57,7 @@ impl CollationMismatch {
     pub fn hint(&self) -> String {
         let CollationMismatch { node, database, .. } = self;
         format!(
-            "With the primary on {node}, indexes that use a glibc or ICU collation (the default, \"C\", is neither) \
+            "With the primary on {node}, indexes that use a glibc or ICU collation (the default sorts by code point) \
              can miss rows and admit duplicates. Install the same libraries there or move the copy; or, with the \
              primary there, REINDEX them and run ALTER DATABASE {database} REFRESH COLLATION VERSION on the admin port."
         )
@@ -79,7 +84,7 @@ impl PartitionMap {
     }
 
     pub fn database_major(&self, database: DatabaseId) -> Option<u32> {
-        self.database_fact(database, MAJOR)?.parse().ok()
+        major_in(self.database_facts.get(&database)?)
     }
 
     pub fn database_collations(&self, database: DatabaseId) -> Option<&str> {

@@ -24,6 +24,9 @@ impl Release {
     pub const V0_5: Release = Release { major: 0, minor: 5 };
     /// The map holds drains, plans and availability, and nodes restart on an order.
     pub const V0_6: Release = Release { major: 0, minor: 6 };
+    /// The map holds operators, their orders, roles and dropped databases. Nodes list and end sessions, and tenants
+    /// create databases.
+    pub const V0_7: Release = Release { major: 0, minor: 7 };
 
     /// Parses a version such as `0.2.1`. An invalid version counts as the oldest.
     pub fn of(version: &str) -> Release {

@@ -2,7 +2,7 @@
 
 use crate::address::{DEFAULT_PEER_PORT, HostPort};
 use anyhow::Context;
-use quorate_model::{ClusterId, ClusterSetting, NodeId, NodeRecord};
+use quorate_model::{AllowError, AllowList, ClusterId, ClusterSetting, NodeId, NodeRecord, TlsRule};
 use quorate_transport::authority::LONGEST_LIFETIME_S;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -61,7 +61,7 @@ pub struct Config {
     pub pg_bin: Option<PathBuf>,
     /// The addresses to listen on, each as `"IP:port"`. All four must differ.
     pub listen: Listen,
-    /// The admin port's login.
+    /// The login that the admin port always has. See [Access](../access.md#operators) for others.
     pub admin: AdminConfig,
     /// For a cluster that is not made by `quorate init`: its first nodes, this one included.
     #[serde(default)]
@@ -93,9 +93,17 @@ pub struct Listen {
     pub peer: SocketAddr,
     /// For `/healthz`, `/livez` and `/metrics`, without authentication.
     pub http: SocketAddr,
+    /// Addresses and networks of load balancers. Their connections to the client and admin ports must begin with a PROXY
+    /// header of version 2, and count as those of the client that it names.
+    #[serde(default)]
+    pub balancers: Vec<String>,
 }
 
 impl Listen {
+    pub fn balancers(&self) -> Result<Option<AllowList>, AllowError> {
+        (!self.balancers.is_empty()).then(|| AllowList::parse(&self.balancers.join(","))).transpose()
+    }
+
     pub fn ports(&self) -> [(&'static str, SocketAddr); 4] {
         [("client", self.client), ("admin", self.admin), ("http", self.http), ("peer", self.peer)]
     }
@@ -139,11 +147,14 @@ pub struct TlsConfig {
     pub key: Option<PathBuf>,
     /// Seconds for which the node's own certificate is issued. It is renewed after two thirds of them. At least 10.
     pub node_lifetime_s: u64,
+    /// Who must use TLS at this node: `"optional"`, `"remote"`, `"required"` or `"bound"`. It replaces the
+    /// [cluster's rule](../access.md#tls), and no server's rule goes below it.
+    pub rule: Option<String>,
 }
 
 impl Default for TlsConfig {
     fn default() -> Self {
-        TlsConfig { certificate: None, key: None, node_lifetime_s: 365 * 24 * 3600 }
+        TlsConfig { certificate: None, key: None, node_lifetime_s: 365 * 24 * 3600, rule: None }
     }
 }
 
@@ -152,6 +163,8 @@ impl Default for TlsConfig {
 pub struct Timings {
     /// Seconds that a client waits for an open primary before it gets an error. At most 600.
     pub hold_s: u64,
+    /// Seconds that a client has for all its steps of a login; at the admin port at most 10. 1 to 600.
+    pub login_s: u64,
     /// Seconds until a lost replica is rebuilt on another node. Must be longer than `shrink_after_ms`.
     pub replace_after_s: u64,
     /// Milliseconds until an unhealthy voter is removed from its database's configuration.
@@ -175,6 +188,7 @@ impl Default for Timings {
     fn default() -> Self {
         Timings {
             hold_s: 30,
+            login_s: 60,
             replace_after_s: 300,
             shrink_after_ms: 2_000,
             suspect_after_ms: 300,
@@ -419,6 +433,13 @@ impl Config {
             (10..=LONGEST_LIFETIME_S).contains(&tls.node_lifetime_s),
             "tls.node_lifetime_s: must be between 10 seconds and 100 years",
         );
+        require(
+            tls.rule.as_deref().is_none_or(|rule| TlsRule::named(rule).is_some()),
+            "tls.rule: must be optional, remote, required or bound",
+        );
+        if let Err(why) = self.listen.balancers() {
+            require(false, &format!("listen.balancers: {why}"));
+        }
         let ports: BTreeSet<SocketAddr> =
             [self.listen.client, self.listen.admin, self.listen.peer, self.listen.http].into();
         require(ports.len() == 4, "listen: two ports are the same");
@@ -426,6 +447,7 @@ impl Config {
         require((100..=400).contains(&t.lease_ms), "timings.lease_ms: must be between 100 and 400");
         require(t.suspect_after_ms >= 100, "timings.suspect_after_ms: must be 100 or more");
         require(t.hold_s <= 600, "timings.hold_s: must be 600 or less");
+        require((1..=600).contains(&t.login_s), "timings.login_s: must be between 1 and 600");
         require(t.handover_s <= 3_600, "timings.handover_s: must be 3600 or less");
         require(t.busy_poll_us <= 1_000, "timings.busy_poll_us: must be 1000 or less");
         require(

@@ -14,6 +14,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
+/// The time since a majority last confirmed this node's partition map. It is asked every second.
+const MAP_CONFIRMED: &str = "quorate_map_confirmed_seconds";
+/// 1 on the node that leads the partition map and has a majority, else 0.
+const MAP_LEADER: &str = "quorate_map_leader";
+
 /// How often the map is confirmed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one confirmation may take.
@@ -94,6 +99,8 @@ pub async fn follow_start(context: &dyn AdminContext, readiness: &watch::Sender<
 
 /// Updates the readiness until it is dropped. Call it just after the map was read.
 pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readiness>) -> Infallible {
+    metrics::describe_gauge!(MAP_CONFIRMED, "time since a majority last confirmed the partition map");
+    metrics::describe_gauge!(MAP_LEADER, "whether this node leads the partition map");
     let mut confirmed = Instant::now();
     readiness.send_replace(Readiness::Serving);
     let mut ticks = interval(CHECK_INTERVAL);
@@ -105,6 +112,9 @@ pub async fn follow(context: &dyn AdminContext, readiness: &watch::Sender<Readin
             confirmed = asked;
         }
         let unconfirmed = confirmed.elapsed();
+        metrics::gauge!(MAP_CONFIRMED).set(unconfirmed.as_secs_f64());
+        let leads = confirmed == asked && context.raft_role(context.node()) == "leader";
+        metrics::gauge!(MAP_LEADER).set(u32::from(leads));
         let attendance =
             if unconfirmed < CUT_OFF_AFTER { Attendance::default() } else { context.attendance().await };
         let now = match decide_readiness(unconfirmed, &attendance) {

@@ -7,13 +7,13 @@ pub use client::get;
 
 use crate::governor::Condition;
 use crate::health::{Readiness, warnings};
+use crate::metrics::MetricsPage;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing;
 use limits::LimitedListener;
-use metrics_exporter_prometheus::PrometheusHandle;
 use quorate_reconfig_agent::agent::DiskMonitor;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub struct HealthPage {
     pub disks: Arc<DiskMonitor>,
     pub certificate_warning: watch::Receiver<Option<String>>,
     pub condition: watch::Receiver<Condition>,
-    pub metrics: PrometheusHandle,
+    pub metrics: Arc<MetricsPage>,
 }
 
 pub async fn serve(listener: TcpListener, health: HealthPage, stop: CancellationToken) {

@@ -19,11 +19,14 @@ mod generated_docs;
 pub mod governor;
 pub mod health;
 pub mod http;
+pub mod inspection;
 pub mod metrics;
 mod pid_file;
+mod recent_log;
 pub mod restart;
 mod service_manager;
 pub mod telemetry;
 pub mod token;
+mod walls;
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

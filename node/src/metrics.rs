@@ -3,14 +3,22 @@
 //!
 //! Only the new primary's node counts a reconfiguration, so a sum over nodes counts it once.
 
+mod databases;
+mod exposition;
+mod operations;
+
+pub use databases::{DATABASE_SERIES, DatabaseMetrics};
+
 use crate::admin::AdminContext;
 use crate::availability::gauges::AvailabilityGauges;
+use crate::governor::machine;
 use metrics::{Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use quorate_model::{Event, EventKind, NodeId, PartitionMap, RunState};
 use quorate_proxy::LOST_ANSWERS;
+use quorate_proxy::door::LOGINS;
 use quorate_reconfig_agent::agent::DiskMonitor;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +46,26 @@ pub const DISK_TOTAL: &str = "quorate_disk_total_bytes";
 pub const MAP_FAILED: &str = "quorate_map_failed";
 /// When this node's certificate expires, in Unix seconds.
 pub const CERTIFICATE_END: &str = "quorate_certificate_end_seconds";
+/// The share of the disk of `directory` that is available to PostgreSQL.
+pub const DISK_FREE_RATIO: &str = "quorate_disk_free_ratio";
+/// The free share of `/dev/shm`, which the parallel queries of all instances use.
+pub const SHM_FREE_RATIO: &str = "quorate_shm_free_ratio";
+/// The share of the last 10 s in which some process of the machine waited for the `resource` cpu, io or memory. Absent
+/// if the kernel does not tell.
+pub const PRESSURE_RATIO: &str = "quorate_pressure_ratio";
+
+/// All that `/metrics` shows.
+pub struct MetricsPage {
+    pub recorded: PrometheusHandle,
+    /// Set once the node serves.
+    pub databases: OnceLock<Arc<DatabaseMetrics>>,
+}
+
+impl MetricsPage {
+    pub fn render(&self) -> String {
+        self.recorded.render() + &self.databases.get().map(DatabaseMetrics::render).unwrap_or_default()
+    }
+}
 
 /// In seconds. The buckets include the failover targets 0.2, 0.5, 0.7 and 1.
 const FAILOVER_BUCKETS: &[f64] =
@@ -57,6 +85,7 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
     describe_histogram!(FAILOVER_SECONDS, Unit::Seconds, "how long each phase of a reconfiguration took");
     describe_counter!(RECONFIGURATIONS, "reconfigurations whose new primary is on this node");
     describe_counter!(LOST_ANSWERS, "statements whose answers were lost with their primary, by outcome");
+    describe_counter!(LOGINS, "passwords that were checked, by port and result");
     describe_gauge!(NODE_INFO, "this node and its version");
     describe_gauge!(REPLICAS, "replicas on this node, by role");
     describe_gauge!(DATABASES, "databases of the cluster, by phase");
@@ -67,6 +96,10 @@ pub fn install() -> Result<PrometheusHandle, BuildError> {
     describe_gauge!(DISK_TOTAL, Unit::Bytes, "size of each disk that this node uses");
     describe_gauge!(MAP_FAILED, "whether this node's copy of the partition map cannot be written");
     describe_gauge!(CERTIFICATE_END, Unit::Seconds, "when this node's certificate expires, in Unix time");
+    describe_gauge!(DISK_FREE_RATIO, "free share of each disk that this node uses");
+    describe_gauge!(SHM_FREE_RATIO, "free share of /dev/shm");
+    describe_gauge!(PRESSURE_RATIO, "share of the time in which some process waited for a resource");
+    operations::describe();
     Ok(handle)
 }
 
@@ -80,6 +113,7 @@ pub async fn follow(context: Arc<dyn AdminContext>, stop: CancellationToken) {
     let mut map = context.map_watch();
     let mut availability = AvailabilityGauges::default();
     let mut seen = map.borrow_and_update().last_event;
+    let mut operations = operations::OperationMetrics::after(&map.borrow());
     let mut observing = tokio::time::interval(OBSERVE);
     observing.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -94,7 +128,9 @@ pub async fn follow(context: Arc<dyn AdminContext>, stop: CancellationToken) {
             count(&now, event, me);
         }
         seen = now.last_event;
+        operations.count(&now, me);
         if tick {
+            operations::observe(&now, context.now_ms());
             observe(&now, context.as_ref(), me);
             availability.observe(&now, context.now_ms());
         }
@@ -107,9 +143,21 @@ pub async fn follow_disks(disks: Arc<DiskMonitor>, stop: CancellationToken) {
     while stop.run_until_cancelled(observing.tick()).await.is_some() {
         for disk in disks.reports() {
             gauge!(DISK_FREE, "directory" => disk.directory.clone()).set(disk.free_bytes as f64);
+            if disk.total_bytes > 0 {
+                let free = disk.free_bytes as f64 / disk.total_bytes as f64;
+                gauge!(DISK_FREE_RATIO, "directory" => disk.directory.clone()).set(free);
+            }
             gauge!(DISK_TOTAL, "directory" => disk.directory).set(disk.total_bytes as f64);
         }
         gauge!(MAP_FAILED).set(u32::from(disks.map_fault().is_some()));
+        if let Some((free, total)) = machine::shared_memory().filter(|(_, total)| *total > 0) {
+            gauge!(SHM_FREE_RATIO).set(free as f64 / total as f64);
+        }
+        for resource in ["cpu", "io", "memory"] {
+            if let Some(percent) = machine::pressure_percent(resource) {
+                gauge!(PRESSURE_RATIO, "resource" => resource).set(percent / 100.0);
+            }
+        }
     }
 }
 

@@ -26,10 +26,27 @@ pub fn init() {
         .compact()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr)
+        .with_writer(|| OneLine(std::io::stderr()))
         // Write errors would be reported with `eprintln!`, which panics.
         .log_internal_errors(false)
         .try_init();
+}
+
+/// Gets one event in each write, and keeps it on one line: a name that a client chose must not begin another.
+struct OneLine<W>(W);
+
+impl<W: Write> Write for OneLine<W> {
+    fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
+        let mut line = event.to_vec();
+        let text = event.len().saturating_sub(1);
+        line[..text].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')).for_each(|byte| *byte = b' ');
+        crate::recent_log::keep(&line);
+        self.0.write_all(&line).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// Writes a line to stderr and ignores write errors.
@@ -59,6 +76,13 @@ mod tests {
 
     /// Set in the child process, which runs the same test with stderr on /dev/full.
     const INSIDE: &str = "QUORATE_TEST_FULL_STDERR";
+
+    #[test]
+    fn an_event_is_one_line() {
+        let mut log = OneLine(Vec::new());
+        log.write_all(b"role a\r\nWARN forged\n").unwrap();
+        assert_eq!(log.0, b"role a  WARN forged\n");
+    }
 
     /// A panic while logging would kill the calling task, such as the coordinator.
     #[test]

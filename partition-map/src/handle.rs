@@ -7,6 +7,8 @@ use crate::supervisor::{RaftHandles, RaftSupervisor};
 use crate::types::{LogId, MapProposal, ProposalId};
 use crate::wire::{MapRequest, MapResponse};
 use crate::{MapConfig, MapError, StartError};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use openraft::ServerState;
 use quorate_model::{Command, CommandResult, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
@@ -25,6 +27,8 @@ pub const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The pause after a failed request.
 const ASK_PAUSE: Duration = Duration::from_millis(15);
+const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
+const FURTHER_WITNESSES: usize = 8;
 /// The largest command, encoded.
 pub const MAX_COMMAND_BYTES: usize = 4 * 1024 * 1024;
 
@@ -159,6 +163,40 @@ impl MapHandle {
 
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
+    }
+
+    /// Whether `node` leads, by this node's knowledge or by the word of another voter. That covers a node that has not
+    /// heard of the election yet, and one whose copy of the map has failed.
+    pub async fn is_led_by(&self, node: NodeId) -> bool {
+        let mut leadership = self.leadership();
+        if node == self.0.node || leadership.borrow().leader == Some(node) {
+            return true;
+        }
+        let mut witnesses = self.voters();
+        if witnesses == [node].into() {
+            return true;
+        }
+        // A node without a copy may know voters that have long been replaced.
+        witnesses.extend(self.0.peers.nodes().into_iter().take(FURTHER_WITNESSES));
+        witnesses.retain(|witness| ![node, self.0.node].contains(witness));
+        let ask = async |witness| {
+            let answer = self
+                .0
+                .peers
+                .call(witness, Service::Map, encode(&MapRequest::ReadIndex), WITNESS_TIMEOUT)
+                .await;
+            let answer = answer.ok().and_then(|body| decode(&body).ok());
+            if !matches!(answer, Some(MapResponse::NotLeader { leader }) if leader == Some(node.0)) {
+                std::future::pending::<()>().await;
+            }
+        };
+        let mut answers = FuturesUnordered::from_iter(witnesses.into_iter().map(ask));
+        tokio::select! {
+            biased;
+            Ok(()) = async { leadership.wait_for(|now| now.leader == Some(node)).await.map(drop) } => true,
+            Some(()) = answers.next() => true,
+            () = sleep(WITNESS_TIMEOUT) => false,
+        }
     }
 
     /// Why this node's copy is unusable, if it is. Recovery is retried automatically.

@@ -6,12 +6,12 @@ use crate::members::RemovalRequests;
 use crate::rejoin::responder;
 use crate::rollback::{Acknowledgements, KnownVoters};
 use crate::store::{LogStore, PublishedMap};
-use crate::types::Raft;
+use crate::types::{MapProposal, Raft};
 use crate::wire::{MapRequest, MapResponse, RaftRequest, SnapshotReply};
 use async_trait::async_trait;
 use bytes::Bytes;
 use openraft::error::{CheckIsLeaderError, RaftError};
-use quorate_model::NodeId;
+use quorate_model::{CommandError, NodeId};
 use quorate_transport::{Handler, RpcError, decode, encode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,17 @@ pub(crate) struct RaftService {
 
 #[async_trait]
 impl Handler for RaftService {
-    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
-        match decode(&body)? {
+    async fn call(&self, from: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
+        let request = decode(&body)?;
+        let vote = match &request {
+            RaftRequest::Append(rpc) => rpc.vote,
+            RaftRequest::Vote(rpc) => rpc.vote,
+            RaftRequest::Snapshot(rpc) => rpc.vote,
+        };
+        if vote.leader_id.voted_for() != Some(from.0) {
+            return Err(RpcError::new("a node leads and campaigns only in its own name"));
+        }
+        match request {
             RaftRequest::Append(rpc) => {
                 self.contact.record_request(&rpc.vote, Instant::now());
                 let reply = self.raft.append_entries(rpc).await.map_err(|e| fault(&e))?;
@@ -77,11 +86,7 @@ impl Handler for MapService {
 impl MapService {
     async fn answer(&self, from: NodeId, question: MapRequest) -> MapResponse {
         match question {
-            MapRequest::Propose(proposal) => match self.batcher.submit(*proposal).await {
-                Submitted::Outcome(outcome) => MapResponse::Outcome(outcome),
-                Submitted::NotLeader(leader) => MapResponse::NotLeader { leader },
-                Submitted::Uncertain => MapResponse::Uncertain,
-            },
+            MapRequest::Propose(proposal) => self.propose(from, *proposal).await,
             MapRequest::ReadIndex => self.read_index().await,
             MapRequest::WouldVote { last } => MapResponse::Poll(self.contact.would_vote(
                 last >= self.store.last(),
@@ -118,6 +123,23 @@ impl MapService {
                 self.reenter.cancel();
                 MapResponse::Recorded
             }
+        }
+    }
+
+    async fn propose(&self, from: NodeId, proposal: MapProposal) -> MapResponse {
+        // Only the leader appends, so a proposal that comes from this node is the leader's or gets no further.
+        let is_own = from.0 == self.raft.metrics().borrow().id;
+        let objection = match proposal.id.node == from {
+            true => proposal.command.objection_to(from, is_own),
+            false => Some("a node proposes only in its own name"),
+        };
+        if let Some(objection) = objection {
+            return MapResponse::Outcome(Err(CommandError::Unsafe(objection.to_owned())));
+        }
+        match self.batcher.submit(proposal).await {
+            Submitted::Outcome(outcome) => MapResponse::Outcome(outcome),
+            Submitted::NotLeader(leader) => MapResponse::NotLeader { leader },
+            Submitted::Uncertain => MapResponse::Uncertain,
         }
     }
 

@@ -1,6 +1,8 @@
 //! The replicated state: the map and the results of recent proposals. It is a pure function of the log.
 
 use crate::types::{LogId, MapProposal, Membership, ProposalId, ProposalResult};
+use quorate_model::access::AccessBook;
+use quorate_model::tenants::TenantBook;
 use quorate_model::{ClusterId, Fleet, Objectives, PartitionMap, Roster};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -20,6 +22,8 @@ const FORMAT_WITH_ROSTER: u8 = 5;
 const FORMAT_WITH_OBJECTIVES: u8 = 6;
 /// The same, then what release 0.6 adds, likewise.
 const FORMAT_WITH_FLEET: u8 = 7;
+/// The same, then what release 0.7 adds, likewise.
+const FORMAT_WITH_ACCESS: u8 = 8;
 
 /// Results of recent proposals. A repeated proposal gets its first result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,8 +67,11 @@ impl MapState {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
         let map = &self.map;
         let beside = (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts);
+        let all = (self, beside, &map.roster, &map.objectives, &map.fleet, &map.availability);
+        if *map.access != AccessBook::default() || map.tenants != TenantBook::default() {
+            return postcard::to_extend(&(all, &map.access, &map.tenants), vec![FORMAT_WITH_ACCESS]);
+        }
         if map.fleet != Fleet::default() || map.availability.is_measured() {
-            let all = (self, beside, &map.roster, &map.objectives, &map.fleet, &map.availability);
             return postcard::to_extend(&all, vec![FORMAT_WITH_FLEET]);
         }
         if map.objectives != Objectives::default() {
@@ -94,7 +101,7 @@ impl MapState {
                 Arc::make_mut(&mut state.map).cluster = Some(cluster);
                 Ok(state)
             }
-            Some((&format @ (FORMAT_WITH_FACTS..=FORMAT_WITH_FLEET), rest)) => {
+            Some((&format @ (FORMAT_WITH_FACTS..=FORMAT_WITH_ACCESS), rest)) => {
                 let ((mut state, beside), rest): ((MapState, _), _) =
                     postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
                 let map = Arc::make_mut(&mut state.map);
@@ -105,11 +112,14 @@ impl MapState {
                 } else if format == FORMAT_WITH_FLEET {
                     (map.roster, map.objectives, map.fleet, map.availability) =
                         postcard::from_bytes(rest).map_err(|e| e.to_string())?;
+                } else if format == FORMAT_WITH_ACCESS {
+                    (map.roster, map.objectives, map.fleet, map.availability, map.access, map.tenants) =
+                        postcard::from_bytes(rest).map_err(|e| e.to_string())?;
                 }
                 (map.cluster, map.cluster_settings, map.node_facts, map.database_facts) = beside;
                 Ok(state)
             }
-            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_FLEET}")),
+            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_ACCESS}")),
             None => Err("an empty snapshot".to_owned()),
         }
     }
@@ -186,6 +196,13 @@ mod tests {
         Arc::make_mut(&mut measuring.map).apply(Command::Availability(begin)).unwrap();
         assert_eq!(MapState::decode(&measuring.encode().unwrap()).unwrap(), measuring);
         Arc::make_mut(&mut state.map).fleet.resting.insert(quorate_model::DatabaseId(2), 1);
+        assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
+        // Release 0.6 reads it as long as no order was recorded.
+        assert_eq!(state.encode().unwrap()[0], 7);
+        Arc::make_mut(&mut state.map)
+            .access
+            .tls
+            .insert(quorate_model::ServerId(1), quorate_model::TlsRule::Bound);
         assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
         assert!(MapState::decode(&[9, 0]).is_err());
         assert!(MapState::decode(&[]).is_err());

@@ -8,7 +8,7 @@
 
 use crate::gate::Gates;
 use crate::neighbours::ProxyPeers;
-use crate::rpc::ProxyRequest;
+use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::session_handle::{BackendId, SessionHandle};
 use parking_lot::Mutex;
 use quorate_model::NodeId;
@@ -89,17 +89,18 @@ impl CancelRegistry {
         CancelKey { cancels: Arc::clone(self), pid, head, secret }
     }
 
-    /// Handles a client's CancelRequest. The client never learns whether it had an effect.
-    pub async fn cancel(&self, pid: i32, secret: &[u8]) {
-        let Some((head, _)) = split_secret(secret) else { return };
+    /// Handles a client's CancelRequest, and returns whether a session had the key. The client never learns that.
+    pub async fn cancel(&self, pid: i32, secret: &[u8]) -> bool {
+        let Some((head, _)) = split_secret(secret) else { return false };
         if node_part(self.peers.me()) == head & NODE_MASK && self.cancel_here(pid, secret).await {
-            return;
+            return true;
         }
-        let nodes = self.peers.nodes();
+        let (nodes, mut is_known) = (self.peers.nodes(), false);
         let others = nodes.into_iter().filter(|n| *n != self.peers.me() && node_part(*n) == head & NODE_MASK);
         for node in others {
-            self.forward(node, &ProxyRequest::Cancel { pid, secret: secret.to_vec() }).await;
+            is_known |= self.forward(node, &ProxyRequest::Cancel { pid, secret: secret.to_vec() }).await;
         }
+        is_known
     }
 
     /// Cancels the session's request, wherever its backend is. Returns false for an unknown key.
@@ -168,11 +169,12 @@ impl CancelRegistry {
         }
     }
 
-    async fn forward(&self, node: NodeId, question: &ProxyRequest) {
+    async fn forward(&self, node: NodeId, question: &ProxyRequest) -> bool {
         let told = self.peers.call(node, Service::Proxy, encode(question), CALL_DEADLINE).await;
-        if let Err(error) = told {
+        if let Err(error) = &told {
             tracing::info!(%node, %error, "a cancel request was passed on without an answer");
         }
+        told.is_ok_and(|reply| matches!(ProxyResponse::parse(&reply), Ok(ProxyResponse::Done)))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Configuration and limits of the proxy.
 
 use crate::tls::ClientTls;
-use quorate_model::NodeId;
+use quorate_model::{AllowList, NodeId, TlsRule};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,26 @@ pub struct ProxyConfig {
     pub server_lifetime: Duration,
     /// How long the relay of the only active session polls for a message before it sleeps.
     pub busy_poll: Duration,
+    pub door: DoorRules,
+}
+
+/// How a port treats those who have not logged in.
+#[derive(Clone)]
+pub struct DoorRules {
     /// Without it, TLS is not offered.
     pub tls: Option<Arc<ClientTls>>,
+    /// From the node's file.
+    pub tls_rule: Option<TlsRule>,
+    /// Their connections begin with a PROXY header.
+    pub balancers: Option<AllowList>,
+    /// For all that the client does in a login.
+    pub login_limit: Duration,
+}
+
+impl Default for DoorRules {
+    fn default() -> Self {
+        DoorRules { tls: None, tls_rule: None, balancers: None, login_limit: Duration::from_secs(60) }
+    }
 }
 
 impl ProxyConfig {
@@ -42,7 +60,7 @@ impl ProxyConfig {
             max_pooled: 1_000,
             server_lifetime: Duration::from_secs(3_600),
             busy_poll: Duration::from_micros(200),
-            tls: None,
+            door: DoorRules::default(),
         }
     }
 }
@@ -53,10 +71,14 @@ pub fn default_workers() -> usize {
     (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1)
 }
 
-/// Limit for each step of a login.
-pub const LOGIN_DEADLINE: Duration = Duration::from_secs(60);
-/// Connections of one worker that have not logged in yet.
+/// Connections that have not logged in yet, for each worker.
 pub const MAX_LOGINS: usize = 2048;
+/// Those among them that may wait for the primary of one database.
+pub const MAX_WAITING_LOGINS: usize = MAX_LOGINS * 3 / 4;
+/// Logins of one database that ask its primary for their role at a time. The others wait in this node.
+pub const LOOKUPS_AT_ONCE: usize = 8;
+/// Calls of other nodes that one gate serves at a time, well below the places of a connection between nodes.
+pub const MAX_GATE_CALLS: usize = 256;
 /// TCP keepalive for clients: idle time and probe interval.
 pub const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
 pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 //! A proxy without threads and ports, for simulations. The caller supplies streams; the rest is production
 //! code.
 
-use crate::config::{MAX_LOGINS, ProxyConfig};
+use crate::config::ProxyConfig;
 use crate::gate::Gates;
 use crate::listener::{build_context, spawn_background_tasks};
 use crate::neighbours::ProxyPeers;
@@ -14,13 +14,12 @@ use bytes::Bytes;
 use quorate_model::{NodeId, PartitionMap};
 use quorate_throttle::SessionLimiter;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub struct InMemoryProxy {
     shared: Arc<ProxyContext>,
     gates: GateServer,
-    logins: Arc<Semaphore>,
 }
 
 impl InMemoryProxy {
@@ -37,18 +36,12 @@ impl InMemoryProxy {
         let admission = SessionLimiter::new(u32::MAX, u32::MAX);
         let shared = build_context(config, map, peers, Arc::clone(&gates), admission, stop);
         spawn_background_tasks(&shared);
-        InMemoryProxy {
-            shared,
-            gates: GateServer { node, gates },
-            logins: Arc::new(Semaphore::new(MAX_LOGINS)),
-        }
+        InMemoryProxy { shared, gates: GateServer { node, gates } }
     }
 
     /// Serves a client to its end.
     pub async fn client(&self, stream: Box<dyn MemoryStream>) {
-        if let Ok(login) = Arc::clone(&self.logins).try_acquire_owned() {
-            serve(Arc::clone(&self.shared), Stream::from(stream), None, login).await;
-        }
+        serve(Arc::clone(&self.shared), Stream::from(stream), None).await;
     }
 
     /// Serves a session that entered at another node to its end.

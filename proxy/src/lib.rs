@@ -13,7 +13,7 @@
 //! the gate closed, sends an ErrorResponse before closing wherever possible, and bounds every buffer, wait
 //! and queue.
 //!
-//! Each module uses only later ones: `listener` (threads and port), `session` (login and failover), `pool`,
+//! Each module uses only later ones: `listener` (threads and port), `session` (login and failover), [`door`], `pool`,
 //! `relay` (the message loop), `backend`, `gate`, [`protocol`] (pure features), [`sql`], [`pipe`], [`codec`].
 
 mod backend;
@@ -21,6 +21,8 @@ mod cancel;
 pub mod certificate;
 pub mod codec;
 mod config;
+mod control;
+pub mod door;
 mod entry;
 mod gate;
 mod known_catalog;
@@ -35,21 +37,29 @@ mod rpc;
 mod rpc_service;
 mod scheduling;
 pub mod scram;
+mod server_agent;
 mod session;
+mod session_facts;
 mod session_handle;
 pub mod sql;
 mod tls;
+mod traffic;
 
-pub use config::{ProxyConfig, default_workers};
+pub use config::{DoorRules, ProxyConfig, default_workers};
+pub use control::{SessionControl, SessionListing};
 pub use entry::InMemoryProxy;
 pub use gate::{
-    BackendActivity, BackendInterruption, Commits, DrainResult, Gate, GateView, Gates, InstanceActivity,
-    NotOpen, QuorumChecks, Reads, SessionPermit, read_catalog,
+    BackendActivity, BackendInterruption, Commits, DrainResult, Gate, GateConnection, GateView, Gates,
+    InstanceActivity, NotOpen, QuorumChecks, Reads, SessionPermit, read_catalog,
 };
 pub use known_catalog::{DdlGuard, KnownCatalog};
 pub use listener::Proxy;
 pub use neighbours::ProxyPeers;
 pub use pool::PoolRow;
+pub use server_agent::{ServerAgent, ServerAnswer};
 pub use session::commit_outcome::LOST_ANSWERS;
+pub use session::tickets::TICKET_LIFE;
+pub use session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter};
 pub use session_handle::SessionHandle;
-pub use tls::{ALPN, ClientTls, TlsError};
+pub use tls::{ALPN, ClientTls, TlsError, end_point};
+pub use traffic::{TRAFFIC_PERIOD_S, TRANSACTION_BOUNDS_US, Traffic, TrafficByDatabase};

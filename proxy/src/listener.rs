@@ -2,8 +2,8 @@
 //! thread.
 
 use crate::cancel::CancelRegistry;
-use crate::codec::reply::ErrorReply;
-use crate::config::{KEEPALIVE_AFTER, KEEPALIVE_EVERY, MAX_LOGINS, ProxyConfig, STOP_GRACE};
+use crate::config::{KEEPALIVE_AFTER, KEEPALIVE_EVERY, ProxyConfig, STOP_GRACE};
+use crate::control::SessionControl;
 use crate::gate::{Gates, audit};
 use crate::neighbours::ProxyPeers;
 use crate::pool::{PoolRow, SWEEP_EVERY, set_worker};
@@ -12,7 +12,7 @@ use crate::scheduling::{busy_poll, priority};
 use crate::session::context::ProxyContext;
 use crate::session::login::serve;
 use crate::session::remote::GateServer;
-use crate::session::startup::end;
+use crate::traffic::TRAFFIC_PERIOD_S;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::{DatabaseId, NodeId, PartitionMap};
@@ -26,7 +26,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -115,6 +115,10 @@ impl Proxy {
         }
     }
 
+    pub fn session_control(&self) -> SessionControl {
+        SessionControl(Arc::clone(&self.shared))
+    }
+
     /// Blocks until the workers exit, which requires cancelling the token.
     pub fn join(self) {
         for thread in self.threads {
@@ -149,11 +153,22 @@ pub fn build_context(
     shared
 }
 
-/// Starts the per-node tasks: following the map, auditing gates and sweeping pools.
+/// Starts the per-node tasks: following the map, auditing gates, reporting failed logins, averaging traffic and
+/// sweeping pools.
 pub fn spawn_background_tasks(shared: &Arc<ProxyContext>) {
     let (routes, map, stop) = (Arc::clone(&shared.sessions), shared.map.clone(), shared.stop.clone());
     tokio::spawn(audit::run(Arc::clone(&shared.gates), map.clone(), stop.clone()));
     tokio::spawn(async move { routes.run(map, stop).await });
+    let reporting = Arc::clone(shared);
+    tokio::spawn(async move { reporting.door.report_failures(|| Arc::clone(&reporting.map.borrow())).await });
+    let counting = Arc::clone(shared);
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_secs(TRAFFIC_PERIOD_S)).await;
+            let map = Arc::clone(&counting.map.borrow());
+            counting.traffic.end_period(|database| map.databases.get(&database).is_some());
+        }
+    });
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         loop {
@@ -183,11 +198,10 @@ async fn work(shared: Arc<ProxyContext>, listener: std::net::TcpListener, is_fir
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "a worker of the proxy cannot listen"),
     };
-    let logins = Arc::new(Semaphore::new(MAX_LOGINS));
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((tcp, _)) => accept(&shared, &logins, tcp),
+                Ok((tcp, peer)) => accept(&shared, tcp, peer),
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -203,21 +217,12 @@ async fn work(shared: Arc<ProxyContext>, listener: std::net::TcpListener, is_fir
     }
 }
 
-fn accept(shared: &Arc<ProxyContext>, logins: &Arc<Semaphore>, tcp: TcpStream) {
+fn accept(shared: &Arc<ProxyContext>, tcp: TcpStream, peer: SocketAddr) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
     // Nagle's algorithm would delay replies.
     let set = tcp.set_nodelay(true).and_then(|()| SockRef::from(&tcp).set_tcp_keepalive(&keepalive));
-    match (set, Arc::clone(logins).try_acquire_owned()) {
-        (Ok(()), Ok(login)) => {
-            let address = tcp.peer_addr().ok().map(|address| address.ip());
-            tokio::spawn(serve(Arc::clone(shared), tcp.into(), address, login));
-        }
-        (Ok(()), Err(_)) => {
-            let error = ErrorReply::fatal("53300", "too many clients are logging in to this node")
-                .hint("Retry after 10 seconds, or at another node.");
-            tokio::spawn(async move { end(tcp.into(), &error.bytes()).await });
-        }
-        // The client is gone already.
-        (Err(_), _) => {}
+    // Otherwise the client is gone already.
+    if set.is_ok() {
+        tokio::spawn(serve(Arc::clone(shared), tcp.into(), Some(peer)));
     }
 }

@@ -1,7 +1,8 @@
 //! Resolves a client's names to a database, and a database to its primary. Pure.
 
 use crate::codec::reply::ErrorReply;
-use quorate_model::{Database, DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId, ServerId};
+use quorate_model::tenants::{BY_TENANT, SERVER_DATABASE};
+use quorate_model::{Database, DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId, Server, ServerId};
 
 /// Logins that the daemon keeps for itself.
 pub use quorate_model::map::RESERVED_LOGINS;
@@ -27,6 +28,9 @@ pub enum RouteError {
     UnknownServer { asked: String, server: String },
     #[error("database name \"{name}\" is not unique")]
     Ambiguous { name: String, user: String },
+    /// It is made at the first login.
+    #[error("database \"{SERVER_DATABASE}\" does not exist")]
+    NotYetMade { server: ServerId, user: String },
     #[error("role \"{0}\" is reserved")]
     Reserved(String),
 }
@@ -37,10 +41,10 @@ impl RouteError {
         let reply = ErrorReply::fatal(code, self.to_string());
         match self {
             RouteError::Unknown { server: Some(server), .. } => {
-                reply.hint(format!("Server \"{server}\" has no such database. Create it with CREATE DATABASE on the admin port."))
+                reply.hint(format!("Server \"{server}\" has no such database. Create it with CREATE DATABASE in its database postgres, or on the admin port."))
             }
             RouteError::Unknown { .. } => {
-                reply.hint("No logical server has a database of that name. Check the name, or create it with CREATE DATABASE on the admin port.")
+                reply.hint("No logical server has a database of that name. Check the name, or create it with CREATE DATABASE in the database postgres, or on the admin port.")
             }
             RouteError::UnknownServer { server, .. } => {
                 reply.hint(format!("There is no logical server \"{server}\". Check the part behind \"@\" in the user name, or before \".\" in the database name."))
@@ -48,6 +52,7 @@ impl RouteError {
             RouteError::Ambiguous { name, user } => reply
                 .detail("Several logical servers have a database of that name.")
                 .hint(format!("Say which one: connect as user \"{user}@SERVER\", or to database \"SERVER.{name}\".")),
+            RouteError::NotYetMade { .. } => reply.hint("A server gets it once every node runs release 0.7 or later."),
             RouteError::Reserved(_) => reply.hint("Connect as the login of your logical server."),
         }
     }
@@ -60,7 +65,7 @@ pub fn server_of_host<'a>(map: &PartitionMap, host: &'a str) -> Option<&'a str> 
 }
 
 /// Finds the database: by `user@server`, by `server.database`, by the host name that the client asked for in TLS, or
-/// by a name that is unique.
+/// by the name alone, if it is unique or only one of its servers has the user.
 pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) -> Result<Target, RouteError> {
     let (user, by_user) = match user.rsplit_once('@') {
         Some((user, server)) => (user, Some(server)),
@@ -90,18 +95,42 @@ pub fn route(map: &PartitionMap, user: &str, asked: &str, host: Option<&str>) ->
         (Some(a), Some(b)) if a != b => return Err(unknown(Some(a))),
         (by_user, by_name) => by_user.or(by_name).or(host),
     };
+    let ambiguous = || RouteError::Ambiguous { name: name.to_owned(), user: user.to_owned() };
+    let is_admin = |server: ServerId| map.servers.get(&server).is_some_and(|server| server.admin == user);
     let database = match named {
+        _ if name == SERVER_DATABASE => {
+            let rank = |server: &&Server| (is_admin(server.id), map.server_knows(server.id, user));
+            let server = match named {
+                Some(server) => map.server_named(server),
+                None => only_best(map.servers.values(), rank),
+            };
+            let server =
+                server.ok_or_else(|| if map.servers.is_empty() { unknown(None) } else { ambiguous() })?;
+            let not_yet = || RouteError::NotYetMade { server: server.id, user: user.to_owned() };
+            map.database_named(&server.name, name).ok_or_else(not_yet)?
+        }
         Some(server) => map.database_named(server, name).ok_or_else(|| unknown(Some(server)))?,
         None => {
-            let mut all = map.databases_called(name);
-            match (all.next(), all.next()) {
-                (None, _) => return Err(unknown(None)),
-                (Some(only), None) => only,
-                _ => return Err(RouteError::Ambiguous { name: name.to_owned(), user: user.to_owned() }),
-            }
+            // Tenants choose the names of their roles and databases, which must not divert another's clients.
+            let rank = |database: &&Database| {
+                let by_operator = map.database_fact(database.id, BY_TENANT).is_none();
+                let knows = map.server_knows(database.server, user);
+                (is_admin(database.server) || by_operator && knows, by_operator, knows)
+            };
+            let mut all = map.databases_called(name).peekable();
+            all.peek().ok_or_else(|| unknown(None))?;
+            only_best(all, rank).ok_or_else(ambiguous)?
         }
     };
     Ok(target(map, database, user))
+}
+
+fn only_best<T, R: Ord>(all: impl Iterator<Item = T>, rank: impl Fn(&T) -> R) -> Option<T> {
+    let mut all = Vec::from_iter(all);
+    if all.len() > 1 {
+        all.sort_by_cached_key(&rank);
+    }
+    all.pop().filter(|best| all.last().is_none_or(|second| rank(second) < rank(best)))
 }
 
 /// The name as PostgreSQL stores an identifier. The logical server is split off first and does not count.
@@ -236,6 +265,31 @@ mod tests {
         assert_eq!(by_host("node1.example.com", "u", "only").unwrap(), "acme.only", "no server, so no word");
         assert!(matches!(by_host("beta.db.example.com", "u", "only"), Err(RouteError::Unknown { .. })));
         assert!(matches!(by_host("beta", "u", "app"), Err(RouteError::Ambiguous { .. })));
+    }
+
+    #[test]
+    fn the_user_tells_the_server_and_no_tenant_diverts_anothers_clients() {
+        let mut map = map();
+        let create = |map: &mut PartitionMap, name: &str| {
+            let (server, name, placement) = ("beta".into(), name.into(), vec![NodeId(1), NodeId(2)]);
+            let facts = [(BY_TENANT.to_owned(), "yes".to_owned())].into();
+            let create = quorate_model::TenantCommand::Create { server, name, placement, now_ms: 0, facts };
+            map.apply(Command::Tenant(create)).unwrap();
+        };
+        create(&mut map, "only");
+        create(&mut map, "postgres");
+        let found =
+            |user, name| route(&map, user, name, None).map(|t| map.full_name(&map.databases[&t.database]));
+        for (user, name, expected) in [
+            ("beta", "app", "beta.app"),
+            ("u", "only", "acme.only"),
+            ("beta", "only", "beta.only"),
+            ("beta", "postgres", "beta.postgres"),
+        ] {
+            assert_eq!(found(user, name).unwrap(), expected);
+        }
+        assert!(matches!(found("acme", "postgres"), Err(RouteError::NotYetMade { .. })));
+        assert!(matches!(found("u", "postgres"), Err(RouteError::Ambiguous { .. })));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use crate::config::XACT_STATUS_BARRIER_DEADLINE;
 use crate::gate::queries::{RoleRecord, XactStatus};
 use crate::gate::{Gate, Gates, OpenGate};
+use crate::session_facts::{BackendFacts, SessionFacts, SessionFilter};
 use quorate_model::{DatabaseId, Epoch};
 use quorate_throttle::Verdict;
 use quorate_transport::{RpcError, decode, encode};
@@ -12,20 +13,77 @@ use tokio::time::Instant;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ProxyRequest {
     /// Reads a login role. `name` is the database's name inside its instance.
-    Role { database: DatabaseId, role: String, name: String },
+    Role {
+        database: DatabaseId,
+        role: String,
+        name: String,
+    },
     /// A client asked another node to cancel a session that entered here.
-    Cancel { pid: i32, secret: Vec<u8> },
+    Cancel {
+        pid: i32,
+        secret: Vec<u8>,
+    },
     /// Cancel what a backend here is doing.
-    CancelBackend { database: DatabaseId, pid: i32, secret: u32 },
+    CancelBackend {
+        database: DatabaseId,
+        pid: i32,
+        secret: u32,
+    },
     /// The outcome of a transaction from the term of `since`. The primary must be in the term of `epoch` or
     /// later.
-    XactStatus { database: DatabaseId, epoch: Epoch, since: Epoch, id: u64 },
+    XactStatus {
+        database: DatabaseId,
+        epoch: Epoch,
+        since: Epoch,
+        id: u64,
+    },
     /// Replaces this node's server connections to the database.
-    Reconnect { database: DatabaseId },
+    Reconnect {
+        database: DatabaseId,
+    },
     /// [`ProxyRequest::Role`] for a login that counts against the database's limits. Since 0.5, like the next.
-    Login { database: DatabaseId, role: String, name: String, session: u64 },
+    Login {
+        database: DatabaseId,
+        role: String,
+        name: String,
+        session: u64,
+    },
     /// Asks for the database's sessions that entered here.
-    Sessions { database: DatabaseId },
+    Sessions {
+        database: DatabaseId,
+    },
+    /// Counts a login that has proved its password against the database's limits. Since 0.7, like those below.
+    Admit {
+        database: DatabaseId,
+        session: u64,
+    },
+    /// Whether the instance that was open in the term of `epoch` still takes connections.
+    StillServes {
+        database: DatabaseId,
+        epoch: Epoch,
+    },
+    /// What the backends of the database's primary do.
+    Backends {
+        database: DatabaseId,
+    },
+    /// For the sessions that entered here, like the next.
+    ListSessions(SessionFilter),
+    KillSessions(SessionFilter),
+}
+
+impl ProxyRequest {
+    /// The database whose gate answers it.
+    pub fn gate(&self) -> Option<DatabaseId> {
+        match self {
+            Self::Role { database, .. }
+            | Self::Login { database, .. }
+            | Self::XactStatus { database, .. }
+            | Self::Admit { database, .. }
+            | Self::StillServes { database, .. }
+            | Self::Backends { database } => Some(*database),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,6 +96,13 @@ pub enum ProxyResponse {
     Throttled(Verdict),
     /// Each with whether its login was admitted.
     Sessions(Vec<(u64, bool)>),
+    Backends(Vec<BackendFacts>),
+    /// `count` match; these are the first.
+    SessionList {
+        count: u64,
+        sessions: Vec<SessionFacts>,
+    },
+    Killed(u64),
 }
 
 impl ProxyResponse {
@@ -49,15 +114,10 @@ impl ProxyResponse {
 
 /// Answers from the local primary. Like any result, the answer needs a lease or confirmation.
 pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
-    let database = match &question {
-        ProxyRequest::Role { database, .. }
-        | ProxyRequest::Login { database, .. }
-        | ProxyRequest::XactStatus { database, .. } => *database,
-        ProxyRequest::Sessions { database } => return ProxyResponse::Sessions(gates.sessions.of(*database)),
-        ProxyRequest::Cancel { .. } | ProxyRequest::CancelBackend { .. } | ProxyRequest::Reconnect { .. } => {
-            return ProxyResponse::Done;
-        }
-    };
+    if let ProxyRequest::Sessions { database } = question {
+        return ProxyResponse::Sessions(gates.sessions.of(database));
+    }
+    let Some(database) = question.gate() else { return ProxyResponse::Done };
     let Some(gate) = gates.find(database) else {
         return ProxyResponse::NotOpen("there is no replica of this database here".to_owned());
     };
@@ -66,7 +126,10 @@ pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
         Err(why) => return ProxyResponse::NotOpen(why.to_string()),
     };
     let generation = passing.generation;
+    // These tell nothing of the data.
+    let needs_no_lease = matches!(question, ProxyRequest::Admit { .. } | ProxyRequest::StillServes { .. });
     match ask(&gate, passing, question).await {
+        Ok(reply) if needs_no_lease => reply,
         Ok(reply) if gate.wait_until_releasable(generation, Instant::now()).await => reply,
         Ok(_) => ProxyResponse::NotOpen(
             "the primary has neither a lease nor a confirmation from its voters".to_owned(),
@@ -102,10 +165,16 @@ async fn ask(gate: &Gate, passing: OpenGate, question: ProxyRequest) -> Result<P
             }
             Ok(ProxyResponse::XactStatus(fate))
         }
-        ProxyRequest::Cancel { .. }
-        | ProxyRequest::CancelBackend { .. }
-        | ProxyRequest::Reconnect { .. }
-        | ProxyRequest::Sessions { .. } => Ok(ProxyResponse::Done),
+        ProxyRequest::StillServes { epoch, .. } => {
+            let serves = open.same_term(epoch)
+                && gate.queries.takes_connections(&socket).await
+                && gate.passes(generation);
+            serves.then_some(ProxyResponse::Done).ok_or_else(|| "the instance has stopped".to_owned())
+        }
+        ProxyRequest::Backends { .. } => {
+            gate.queries.backends(generation, &socket).await.map(ProxyResponse::Backends).map_err(silent)
+        }
+        _ => Ok(ProxyResponse::Done),
     }
 }
 

@@ -30,6 +30,7 @@ pub struct SessionHandle {
     cancelling: AtomicU32,
     /// 0, `WAITS` or `IS_CANCELLED`.
     waiting: AtomicU32,
+    waits_since: AtomicU64,
     backend: Mutex<Option<BackendId>>,
     /// Why a pooled session is pinned to its backend.
     pinned: Mutex<Option<Box<str>>>,
@@ -38,6 +39,7 @@ pub struct SessionHandle {
     writes: AtomicBool,
     /// The request in flight was admitted under a mode that restricts writes.
     restricted: AtomicBool,
+    killed: AtomicBool,
 }
 
 /// A session's request number and whether that request is in flight.
@@ -76,6 +78,9 @@ impl SessionHandle {
 
     /// Whether a request waits in the proxy, where a cancel must find it.
     pub fn set_waiting(&self, waits: bool) {
+        if waits {
+            self.waits_since.store(boot_now(), Ordering::Relaxed);
+        }
         self.waiting.store(if waits { WAITS } else { 0 }, Ordering::SeqCst);
     }
 
@@ -114,6 +119,30 @@ impl SessionHandle {
             self.waker.wake();
         }
         ends.is_ok()
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.waiting.load(Ordering::SeqCst) != 0
+    }
+
+    /// Zero unless it waits.
+    pub fn waited_ms(&self) -> u64 {
+        if self.is_waiting() {
+            millis_between(self.waits_since.load(Ordering::Relaxed), boot_now())
+        } else {
+            0
+        }
+    }
+
+    /// Makes the session end, whatever it waits for.
+    pub fn kill(&self) {
+        self.killed.store(true, Ordering::SeqCst);
+        self.cancel_waiting();
+        self.signal();
+    }
+
+    pub fn is_killed(&self) -> bool {
+        self.killed.load(Ordering::SeqCst)
     }
 
     /// A change wakes the session's task.

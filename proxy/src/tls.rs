@@ -49,6 +49,8 @@ struct Stamp {
 
 struct Loaded {
     served: Arc<Served>,
+    /// Shown instead of the files' pair.
+    stand_in: Option<Arc<Served>>,
     stamps: [Stamp; 2],
     checked_at: Instant,
     /// The files that were refused last, and why. They are not read or logged twice.
@@ -65,7 +67,13 @@ pub struct ClientTls {
 impl ClientTls {
     pub fn load(chain: &Path, key: &Path) -> Result<Arc<ClientTls>, TlsError> {
         let stamps = stamps(chain, key)?;
-        let loaded = Loaded { served: serve(chain, key)?, stamps, checked_at: Instant::now(), refused: None };
+        let loaded = Loaded {
+            served: serve(chain, key)?,
+            stand_in: None,
+            stamps,
+            checked_at: Instant::now(),
+            refused: None,
+        };
         Ok(Arc::new(ClientTls { chain: chain.to_owned(), key: key.to_owned(), loaded: Mutex::new(loaded) }))
     }
 
@@ -76,12 +84,18 @@ impl ClientTls {
             loaded.checked_at = Instant::now();
             self.reload_if_changed(&mut loaded);
         }
-        Arc::clone(&loaded.served)
+        Arc::clone(loaded.stand_in.as_ref().unwrap_or(&loaded.served))
     }
 
-    /// Like [`ClientTls::current`], for callers without channel binding.
-    pub fn config(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.current().config)
+    /// Shows the certificate and key of this PEM text instead of those in the files, or those again.
+    pub fn stand_in(&self, pair: Option<&str>) -> Result<(), TlsError> {
+        let read = |text: &str| {
+            let unreadable = |error: pem::Error| rustls::Error::General(error.to_string());
+            let certificate = CertificateDer::from_pem_slice(text.as_bytes()).map_err(unreadable)?;
+            configure(vec![certificate], &PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(unreadable)?)
+        };
+        self.loaded.lock().stand_in = pair.map(read).transpose()?;
+        Ok(())
     }
 
     /// Why the files' present content is not in use.
@@ -135,6 +149,18 @@ fn serve(chain: &Path, key: &Path) -> Result<Arc<Served>, TlsError> {
         ),
         error => file(key, error.to_string()),
     })?;
+    configure(certificates, &secret).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            file(key, format!("it is not the key of the first certificate in {}", chain.display()))
+        }
+        error => error.into(),
+    })
+}
+
+fn configure(
+    certificates: Vec<CertificateDer<'static>>,
+    secret: &PrivateKeyDer<'_>,
+) -> Result<Arc<Served>, rustls::Error> {
     let end_point = certificates.first().and_then(|c| end_point(c));
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = |verifier: Arc<dyn ClientCertVerifier>| {
@@ -145,17 +171,12 @@ fn serve(chain: &Path, key: &Path) -> Result<Arc<Served>, TlsError> {
         config.alpn_protocols = vec![ALPN.to_vec()];
         Ok::<_, rustls::Error>(Arc::new(config))
     };
-    let plain = config(Arc::new(NoClientAuth)).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => {
-            file(key, format!("it is not the key of the first certificate in {}", chain.display()))
-        }
-        error => error.into(),
-    })?;
+    let plain = config(Arc::new(NoClientAuth))?;
     Ok(Arc::new(Served { config: plain, asking: config(AnyCertificate::new())?, end_point }))
 }
 
 /// Hashes a certificate with its signature's hash function, but at least SHA-256.
-fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
+pub fn end_point(certificate: &[u8]) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let algorithm = match SignatureAlgorithm::try_from(&parsed.signature_algorithm) {
         // RSA-PSS names its hash in the parameters.

@@ -21,6 +21,8 @@ pub trait MapAccess: Send + Sync + 'static {
     fn watch(&self) -> watch::Receiver<Arc<PartitionMap>>;
     /// Proposes a change and waits until it is applied.
     async fn propose(&self, command: Command) -> Result<CommandResult, ProposeError>;
+    /// Whether the node leads the map, by anybody's word but its own.
+    async fn is_led_by(&self, node: quorate_model::NodeId) -> bool;
 }
 
 /// The map's Raft leader, as far as this node knows.

@@ -1,7 +1,7 @@
 //! Limits the login rate of each logical server.
 //!
 //! A login costs a call to the primary, some HMACs and a new backend process. A client that reconnects in a
-//! loop or guesses passwords must not starve the others. The algorithm is GCRA (ITU-T I.371), which stores
+//! loop must not starve the others. The algorithm is GCRA (ITU-T I.371), which stores
 //! one theoretical arrival time per active server.
 
 use parking_lot::Mutex;

@@ -42,6 +42,13 @@ pub fn children(pid: u32) -> Vec<u32> {
     all.filter(|other| times(*other).is_some_and(|times| times.parent == pid)).collect()
 }
 
+/// The processor time of a process and of all children that it has or had. Blocking.
+pub fn family_cpu_ms(pid: u32) -> Option<u64> {
+    let own = times(pid)?;
+    let children = children(pid).into_iter().filter_map(times).map(|child| child.cpu_ms);
+    Some(own.cpu_ms + own.children_cpu_ms + children.sum::<u64>())
+}
+
 /// Blocking. It pauses between bursts, because with the daemon's weight it would keep a processor from quiet tenants for
 /// milliseconds. Processes that have ended are left out.
 pub fn measure_all(pids: &[u32], measure: impl Fn(u32) -> Option<u64>) -> BTreeMap<u32, u64> {

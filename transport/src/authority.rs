@@ -86,7 +86,23 @@ impl Authority {
 
     /// Returns the certificate as PEM.
     pub fn sign(&self, request: &SigningRequest, now: SystemTime) -> Result<String> {
+        self.sign_as(node_params(request.node, &request.hosts)?, request, now)
+    }
+
+    /// Like [`Authority::sign`], for the ports of clients and operators. No node takes its holder for a node.
+    pub fn sign_for_clients(&self, request: &SigningRequest, now: SystemTime) -> Result<String> {
         let mut params = node_params(request.node, &request.hosts)?;
+        params.subject_alt_names.remove(0);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        self.sign_as(params, request, now)
+    }
+
+    fn sign_as(
+        &self,
+        mut params: CertificateParams,
+        request: &SigningRequest,
+        now: SystemTime,
+    ) -> Result<String> {
         let since_1970 = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let now = rcgen::date_time_ymd(1970, 1, 1) + since_1970;
         params.not_before = now - BACKDATED;
@@ -105,6 +121,14 @@ impl NodeKey {
     pub fn load_or_generate(dir: &Path) -> Result<NodeKey> {
         let path = dir.join(KEY_FILE);
         Ok(NodeKey(if path.exists() { KeyPair::from_pem(&read(&path)?)? } else { KeyPair::generate()? }))
+    }
+
+    pub fn generate() -> Result<NodeKey> {
+        Ok(NodeKey(KeyPair::generate()?))
+    }
+
+    pub fn pem(&self) -> String {
+        self.0.serialize_pem()
     }
 
     pub fn store(&self, dir: &Path) -> Result<()> {

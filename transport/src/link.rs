@@ -12,12 +12,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// Concurrent calls from one node to another. Further calls wait, within their deadline.
+/// Concurrent calls from one node to another, in each of the [`CallLanes`]. Further calls wait, within their deadline.
 pub const MAX_CALLS_IN_FLIGHT: usize = 1024;
 /// Calls that wait to be written.
 const WRITE_QUEUE_CALLS: usize = 256;
 /// Small frames are collected up to this size and written at once.
 pub(crate) const BUFFER_BYTES: usize = 64 * 1024;
+
+/// Calls that clients cause have places of their own, so that no storm of logins delays Raft, fences or orders.
+pub(crate) struct CallLanes {
+    clients: Arc<Semaphore>,
+    control: Arc<Semaphore>,
+}
+
+impl CallLanes {
+    pub(crate) fn new() -> CallLanes {
+        let [clients, control] = [(); 2].map(|()| Arc::new(Semaphore::new(MAX_CALLS_IN_FLIGHT)));
+        CallLanes { clients, control }
+    }
+
+    pub(crate) fn of(&self, service: Option<Service>) -> &Arc<Semaphore> {
+        if service == Some(Service::Proxy) { &self.clients } else { &self.control }
+    }
+}
 
 type Reply = oneshot::Sender<Result<Bytes, RpcError>>;
 
@@ -79,7 +96,7 @@ pub(crate) enum LinkEnd {
 pub(crate) struct RpcLink {
     outgoing: mpsc::Sender<Outgoing>,
     pending: Arc<Pending>,
-    permits: Semaphore,
+    lanes: CallLanes,
     next_id: AtomicU64,
 }
 
@@ -92,8 +109,7 @@ impl RpcLink {
         let (outgoing, calls) = mpsc::channel(WRITE_QUEUE_CALLS);
         let pending = Arc::new(Pending(Mutex::new(Some(HashMap::new()))));
         let failing = FailAllOnDrop(pending.clone());
-        let permits = Semaphore::new(MAX_CALLS_IN_FLIGHT);
-        let link = RpcLink { outgoing, pending, permits, next_id: AtomicU64::new(1) };
+        let link = RpcLink { outgoing, pending, lanes: CallLanes::new(), next_id: AtomicU64::new(1) };
         let driver = async move {
             let (reader, writer) = tokio::io::split(stream);
             tokio::select! {
@@ -110,7 +126,7 @@ impl RpcLink {
 
     /// Sends a call and waits for its response. The caller sets the timeout.
     pub(crate) async fn call(&self, service: Service, body: Bytes) -> Result<Bytes, CallError> {
-        let _turn = self.permits.acquire().await.map_err(|_| broken())?;
+        let _turn = self.lanes.of(Some(service)).acquire().await.map_err(|_| broken())?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let answer = self.pending.insert(id).ok_or_else(broken)?;
         let _forget = ForgetOnDrop(&self.pending, id);

@@ -5,12 +5,14 @@
 //! PostgreSQL consumes would wake the relay in the middle of a query or commit. This stream registers for
 //! writable only after a write would block, which is when TCP signals it. Readable events can be muted too.
 
+use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::unix::AsyncFd;
@@ -19,6 +21,16 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 /// Consecutive unblocked writes after which the writable interest is dropped. Dropping it sooner would make
 /// bulk transfers register again for every message.
 const CALM_WRITES: u32 = 64;
+
+/// Connects to a socket in a directory that an instance can write. A link in its place would lead the daemon, whom every
+/// instance admits, to another tenant's socket.
+pub async fn connect_unlinked(path: &Path) -> io::Result<tokio::net::UnixStream> {
+    let file = rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+    if FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode) != FileType::Socket {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a socket"));
+    }
+    tokio::net::UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).await
+}
 
 /// A connected Unix socket, bound to the runtime that created it.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use quorate_model::{ClusterId, NodeId};
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -36,6 +36,7 @@ pub struct Peers {
     enrolment_handler: Mutex<Option<Arc<dyn EnrolmentHandler>>>,
     /// Cancelled when the node is removed from the cluster.
     removals: Mutex<BTreeMap<NodeId, CancellationToken>>,
+    is_member: OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>,
 }
 
 impl Peers {
@@ -61,6 +62,7 @@ impl Peers {
             stream_handlers: Mutex::default(),
             enrolment_handler: Mutex::default(),
             removals: Mutex::default(),
+            is_member: OnceLock::new(),
         })
     }
 
@@ -94,6 +96,17 @@ impl Peers {
         self.removal_of(node).cancel();
         self.links.lock().remove(&node);
         self.stream_pool.retire(node);
+    }
+
+    /// From now on, refuses a certificate that names neither a member nor a node whose address is known. The latter lets
+    /// a node that was away follow a leader that has joined meanwhile.
+    pub fn admit_only(&self, is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static) {
+        let _ = self.is_member.set(Box::new(is_member));
+    }
+
+    /// See [`Peers::admit_only`].
+    pub fn knows(&self, node: NodeId) -> bool {
+        self.link(node).is_ok() || self.is_member.get().is_none_or(|is_member| is_member(node))
     }
 
     /// Every node whose address is known.

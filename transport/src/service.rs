@@ -20,10 +20,12 @@ pub enum Service {
     Throttle = 6,
     /// Interruptions, for the map's leader to record. Since 0.6.
     Availability = 7,
+    /// What a tenant's statement asks of the primary of another database. Since 0.7.
+    Tenancy = 8,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 7] = [
+    pub(crate) const ALL: [Service; 8] = [
         Service::Raft,
         Service::Map,
         Service::Agent,
@@ -31,6 +33,7 @@ impl Service {
         Service::Admin,
         Service::Throttle,
         Service::Availability,
+        Service::Tenancy,
     ];
 
     pub(crate) fn from_wire(number: u8) -> Option<Self> {

@@ -148,6 +148,22 @@ async fn concurrent_calls_get_their_own_answers() {
 }
 
 #[tokio::test]
+async fn logins_that_hang_in_all_their_places_hold_up_no_order() {
+    let (one, two, _dir) = pair().await;
+    two.peers.register(Service::Proxy, Arc::new(Echo));
+    let login = |deadline| one.peers.call(N2, Service::Proxy, Bytes::from_static(b"sleep"), deadline);
+    // Calls that were given up keep their places at the called node.
+    let is_full = |outcome: &Result<_, _>| matches!(outcome, Err(CallError::Refused(_)));
+    let storm = || futures::future::join_all((0..link::MAX_CALLS_IN_FLIGHT).map(|_| login(SECOND / 5)));
+    let began = Instant::now();
+    while !storm().await.iter().any(is_full) {
+        assert!(began.elapsed() < LONG, "the places do not fill");
+    }
+    assert!(is_full(&login(LONG).await));
+    assert!(one.ask(N2, b"fence").await.is_ok());
+}
+
+#[tokio::test]
 async fn large_bodies_pass_and_too_large_ones_are_refused_unsent() {
     let (one, _two, _dir) = pair().await;
     let body = Bytes::from(vec![b'x'; 8 * 1024 * 1024]);

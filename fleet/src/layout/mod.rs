@@ -128,11 +128,12 @@ impl<'a> Layout<'a> {
             databases: Vec::with_capacity(map.databases.len()),
             scales: Scales::default(),
         };
-        let mut kinds = BTreeMap::from([((None, None), 0)]);
+        let mut kinds = BTreeMap::from([((None, None, None), 0)]);
         let well = DatabaseObservation::default();
         for database in map.databases.values().filter(|database| database.phase != Phase::Dropping) {
-            let kind =
-                number(&mut kinds, (map.database_major(database.id), map.database_collations(database.id)));
+            let needs = map.database_fact(database.id, quorate_model::needs::NEEDS);
+            let kind = (map.database_major(database.id), map.database_collations(database.id), needs);
+            let kind = number(&mut kinds, kind);
             if kind == layout.fits.len() {
                 layout.fits.push(layout.nodes.iter().map(|node| fit(map, database, node.id)).collect());
             }
@@ -292,7 +293,7 @@ fn number<K: Ord>(known: &mut BTreeMap<K, usize>, key: K) -> usize {
 }
 
 fn fit(map: &PartitionMap, database: &Database, node: NodeId) -> Fit {
-    match map.missing_major(database.id, node) {
+    match map.missing_on(database.id, node) {
         Some(_) => Fit::NoMajor,
         None if map.collation_mismatch(database, node).is_some() => Fit::OtherCollations,
         None => Fit::Same,

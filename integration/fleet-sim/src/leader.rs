@@ -25,6 +25,11 @@ pub struct LeaderLinks {
 
 #[async_trait::async_trait]
 impl MapAccess for LeaderLinks {
+    /// Only agents ask, and those are modelled.
+    async fn is_led_by(&self, _: quorate_model::NodeId) -> bool {
+        true
+    }
+
     fn watch(&self) -> watch::Receiver<Arc<PartitionMap>> {
         self.map.subscribe()
     }

@@ -1,8 +1,17 @@
 //! The test schema: row-level security, and functions, triggers, views and policies that change settings
 //! invisibly.
 
-/// Run by a superuser: on PostgreSQL 15 tenants cannot create roles.
-pub const ROLE: &str = "CREATE ROLE clerk; GRANT clerk TO demo; GRANT TEMPORARY ON DATABASE app TO clerk";
+/// Run by a superuser.
+///
+/// The first temporary table in a backend's slot would create a schema. Every other session then reads the literals of
+/// its prepared statements anew, at a step that differs between the two sides.
+pub const ROLE: &str = "
+    CREATE ROLE clerk; GRANT clerk TO demo; GRANT TEMPORARY ON DATABASE app TO clerk;
+    SET allow_system_table_mods = on;
+    DO $$ BEGIN FOR slot IN 0..200 LOOP
+        EXECUTE format('CREATE SCHEMA IF NOT EXISTS pg_temp_%s', slot);
+        EXECUTE format('CREATE SCHEMA IF NOT EXISTS pg_toast_temp_%s', slot);
+    END LOOP; END $$";
 
 /// Run by the tenant.
 pub const TABLES: &str = "

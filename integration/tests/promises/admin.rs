@@ -16,7 +16,7 @@ const OPERATION_LIMIT: Duration = Duration::from_secs(60);
 const COLUMNS: &[(&str, &str)] = &[
     (
         "SHOW NODES",
-        "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership, shares, promised, busy, drain",
+        "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership, shares, promised, busy, drain, tls, users, warning",
     ),
     (
         "SHOW DATABASES",
@@ -153,7 +153,7 @@ async fn refusals(cluster: &Cluster) -> anyhow::Result<()> {
         // duplicate and reserved names
         ("CREATE SERVER demo ADMIN x PASSWORD 'y'".to_owned(), "42710"),
         ("CREATE DATABASE demo.app".to_owned(), "42P04"),
-        ("CREATE DATABASE demo.postgres".to_owned(), "42602"),
+        ("CREATE DATABASE demo.template1".to_owned(), "42602"),
         ("CREATE SERVER other ADMIN quorate PASSWORD 'y'".to_owned(), "42602"),
         ("DROP SERVER demo".to_owned(), "2BP01"),
         // statements that would break the quorum or the placement
@@ -207,7 +207,7 @@ async fn tenant(cluster: &Cluster) -> anyhow::Result<()> {
         "2BP01",
         "a server with databases",
     )?;
-    admin.run_operation("DROP DATABASE acme.shop", OPERATION_LIMIT).await?;
+    admin.run_operation("DROP DATABASE acme.shop PURGE", OPERATION_LIMIT).await?;
     ensure!(kept.value("SELECT 1").await.is_err(), "a session outlived its database");
     for node in cluster.nodes() {
         let shop = Endpoint::new(node.client, "boss", "it's secret", "shop");

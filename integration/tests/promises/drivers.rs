@@ -1,7 +1,8 @@
 //! Promise: sessions of common drivers, with their prepared statements and settings, survive a switchover
 //! without an error, and a killed postmaster unless a request was in flight.
 //!
-//! All drivers run at once, through a node other than the primary's.
+//! All drivers run at once, through a node other than the primary's. Before that, the programs of
+//! docs/examples.md run as printed.
 
 mod dump;
 mod pgbench;
@@ -48,6 +49,9 @@ fn sessions_of_drivers_outlive_a_switchover_and_a_postmaster() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let programs = runtime.block_on(DriverPrograms::prepare()).unwrap();
     with_cluster(ClusterOptions::default(), async |cluster| {
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        let nodes: Vec<Endpoint> = cluster.nodes().iter().map(|node| node.app()).collect();
+        eprint!("{}", programs.run_examples(&nodes, DRIVER_LIMIT).await?);
         for event in [Event::Switchovers, Event::LostPostmaster] {
             let (drivers, rows) = clients_during(cluster, &programs, event).await?;
             for (driver, seen) in drivers {

@@ -12,9 +12,11 @@ const STEP_LIMIT: Duration = Duration::from_secs(400);
 /// Asking all nodes for all replicas is not free.
 const POLL: Duration = Duration::from_millis(500);
 
+const FEW_DATABASES: usize = 12;
+
 /// Each is three instances, and all share the test's processors. `make fleet` takes 60.
 fn databases() -> usize {
-    std::env::var("QUORATE_TEST_DATABASES").map_or(12, |count| count.parse().unwrap())
+    std::env::var("QUORATE_TEST_DATABASES").map_or(FEW_DATABASES, |count| count.parse().unwrap())
 }
 
 #[test]
@@ -71,6 +73,7 @@ fn a_fleet_is_upgraded_drained_healed_and_balanced_under_load() {
         let heirs: BTreeSet<_> =
             before.iter().filter(|(_, node)| *node == victim).map(|(name, _)| &after[name]).collect();
         eprintln!("its primaries went to {heirs:?}");
+        tell_slowest_changes(cluster).await?;
         whole(cluster, &["n5", victim]).await?;
         tell("A kill, until all have three copies", fault.at, &load, true).await?;
 
@@ -105,6 +108,10 @@ async fn populate(cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
         }
     }
     whole(cluster, &[]).await?;
+    if databases() > FEW_DATABASES {
+        // The default is for nodes with processors of their own.
+        admin.rows("ALTER CLUSTER SET swaps_at_once = 1").await?;
+    }
     eprintln!("{} databases after {:.0?}", databases(), began.elapsed());
     Ok(names.into_iter().chain(["app".to_owned()]).collect())
 }
@@ -144,7 +151,7 @@ async fn restart(cluster: &mut Cluster, load: &FleetLoad, name: &str) -> anyhow:
     cluster.launch_node(name)?;
     wait::until("it serves, still drained", STEP_LIMIT, tells_balancers).await?;
     ensure!(quorate(cluster, &["undrain", name]).await?.success, "not undrained");
-    cluster.admin().await?.rows("WAIT REBALANCE").await?;
+    wait_for_plan(cluster).await?;
     whole(cluster, &[]).await?;
     ensure!(replica_ids(cluster).await? == replicas, "a replica was rebuilt");
     ensure!(primaries(cluster).await? == before, "the primaries are not where they were");
@@ -168,7 +175,7 @@ async fn balance(cluster: &Cluster, victim: &str) -> anyhow::Result<()> {
         Ok(if rows.is_empty() { Ok(()) } else { Err(rows) })
     })
     .await?;
-    admin.rows("WAIT REBALANCE").await?;
+    wait_for_plan(cluster).await?;
     whole(cluster, &["n5", victim]).await?;
     let rest = admin.map().await?;
     tokio::time::sleep(Duration::from_secs(7)).await;
@@ -176,6 +183,12 @@ async fn balance(cluster: &Cluster, victim: &str) -> anyhow::Result<()> {
         admin.map().await? == rest && admin.rows("SHOW PLAN").await?.is_empty(),
         "the fleet is not at rest"
     );
+    Ok(())
+}
+
+async fn wait_for_plan(cluster: &Cluster) -> anyhow::Result<()> {
+    let said = quorate(cluster, &["admin", "WAIT REBALANCE"]).await?;
+    ensure!(said.success, "{}", said.err);
     Ok(())
 }
 
@@ -229,5 +242,20 @@ async fn tell(event: &str, began: Instant, load: &FleetLoad, may_fail: bool) -> 
     let (median, worst) = (report.stalls.quantile(0.5), report.stalls.max());
     eprintln!("| {event} | {took:.0?} | {inserts} | {errors} | {p99:.0?} | {median:.0?} / {worst:.0?} |");
     ensure!(may_fail || errors == 0, "{event}: {:#?}", report.errors);
+    Ok(())
+}
+
+/// Says where the time of the longest stalls went.
+async fn tell_slowest_changes(cluster: &Cluster) -> anyhow::Result<()> {
+    let mut changes = Vec::new();
+    for row in cluster.admin().await?.rows("SHOW EVENTS").await? {
+        if let (false, Some(ms)) = (row.text("event")? == "order", row.number::<f64>("total_ms")?) {
+            let words =
+                ["time", "database", "event", "steps"].map(|column| row.text(column).unwrap_or_default());
+            changes.push((ms as u64, words.join(" ")));
+        }
+    }
+    changes.sort();
+    changes.iter().rev().take(5).for_each(|(ms, what)| eprintln!("{ms} ms: {what}"));
     Ok(())
 }

@@ -7,6 +7,7 @@
 
 mod admin;
 mod alter_cluster;
+mod applications;
 mod availability;
 mod certificates;
 mod cold_start;
@@ -49,6 +50,8 @@ mod switchover_loss;
 mod throttle;
 mod torn_log;
 mod upgrade;
+mod walls;
+mod watching;
 
 /// An undeclared file would silently go untested.
 #[test]

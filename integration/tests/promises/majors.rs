@@ -62,6 +62,8 @@ fn smoke(major: u32) {
         assert_eq!((shown.number("postgres")?, shown.optional("warning")?), (Some(major), None));
         is_loaded(view.primary()?, &shown.text("collations")?)?;
         end(cluster, ledger).await?;
+        crate::walls::tenants::role_is_confined(&cluster.nodes()[0].app()).await?;
+        crate::applications::roles::reach_every_database(cluster).await?;
         crate::throttle::quota::holds(&admin, &cluster.nodes()[0].app()).await.context("over a quota")
     });
 }

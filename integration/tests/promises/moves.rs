@@ -112,7 +112,8 @@ async fn cancelled(cluster: &mut Cluster, order: &str, point: Option<&str>) -> a
 async fn what_cannot_be_cancelled(cluster: &Cluster) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
     admin.run_operation("CREATE DATABASE demo.brief", OPERATION_LIMIT).await?;
-    let drop = admin.rows("DROP DATABASE demo.brief").await?.first().context("none")?.text("operation")?;
+    let drop =
+        admin.rows("DROP DATABASE demo.brief PURGE").await?.first().context("none")?.text("operation")?;
     let (code, message) = admin.expect_error(&format!("CANCEL OPERATION {drop}")).await?;
     ensure!(code == "55000", "a drop was cancelled, or: {message}");
     admin.wait_operation(&drop, OPERATION_LIMIT).await?;

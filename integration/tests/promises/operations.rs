@@ -48,6 +48,7 @@ fn creating_and_dropping_survive_their_executor() {
             }
             let left = cluster.admin().await?.databases().await?;
             ensure!(left.len() == 1, "{order}: {left:?}");
+            cluster.admin().await?.rows(&format!("PURGE DATABASE {name}")).await?;
             passed.collect(cluster.nodes()).await?;
         }
         leftovers::wait_clean(cluster).await?;

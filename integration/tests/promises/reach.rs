@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::{SinkExt, TryStreamExt};
-use quorate_integration::sql::{error_text, expect_sqlstate, sqlstate};
+use quorate_integration::sql::expect_sqlstate;
 use quorate_integration::{ClusterOptions, Endpoint, driver, wait, with_cluster};
 use std::pin::pin;
 use std::time::Duration;
@@ -167,9 +167,7 @@ async fn refusals(port: &Endpoint) -> anyhow::Result<()> {
     let stranger = Endpoint { user: "stranger".to_owned(), ..port.clone() };
     expect_sqlstate(stranger.connect().await, "28P01", "an unknown user")?;
     // The daemon's database and role are not accessible.
-    let error =
-        port.with_database("postgres").connect().await.err().context("the database postgres was entered")?;
-    ensure!(sqlstate(&error).is_some(), "{}", error_text(&error));
+    expect_sqlstate(port.with_database("quorate").connect().await, "3D000", "the daemon's database")?;
     let superuser = Endpoint { user: "quorate".to_owned(), password: String::new(), ..port.clone() };
     ensure!(superuser.connect().await.is_err(), "the superuser was let in");
     // Clients cannot weaken commits.

@@ -20,6 +20,17 @@ impl PartitionMap {
         if RESERVED_DATABASES.contains(&name.as_str()) {
             return Err(CommandError::InvalidName(format!("database name \"{name}\" is reserved")));
         }
+        self.record_database(server, name, placement, now_ms)
+    }
+
+    /// The caller has checked that the name is usable.
+    pub(super) fn record_database(
+        &mut self,
+        server: &str,
+        name: String,
+        placement: &[NodeId],
+        now_ms: u64,
+    ) -> Result<CommandResult, CommandError> {
         let server_id =
             self.server_named(server).ok_or_else(|| CommandError::NoSuchServer(server.to_owned()))?.id;
         if self.database_named(server, &name).is_some() {
@@ -125,6 +136,12 @@ impl PartitionMap {
     }
 
     pub(super) fn remove_database(&mut self, id: DatabaseId) {
+        // No decision about the dropped database may fit the record that returns.
+        if self.tenants.dropped.contains_key(&id)
+            && let Some((last, kept)) = self.databases.get(&id).zip(self.tenants.dropped.get_mut(&id))
+        {
+            kept.record.version = last.version;
+        }
         self.databases.remove(&id);
         self.database_facts.remove(&id);
         self.availability.forget_database(id);

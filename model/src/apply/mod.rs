@@ -1,5 +1,6 @@
 //! The only code that changes the partition map. It is deterministic, so all Raft replicas compute the same map.
 
+mod access;
 mod availability;
 mod databases;
 mod facts;
@@ -8,10 +9,12 @@ mod names;
 mod nodes;
 mod objectives;
 mod operations;
+mod roles;
 mod servers;
+mod tenants;
 mod transition;
 
-pub use names::check_node_name;
+pub use names::{check_database_name, check_node_name};
 
 use crate::map::{MAX_EVENTS, MAX_THROTTLING_EVENTS};
 use crate::{
@@ -95,6 +98,8 @@ impl PartitionMap {
             Command::DropTier(name) => self.drop_tier(&name),
             Command::Fleet(command) => self.apply_fleet(command),
             Command::Availability(command) => Ok(self.apply_availability(command)),
+            Command::Access(command) => self.apply_access(command),
+            Command::Tenant(command) => self.apply_tenant(command),
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);

@@ -1,7 +1,7 @@
 //! Validates the names of servers, logins, databases and nodes.
 
 use crate::CommandError;
-use crate::map::MAX_NAME;
+use crate::map::{MAX_NAME, RESERVED_DATABASES};
 
 /// Names are lower-case identifiers, so that they need no quotes in SQL, DNS labels or file names.
 pub(super) fn check_name(what: &str, name: &str) -> Result<(), CommandError> {
@@ -25,5 +25,19 @@ pub fn check_node_name(name: &str) -> Result<(), CommandError> {
     }
     Err(CommandError::InvalidName(format!(
         "node name \"{name}\" is not usable: up to {MAX_NAME} lower-case letters, digits, \"_\", \"-\" or \".\""
+    )))
+}
+
+/// For names that applications choose, which may also have capitals and begin with a digit.
+pub fn check_database_name(name: &str) -> Result<(), CommandError> {
+    if RESERVED_DATABASES.contains(&name) {
+        return Err(CommandError::InvalidName(format!("database name \"{name}\" is reserved")));
+    }
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "_-".contains(c);
+    if (1..=MAX_NAME).contains(&name.len()) && name.chars().all(is_valid) && !name.starts_with('-') {
+        return Ok(());
+    }
+    Err(CommandError::InvalidName(format!(
+        "database name {name:?} is not usable: up to {MAX_NAME} ASCII letters, digits, \"_\" or \"-\""
     )))
 }

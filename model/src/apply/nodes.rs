@@ -131,6 +131,8 @@ impl PartitionMap {
         self.roster.removed.insert(node);
         self.nodes.remove(&node);
         self.node_facts.remove(&node);
+        // An election could not tell a removed node from one that is slow to answer.
+        self.tenants.dropped.retain(|_, kept| !kept.has_copy_on(node));
         Ok(CommandResult::Done)
     }
 

@@ -98,7 +98,7 @@ impl PartitionMap {
     }
 
     /// Checks only the databases whose objective may have changed, and their nodes: the others passed before.
-    fn if_promisable(&mut self, change: impl FnOnce(&mut PartitionMap) -> Applied) -> Applied {
+    pub(super) fn if_promisable(&mut self, change: impl FnOnce(&mut PartitionMap) -> Applied) -> Applied {
         let mut next = self.clone();
         let applied = change(&mut next)?;
         let touched = next.touched_since(self);

@@ -5,7 +5,7 @@ use crate::operation::{MAX_KEY, may_force_recover};
 use crate::{
     Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, Operation,
     OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase, Release, Replica,
-    ReplicaId, ReplicaState,
+    ReplicaId, ReplicaState, TenantCommand,
 };
 
 impl PartitionMap {
@@ -156,7 +156,7 @@ impl PartitionMap {
         Ok(())
     }
 
-    fn idle_database(&self, id: DatabaseId) -> Result<&Database, CommandError> {
+    pub(super) fn idle_database(&self, id: DatabaseId) -> Result<&Database, CommandError> {
         let database = self.database(id)?;
         if let Some(operation) = database.operation {
             return Err(CommandError::Busy(operation));
@@ -335,6 +335,8 @@ fn repeats(command: &Command, operation: &Operation) -> bool {
     match (command, &operation.kind) {
         (Command::CreateDatabase { server, name, .. }, OperationKind::CreateDatabase)
         | (Command::CreateDatabaseWithFacts { server, name, .. }, OperationKind::CreateDatabase)
+        | (Command::Tenant(TenantCommand::Create { server, name, .. }), OperationKind::CreateDatabase)
+        | (Command::Tenant(TenantCommand::Drop { server, name, .. }), OperationKind::DropDatabase)
         | (Command::DropDatabase { server, name, .. }, OperationKind::DropDatabase) => {
             operation.target == format!("{server}.{name}")
         }

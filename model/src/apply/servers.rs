@@ -33,6 +33,8 @@ impl PartitionMap {
         }
         self.servers.remove(&id);
         self.objectives.servers.remove(&id);
+        self.access.tls.remove(&id);
+        self.tenants.forget_server(id);
         self.availability.forget_server(id);
         Ok(CommandResult::Done)
     }

@@ -1,44 +1,55 @@
-//! The admin port's single login, authenticated with SCRAM-SHA-256. An unknown user gets the same exchange and the
-//! same error as a wrong password.
+//! Who may use the admin port: the login of the node's file, the operators of the map, and whoever can open the socket.
 
-use pgwire::api::auth::sasl::scram::ScramSecret;
-use pgwire::api::auth::{AuthSource, LoginInfo, Password};
-use pgwire::error::{PgWireError, PgWireResult};
+use quorate_model::{OperatorRole, PartitionMap};
 use quorate_proxy::scram::ScramVerifier;
+use std::net::SocketAddr;
 
+/// The login of the node's file. It is an admin, and works whatever the map says.
 #[derive(Clone, Debug)]
 pub struct AdminLogin {
     pub user: String,
     pub verifier: ScramVerifier,
 }
 
+/// Who has logged in.
+#[derive(Clone, Debug)]
+pub struct AdminCaller {
+    pub name: String,
+    /// `None` at the socket.
+    pub address: Option<SocketAddr>,
+    /// Of an operator of the map, whose role is looked up for each statement.
+    pub verifier: Option<ScramVerifier>,
+}
+
 impl AdminLogin {
-    fn verifier_for(&self, user: &str) -> ScramVerifier {
-        if user == self.user {
-            return self.verifier.clone();
-        }
-        let mut mock = ScramVerifier::mock(&self.verifier.server_key, user);
-        // pgwire does not know that this is a mock, so the key alone must reject every proof.
-        mock.stored_key = rand::random();
-        mock
+    /// The caller, and what its password is checked against. An unknown name fails like a wrong password.
+    pub fn identify(
+        &self,
+        map: &PartitionMap,
+        name: &str,
+        address: Option<SocketAddr>,
+    ) -> (AdminCaller, ScramVerifier) {
+        let mock = || ScramVerifier::mock(&self.verifier.server_key, name);
+        let of_map =
+            || map.access.operators.get(name).and_then(|operator| ScramVerifier::parse(&operator.verifier.0));
+        let verifier = (name != self.user).then(|| of_map().unwrap_or_else(mock));
+        let expected = verifier.clone().unwrap_or_else(|| self.verifier.clone());
+        (AdminCaller { name: name.to_owned(), address, verifier }, expected)
     }
 }
 
-#[async_trait::async_trait]
-impl AuthSource for AdminLogin {
-    async fn get_password(&self, login: &LoginInfo) -> PgWireResult<Password> {
-        Err(PgWireError::InvalidPassword(login.user().unwrap_or_default().to_owned()))
+impl AdminCaller {
+    /// `None` once the operator was dropped or has another password.
+    pub fn role(&self, map: &PartitionMap) -> Option<OperatorRole> {
+        if self.verifier.is_none() {
+            return Some(OperatorRole::Admin);
+        }
+        let operator = map.access.operators.get(&self.name)?;
+        (ScramVerifier::parse(&operator.verifier.0) == self.verifier).then_some(operator.role)
     }
 
-    async fn get_scram_secret(&self, login: &LoginInfo) -> PgWireResult<(ScramSecret, Option<()>)> {
-        let verifier = self.verifier_for(login.user().unwrap_or_default());
-        let secret = ScramSecret::Verifier {
-            salt: verifier.salt,
-            iterations: verifier.iterations as usize,
-            stored_key: verifier.stored_key.to_vec(),
-            server_key: verifier.server_key.to_vec(),
-        };
-        Ok((secret, None))
+    pub fn client(&self) -> String {
+        self.address.map_or("socket".to_owned(), |address| address.ip().to_canonical().to_string())
     }
 }
 
@@ -54,13 +65,15 @@ pub mod tests {
     }
 
     #[test]
-    fn an_unknown_user_has_a_stable_salt_and_no_password() {
-        let verifier = ScramVerifier::parse(&quorate_proxy::scram::verifier("secret")).unwrap();
-        let login = AdminLogin { verifier, ..admin_login() };
-        let (a, b) = (login.verifier_for("eve"), login.verifier_for("eve"));
-        assert_eq!(a.salt, b.salt);
-        assert_eq!((a.salt.len(), a.iterations), (login.verifier.salt.len(), login.verifier.iterations));
-        assert_ne!(a.salt, login.verifier_for("mallory").salt);
-        assert_ne!(a.stored_key, b.stored_key);
+    fn an_unknown_user_has_a_stable_salt_and_no_role() {
+        let (login, map) = (admin_login(), PartitionMap::default());
+        let [(eve, a), (_, b), (_, other)] =
+            ["eve", "eve", "mallory"].map(|name| login.identify(&map, name, None));
+        assert_eq!(
+            (&a.salt, a.salt.len(), a.iterations),
+            (&b.salt, login.verifier.salt.len(), login.verifier.iterations)
+        );
+        assert_ne!(a.salt, other.salt);
+        assert_eq!(eve.role(&map), None);
     }
 }

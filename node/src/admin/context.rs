@@ -2,7 +2,9 @@
 
 use super::error::AdminError;
 use crate::attendance::Attendance;
+use crate::config::Config;
 use crate::governor::exchange::ThrottleReport;
+use crate::inspection::{Inspected, Inspection};
 use crate::restart::order::{ProgramStatus, RestartOrder};
 use crate::token::JoinToken;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
@@ -46,6 +48,8 @@ pub trait AdminContext: Send + Sync + 'static {
     fn pools(&self) -> Vec<PoolView>;
     /// Replaces a database's server connections on every node. Returns the nodes that did not answer.
     async fn reconnect(&self, database: DatabaseId) -> Vec<NodeId>;
+    /// `None` until this node serves clients.
+    fn session_control(&self) -> Option<quorate_proxy::SessionControl>;
     /// Nodes that a new replica may be put on: registered, and not suspected.
     fn usable_nodes(&self) -> BTreeSet<NodeId>;
     /// "leader", "follower", "learner" or "unknown".
@@ -54,6 +58,10 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn suspect(&self, node: NodeId) -> Result<(), AdminError>;
     /// Passes an order to a node of 0.6 or later.
     async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, AdminError>;
+    /// This node's file.
+    fn config(&self) -> &Config;
+    /// `None` if the node does not answer in time, or runs a version before 0.7.
+    async fn inspect(&self, node: NodeId, inspection: Inspection) -> Option<Inspected>;
     /// Arms a failpoint in this process. Fails unless failpoints are enabled.
     fn failpoint(&self, name: &str, action: &str) -> Result<(), String>;
     /// The failpoints that this process has passed.

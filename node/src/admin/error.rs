@@ -74,6 +74,7 @@ impl From<CommandError> for AdminError {
             }
             CommandError::Unsafe(_) => ("55000", None),
             CommandError::LimitReached(_) => ("53400", None),
+            CommandError::NoSuchOperator(_) => ("42704", Some("SHOW OPERATORS lists them.".to_owned())),
             CommandError::NoSuchTier(_) => ("42704", Some("SHOW TIERS lists them.".to_owned())),
             CommandError::Contradictory(_) => (
                 "22023",

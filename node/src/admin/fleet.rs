@@ -3,9 +3,12 @@
 use super::context::AdminContext;
 use super::error::AdminError;
 use super::timestamp::iso8601;
+use crate::governor::exchange::ThrottleReport;
+use crate::inspection::{Inspected, Inspection};
 use quorate_fleet::{Layout, Observations};
 use quorate_model::disk::replica_disk;
-use quorate_model::{DrainGoal, NodeId, PartitionMap, Release};
+use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap, Release};
+use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_throttle::Resource;
 use std::collections::BTreeMap;
 
@@ -14,6 +17,14 @@ pub const DISK_HINT: &str =
 
 /// Asks all nodes at once.
 pub async fn observe(context: &dyn AdminContext, map: &PartitionMap) -> Observations {
+    survey(context, map).await.0
+}
+
+/// [`observe`], with the answers that it is made of.
+pub async fn survey(
+    context: &dyn AdminContext,
+    map: &PartitionMap,
+) -> (Observations, ReportsByNode, BTreeMap<NodeId, Vec<DiskReport>>, BTreeMap<NodeId, ThrottleReport>) {
     let (reports, disks, throttles) =
         tokio::join!(context.reports_by_node(), context.disks(), context.throttles(true));
     let by_replica: BTreeMap<_, _> =
@@ -29,14 +40,30 @@ pub async fn observe(context: &dyn AdminContext, map: &PartitionMap) -> Observat
             database.millicores = *used;
         }
     }
-    seen
+    (seen, reports, disks, throttles)
+}
+
+/// Asks all nodes at once. Those that do not answer are left out.
+pub async fn inspect_all<T>(
+    context: &dyn AdminContext,
+    inspection: Inspection,
+    read: impl Fn(Inspected) -> Option<T>,
+) -> BTreeMap<NodeId, T> {
+    let map = context.map();
+    let ask = |node: NodeId| async move { Some((node, context.inspect(node, inspection).await?)) };
+    let answers = futures::future::join_all(map.nodes.keys().copied().map(ask)).await;
+    answers.into_iter().flatten().filter_map(|(node, answer)| Some((node, read(answer)?))).collect()
 }
 
 pub fn require_release(map: &PartitionMap, statement: &str) -> Result<(), AdminError> {
-    if map.all_understand(Release::V0_6) {
+    require(map, Release::V0_6, statement)
+}
+
+pub fn require(map: &PartitionMap, release: Release, statement: &str) -> Result<(), AdminError> {
+    if map.all_understand(release) {
         return Ok(());
     }
-    Err(AdminError::new("55000", format!("{statement} needs release 0.6 or later on every node"))
+    Err(AdminError::new("55000", format!("{statement} needs release {release} or later on every node"))
         .with_hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
 }
 

@@ -1,17 +1,21 @@
 //! The admin port: operator statements over PostgreSQL's protocol, usable from psql and any driver.
 //!
-//! A statement passes through `server` (accept), `session` (login, protocol), `parser` and its own file in
+//! A statement passes through `server` (login), `session` (protocol, role, record), `parser` and its own file in
 //! `statements`. Changes are proposals to the partition map, so the port behaves the same on every node. A
 //! tenant's password is only used to derive a verifier and is never stored.
 
 pub mod auth;
+mod checks;
 pub mod context;
 mod error;
 pub mod fleet;
 mod identity;
+mod journal;
 pub(crate) mod language;
 pub(crate) mod parser;
+pub(crate) mod permission;
 mod plan_outcome;
+mod prepared;
 pub(crate) mod removal;
 pub(crate) mod result;
 pub mod server;
@@ -20,6 +24,7 @@ pub mod socket;
 pub(crate) mod statement;
 pub mod statements;
 pub(crate) mod timestamp;
+mod unwell;
 
 pub use auth::AdminLogin;
 pub use context::AdminContext;

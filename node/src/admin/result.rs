@@ -139,6 +139,8 @@ impl StatementResult {
 
 fn encode(encoder: &mut DataRowEncoder, value: &ResultValue, kind: ColumnType) -> PgWireResult<()> {
     match (value, kind) {
+        // A log may hold one, and a client would take it for the end.
+        (ResultValue::Text(text), _) if text.contains('\0') => encoder.encode_field(&text.replace('\0', "")),
         (ResultValue::Text(text), _) => encoder.encode_field(text),
         (ResultValue::Int(number), _) => encoder.encode_field(number),
         (ResultValue::Bool(truth), _) => encoder.encode_field(truth),

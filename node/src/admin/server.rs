@@ -1,24 +1,31 @@
-//! The admin port's listener, with its connection limit and login timeout.
+//! The admin port's listeners and its login. The login is the client port's, which buffers next to nothing; pgwire gets
+//! only connections that have passed it.
 
-use super::auth::AdminLogin;
+use super::auth::{AdminCaller, AdminLogin};
 use super::context::AdminContext;
-use super::session::Handlers;
-use pgwire::api::ConnectionManager;
-use pgwire::tokio::{process_socket, process_socket_unix};
-use quorate_proxy::ClientTls;
+use super::identity::{DATABASE, PGBOUNCER_DATABASE};
+use super::journal::Journal;
+use super::session::AdminSessions;
+use quorate_model::TlsRule;
+use quorate_proxy::DoorRules;
+use quorate_proxy::codec::reply::ErrorReply;
+use quorate_proxy::codec::startup::Startup;
+use quorate_proxy::door::{Claim, Door, LoginFailure, Opening, Visitor};
+use quorate_proxy::pipe::stream::Stream;
+use quorate_transport::LocalStream;
 use socket2::{SockRef, TcpKeepalive};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::{Semaphore, watch};
-use tokio_rustls::TlsAcceptor;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-/// Connections served at a time.
+/// Sessions at a time: of the map's operators, of the file's login, and of the socket, each by themselves.
 pub const MAX_CONNECTIONS: usize = 64;
-/// Excess connections that receive an error at a time. Further ones are closed silently.
-pub const MAX_REFUSALS: usize = 16;
-pub const LOGIN_LIMIT: Duration = Duration::from_secs(10);
+/// Connections that have not logged in yet.
+pub const MAX_LOGINS: usize = 256;
+const LOGIN_LIMIT: Duration = Duration::from_secs(10);
 /// Idle time before the first TCP keepalive.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
 /// Between a failed accept and the next.
@@ -26,40 +33,46 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub struct AdminServer {
     context: Arc<dyn AdminContext>,
-    operator: Arc<AdminLogin>,
-    tls: Option<Arc<ClientTls>>,
-    connections: Arc<ConnectionManager>,
-    permits: Arc<Semaphore>,
-    local_permits: Arc<Semaphore>,
-    refusals: Arc<Semaphore>,
+    login: AdminLogin,
+    sessions: AdminSessions,
+    port: Door,
+    /// Has its own places, so that a full port does not lock the machine's operator out.
+    socket: Door,
+    operators: Arc<Semaphore>,
+    of_file: Arc<Semaphore>,
+    of_socket: Arc<Semaphore>,
 }
 
 impl AdminServer {
-    /// With `tls`, TLS is offered but not required.
-    pub fn new(
-        context: Arc<dyn AdminContext>,
-        operator: AdminLogin,
-        tls: Option<Arc<ClientTls>>,
-    ) -> Arc<Self> {
+    pub fn new(context: Arc<dyn AdminContext>, login: AdminLogin, rules: DoorRules) -> Arc<Self> {
+        let [operators, of_file, of_socket] = [(); 3].map(|()| Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+        let login_limit = rules.login_limit.min(LOGIN_LIMIT);
         Arc::new(AdminServer {
+            sessions: AdminSessions::new(context.clone(), Journal::new(context.clone()), login.user.clone()),
             context,
-            operator: Arc::new(operator),
-            tls,
-            connections: Arc::new(ConnectionManager::new()),
-            permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-            local_permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-            refusals: Arc::new(Semaphore::new(MAX_REFUSALS)),
+            login,
+            port: Door::new("admin", DoorRules { login_limit, ..rules }, MAX_LOGINS),
+            socket: Door::new("admin", DoorRules { login_limit, ..DoorRules::default() }, MAX_LOGINS),
+            operators,
+            of_file,
+            of_socket,
         })
     }
 
     /// Serves until `stop`, which also closes all connections.
     pub async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
+        let server = self.clone();
+        let report = async move { server.port.report_failures(|| server.context.map()).await };
+        tokio::spawn(stop.clone().run_until_cancelled_owned(report));
         while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
-            let Some((stream, _)) = or_pause(accepted).await else { continue };
-            let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER));
-            let tls = self.tls.as_ref().map(acceptor);
-            let process = |handlers| process_socket(stream, tls, handlers);
-            tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().connection(None, process)));
+            let Some((tcp, peer)) = or_pause(accepted).await else { continue };
+            let _ = SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER));
+            let _ = tcp.set_nodelay(true);
+            tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().connection(
+                tcp.into(),
+                Some(peer),
+                None,
+            )));
         }
     }
 
@@ -67,41 +80,79 @@ impl AdminServer {
     pub async fn serve_socket(self: Arc<Self>, listener: UnixListener, stop: CancellationToken) {
         while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
             let Some((stream, _)) = or_pause(accepted).await else { continue };
-            let Ok(caller) = stream.peer_cred() else { continue };
-            let user = Some(format!("uid {}", caller.uid()));
-            let process = |handlers| process_socket_unix(stream, handlers);
-            tokio::spawn(stop.clone().run_until_cancelled_owned(self.clone().connection(user, process)));
+            let (Ok(caller), Ok(stream)) = (stream.peer_cred(), LocalStream::try_from(stream)) else {
+                continue;
+            };
+            let connection = self.clone().connection(stream.into(), None, Some(caller.uid()));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(connection));
         }
     }
 
-    async fn connection<F: Future>(
-        self: Arc<Self>,
-        local_user: Option<String>,
-        process: impl FnOnce(Handlers) -> F,
-    ) {
-        // The socket has its own places, so that a full port does not lock the machine's operator out.
-        let permits = if local_user.is_some() { &self.local_permits } else { &self.permits };
-        let (_permit, full) = match permits.clone().try_acquire_owned() {
-            Ok(permit) => (permit, false),
-            Err(_) => match self.refusals.clone().try_acquire_owned() {
-                Ok(permit) => (permit, true),
-                Err(_) => return,
-            },
+    /// A `uid` comes from the kernel, and needs no password.
+    async fn connection(self: Arc<Self>, stream: Stream, peer: Option<SocketAddr>, uid: Option<u32>) {
+        let door = if uid.is_some() { &self.socket } else { &self.port };
+        let Some((mut stream, visitor, opening)) = door.greet(stream, peer, || false).await else { return };
+        let startup = match opening {
+            Opening::Login(startup) => startup,
+            Opening::Cancel { pid, secret } => {
+                self.sessions.cancel(pid, secret).await;
+                return door.turn_away(stream, &[]).await;
+            }
         };
-        let (authenticated, proved) = watch::channel(false);
-        let handlers = Handlers::new(
-            self.context.clone(),
-            self.operator.clone(),
-            self.connections.clone(),
-            full,
-            local_user,
-            authenticated,
-        );
-        tokio::select! {
-            () = login_timeout(proved) => {}
-            // An error here means that the connection is lost.
-            _ = process(handlers) => {}
+        let admitted = self.log_in(&mut stream, &visitor, &startup, uid).await;
+        drop(visitor);
+        match admitted {
+            Ok((caller, _place)) => self.sessions.serve(stream, caller, &startup).await,
+            Err(LoginFailure(error)) => door.turn_away(stream, &error).await,
         }
+    }
+
+    async fn log_in(
+        &self,
+        stream: &mut Stream,
+        visitor: &Visitor,
+        startup: &Startup,
+        uid: Option<u32>,
+    ) -> Result<(AdminCaller, OwnedSemaphorePermit), LoginFailure> {
+        if startup.database != DATABASE && startup.database != PGBOUNCER_DATABASE {
+            let error =
+                ErrorReply::fatal("3D000", format!("database \"{}\" does not exist", startup.database));
+            let hint = format!(
+                "The admin port has the databases \"{DATABASE}\" and \"{PGBOUNCER_DATABASE}\". Tenants' databases are reached at the client port."
+            );
+            return Err(error.hint(hint).into());
+        }
+        let (caller, places) = match uid {
+            Some(uid) => {
+                (AdminCaller { name: format!("uid {uid}"), address: None, verifier: None }, &self.of_socket)
+            }
+            None => {
+                let (map, of_node) = (self.context.map(), self.port.rules.tls_rule);
+                // A node that has not read the map yet does not know the cluster's rule.
+                let rule = if map.nodes.is_empty() {
+                    of_node.unwrap_or(TlsRule::Remote)
+                } else {
+                    map.tls_rule(of_node, None)
+                };
+                visitor.check_tls(rule)?;
+                let (caller, verifier) = self.login.identify(&map, &startup.user, visitor.address);
+                self.port
+                    .check_password(
+                        stream,
+                        visitor,
+                        Claim { server: None, role: &startup.user, verifier, rule },
+                    )
+                    .await?;
+                let places = if caller.verifier.is_some() { &self.operators } else { &self.of_file };
+                (caller, places)
+            }
+        };
+        let full = |_| {
+            ErrorReply::fatal("53300", "the admin port has too many connections")
+                .hint("Close some, or ask another node.")
+        };
+        tracing::debug!(user = caller.name, from = caller.client(), "admin connection");
+        Ok((caller, places.clone().try_acquire_owned().map_err(full)?))
     }
 }
 
@@ -111,17 +162,4 @@ async fn or_pause<T>(accepted: std::io::Result<T>) -> Option<T> {
         tokio::time::sleep(ACCEPT_PAUSE).await;
     }
     accepted.ok()
-}
-
-/// Built per connection, because the certificate may have been renewed.
-fn acceptor(tls: &Arc<ClientTls>) -> TlsAcceptor {
-    TlsAcceptor::from(tls.config())
-}
-
-/// Completes only if the client has not logged in within the limit.
-async fn login_timeout(mut proved: watch::Receiver<bool>) {
-    let in_time = matches!(tokio::time::timeout(LOGIN_LIMIT, proved.wait_for(|p| *p)).await, Ok(Ok(_)));
-    if in_time {
-        std::future::pending::<()>().await;
-    }
 }

@@ -1,191 +1,193 @@
-//! One admin connection, as pgwire handlers: login, then the simple or the extended query protocol.
+//! An admin connection after its login: the simple and the extended query protocol, by pgwire.
 
-use super::auth::AdminLogin;
+use super::auth::AdminCaller;
 use super::context::AdminContext;
 use super::error::AdminError;
-use super::identity::{DATABASE, SERVER_VERSION};
-use super::parser;
+use super::identity::{PGBOUNCER_DATABASE, SERVER_VERSION};
+use super::journal::Journal;
+use super::parser::{self, ParsedStatement};
+use super::prepared::PreparedBytes;
 use super::result::{StatementResult, fields};
-use super::statement::{AdminStatement, NOTICE_QUEUE, Notice, StatementContext};
+use super::statement::{NOTICE_QUEUE, Notice, StatementContext};
+use super::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec};
 use async_trait::async_trait;
-use futures::{Sink, SinkExt};
-use pgwire::api::auth::noop::NoopStartupHandler;
-use pgwire::api::auth::sasl::SASLAuthStartupHandler;
-use pgwire::api::auth::sasl::scram::ScramAuth;
-use pgwire::api::auth::{DefaultServerParameterProvider, StartupHandler};
-use pgwire::api::cancel::DefaultCancelHandler;
+use futures::{Sink, SinkExt, StreamExt};
+use pgwire::api::auth::{DefaultServerParameterProvider, finish_authentication};
 use pgwire::api::portal::{Format, Portal};
 use pgwire::api::query::{ExtendedQueryHandler, SimpleQueryHandler};
 use pgwire::api::results::{FieldInfo, Response};
 use pgwire::api::stmt::QueryParser;
 use pgwire::api::store::PortalStore;
 use pgwire::api::{
-    ClientInfo, ClientPortalStore, ConnectionManager, ErrorHandler, METADATA_DATABASE, METADATA_USER,
-    PgWireConnectionState, PgWireServerHandlers, Type,
+    ClientInfo, ClientPortalStore, ConnectionManager, DefaultClient, METADATA_USER, NoopHandler,
+    PidSecretKeyGenerator, RandomPidSecretKeyGenerator, Type,
 };
 use pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
-use pgwire::messages::startup::Startup;
-use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage};
+use pgwire::messages::startup::SecretKey;
+use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion};
+use pgwire::tokio::server::{PgWireMessageServerCodec, process_error, process_message};
+use quorate_model::OperatorRole;
+use quorate_model::access::OrderOutcome;
+use quorate_proxy::codec::startup::Startup;
+use quorate_proxy::pipe::stream::Stream;
 use std::fmt::Debug;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
+use tokio_util::codec::Framed;
 
 /// Statement timeout. A WAIT OPERATION that exceeds it can be repeated.
 pub const STATEMENT_LIMIT: Duration = Duration::from_secs(6 * 3600);
+/// A longer message ends the connection; pgwire would collect a gigabyte. Queries are refused well below it.
+const MAX_MESSAGE_BYTES: u64 = 1 << 20;
 
-/// Handlers of one connection.
-#[derive(Clone)]
-pub struct Handlers {
-    startup: Arc<LoginHandler>,
-    statements: Arc<StatementHandler>,
-    cancel: Arc<DefaultCancelHandler>,
-    errors: Arc<LoginErrorHandler>,
+/// What the sessions of one admin port share.
+pub struct AdminSessions {
+    context: Arc<dyn AdminContext>,
+    journal: Arc<Journal>,
+    /// The login of the node's file.
+    file_user: String,
+    cancels: Arc<ConnectionManager>,
+    keys: RandomPidSecretKeyGenerator,
 }
 
-impl Handlers {
-    /// `authenticated` becomes true after the login. With `full`, the client is rejected with 53300. A
-    /// `local_user` has been identified by the kernel and needs no password.
-    pub fn new(
-        context: Arc<dyn AdminContext>,
-        operator: Arc<AdminLogin>,
-        connections: Arc<ConnectionManager>,
-        full: bool,
-        local_user: Option<String>,
-        authenticated: watch::Sender<bool>,
-    ) -> Self {
+impl AdminSessions {
+    pub fn new(context: Arc<dyn AdminContext>, journal: Arc<Journal>, file_user: String) -> AdminSessions {
+        AdminSessions {
+            context,
+            journal,
+            file_user,
+            cancels: Arc::new(ConnectionManager::new()),
+            keys: Default::default(),
+        }
+    }
+
+    pub async fn cancel(&self, pid: i32, secret: Vec<u8>) {
+        self.cancels.cancel(pid, &SecretKey::Bytes(secret.into())).await;
+    }
+
+    /// Begins with AuthenticationOk. An error means that the connection is lost.
+    pub async fn serve(&self, stream: Stream, caller: AdminCaller, startup: &Startup) {
+        let mut client =
+            DefaultClient::new(caller.address.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))), false);
+        client.set_protocol_version(match startup.takes_long_secrets() {
+            true => ProtocolVersion::PROTOCOL3_2,
+            false => ProtocolVersion::PROTOCOL3_0,
+        });
+        client.metadata_mut().extend(startup.parameters.iter().cloned());
+        client.metadata_mut().insert(METADATA_USER.to_owned(), caller.name.clone());
+        let (pid, secret) = self.keys.generate(&client);
+        client.set_pid_and_secret_key(pid, secret.clone());
+        let (handle, _registered) = self.cancels.register(pid, secret);
+        client.session_extensions().insert(handle);
+        let (reader, writer) = tokio::io::split(stream);
+        let mut socket =
+            Framed::new(tokio::io::join(reader.take(0), writer), PgWireMessageServerCodec::new(client));
         let mut parameters = DefaultServerParameterProvider::default();
         parameters.server_version = SERVER_VERSION.to_owned();
         parameters.is_superuser = false;
-        let sasl = SASLAuthStartupHandler::new(Arc::new(parameters))
-            .with_scram(ScramAuth::new(operator))
-            .with_connection_manager(connections.clone());
-        let local = local_user.map(|user| LocalLogin { user, connections: connections.clone() });
-        Handlers {
-            startup: Arc::new(LoginHandler { sasl, local, full, authenticated }),
-            statements: Arc::new(StatementHandler { context }),
-            cancel: Arc::new(DefaultCancelHandler::new(connections)),
-            errors: Arc::new(LoginErrorHandler),
+        if finish_authentication(&mut socket, &parameters).await.is_err() {
+            return;
         }
-    }
-}
-
-impl PgWireServerHandlers for Handlers {
-    fn simple_query_handler(&self) -> Arc<impl SimpleQueryHandler> {
-        self.statements.clone()
-    }
-
-    fn extended_query_handler(&self) -> Arc<impl ExtendedQueryHandler> {
-        self.statements.clone()
-    }
-
-    fn startup_handler(&self) -> Arc<impl StartupHandler> {
-        self.startup.clone()
-    }
-
-    fn cancel_handler(&self) -> Arc<impl pgwire::api::cancel::CancelHandler> {
-        self.cancel.clone()
-    }
-
-    fn error_handler(&self) -> Arc<impl ErrorHandler> {
-        self.errors.clone()
-    }
-}
-
-struct LoginHandler {
-    sasl: SASLAuthStartupHandler<DefaultServerParameterProvider>,
-    local: Option<LocalLogin>,
-    full: bool,
-    authenticated: watch::Sender<bool>,
-}
-
-struct LocalLogin {
-    user: String,
-    connections: Arc<ConnectionManager>,
-}
-
-impl NoopStartupHandler for LocalLogin {
-    fn connection_manager(&self) -> Option<Arc<ConnectionManager>> {
-        Some(self.connections.clone())
-    }
-}
-
-impl LoginHandler {
-    fn admit(&self, startup: &Startup) -> Result<(), AdminError> {
-        if self.full {
-            return Err(AdminError::new("53300", "the admin port has too many connections")
-                .with_hint("Close some, or ask another node."));
-        }
-        let user = startup.parameters.get(METADATA_USER).map_or("", String::as_str);
-        let database = startup.parameters.get(METADATA_DATABASE).map_or(user, String::as_str);
-        if database != DATABASE {
-            return Err(AdminError::new("3D000", format!("database \"{database}\" does not exist"))
-                .with_hint(format!("The admin port has one database, \"{DATABASE}\". Tenants' databases are reached at the client port.")));
-        }
-        Ok(())
-    }
-}
-
-#[async_trait]
-impl StartupHandler for LoginHandler {
-    async fn on_startup<C>(&self, client: &mut C, message: PgWireFrontendMessage) -> PgWireResult<()>
-    where
-        C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
-        C::Error: Debug,
-        PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
-    {
-        if let PgWireFrontendMessage::Startup(startup) = &message {
-            self.admit(startup).map_err(|e| PgWireError::UserError(Box::new(e.into_info("FATAL"))))?;
-        }
-        match &self.local {
-            Some(local) => {
-                local.on_startup(client, message).await?;
-                // The log names who it is, not who it claims to be.
-                client.metadata_mut().insert(METADATA_USER.to_owned(), local.user.clone());
+        let (context, journal, file_user) =
+            (self.context.clone(), self.journal.clone(), self.file_user.clone());
+        let table = if startup.database == PGBOUNCER_DATABASE { PGBOUNCER_STATEMENTS } else { STATEMENTS };
+        let (statements, unused) = (
+            Arc::new(StatementHandler { context, journal, caller, file_user, table }),
+            Arc::new(NoopHandler),
+        );
+        let mut prepared = PreparedBytes::default();
+        loop {
+            socket.get_mut().reader_mut().set_limit(MAX_MESSAGE_BYTES);
+            let message = match socket.next().await {
+                Some(Ok(PgWireFrontendMessage::Terminate(_)) | Err(_)) | None => return,
+                Some(Ok(message)) => message,
+            };
+            if !prepared.admits(&message) {
+                let error =
+                    AdminError::new("54000", "this session has too many prepared statements and portals");
+                let error = error.with_hint("Close those that are not needed.").into_info("FATAL");
+                let _ = socket.send(PgWireBackendMessage::ErrorResponse(error.into())).await;
+                return;
             }
-            None => self.sasl.on_startup(client, message).await?,
-        }
-        if matches!(client.state(), PgWireConnectionState::ReadyForQuery) {
-            self.authenticated.send_replace(true);
-            let user = client.metadata().get(METADATA_USER).map_or("", String::as_str);
-            tracing::debug!(user, from = %client.socket_addr(), "admin connection");
-        }
-        Ok(())
-    }
-}
-
-/// Logs authentication failures and gives them PostgreSQL's message.
-struct LoginErrorHandler;
-
-impl ErrorHandler for LoginErrorHandler {
-    fn on_error<C>(&self, client: &C, error: &mut PgWireError)
-    where
-        C: ClientInfo,
-    {
-        if let PgWireError::InvalidPassword(_) = error {
-            let user = client.metadata().get(METADATA_USER).map_or("", String::as_str);
-            tracing::warn!(user, from = %client.socket_addr(), "admin login failed");
-            let failure =
-                AdminError::new("28P01", format!("password authentication failed for user \"{user}\""));
-            *error = PgWireError::UserError(Box::new(failure.into_info("FATAL")));
+            let is_extended = message.is_extended_query();
+            let [simple, extended] = [statements.clone(), statements.clone()];
+            let [login, copy, cancel] = [unused.clone(), unused.clone(), unused.clone()];
+            if let Err(error) =
+                process_message(message, &mut socket, login, simple, extended, copy, cancel).await
+            {
+                let is_fatal = error.is_fatal();
+                if process_error(&mut socket, error, is_extended).await.is_err() || is_fatal {
+                    return;
+                }
+            }
         }
     }
 }
 
 struct StatementHandler {
     context: Arc<dyn AdminContext>,
+    journal: Arc<Journal>,
+    caller: AdminCaller,
+    file_user: String,
+    table: &'static [StatementSpec],
 }
 
 impl StatementHandler {
-    /// Runs one statement and sends its notices as they arrive.
-    async fn run<C>(&self, client: &mut C, statement: &dyn AdminStatement) -> PgWireResult<StatementResult>
+    /// Runs one statement if the caller's role allows it, and records it if it is an order.
+    async fn run<C>(&self, client: &mut C, parsed: &ParsedStatement) -> PgWireResult<StatementResult>
     where
         C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let user = client.metadata().get(METADATA_USER).cloned().unwrap_or_default();
+        let name = &self.caller.name;
+        let Some(role) = self.caller.role(&self.context.map()) else {
+            let error =
+                AdminError::new("28000", format!("operator \"{name}\" was dropped, or has a new password"));
+            return Err(PgWireError::UserError(Box::new(
+                error.with_hint("Log in again.").into_info("FATAL"),
+            )));
+        };
+        let needed = parsed.permission.role_for(name);
+        let is_recorded = parsed.permission.is_order || role < needed;
+        let is_minor = role < needed || needed == OperatorRole::Viewer;
+        let entry = is_recorded.then(|| self.journal.begin(&self.caller, &parsed.text, is_minor));
+        let (outcome, result) = if role < needed {
+            let message = format!(
+                "permission denied: this takes the role {}, and \"{name}\" has {}",
+                needed.name(),
+                role.name()
+            );
+            let error =
+                AdminError::new("42501", message).with_hint("An admin can change that with ALTER OPERATOR.");
+            (OrderOutcome::Denied, Err(error))
+        } else {
+            let result = self.execute(client, parsed, role).await?;
+            (super::journal::outcome(&result), result)
+        };
+        if let Some(entry) = entry {
+            entry.end(outcome).await;
+        }
+        Ok(result?)
+    }
+
+    /// Sends the statement's notices as they arrive. The outer error is the connection's.
+    async fn execute<C>(
+        &self,
+        client: &mut C,
+        statement: &ParsedStatement,
+        role: OperatorRole,
+    ) -> PgWireResult<Result<StatementResult, AdminError>>
+    where
+        C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
+        PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
+    {
         let (notices, mut waiting) = mpsc::channel(NOTICE_QUEUE);
-        let session = StatementContext { context: self.context.clone(), user, notices };
+        let (context, user, file_user) =
+            (self.context.clone(), self.caller.name.clone(), self.file_user.clone());
+        let session = StatementContext { context, user, role, file_user, notices };
         let running = tokio::time::timeout(STATEMENT_LIMIT, statement.run(&session));
         tokio::pin!(running);
         let result = loop {
@@ -198,12 +200,10 @@ impl StatementHandler {
         while let Ok(notice) = waiting.try_recv() {
             client.feed(notice.into_message()).await?;
         }
-        match result {
-            Ok(answer) => Ok(answer?),
-            Err(_) => Err(AdminError::new("57014", "the statement took longer than the admin port allows")
-                .with_hint("SHOW OPERATIONS shows what is still running.")
-                .into()),
-        }
+        Ok(result.unwrap_or_else(|_| {
+            Err(AdminError::new("57014", "the statement took longer than the admin port allows")
+                .with_hint("SHOW OPERATIONS shows what is still running."))
+        }))
     }
 }
 
@@ -225,16 +225,16 @@ impl SimpleQueryHandler for StatementHandler {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let statements = parser::parse(query)?;
+        let statements = parser::parse_in(self.table, query)?;
         if statements.is_empty() {
             return Ok(vec![Response::EmptyQuery]);
         }
         let mut responses = Vec::with_capacity(statements.len());
         for statement in statements {
-            match self.run(client, statement.as_ref()).await {
+            match self.run(client, &statement).await {
                 Ok(answer) => responses.push(answer.into_response(&Format::UnifiedText)?),
                 // Earlier results are still sent, as in PostgreSQL.
-                Err(PgWireError::UserError(info)) => {
+                Err(PgWireError::UserError(info)) if info.severity != "FATAL" => {
                     responses.push(Response::Error(info));
                     break;
                 }
@@ -247,50 +247,50 @@ impl SimpleQueryHandler for StatementHandler {
 
 #[async_trait]
 impl ExtendedQueryHandler for StatementHandler {
-    type Statement = Arc<dyn AdminStatement>;
+    type Statement = ParsedStatement;
     type QueryParser = AdminQueryParser;
 
     fn query_parser(&self) -> Arc<AdminQueryParser> {
-        Arc::new(AdminQueryParser)
+        Arc::new(AdminQueryParser(self.table))
     }
 
     async fn do_query<C>(
         &self,
         client: &mut C,
-        portal: &Portal<Arc<dyn AdminStatement>>,
+        portal: &Portal<ParsedStatement>,
         _max_rows: usize,
     ) -> PgWireResult<Response>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
-        C::PortalStore: PortalStore<Statement = Arc<dyn AdminStatement>>,
+        C::PortalStore: PortalStore<Statement = ParsedStatement>,
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
         let statement = portal.statement.statement.clone();
-        self.run(client, statement.as_ref()).await?.into_response(&portal.result_column_format)
+        self.run(client, &statement).await?.into_response(&portal.result_column_format)
     }
 }
 
 /// The admin language, for the extended protocol.
-struct AdminQueryParser;
+struct AdminQueryParser(&'static [StatementSpec]);
 
 #[async_trait]
 impl QueryParser for AdminQueryParser {
-    type Statement = Arc<dyn AdminStatement>;
+    type Statement = ParsedStatement;
 
     async fn parse_sql<C>(
         &self,
         _client: &C,
         sql: &str,
         types: &[Option<Type>],
-    ) -> PgWireResult<Option<Arc<dyn AdminStatement>>>
+    ) -> PgWireResult<Option<ParsedStatement>>
     where
         C: ClientInfo + Unpin + Send + Sync,
     {
         if !types.is_empty() {
             return Err(AdminError::new("0A000", "statements of the admin port take no parameters").into());
         }
-        let mut statements = parser::parse(sql)?;
+        let mut statements = parser::parse_in(self.0, sql)?;
         if statements.len() > 1 {
             let message = "a prepared statement holds one statement";
             return Err(AdminError::new("42601", message).into());
@@ -298,13 +298,13 @@ impl QueryParser for AdminQueryParser {
         Ok(statements.pop())
     }
 
-    fn get_parameter_types(&self, _statement: &Arc<dyn AdminStatement>) -> PgWireResult<Vec<Type>> {
+    fn get_parameter_types(&self, _statement: &ParsedStatement) -> PgWireResult<Vec<Type>> {
         Ok(Vec::new())
     }
 
     fn get_result_schema(
         &self,
-        statement: &Arc<dyn AdminStatement>,
+        statement: &ParsedStatement,
         format: Option<&Format>,
     ) -> PgWireResult<Vec<FieldInfo>> {
         Ok(fields(statement.columns(), format.unwrap_or(&Format::UnifiedText)))

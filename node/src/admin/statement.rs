@@ -6,7 +6,7 @@ use super::fleet;
 use super::result::{Column, StatementResult};
 use quorate_fleet::Layout;
 use quorate_model::postgres::CollationMismatch;
-use quorate_model::{Command, CommandResult, OperationId, PartitionMap};
+use quorate_model::{Command, CommandResult, OperationId, OperatorRole, PartitionMap, Release};
 use quorate_partition_map::MapError;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -40,18 +40,33 @@ pub struct Notice {
 pub struct StatementContext {
     pub context: Arc<dyn AdminContext>,
     pub user: String,
+    pub role: OperatorRole,
+    /// The login of this node's file.
+    pub file_user: String,
     pub notices: mpsc::Sender<Notice>,
 }
 
 impl StatementContext {
+    /// For what the daemon does by itself. Nobody reads the notices.
+    pub fn of_daemon(context: Arc<dyn AdminContext>, user: &str) -> StatementContext {
+        let (user, notices) = (user.to_owned(), mpsc::channel(1).0);
+        StatementContext { context, user, role: OperatorRole::Admin, file_user: String::new(), notices }
+    }
+
     /// The map after a read barrier. Without a leader, warns and returns the local map.
     pub async fn fresh_map(&self) -> Arc<PartitionMap> {
-        if !self.catch_up().await {
+        self.catch_up_or_warn().await;
+        self.context.map()
+    }
+
+    pub async fn catch_up_or_warn(&self) -> bool {
+        let is_current = self.catch_up().await;
+        if !is_current {
             let node = self.context.map().name_of(self.context.node());
             let why = self.shortfall().await;
             self.warn(format!("{STALE_MAP}{why}; the state known to {node} may be stale")).await;
         }
-        self.context.map()
+        is_current
     }
 
     /// The map after a read barrier, for a statement that must not decide by a stale one.
@@ -62,7 +77,14 @@ impl StatementContext {
         Ok(self.context.map())
     }
 
-    async fn catch_up(&self) -> bool {
+    /// [`StatementContext::current_map`] for a statement that release 0.6 cannot store.
+    pub async fn map_of_0_7(&self, statement: &str) -> Result<Arc<PartitionMap>, AdminError> {
+        let map = self.current_map().await?;
+        fleet::require(&map, Release::V0_7, statement).map(|()| map)
+    }
+
+    /// Whether a majority has confirmed this node's map just now.
+    pub async fn catch_up(&self) -> bool {
         matches!(tokio::time::timeout(READ_BARRIER_LIMIT, self.context.read_barrier()).await, Ok(Ok(())))
     }
 

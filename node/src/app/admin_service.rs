@@ -4,15 +4,17 @@ use crate::address::{DEFAULT_PEER_PORT, HostPort};
 use crate::admin::AdminError;
 use crate::admin::context::{AdminContext, PoolView, RingRow};
 use crate::attendance::Attendance;
+use crate::config::Config;
 use crate::enrolment::certificates::key_holders;
 use crate::enrolment::link::EnrolmentLink;
 use crate::governor::exchange::{self, ThrottleReport};
+use crate::inspection::{Inspected, Inspection};
 use crate::restart::order::{ProgramStatus, RestartOrder};
 use crate::token::{JoinToken, MAX_ADDRESSES};
 use futures::future::BoxFuture;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::{MapError, MapHandle};
-use quorate_proxy::PoolRow;
+use quorate_proxy::{Gates, PoolRow, SessionControl};
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
@@ -33,6 +35,7 @@ const SUSPECT_DEADLINE: Duration = Duration::from_secs(2);
 
 pub struct AdminService {
     pub node: NodeId,
+    pub config: Arc<Config>,
     pub map: MapHandle,
     pub ring: Ring,
     pub peers: Arc<Peers>,
@@ -43,8 +46,10 @@ pub struct AdminService {
 
 pub struct ServingParts {
     pub agent: Agent,
+    pub gates: Arc<Gates>,
     pub pools: PoolReporter,
     pub reconnect: Reconnecter,
+    pub sessions: SessionControl,
 }
 
 /// Replaces a database's server connections on all nodes, and returns the nodes that did not answer.
@@ -163,6 +168,10 @@ impl AdminContext for AdminService {
         }
     }
 
+    fn session_control(&self) -> Option<SessionControl> {
+        self.serving.get().map(|parts| parts.sessions.clone())
+    }
+
     fn usable_nodes(&self) -> BTreeSet<NodeId> {
         let map = self.map();
         map.nodes.keys().copied().filter(|n| !self.ring.is_suspect(*n)).collect()
@@ -192,6 +201,14 @@ impl AdminContext for AdminService {
                 Err(AdminError::new("08007", format!("{name} does not answer")).with_hint("See SHOW NODES."))
             }
         }
+    }
+
+    fn config(&self) -> &Config {
+        &self.config
+    }
+
+    async fn inspect(&self, node: NodeId, inspection: Inspection) -> Option<Inspected> {
+        super::requests::inspect(&self.peers, node, inspection).await
     }
 
     fn failpoint(&self, name: &str, action: &str) -> Result<(), String> {

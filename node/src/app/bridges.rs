@@ -23,6 +23,10 @@ impl MapAccess for MapBridge {
         self.0.watch()
     }
 
+    async fn is_led_by(&self, node: quorate_model::NodeId) -> bool {
+        self.0.is_led_by(node).await
+    }
+
     async fn propose(&self, command: Command) -> Result<CommandResult, ProposeError> {
         self.0.propose(command).await.map_err(|e| match e {
             MapError::Refused(refusal) => ProposeError::Refused(refusal),

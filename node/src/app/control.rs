@@ -60,7 +60,7 @@ pub async fn start(platform: Platform, stop: CancellationToken) -> anyhow::Resul
     Ok(agent)
 }
 
-async fn wait_for_map(map: &MapHandle, stop: &CancellationToken) -> anyhow::Result<()> {
+pub(super) async fn wait_for_map(map: &MapHandle, stop: &CancellationToken) -> anyhow::Result<()> {
     loop {
         let error = tokio::select! {
             read = map.read_barrier() => match read {

@@ -1,34 +1,106 @@
 //! What this node records about itself in the map, beside its `NodeRecord`.
 
 use super::NodeSettings;
-use quorate_model::{Command, Facts, NodeId, Release};
+use crate::config::Config;
+use crate::walls;
+use quorate_model::access::TLS_SETTING;
+use quorate_model::{Command, Facts, NodeId, PartitionMap, Release, TlsRule, needs};
 use quorate_partition_map::{MapError, MapHandle};
-use quorate_reconfig_agent::instance::Postgres;
+use quorate_reconfig_agent::instance::{Postgres, TenantUsers};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const OFFERS_PAUSE: Duration = Duration::from_secs(15);
 
-/// All facts of this node. Collected once, when the daemon starts.
-pub(super) fn collect(plan: &NodeSettings, postgres: &Postgres) -> Facts {
+/// All facts of this node. Collected when the daemon starts.
+pub(super) fn collect(config: &Config, plan: &NodeSettings, postgres: &Postgres) -> Facts {
     let mut facts = postgres.facts();
+    facts.extend(postgres.offers());
     facts.extend(plan.file_settings.iter().map(|(setting, value)| (setting.file_fact(), value.to_string())));
     facts.extend(crate::governor::machine::facts(&plan.throttle, &plan.data_dir.join("replicas")));
+    let is_exposed = [config.listen.client, config.listen.admin].iter().any(|port| !port.ip().is_loopback());
+    let of_walls = [
+        (walls::FAULTY_POSTGRES_FACT, walls::faulty_postgres(postgres.versions())),
+        (walls::EXPOSED_FACT, if is_exposed { "yes" } else { "" }.to_owned()),
+        (TLS_SETTING, plan.door.tls_rule.map_or("", TlsRule::name).to_owned()),
+    ];
+    facts.extend(
+        of_walls
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(name, value)| (name.to_owned(), value)),
+    );
     facts
 }
 
+/// Decides whether the servers get their own users in this run. Release 0.6 could not start on their files, so they wait
+/// for as long as this node may go back to it.
+pub(super) fn settle_users(map: &PartitionMap, node: NodeId, users: &mut TenantUsers, facts: &mut Facts) {
+    let fact = match users.count() {
+        _ if !rustix::process::geteuid().is_root() => walls::NOT_ROOT.to_owned(),
+        0 => walls::NO_USERS.to_owned(),
+        _ if walls::may_go_back_to_0_6(map, node) => {
+            users.share();
+            walls::USERS_AT_RESTART.to_owned()
+        }
+        count => count.to_string(),
+    };
+    if users.count() == 0 {
+        tracing::warn!("the instances' user is {fact}");
+    }
+    facts.insert(walls::USERS_FACT.to_owned(), fact);
+}
+
+/// For a cluster that was set up by hand, as `quorate init` does it for others. One that has had a server is not new.
+pub(super) async fn require_tls_of_new_cluster(map: &MapHandle, stop: &CancellationToken) {
+    let is_due = |map: Arc<PartitionMap>| {
+        map.last_id == 0 && map.cluster_tls().is_none() && map.all_understand(Release::V0_7)
+    };
+    while is_due(map.last_known())
+        && !stop.is_cancelled()
+        && map.propose(walls::new_cluster_tls()).await.is_err()
+    {
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
 /// Records the facts before it returns if every node runs 0.3, and otherwise in the background once they do.
-pub(super) async fn register(map: &MapHandle, node: NodeId, facts: Facts, stop: &CancellationToken) {
+pub(super) async fn register(
+    map: &MapHandle,
+    node: NodeId,
+    facts: Facts,
+    postgres: Arc<Postgres>,
+    stop: &CancellationToken,
+) {
     let understood = map.watch().borrow().all_understand(Release::V0_3);
-    let work = stop.clone().run_until_cancelled_owned(propose(map.clone(), node, facts));
+    let mut with_facts = PartitionMap::clone(&map.last_known());
+    with_facts.node_facts.insert(node, facts.clone());
+    walls::warnings(&with_facts, node).into_iter().for_each(|warning| tracing::warn!("{warning}"));
+    let work = stop.clone().run_until_cancelled_owned(propose(map.clone(), node, facts.clone()));
     if understood {
         work.await;
     } else {
         tokio::spawn(work);
     }
+    tokio::spawn(stop.clone().run_until_cancelled_owned(follow_offers(map.clone(), node, facts, postgres)));
 }
 
-async fn propose(map: MapHandle, node: NodeId, facts: Facts) {
+/// An extension or a locale that is installed needs no restart.
+async fn follow_offers(map: MapHandle, node: NodeId, mut facts: Facts, postgres: Arc<Postgres>) {
+    loop {
+        tokio::time::sleep(OFFERS_PAUSE).await;
+        let postgres = postgres.clone();
+        let offers = tokio::task::spawn_blocking(move || postgres.offers()).await.unwrap_or_default();
+        if offers.iter().any(|(name, value)| facts.get(name) != Some(value)) {
+            facts.extend(offers);
+            propose(map.clone(), node, facts.clone()).await;
+        }
+    }
+}
+
+async fn propose(map: MapHandle, node: NodeId, mut facts: Facts) {
     let mut watch = map.watch();
     loop {
         let understood = watch.wait_for(|map| map.all_understand(Release::V0_3)).await.map(|map| map.clone());
@@ -38,7 +110,12 @@ async fn propose(map: MapHandle, node: NodeId, facts: Facts) {
         match map.propose(Command::SetNodeFacts { node, facts: facts.clone() }).await {
             Ok(_) => return,
             Err(MapError::Refused(refusal)) => {
-                return tracing::error!(%refusal, "the map refused this node's facts");
+                let count = facts.len();
+                facts.retain(|name, _| !name.starts_with(needs::OFFERS_PREFIX));
+                if facts.len() == count {
+                    return tracing::error!(%refusal, "the map refused this node's facts");
+                }
+                tracing::warn!(%refusal, "this node's extensions and locales are not recorded; it counts as having all");
             }
             Err(error) => tracing::debug!(%error, "this node's facts are not recorded yet"),
         }

@@ -1,7 +1,7 @@
 //! Creates a new cluster's first logical server and database, for containers that have nobody to type the statements.
 
 use crate::admin::language::quote;
-use crate::admin::statement::{AdminStatement, StatementContext};
+use crate::admin::statement::StatementContext;
 use crate::admin::{AdminContext, parser};
 use anyhow::{Context, anyhow};
 use quorate_model::{Command, NodeId, NodeRecord, PartitionMap};
@@ -13,7 +13,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub struct FirstDatabase {
     server: String,
     /// `CREATE SERVER` and `CREATE DATABASE`.
-    statements: Vec<Arc<dyn AdminStatement>>,
+    statements: Vec<parser::ParsedStatement>,
 }
 
 impl FirstDatabase {
@@ -44,9 +44,7 @@ impl FirstDatabase {
     /// Any number of nodes may run this at every start: the map refuses a second creation, and its counter of ids tells
     /// whether the cluster has ever had anything else.
     pub async fn create(self, context: Arc<dyn AdminContext>) {
-        // Nobody reads the notices.
-        let notices = tokio::sync::mpsc::channel(1).0;
-        let session = StatementContext { context, user: "--create-database".to_owned(), notices };
+        let session = StatementContext::of_daemon(context, "--create-database");
         let mut told = String::new();
         loop {
             if let Ok(map) = session.current_map().await {

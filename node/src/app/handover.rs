@@ -19,11 +19,15 @@ const MAP_LIMIT: Duration = Duration::from_secs(2);
 /// How long a database may take to become ready for a switchover.
 const PATIENCE: Duration = Duration::from_secs(8);
 const MAX_ATTEMPTS: u32 = 3;
-const SWITCHOVERS_AT_ONCE: usize = 16;
+
+/// Each keeps a processor busy, and more at once would only lengthen every pause.
+fn switchovers_at_once() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).clamp(2, 16)
+}
 
 /// Returns when no database depends on this node, or nothing more can be done. The caller sets the time limit.
 pub async fn run(handle: &MapHandle, peers: &Peers, now_ms: impl Fn() -> u64) {
-    let me = peers.me();
+    let (me, at_once) = (peers.me(), switchovers_at_once());
     let mut attempts: BTreeMap<DatabaseId, u32> = BTreeMap::new();
     let mut last_progress = Instant::now();
     loop {
@@ -44,7 +48,7 @@ pub async fn run(handle: &MapHandle, peers: &Peers, now_ms: impl Fn() -> u64) {
         let mut commands = Vec::new();
         for database in map.databases.values() {
             match next_step(&map, database, me, &reports) {
-                HandoverStep::Switchover(to) if running < SWITCHOVERS_AT_ONCE => {
+                HandoverStep::Switchover(to) if running < at_once => {
                     let attempts = attempts.entry(database.id).or_default();
                     if *attempts < MAX_ATTEMPTS {
                         (*attempts, running) = (*attempts + 1, running + 1);

@@ -9,11 +9,14 @@ mod facts;
 mod first_database;
 mod fleet;
 mod handover;
+mod inspector;
 mod majors;
 mod requests;
 mod run;
+mod secrets;
 mod settings;
 mod streams;
+mod tenancy;
 
 pub use admin_service::AdminService;
 use admin_service::ServingParts;
@@ -31,12 +34,12 @@ use crate::enrolment::link::EnrolmentLink;
 use crate::enrolment::service::EnrolmentService;
 use crate::governor::{self, Condition, GovernorParts};
 use quorate_clock::unix_ms;
-use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord};
+use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord, PartitionMap};
 use quorate_partition_map::{MapConfig, MapHandle};
-use quorate_proxy::{ClientTls, Gates, Proxy, ProxyConfig};
+use quorate_proxy::{DoorRules, Gates, Proxy, ProxyConfig};
 use quorate_reconfig_agent::agent::{DiskMonitor, HostConfig, PostgresHost};
 use quorate_reconfig_agent::decide::Timers;
-use quorate_reconfig_agent::instance::{InstanceLimits, OsUser, Postgres};
+use quorate_reconfig_agent::instance::{InstanceLimits, Postgres, TenantUsers, no_links};
 use quorate_ring::{Ring, RingConfig, RingEvent};
 use quorate_throttle::SessionLimiter;
 use quorate_transport::{Identity, Peers};
@@ -75,7 +78,7 @@ pub struct NodeSettings {
     pub logins_per_second: u32,
     pub max_pooled: usize,
     pub workers: usize,
-    pub client_tls: Option<Arc<ClientTls>>,
+    pub door: DoorRules,
     pub throttle: ThrottleConfig,
     /// For `/healthz`.
     pub condition: tokio::sync::watch::Sender<Condition>,
@@ -92,8 +95,10 @@ pub struct App {
 pub struct Unserved {
     plan: NodeSettings,
     postgres: Arc<Postgres>,
-    user: OsUser,
+    users: TenantUsers,
     facts: Facts,
+    /// This start may found a cluster.
+    is_new: bool,
     leases: Arc<LeaseBridge>,
     ring_events: tokio::sync::mpsc::Receiver<RingEvent>,
 }
@@ -106,14 +111,16 @@ pub async fn open(
 ) -> anyhow::Result<(App, Unserved)> {
     let node = plan.record.id;
     let postgres = Postgres::locate(plan.pg_bin.as_deref())?;
-    let user = OsUser::for_instances()?;
-    let facts = facts::collect(&plan, &postgres);
+    let users = TenantUsers::find()?;
+    let facts = facts::collect(config, &plan, &postgres);
+    secrets::close(config);
     let identity = Identity::load(node, &plan.tls_dir)?;
     let replicas = plan.data_dir.join("replicas");
     std::fs::create_dir_all(&replicas)?;
     std::fs::create_dir_all(&plan.run_dir)?;
-    user.check_reaches(&replicas)?;
-    user.check_reaches(&plan.run_dir)?;
+    users.shared.check_reaches(&replicas)?;
+    users.shared.check_reaches(&plan.run_dir)?;
+    let users = users.that_reach(&[&replicas, &plan.run_dir]);
 
     let streams = StreamRuntime::start(plan.workers)?;
     let peers = Peers::with_streams(identity.clone(), BTreeMap::new(), streams.handle());
@@ -137,6 +144,14 @@ pub async fn open(
     directory
         .restore(StoredMembers::load(&plan.data_dir).of(config.cluster_id().or(map.last_known().cluster)));
     directory.follow(map.last_known());
+    let is_new = may_found && map.last_known().nodes.is_empty();
+    let (known, stored) = (map.watch(), map.last_known());
+    peers.admit_only(move |node| {
+        let has =
+            |map: &PartitionMap| map.nodes.contains_key(&node) || map.roster.joining.contains_key(&node);
+        // A node without a map learns from whoever has a certificate.
+        has(&stored) || has(&known.borrow()) || stored.nodes.is_empty() && known.borrow().nodes.is_empty()
+    });
 
     let leases = Arc::new(LeaseBridge::default());
     let ring_config = RingConfig {
@@ -154,7 +169,8 @@ pub async fn open(
     directory.attach(ring.clone());
 
     let link = EnrolmentLink { identity, directory };
-    let operator = Arc::new(AdminService { node, map, ring, peers, link, serving: OnceLock::new() });
+    let (own, serving) = (Arc::new(config.clone()), OnceLock::new());
+    let operator = Arc::new(AdminService { node, config: own, map, ring, peers, link, serving });
     let AdminService { map, ring, peers, link, .. } = operator.as_ref();
     peers.register_enrolment(EnrolmentService::new(
         config.clone(),
@@ -165,24 +181,26 @@ pub async fn open(
     ));
     Ok((
         App { operator, transport_stop, _streams: streams },
-        Unserved { plan, postgres, user, facts, leases, ring_events },
+        Unserved { plan, postgres, users, facts, is_new, leases, ring_events },
     ))
 }
 
 impl App {
     /// Waits for a majority, then starts the replicas and opens the client port. Cancelled by `stop`.
     pub async fn serve(&self, unserved: Unserved, stop: CancellationToken) -> anyhow::Result<Proxy> {
-        let Unserved { plan, postgres, user, facts, leases, ring_events } = unserved;
+        let Unserved { plan, postgres, mut users, mut facts, is_new, leases, ring_events } = unserved;
         let AdminService { node, map, ring, peers, serving, .. } = self.operator.as_ref();
         let node = *node;
         let gates = Gates::new();
+        control::wait_for_map(map, &stop).await?;
+        facts::settle_users(&map.last_known(), node, &mut users, &mut facts);
         let host_config = HostConfig {
-            replicas_dir: plan.data_dir.join("replicas"),
+            replicas_dir: no_links::resolved(plan.data_dir.join("replicas")),
             run_dir: plan.run_dir,
-            postgres,
-            user,
+            postgres: postgres.clone(),
+            users,
             limits: plan.limits.clone(),
-            disks: plan.disks,
+            disks: plan.disks.clone(),
             map: map.watch(),
         };
         let platform = Platform {
@@ -211,7 +229,10 @@ impl App {
             condition: plan.condition,
         };
         governor::start(governed, &stop);
-        facts::register(map, node, facts, &stop).await;
+        if is_new {
+            facts::require_tls_of_new_cluster(map, &stop).await;
+        }
+        facts::register(map, node, facts, postgres, &stop).await;
         tokio::spawn(stop.clone().run_until_cancelled_owned(majors::record(
             map.clone(),
             node,
@@ -224,7 +245,7 @@ impl App {
         let admission = SessionLimiter::new(plan.max_sessions_node, plan.max_sessions_server);
         let proxy = Proxy::start(
             ProxyConfig {
-                tls: plan.client_tls.clone(),
+                door: plan.door,
                 workers: plan.workers,
                 hold: plan.hold,
                 logins_per_second: plan.logins_per_second,
@@ -235,12 +256,19 @@ impl App {
             },
             map.watch(),
             peers.clone(),
-            gates,
+            gates.clone(),
             admission,
-            stop,
+            stop.clone(),
         )?;
+        tenancy::start(&self.operator, gates.clone(), proxy.session_control(), plan.disks, &stop);
         let (pools, reconnect) = (Box::new(proxy.pools_reporter()), Box::new(proxy.reconnecter()));
-        serving.get_or_init(|| ServingParts { agent, pools, reconnect });
+        serving.get_or_init(|| ServingParts {
+            agent,
+            gates,
+            pools,
+            reconnect,
+            sessions: proxy.session_control(),
+        });
         Ok(proxy)
     }
 

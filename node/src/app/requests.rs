@@ -1,5 +1,6 @@
-//! `Service::Admin`: what nodes ask each other about stopping and restarting.
+//! `Service::Admin`: what nodes ask each other about stopping and restarting, and for their operators.
 
+use crate::inspection::{Inspectable, Inspected, Inspection};
 use crate::restart::Restarter;
 use crate::restart::order::{ProgramStatus, RestartOrder};
 use bytes::Bytes;
@@ -19,11 +20,14 @@ enum NodeRequest {
     IsStopping,
     /// Since 0.6.
     Restart(RestartOrder),
+    /// Since 0.7.
+    Inspect(Inspection),
 }
 
 struct NodeService {
     stopping: CancellationToken,
     restarter: Arc<Restarter>,
+    inspector: Box<dyn Inspectable>,
 }
 
 #[async_trait::async_trait]
@@ -32,12 +36,18 @@ impl Handler for NodeService {
         Ok(match decode(&body)? {
             NodeRequest::IsStopping => encode(&self.stopping.is_cancelled()),
             NodeRequest::Restart(order) => encode(&self.restarter.obey(order).await),
+            NodeRequest::Inspect(inspection) => encode(&self.inspector.answer(inspection).await),
         })
     }
 }
 
-pub fn serve(peers: &Peers, stopping: CancellationToken, restarter: Arc<Restarter>) {
-    peers.register(Service::Admin, Arc::new(NodeService { stopping, restarter }));
+pub fn serve(
+    peers: &Peers,
+    stopping: CancellationToken,
+    restarter: Arc<Restarter>,
+    inspector: Box<dyn Inspectable>,
+) {
+    peers.register(Service::Admin, Arc::new(NodeService { stopping, restarter, inspector }));
 }
 
 pub async fn is_stopping(peers: &Peers, node: NodeId, deadline: Duration) -> bool {
@@ -54,4 +64,9 @@ pub async fn order_restart(
     Ok(decode(
         &peers.call(node, Service::Admin, encode(&NodeRequest::Restart(order)), ORDER_DEADLINE).await?,
     )?)
+}
+
+pub async fn inspect(peers: &Peers, node: NodeId, inspection: Inspection) -> Option<Inspected> {
+    let request = encode(&NodeRequest::Inspect(inspection));
+    decode(&peers.call(node, Service::Admin, request, inspection.deadline()).await.ok()?).ok()
 }

@@ -1,5 +1,6 @@
 //! `quorate node`: opens the ports, starts the node, and stops it on a signal.
 
+use super::inspector::Inspector;
 use super::{AdminService, App, FirstDatabase, NodeSettings, Unserved, disks, handover, open, requests};
 use crate::address::{self, DEFAULT_PEER_PORT, HostPort};
 use crate::admin::{AdminLogin, AdminServer, socket};
@@ -9,13 +10,14 @@ use crate::enrolment::greeter::Greeter;
 use crate::governor::Condition;
 use crate::health::{self, Readiness};
 use crate::http::{self, HealthPage};
+use crate::metrics::{DatabaseMetrics, MetricsPage};
 use crate::restart::Restarter;
 use crate::{service_manager, telemetry};
 use anyhow::Context;
 use quorate_clock::unix_ms;
-use quorate_model::Capacity;
+use quorate_model::{Capacity, TlsRule};
 use quorate_partition_map::StartError;
-use quorate_proxy::{ClientTls, Proxy, scram};
+use quorate_proxy::{ClientTls, DoorRules, Proxy, scram};
 use quorate_reconfig_agent::agent::DiskMonitor;
 use quorate_reconfig_agent::coordinator::failpoint;
 use quorate_reconfig_agent::decide::Timers;
@@ -44,7 +46,9 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     let leave = stop.child_token();
     let has_signal = CancellationToken::new();
     tokio::spawn(cancel_on_signals([has_signal.clone(), leave.clone()], stop.clone())?);
-    let metrics = telemetry::init_metrics()?;
+    let started = tokio::time::Instant::now();
+    let metrics =
+        Arc::new(MetricsPage { recorded: telemetry::init_metrics()?, databases: Default::default() });
     let readiness = watch::Sender::new(Readiness::Starting(None));
     let (warning, certificate_warning) = watch::channel(None);
     std::fs::create_dir_all(&config.data_dir)?;
@@ -58,7 +62,7 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
         readiness: readiness.subscribe(),
         disks: disks.clone(),
         certificate_warning,
-        metrics,
+        metrics: metrics.clone(),
     };
     tokio::spawn(http::serve(bind(config.listen.http, "http").await?, health, stop.clone()));
     tokio::spawn(crate::metrics::follow_disks(disks.clone(), stop.clone()));
@@ -75,15 +79,16 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     {
         tracing::warn!(%error, "the pid file could not be written");
     }
-    let plan = plan(&config, disks, condition)?;
-    let tls = plan.client_tls.clone();
+    let plan = plan(&config, disks.clone(), condition)?;
+    let door = plan.door.clone();
+    let tls = door.tls.clone();
     let (app, unserved) =
         open(&config, plan, stop.clone()).await.map_err(|error| match error.downcast_ref() {
             Some(StartError::OtherCluster { .. }) => Unstartable(error.to_string()).into(),
             _ => error,
         })?;
     let operator = app.operator.clone();
-    let server = AdminServer::new(operator.clone(), login, tls.clone());
+    let server = AdminServer::new(operator.clone(), login, door);
     tokio::spawn(serve_admin(
         server,
         admin,
@@ -98,7 +103,10 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
         warning,
     )));
     let restarter = Restarter::new(config.pg_bin.clone(), &unserved.postgres, leave.clone());
-    requests::serve(&operator.peers, leave.clone(), restarter.clone());
+    let postgres = restarter.postgres.clone();
+    let inspector =
+        Inspector { operator: operator.clone(), disks, metrics: metrics.clone(), started, postgres };
+    requests::serve(&operator.peers, leave.clone(), restarter.clone(), Box::new(inspector));
     tokio::spawn(service_manager::follow(readiness.subscribe(), restarter.clone()));
     let removed = operator.link.directory.removed.clone();
     let (on_removal, stop_all) = (removed.clone().cancelled_owned(), stop.clone());
@@ -111,6 +119,12 @@ pub async fn run(config: Config, first_database: Option<FirstDatabase>) -> anyho
     if matches!(proxy, Ok(Some(_))) {
         tracing::info!(node = config.name, client = %config.listen.client, admin = %config.listen.admin, "serving");
         tokio::spawn(crate::metrics::follow(operator.clone(), stop.clone()));
+        if let Some(parts) = operator.serving.get() {
+            let (agent, gates, sessions) = (parts.agent.clone(), parts.gates.clone(), parts.sessions.clone());
+            let databases = DatabaseMetrics::new(operator.clone(), agent, gates, sessions);
+            tokio::spawn(stop.clone().run_until_cancelled_owned(databases.clone().follow()));
+            metrics.databases.get_or_init(|| databases);
+        }
         if let Some(first) = first_database {
             tokio::spawn(leave.clone().run_until_cancelled_owned(first.create(operator.clone())));
         }
@@ -217,6 +231,7 @@ async fn keep_membership(
         lifetime_s,
         host,
         client_tls,
+        needs_client_pair: config.tls.certificate.is_none(),
         warning,
     };
     tokio::join!(greeter.run(), keeper.run());
@@ -296,7 +311,12 @@ fn plan(
             0 => quorate_proxy::default_workers(),
             workers => workers,
         },
-        client_tls: Some(client_tls(config)?),
+        door: DoorRules {
+            tls: Some(client_tls(config)?),
+            tls_rule: config.tls.rule.as_deref().and_then(TlsRule::named),
+            balancers: config.listen.balancers().ok().flatten(),
+            login_limit: Duration::from_secs(timings.login_s),
+        },
         throttle: config.throttle.clone(),
         condition,
     })

@@ -28,8 +28,10 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// A sample is taken this often, and after each change of the map.
-const SAMPLE: Duration = Duration::from_millis(25);
+/// A sample is taken after each change of the map, and otherwise after this time for each replica here, within limits.
+const SAMPLE_PER_REPLICA: Duration = Duration::from_millis(5);
+const SHORTEST_SAMPLE: Duration = Duration::from_millis(25);
+const LONGEST_SAMPLE: Duration = Duration::from_millis(100);
 const LEAST_PAUSE: Duration = Duration::from_millis(5);
 /// A daemon that took no sample for this long was suspended, and its gates with it.
 const SUSPENDED_MS: u64 = 2_000;
@@ -101,7 +103,8 @@ impl Measurement {
                 sight::of(self.node, database, &evidence)
             });
             drop(known);
-            match timeout(SAMPLE, changes.changed()).await {
+            let pause = (SAMPLE_PER_REPLICA * pulses.len() as u32).clamp(SHORTEST_SAMPLE, LONGEST_SAMPLE);
+            match timeout(pause, changes.changed()).await {
                 Ok(Ok(())) => sleep(LEAST_PAUSE).await,
                 Ok(Err(_)) => return,
                 Err(_) => {}

@@ -89,16 +89,26 @@ pub async fn admin(AdminArgs { statements, wait, client }: AdminArgs) -> anyhow:
         if !wait || table.columns != ["operation"] {
             return print(&client, &table);
         }
-        operations.extend(table.rows.concat().iter().filter_map(|id| id.as_str().map(quote::text)));
+        operations.extend(table.rows.concat().iter().filter_map(|id| id.as_str().map(str::to_owned)));
         Ok(())
     };
     connection.run(&statements.join(" "), print_or_note).await?;
     for operation in operations {
-        let statement = format!("WAIT OPERATION {operation}");
-        let hint = format!("{statement} follows it, and CANCEL OPERATION {operation} takes it back");
-        interruptible(connection.run(&statement, |table| print(&client, &table)), &hint).await?;
+        follow(&connection, &client, &operation).await?;
     }
     Ok(())
+}
+
+/// Waits for an operation's end, and prints it.
+pub async fn follow(
+    connection: &AdminConnection,
+    client: &ClientArgs,
+    operation: &str,
+) -> anyhow::Result<()> {
+    let statement = format!("WAIT OPERATION {}", quote::text(operation));
+    let hint =
+        format!("\"quorate wait {operation}\" follows it, and \"quorate cancel {operation}\" takes it back");
+    interruptible(connection.run(&statement, |table| print(client, &table)), &hint).await
 }
 
 pub fn print(args: &ClientArgs, table: &OutputTable) -> anyhow::Result<()> {

@@ -1,8 +1,8 @@
 //! The command line's connection to an admin port.
 
 use super::output::{OutputTable, say};
-use super::trust::tls_config;
-use super::{CommonArgs, exit};
+use super::trust::{BoundChannel, tls_config};
+use super::{CommonArgs, exit, progress};
 use crate::admin::result::ColumnType;
 use crate::admin::{STALE_MAP, parser, socket};
 use crate::config::{Config, DEFAULT_RUN_DIR};
@@ -19,8 +19,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 use tokio_postgres::error::SqlState;
+use tokio_postgres::tls::TlsConnect;
 use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 use tokio_rustls::TlsConnector;
 
@@ -38,7 +39,7 @@ pub struct ClientArgs {
     #[arg(long, env = "QUORATE_URL", hide_env_values = true)]
     url: Option<String>,
     /// Verify the certificate and host name of --url against the authorities in this file. Without it, the
-    /// connection is encrypted but the server is not verified.
+    /// connection is encrypted, but the server is not verified, unless --url ends in ?channel_binding=require.
     #[arg(long, env = "QUORATE_CA_FILE", value_name = "FILE")]
     ca_file: Option<PathBuf>,
     #[command(flatten)]
@@ -49,6 +50,8 @@ pub struct AdminConnection {
     client: Client,
     /// A result came from a node without a majority.
     is_stale: Arc<AtomicBool>,
+    /// Notices are not printed.
+    is_quiet: Arc<AtomicBool>,
 }
 
 impl AdminConnection {
@@ -75,8 +78,8 @@ impl AdminConnection {
             }
         })?;
         let mut login = tokio_postgres::Config::new();
-        login.user("local");
-        let opened = timeout(LOGIN_LIMIT, AdminConnection::log_in(login, stream)).await;
+        login.user("local").ssl_mode(SslMode::Disable);
+        let opened = timeout(LOGIN_LIMIT, AdminConnection::log_in(login, stream, NoTls)).await;
         opened.map_err(|error| unreached(&error, "look at the daemon's log"))?.map_err(explain)
     }
 
@@ -92,7 +95,7 @@ impl AdminConnection {
             login.password(password);
         }
         if login.get_password().is_none() {
-            let hint = "set PGPASSWORD; it is in /etc/quorate/admin.password on the nodes";
+            let hint = "set PGPASSWORD; that of admin is in /etc/quorate/admin.password on the nodes";
             return Err(exit::with(
                 exit::USAGE,
                 format!("--url needs the admin port's password; hint: {hint}"),
@@ -111,7 +114,9 @@ impl AdminConnection {
                 tcp.write_all(&TLS_REQUEST).await?;
                 anyhow::ensure!(tcp.read_u8().await? == b'S', "it is no admin port: it offers no TLS");
                 let stream = tls.connect(ServerName::try_from(host.clone())?, tcp).await?;
-                Ok(AdminConnection::log_in(login.clone(), stream).await)
+                let mut login = login.clone();
+                login.ssl_mode(SslMode::Require).ssl_negotiation(SslNegotiation::Direct);
+                Ok(AdminConnection::log_in(login, stream, BoundChannel).await)
             };
             match timeout(LOGIN_LIMIT, attempt).await.unwrap_or_else(|_| Err(anyhow!("no answer"))) {
                 Ok(Ok(connection)) => return Ok(connection),
@@ -119,7 +124,7 @@ impl AdminConnection {
                     "{host}:{port}: it is the port for applications; the admin port is usually {DEFAULT_ADMIN_PORT}"
                 )),
                 // A refused login would be refused by every node.
-                Ok(Err(error)) if error.code().is_some_and(|code| code.code() != "53300") => {
+                Ok(Err(error)) if error.code().is_some_and(|code| !code.code().starts_with("53")) => {
                     return Err(explain(error));
                 }
                 Ok(Err(error)) => errors.push(format!("{host}:{port}: {}", explain(error))),
@@ -129,28 +134,58 @@ impl AdminConnection {
         Err(exit::with(exit::UNREACHED, format!("no node was reached: {}", errors.join("; "))))
     }
 
-    async fn log_in(
+    async fn log_in<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         mut login: tokio_postgres::Config,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        stream: S,
+        tls: impl TlsConnect<S, Stream: Send + 'static>,
     ) -> Result<AdminConnection, tokio_postgres::Error> {
-        let (client, mut connection) =
-            login.dbname("quorate").ssl_mode(SslMode::Disable).connect_raw(stream, NoTls).await?;
-        let is_stale = Arc::new(AtomicBool::new(false));
-        let stale = is_stale.clone();
+        let (client, mut connection) = login.dbname("quorate").connect_raw(stream, tls).await?;
+        let [is_stale, is_quiet] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+        let (stale, quiet) = (is_stale.clone(), is_quiet.clone());
         tokio::spawn(async move {
             let mut messages = futures::stream::poll_fn(|context| connection.poll_message(context));
             while let Some(Ok(AsyncMessage::Notice(notice))) = messages.next().await {
                 stale.fetch_or(notice.message().starts_with(STALE_MAP), Ordering::Relaxed);
+                if quiet.load(Ordering::Relaxed)
+                    || notice.severity() == "NOTICE" && progress::show(notice.message())
+                {
+                    continue;
+                }
                 let prefix = if notice.severity() == "WARNING" { "warning: " } else { "" };
                 say(&format!("{prefix}{}", notice.message()));
                 notice.hint().inspect(|hint| say(&format!("hint: {hint}")));
             }
         });
-        Ok(AdminConnection { client, is_stale })
+        Ok(AdminConnection { client, is_stale, is_quiet })
+    }
+
+    pub fn quiet(self) -> AdminConnection {
+        self.is_quiet.store(true, Ordering::Relaxed);
+        self
+    }
+
+    /// The results of so many statements, also if no majority has confirmed them.
+    pub async fn tables<const N: usize>(&self, statements: [&str; N]) -> anyhow::Result<[OutputTable; N]> {
+        let mut tables = Vec::new();
+        self.receive(&statements.join("; "), |table| {
+            tables.push(table);
+            Ok(())
+        })
+        .await?;
+        tables.try_into().map_err(|_| anyhow!("a result is missing"))
     }
 
     /// Passes on each statement's result as it arrives. One without rows has no columns.
     pub async fn run(
+        &self,
+        query: &str,
+        each: impl FnMut(OutputTable) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.receive(query, each).await?;
+        if self.is_stale.load(Ordering::Relaxed) { Err(exit::with(exit::NO_MAJORITY, "")) } else { Ok(()) }
+    }
+
+    async fn receive(
         &self,
         query: &str,
         mut each: impl FnMut(OutputTable) -> anyhow::Result<()>,
@@ -179,7 +214,7 @@ impl AdminConnection {
                 }
             }
         }
-        if self.is_stale.load(Ordering::Relaxed) { Err(exit::with(exit::NO_MAJORITY, "")) } else { Ok(()) }
+        Ok(())
     }
 }
 

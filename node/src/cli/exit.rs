@@ -11,9 +11,13 @@ pub const BAD_CONFIG: u8 = 78;
 /// For the reference and the man page.
 pub const EXIT_CODES: [(u8, &str); 7] = [
     (0, "Done, healthy, or stopped cleanly."),
-    (FAILED, "Refused or failed."),
+    (FAILED, "Refused or failed. Of `status`: degraded. Of `doctor`: a check has failed."),
     (USAGE, "Wrong arguments."),
-    (NO_MAJORITY, "The cluster has no majority, or the node does not serve. What was printed may be stale."),
+    (
+        NO_MAJORITY,
+        "The cluster has no majority, the node does not serve, or `status` has found a database that cannot be written. What was \
+         printed may be stale.",
+    ),
     (UNREACHED, "No node was reached."),
     (UNKNOWN_OUTCOME, "The outcome is unknown; what was begun goes on."),
     (

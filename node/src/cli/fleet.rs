@@ -26,6 +26,9 @@ pub struct DrainArgs {
     /// When the drain lapses, as in 20m or 2h. Default: 1h for a restart, 24h to empty.
     #[arg(long, value_name = "TIME")]
     deadline: Option<String>,
+    /// Why. It is recorded with the order, in SHOW EVENTS.
+    #[arg(short, long, value_name = "WHY")]
+    message: Option<String>,
     /// Return once the drain has begun.
     #[arg(long)]
     detach: bool,
@@ -71,11 +74,17 @@ impl NodeName {
     }
 }
 
-pub async fn drain(DrainArgs { empty, deadline, detach, target, .. }: DrainArgs) -> anyhow::Result<()> {
+pub async fn drain(
+    DrainArgs { empty, deadline, message, detach, target, .. }: DrainArgs,
+) -> anyhow::Result<()> {
     let goal = if empty { "EMPTY" } else { "FOR RESTART" };
     let deadline = deadline.map(|time| format!(" DEADLINE {}", quote::text(&time))).unwrap_or_default();
-    let statement =
-        format!("DRAIN NODE {} {goal}{deadline}{}", target.quoted(), if detach { " NOWAIT" } else { "" });
+    let reason = message.map(|why| format!(" REASON {}", quote::text(&why))).unwrap_or_default();
+    let statement = format!(
+        "DRAIN NODE {} {goal}{deadline}{reason}{}",
+        target.quoted(),
+        if detach { " NOWAIT" } else { "" }
+    );
     let hint =
         format!("repeat the command to follow it, or end it with \"quorate undrain {}\"", target.node.trim());
     interruptible(target.tell(&statement), &hint).await
@@ -107,5 +116,7 @@ pub async fn rebalance(args: RebalanceArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     let hint = "SHOW PLAN lists what is left, and --cancel drops it";
-    interruptible(connection.run("WAIT REBALANCE", |_| Ok(())), hint).await
+    interruptible(connection.run("WAIT REBALANCE", |_| Ok(())), hint).await?;
+    super::output::say("the plan is carried out");
+    Ok(())
 }

@@ -69,6 +69,7 @@ pub async fn run(args: InitArgs) -> anyhow::Result<()> {
         Command::NameCluster(cluster),
         Command::RegisterNode(config.record()),
         token.record(valid, None, "init", unix_ms()),
+        crate::walls::new_cluster_tls(),
     ];
     make_map(config, identity, first).await?;
     StoredMembers { cluster_name: Some(name.clone()), ..StoredMembers::default() }.store(&config.data_dir)?;
@@ -132,7 +133,7 @@ fn make_keys(config: &Config) -> anyhow::Result<Arc<Identity>> {
     Ok(Identity::load(node, directory)?)
 }
 
-async fn make_map(config: &Config, identity: Arc<Identity>, commands: [Command; 3]) -> anyhow::Result<()> {
+async fn make_map(config: &Config, identity: Arc<Identity>, commands: [Command; 4]) -> anyhow::Result<()> {
     let (node, directory) = (NodeId(config.id), config.data_dir.join("map"));
     // Of an unfinished attempt. The directory itself may be a mount point.
     for entry in std::fs::read_dir(&directory).into_iter().flatten() {

@@ -2,7 +2,9 @@
 
 mod admin;
 mod applicant;
+mod certificate;
 mod client;
+mod diagnosis;
 mod exit;
 mod fleet;
 mod health;
@@ -11,9 +13,14 @@ mod join;
 mod machine;
 mod manual;
 mod node;
+mod orders;
 mod output;
 mod port_checks;
+mod progress;
 mod remains;
+mod statements;
+mod status;
+mod top;
 mod trust;
 mod upgrade;
 
@@ -21,6 +28,7 @@ use crate::{demo, telemetry};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use exit::ExitError;
 use output::{OutputArgs, say};
+use statements::about;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -36,6 +44,32 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum CliCommand {
+    /// Sum the cluster up, and list what is unwell and what it waits for. The exit status tells how bad it is.
+    Status(status::StatusArgs),
+    /// Watch databases, nodes, tenants and operations, every second.
+    Top(top::TopArgs),
+    #[command(about = about("CHECK CLUSTER"))]
+    Doctor(client::ClientArgs),
+    #[command(about = about("SHOW LOG"))]
+    Logs(diagnosis::LogsArgs),
+    /// Write a zip file with the cluster's state, and the configuration, metrics and logs of every node that answers.
+    Report(diagnosis::ReportArgs),
+    #[command(about = about("EXPLAIN FAILOVER"))]
+    Explain(orders::ExplainArgs),
+    #[command(flatten)]
+    Show(statements::ShowCommand),
+    #[command(about = about("SWITCHOVER DATABASE"))]
+    Switchover(orders::SwitchoverArgs),
+    #[command(about = about("MOVE REPLICA"))]
+    Move(orders::MoveArgs),
+    #[command(about = about("WAIT OPERATION"))]
+    Wait(orders::OperationArgs),
+    #[command(about = about("CANCEL OPERATION"))]
+    Cancel(orders::OperationArgs),
+    #[command(about = about("DROP DATABASE"))]
+    Drop(orders::LossArgs),
+    #[command(about = about("FORCE RECOVER DATABASE"))]
+    ForceRecover(orders::RecoverArgs),
     /// Make this machine the first node of a new cluster.
     Init(init::InitArgs),
     /// Add this machine to a cluster, or let it replace a lost one.
@@ -45,6 +79,9 @@ pub enum CliCommand {
     /// Create, list and revoke the tokens with which machines join.
     #[command(subcommand)]
     Token(admin::TokenCommand),
+    /// Make an authority and nodes' certificates by hand.
+    #[command(subcommand)]
+    Certificate(certificate::CertificateCommand),
     /// Take a node out of the cluster for good, with its replicas moved or rebuilt elsewhere.
     Remove(admin::RemoveArgs),
     /// Take the primaries or all replicas off a node.
@@ -53,16 +90,10 @@ pub enum CliCommand {
     Undrain(fleet::NodeName),
     /// Tell by the exit status whether every database stays writable without a node.
     CanStop(fleet::NodeName),
-    /// List each node's load beside its even share, as SHOW BALANCE does.
-    Balance(client::ClientArgs),
     /// Print a plan that evens the nodes out, and follow it to its end.
     Rebalance(fleet::RebalanceArgs),
     /// Restart the nodes with the installed version, by update domain; a domain that does not become healthy goes back.
     Upgrade(upgrade::UpgradeArgs),
-    /// List the nodes, as SHOW NODES does.
-    Nodes(client::ClientArgs),
-    /// List what databases use of their limits and who is throttled, as SHOW THROTTLE does.
-    Throttle(client::ClientArgs),
     /// Show how available databases and servers were, as SHOW AVAILABILITY does.
     Availability(admin::AvailabilityArgs),
     /// Run statements of the admin port; "SHOW HELP" lists them.
@@ -95,7 +126,9 @@ pub struct CommonArgs {
 }
 
 pub fn main() -> ExitCode {
-    let Err(error) = run(Cli::parse().command) else { return ExitCode::SUCCESS };
+    let outcome = run(Cli::parse().command);
+    progress::clear();
+    let Err(error) = outcome else { return ExitCode::SUCCESS };
     let text = format!("{error:#}");
     match text.split_once("; hint: ") {
         Some((message, hint)) => say(&format!("error: {message}\nhint: {hint}")),
@@ -116,15 +149,26 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Init(args) => block_on(init::run(args)),
         CliCommand::Join(args) => block_on(join::run(args)),
         CliCommand::Token(command) => block_on(admin::token(command)),
+        CliCommand::Certificate(command) => certificate::run(command),
         CliCommand::Remove(args) => block_on(admin::remove(args)),
         CliCommand::Drain(args) => block_on(fleet::drain(args)),
         CliCommand::Undrain(args) => block_on(fleet::undrain(args)),
         CliCommand::CanStop(args) => block_on(fleet::can_stop(args)),
-        CliCommand::Balance(args) => block_on(admin::run(&args, "SHOW BALANCE")),
         CliCommand::Rebalance(args) => block_on(fleet::rebalance(args)),
         CliCommand::Upgrade(args) => block_on(upgrade::run(args)),
-        CliCommand::Nodes(args) => block_on(admin::run(&args, "SHOW NODES")),
-        CliCommand::Throttle(args) => block_on(admin::run(&args, "SHOW THROTTLE")),
+        CliCommand::Show(show) => block_on(admin::run(&show.client, &show.statement)),
+        CliCommand::Status(args) => block_on(status::run(args)),
+        CliCommand::Top(args) => block_on(top::run(args)),
+        CliCommand::Doctor(args) => block_on(diagnosis::doctor(args)),
+        CliCommand::Logs(args) => block_on(diagnosis::logs(args)),
+        CliCommand::Report(args) => block_on(diagnosis::report(args)),
+        CliCommand::Explain(args) => block_on(orders::explain(args)),
+        CliCommand::Switchover(args) => block_on(orders::switchover(args)),
+        CliCommand::Move(args) => block_on(orders::move_replica(args)),
+        CliCommand::Wait(args) => block_on(orders::wait(args)),
+        CliCommand::Cancel(args) => block_on(orders::cancel(args)),
+        CliCommand::Drop(args) => block_on(orders::drop_database(args)),
+        CliCommand::ForceRecover(args) => block_on(orders::force_recover(args)),
         CliCommand::Availability(args) => block_on(admin::availability(args)),
         CliCommand::Admin(args) => block_on(admin::admin(args)),
         CliCommand::Health(args) => block_on(health::run(args)),

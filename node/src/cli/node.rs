@@ -39,9 +39,18 @@ pub fn run(args: NodeArgs) -> anyhow::Result<()> {
         .map(|name| FirstDatabase::new(&name, args.create_user.as_deref(), password.as_deref()));
     let first = first.transpose().map_err(|error| exit::with(BAD_CONFIG, error))?;
     let _held = ExclusiveUse::acquire(&config)?;
-    let outcome =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(app::run(config, first));
+    let outcome = control_runtime()?.block_on(app::run(config, first));
     outcome.map_err(|error| if error.is::<Unstartable>() { exit::with(BAD_CONFIG, error) } else { error })
+}
+
+/// Its threads go before the instances, if permitted. They run Raft and answer for the node: were they to wait behind
+/// hundreds of backends, a busy node would count as lost, and its failovers would make others busier.
+fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    /// As far as the unit file's `LimitNICE` allows.
+    const AHEAD: i32 = 5;
+    let nice = rustix::process::getpriority_process(None).unwrap_or_default() - AHEAD;
+    let go_ahead = move || _ = rustix::process::setpriority_process(None, nice);
+    tokio::runtime::Builder::new_multi_thread().on_thread_start(go_ahead).enable_all().build()
 }
 
 /// Ends as the last daemon has, so that the service manager does what it would have done for that one.

@@ -30,7 +30,56 @@ pub struct OutputTable {
     pub rows: Vec<Vec<Value>>,
 }
 
+/// A row by the names of its columns.
+#[derive(Clone, Debug, Default)]
+pub struct OutputRecord(pub Vec<(String, Value)>);
+
+impl OutputTable {
+    pub fn records(&self) -> Vec<OutputRecord> {
+        let record =
+            |row: &Vec<Value>| OutputRecord(self.columns.iter().cloned().zip(row.iter().cloned()).collect());
+        self.rows.iter().map(record).collect()
+    }
+
+    pub fn to_json(&self) -> String {
+        render(self, OutputFormat::Json)
+    }
+
+    pub fn to_text(&self) -> String {
+        render(self, OutputFormat::Table)
+    }
+}
+
+impl OutputRecord {
+    fn value(&self, column: &str) -> Option<&Value> {
+        self.0.iter().find(|(name, _)| name == column).map(|(_, value)| value)
+    }
+
+    /// `-` for NULL.
+    pub fn text(&self, column: &str) -> &str {
+        self.value(column).and_then(Value::as_str).unwrap_or("-")
+    }
+
+    pub fn number(&self, column: &str) -> Option<f64> {
+        self.value(column)?.as_f64()
+    }
+}
+
+/// `41 s`, `3 min`, `12 d`
+pub fn age(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} d", seconds / 86_400),
+    }
+}
+
 impl OutputArgs {
+    pub fn is_for_people(&self) -> bool {
+        self.format() == OutputFormat::Table
+    }
+
     fn format(&self) -> OutputFormat {
         if self.json { OutputFormat::Json } else { self.output }
     }
@@ -94,17 +143,19 @@ fn object(columns: &[String], row: &[Value]) -> String {
 }
 
 /// What others have written must not control the terminal.
-fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', " ")
 }
 
 /// A reader that has seen enough, such as `head`, is no error.
 pub fn print(text: &str) -> io::Result<()> {
+    super::progress::clear();
     writeln!(io::stdout(), "{text}")
         .or_else(|e| if e.kind() == ErrorKind::BrokenPipe { Ok(()) } else { Err(e) })
 }
 
 pub fn say(text: &str) {
+    super::progress::clear();
     crate::telemetry::print_line(&printable(text));
 }
 

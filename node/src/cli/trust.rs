@@ -8,8 +8,17 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use std::convert::Infallible;
+use std::future::{Ready, ready};
+use std::io;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{self, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_postgres::tls::{ChannelBinding, TlsConnect};
+use tokio_rustls::client::TlsStream;
 
 /// Without a file, any server is accepted.
 pub fn tls_config(ca_file: Option<&Path>) -> anyhow::Result<ClientConfig> {
@@ -81,5 +90,56 @@ impl ServerCertVerifier for ListedOrSigned {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.chains.supported_verify_schemes()
+    }
+}
+
+/// Hands the driver a connection that is encrypted already, so that it binds the password to the server's certificate.
+pub struct BoundChannel;
+
+pub struct BoundStream(TlsStream<TcpStream>);
+
+impl TlsConnect<TlsStream<TcpStream>> for BoundChannel {
+    type Stream = BoundStream;
+    type Error = Infallible;
+    type Future = Ready<Result<BoundStream, Infallible>>;
+
+    fn connect(self, stream: TlsStream<TcpStream>) -> Self::Future {
+        ready(Ok(BoundStream(stream)))
+    }
+}
+
+impl tokio_postgres::tls::TlsStream for BoundStream {
+    fn channel_binding(&self) -> ChannelBinding {
+        let end_point =
+            self.0.get_ref().1.peer_certificates().and_then(|chain| quorate_proxy::end_point(chain.first()?));
+        end_point.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
+    }
+}
+
+impl AsyncRead for BoundStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for BoundStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut task::Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

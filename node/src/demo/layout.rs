@@ -186,7 +186,13 @@ fn node(directory: &Path, i: u16, count: u16, base_port: u16) -> Config {
         tls_dir: home.join("tls"),
         cluster_key_file: directory.join("cluster.key"),
         pg_bin: std::env::var_os("QUORATE_PG_BIN").map(PathBuf::from),
-        listen: Listen { client: at(0, i), admin: at(100, i), peer: at(200, i), http: at(300, i) },
+        listen: Listen {
+            client: at(0, i),
+            admin: at(100, i),
+            peer: at(200, i),
+            http: at(300, i),
+            balancers: Vec::new(),
+        },
         admin: AdminConfig { user: "admin".to_owned(), password_file: directory.join("admin.password") },
         peers: (1..=count)
             .map(|n| Peer { id: u64::from(n), name: format!("n{n}"), peer: at(200, n).to_string() })

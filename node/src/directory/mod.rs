@@ -102,6 +102,10 @@ impl Directory {
         self.state.lock().stored.book.removed.contains(&node)
     }
 
+    pub fn knows(&self, node: NodeId) -> bool {
+        self.peers.knows(node)
+    }
+
     /// Every node, this one included.
     pub fn addresses(&self) -> BTreeMap<NodeId, NodeAddress> {
         let state = self.state.lock();

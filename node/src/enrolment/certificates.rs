@@ -37,6 +37,8 @@ pub struct CertificateKeeper {
     /// The host of `advertise`, by which clients verify this node.
     pub host: Option<String>,
     pub client_tls: Option<Arc<ClientTls>>,
+    /// The node's file names no certificate for clients.
+    pub needs_client_pair: bool,
     /// For `/healthz`.
     pub warning: watch::Sender<Option<String>>,
 }
@@ -69,7 +71,7 @@ fn usable_for(validity: Range<u64>, now: u64) -> u64 {
 impl CertificateKeeper {
     /// Runs until it is dropped.
     pub async fn run(self) {
-        tokio::join!(self.keep_certificate(), self.keep_authority_key());
+        tokio::join!(self.keep_certificate(), self.keep_authority_key(), self.keep_client_pair());
     }
 
     async fn keep_certificate(&self) {
@@ -144,6 +146,33 @@ impl CertificateKeeper {
              your own, replace node.pem in tls_dir",
         )?;
         self.write(CERTIFICATE_FILE, pem, Secrecy::Public).await
+    }
+
+    /// Strangers reach the ports of clients and operators, so those get a key that opens nothing between nodes. It lives in
+    /// memory, as long as the node's certificate. While nobody can sign it, the node's own pair serves.
+    async fn keep_client_pair(&self) {
+        let Some(tls) = self.client_tls.as_ref().filter(|_| self.needs_client_pair) else { return };
+        let (mut made_for, mut pause, mut next_attempt) = (None, TICK / 4, Instant::now());
+        loop {
+            let own = Some(self.link.identity.certificate());
+            if made_for != own && Instant::now() >= next_attempt {
+                let pair = self.client_pair().await;
+                made_for = own.filter(|_| pair.is_some());
+                if let Err(error) = tls.stand_in(pair.as_deref()) {
+                    tracing::warn!(%error, "clients are shown the node's own certificate");
+                }
+                pause = if pair.is_some() { TICK / 4 } else { (pause * 3 / 2).min(LONGEST_PAUSE) };
+                next_attempt = Instant::now() + pause;
+            }
+            sleep(TICK / 4).await;
+        }
+    }
+
+    /// A certificate and its key, as PEM.
+    async fn client_pair(&self) -> Option<String> {
+        let key = authority::NodeKey::generate().ok()?;
+        let request = EnrolmentRequest::SignForClients { public_key: key.public_key() };
+        Some(self.link.ask_for_pem(&key_holders(&self.link, &self.map), &request).await? + &key.pem())
     }
 
     async fn keep_authority_key(&self) {

@@ -26,6 +26,9 @@ const JOINS_AT_ONCE: usize = 64;
 /// Names in a certificate. A node that keeps changing its address loses the oldest.
 const MAX_HOSTS: usize = 100;
 
+/// A node that reaches no leader for this long cannot tell who is a member.
+const LEADER_PATIENCE: std::time::Duration = std::time::Duration::from_millis(500);
+
 pub struct EnrolmentService {
     admission: Admission,
     joins: Semaphore,
@@ -63,6 +66,10 @@ impl EnrolmentService {
         let Some((node, certificate)) = caller.and_then(|facts| Some((facts.node?, facts))) else {
             return Err(Refused("this needs the certificate of a node".to_owned()));
         };
+        // While this node was away, others may have joined that it needs for a majority. Only their greeting tells of them.
+        let is_known = link.directory.knows(node)
+            || matches!(request, EnrolmentRequest::Greet { .. })
+                && !matches!(tokio::time::timeout(LEADER_PATIENCE, map.read_barrier()).await, Ok(Ok(_)));
         match request {
             // Clusters that share an authority share ids too, so this comes before all that concerns an id.
             EnrolmentRequest::Greet { cluster: Some(theirs), .. }
@@ -75,6 +82,7 @@ impl EnrolmentService {
             _ if link.directory.is_removed(node) => {
                 Ok(EnrolmentResponse::Book(AddressBook { removed: [node].into(), ..AddressBook::default() }))
             }
+            _ if !is_known => Err(Refused(format!("{node} is not a node of this cluster"))),
             EnrolmentRequest::Greet { own, .. } => {
                 let address = own.address.clone();
                 link.directory.merge(AddressBook { nodes: [(node, own)].into(), ..AddressBook::default() });
@@ -93,6 +101,12 @@ impl EnrolmentService {
             }
             _ if certificate.not_after < unix_ms() / 1000 => {
                 Err(Refused("the certificate has expired".to_owned()))
+            }
+            EnrolmentRequest::SignForClients { public_key } => {
+                let lifetime_s = certificate.not_after.saturating_sub(unix_ms() / 1000);
+                let request = SigningRequest { node, public_key, hosts: certificate.hosts, lifetime_s };
+                let pem = self.authority().await?.0.sign_for_clients(&request, SystemTime::now());
+                pem.map(EnrolmentResponse::Pem).map_err(|error| Refused(error.to_string()))
             }
             EnrolmentRequest::AuthorityKey if key_holders(link, map).contains(&node) => {
                 Ok(EnrolmentResponse::Pem(self.authority().await?.1))

@@ -21,6 +21,8 @@ pub enum EnrolmentRequest {
     SignJoining(SigningRequest),
     /// From a machine with a token.
     Join { secret: TokenSecret, public_key: Vec<u8>, step: JoinStep },
+    /// From a node: a certificate for this other key, with the node's hosts, to show to clients. Since 0.7.
+    SignForClients { public_key: Vec<u8> },
 }
 
 #[derive(Serialize, Deserialize)]

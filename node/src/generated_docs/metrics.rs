@@ -34,6 +34,16 @@ fn page_is_current() {
         let labels = if labels.is_empty() { "none".to_owned() } else { Vec::from_iter(labels).join(", ") };
         page.row(name, &[kind, &labels, &doc]);
     }
+    page.heading("Of each database");
+    page.paragraph(
+        "The first eight come from the nodes that hold a copy. The others come from the nodes at which clients enter, for\n\
+         the 1,000 databases that were busiest there, chosen every hour; the rest is added up with `server` and `database`\n\
+         as `_other`. A database's series end with it.",
+    );
+    page.table(&["Metric", "Type", "Labels", "Meaning"]);
+    for series in crate::metrics::DATABASE_SERIES {
+        page.row(series.name, &[series.kind, &format!("`{}`", series.labels.join("`, `")), series.help]);
+    }
     page.check("metrics.md");
 }
 

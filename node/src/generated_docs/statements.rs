@@ -1,9 +1,9 @@
 //! Admin statements and their columns, from the statement table.
 
 use super::page::ReferencePage;
-use crate::admin::parser::parse;
+use crate::admin::parser::parse_in;
 use crate::admin::result::fields;
-use crate::admin::statements::{STATEMENTS, StatementSpec};
+use crate::admin::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec};
 use pgwire::api::portal::Format;
 use quorate_model::DatabaseOptions;
 use quorate_model::operation::MAX_KEY;
@@ -20,7 +20,7 @@ fn page_is_current() {
          `DISCARD` and transaction control: `ROLLBACK` undoes nothing. See also the [error codes](errors.md)."
     ));
     for spec in STATEMENTS.iter().filter(|spec| !spec.help.is_empty()) {
-        describe(&mut page, spec);
+        describe(&mut page, STATEMENTS, spec);
     }
     page.heading("Defaults of database options");
     let DatabaseOptions { reads, commits, outcomes, pool_mode, pool_size } = DatabaseOptions::default();
@@ -33,7 +33,20 @@ fn page_is_current() {
     page.check("statements.md");
 }
 
-fn describe(page: &mut ReferencePage, spec: &StatementSpec) {
+#[test]
+fn page_of_pgbouncer_is_current() {
+    let mut page = ReferencePage::new("The database pgbouncer", "node/src/admin/statements/pgbouncer");
+    page.paragraph(
+        "The admin port's second database speaks PgBouncer's words, for the clients of the node that is asked. See\n\
+         [Watch](../watch.md#pgbouncers-tools).",
+    );
+    for spec in PGBOUNCER_STATEMENTS.iter().filter(|spec| !spec.help.is_empty()) {
+        describe(&mut page, PGBOUNCER_STATEMENTS, spec);
+    }
+    page.check("pgbouncer.md");
+}
+
+fn describe(page: &mut ReferencePage, table: &[StatementSpec], spec: &StatementSpec) {
     let name = spec.words.join(" ");
     assert!(spec.example.starts_with(&name), "{name} needs an example");
     page.heading(&name);
@@ -48,7 +61,10 @@ fn describe(page: &mut ReferencePage, spec: &StatementSpec) {
         page.code("text", &spec.syntax.replace(", or ", "\n    or ").replace("; ", "\n"));
         page.paragraph(&format!("Example: `{}`", spec.example));
     }
-    let columns = parse(spec.example).expect(spec.example)[0].columns();
+    let parsed = parse_in(table, spec.example).expect(spec.example).remove(0);
+    let shortest = parse_in(table, &name).map_or(parsed.permission.role, |plain| plain[0].permission.role);
+    page.paragraph(&format!("Role: {}.", shortest.name()));
+    let columns = parsed.columns();
     if !columns.is_empty() {
         page.table(&["Column", "Type", "Meaning"]);
     }

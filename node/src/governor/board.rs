@@ -16,14 +16,21 @@ use tokio::time::Instant;
 /// Another node's verdict lapses unless it is repeated, so a lost node throttles nobody.
 const REMOTE_LIFETIME: Duration = Duration::from_secs(5);
 
+/// Tell a replica's watcher of a new limit or mode.
+#[derive(Default)]
+pub struct WatchSignals {
+    pub backends: Notify,
+    /// Only what is written after this watch has seen an objective is charged.
+    pub log: Notify,
+}
+
 struct Entry {
     tenant: Tenant,
     usage: Usage,
     gate: Arc<Gate>,
     of_cycles: Vec<Verdict>,
     of_quota: Option<Verdict>,
-    /// Wakes the watcher.
-    changed: Arc<Notify>,
+    changed: Arc<WatchSignals>,
     incidents: BTreeMap<Resource, u64>,
 }
 
@@ -53,8 +60,7 @@ pub struct WatchRound {
     /// This node's.
     pub verdicts: Vec<Verdict>,
     pub attention: Attention,
-    /// Tells of a new limit or mode.
-    pub changed: Arc<Notify>,
+    pub changed: Arc<WatchSignals>,
 }
 
 /// One database as operators see it.
@@ -96,7 +102,8 @@ impl Board {
             };
             if entry.gate.allowance.set(terms) {
                 entry.gate.wake_sessions();
-                entry.changed.notify_one();
+                entry.changed.backends.notify_one();
+                entry.changed.log.notify_one();
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Adds up the files of a data directory. It asks no backend, which would have to wait behind the tenant's own.
 
+use quorate_reconfig_agent::instance::no_links;
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,7 +34,10 @@ impl FileSizes {
             entry.file_name().to_str()?.strip_prefix(TEMP)?.split('.').next()?.parse().ok()
         };
         FileSizes {
-            database: entries(&base).filter(is_tenants).map(|entry| size(&entry.path(), 0)).sum(),
+            database: entries(&base)
+                .filter(is_tenants)
+                .map(|entry| size(&base.join(entry.file_name()), 0))
+                .sum(),
             temp: size(&base.join(TEMP), 1),
             log: size(&data.join("pg_wal"), 0),
             spilling: entries(&base.join(TEMP)).filter_map(owner).collect(),
@@ -42,13 +46,13 @@ impl FileSizes {
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
-    fs::read_dir(directory).into_iter().flatten().flatten()
+    no_links::read_dir(directory).into_iter().flatten().flatten()
 }
 
 fn size(directory: &Path, depth: u32) -> u64 {
     let of = |entry: fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_file() => found.len(),
-        Ok(found) if found.is_dir() && depth > 0 => size(&entry.path(), depth - 1),
+        Ok(found) if found.is_dir() && depth > 0 => size(&directory.join(entry.file_name()), depth - 1),
         _ => 0,
     };
     entries(directory).map(of).sum()

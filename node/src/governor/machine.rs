@@ -53,18 +53,35 @@ pub fn facts(config: &ThrottleConfig, replicas_dir: &Path) -> Facts {
     all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.to_string()))).collect()
 }
 
-fn memory() -> Option<(u64, u64)> {
+/// Available and total bytes.
+pub fn memory() -> Option<(u64, u64)> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     kilobytes(&text, "MemAvailable:").zip(kilobytes(&text, "MemTotal:"))
 }
 
+/// The share of the last ten seconds in which some process waited for `cpu`, `io` or `memory`.
+pub fn pressure_percent(resource: &str) -> Option<f64> {
+    let text = std::fs::read_to_string(format!("/proc/pressure/{resource}")).ok()?;
+    text.strip_prefix("some avg10=")?.split(' ').next()?.parse().ok()
+}
+
 fn io_percent() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/pressure/io").ok()?;
-    text.strip_prefix("some avg10=")?.split('.').next()?.parse().ok()
+    pressure_percent("io").map(|percent| percent as u64)
+}
+
+/// Free and total bytes of the file system that parallel queries use.
+pub fn shared_memory() -> Option<(u64, u64)> {
+    DiskSpace::of(Path::new("/dev/shm")).ok().map(|space| (space.free_bytes, space.total_bytes))
+}
+
+/// Between two readings of [`cpu_ticks`].
+pub fn cpu_percent(before: (u64, u64), now: (u64, u64)) -> Option<u64> {
+    let idle = (100 * now.0.saturating_sub(before.0)).checked_div(now.1.saturating_sub(before.1))?;
+    Some(100u64.saturating_sub(idle))
 }
 
 /// Idle and total ticks of all processors.
-fn cpu_ticks() -> Option<(u64, u64)> {
+pub fn cpu_ticks() -> Option<(u64, u64)> {
     let text = std::fs::read_to_string("/proc/stat").ok()?;
     let ticks: Vec<u64> =
         text.split_whitespace().skip(1).take(8).map_while(|field| field.parse().ok()).collect();
@@ -82,7 +99,7 @@ impl Sensors {
     pub fn new(replicas_dir: PathBuf, board: Arc<Board>) -> Sensors {
         let probed: Arc<Mutex<Readings>> = Arc::default();
         let probes = futures::future::join(
-            probe_flushes(replicas_dir.join(PROBE_FILE), Arc::clone(&board), Arc::clone(&probed)),
+            probe_flushes(replicas_dir.clone(), Arc::clone(&board), Arc::clone(&probed)),
             probe_timers(board, Arc::clone(&probed)),
         );
         Sensors {
@@ -100,14 +117,11 @@ impl Sensors {
         });
         let (space, memory, io_percent, ticks) = read.await.unwrap_or_default();
         let before = std::mem::replace(&mut *self.ticks.lock(), ticks);
-        let idle = ticks.zip(before).and_then(|(now, before)| {
-            (100 * now.0.saturating_sub(before.0)).checked_div(now.1.saturating_sub(before.1))
-        });
         Readings {
             disk: space.map(|space| (space.free_bytes, space.total_bytes)),
             memory,
             io_percent,
-            cpu_percent: idle.map(|idle| 100u64.saturating_sub(idle)),
+            cpu_percent: before.zip(ticks).and_then(|(before, now)| cpu_percent(before, now)),
             ..std::mem::take(&mut *self.probed.lock())
         }
     }
@@ -142,9 +156,9 @@ async fn probe_flushes(path: PathBuf, board: Arc<Board>, probed: Arc<Mutex<Readi
 }
 
 /// Does what a commit does, and returns the milliseconds, rounded up. The disk's monitor reports failures.
-fn flush(path: &Path) -> Option<u64> {
+pub fn flush(replicas_dir: &Path) -> Option<u64> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let file = rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR).ok()?;
+    let file = rustix::fs::open(replicas_dir.join(PROBE_FILE), flags, Mode::RUSR | Mode::WUSR).ok()?;
     let began = std::time::Instant::now();
     rustix::io::pwrite(&file, &[0; 8192], 0).ok()?;
     rustix::fs::fdatasync(&file).ok()?;

@@ -23,7 +23,7 @@ const INSPECTION_LIMIT: Duration = Duration::from_secs(5);
 pub struct Restarter {
     pg_bin: Option<PathBuf>,
     /// What the daemon found when it started. Every instance was started after that.
-    postgres: String,
+    pub postgres: String,
     supervisor: Option<SupervisorLink>,
     state: Mutex<TrialState>,
     /// Begins an orderly stop.

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -73,6 +74,8 @@ impl MapFile {
 
     fn at(path: &Path, node: NodeId) -> Result<MapFile, DiskError> {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+        // Its directory is closed too, in case this fails.
+        let _ = file.set_permissions(PermissionsExt::from_mode(0o600));
         let backend = FileBackend::new(file.try_clone()?);
         let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend)?;
         let disk = MapFile { database, reserve: Reserve::of(file) };

@@ -32,6 +32,7 @@ use disk::MapFile;
 use machine::{CurrentSnapshot, SnapshotStatus};
 use openraft::EntryPayload;
 use quorate_model::{NodeId, PartitionMap};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -67,6 +68,8 @@ impl Store {
                 let (disk, loaded) = blocking(move || {
                     if let Some(directory) = path.parent() {
                         std::fs::create_dir_all(directory)?;
+                        // The map holds every tenant's verifier. A read-only disk is reported by what follows.
+                        let _ = std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700));
                     }
                     MapFile::open(&path, node)
                 })

@@ -3,6 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use quorate_proxy_fuzz::codec::balancer;
 use quorate_proxy_fuzz::codec::startup::{
     MAX_STARTUP_BYTES, Packet, SECRET_BYTES, body_length, cancel_request, parse, startup_message,
 };
@@ -22,7 +23,17 @@ fn reference_parse(body: &[u8]) -> Vec<(String, String)> {
     pairs.map(|pair| (text(pair[0]), value(pair[0], pair[1]))).collect()
 }
 
+/// The input as what follows a balancer's signature.
+fn as_balancer_header(input: &[u8]) {
+    let header = [&balancer::SIGNATURE[..], input].concat();
+    let Some((head, rest)) = header.split_first_chunk() else { return };
+    let Some(body) = balancer::body_bytes(head).and_then(|bytes| rest.get(..bytes)) else { return };
+    assert!(body.len() <= balancer::MAX_BODY_BYTES);
+    assert!(balancer::client(head, body).is_none() || body.len() >= 12);
+}
+
 fuzz_target!(|input: &[u8]| {
+    as_balancer_header(input);
     let Some((length, rest)) = input.split_first_chunk::<4>() else { return };
     let Ok(body) = body_length(*length) else { return };
     assert!((4..=MAX_STARTUP_BYTES - 4).contains(&body), "{body}");

@@ -13,6 +13,7 @@ mod proxy {
     }
 
     pub mod codec {
+        pub mod balancer;
         pub mod header;
         pub mod reply;
         pub mod startup;

@@ -86,6 +86,9 @@ pub async fn connect(
     name: &str,
     parameters: &[(String, String)],
 ) -> io::Result<BackendConnection> {
+    if name == quorate_model::tenants::maintenance_database(&directory) {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
     let own = OWN_PARAMETERS.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let parameters = [parameters, &own].concat();
     let path = directory.join(".s.PGSQL.5432");

@@ -11,10 +11,9 @@ use crate::codec::startup::cancel_request;
 use crate::pipe::simulated::instances;
 use crate::pipe::stream::Stream;
 use crate::session_handle::SessionHandle;
-use quorate_transport::LocalStream;
+use quorate_transport::{LocalStream, connect_unlinked};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio::time::Instant;
 
 /// How long a cancel is held at most.
@@ -69,7 +68,7 @@ impl Gate {
 async fn send(socket: &std::path::Path, pid: i32, secret: u32) -> std::io::Result<()> {
     let mut stream: Stream = match instances() {
         Some(instances) => instances.connect(socket)?.0.into(),
-        None => LocalStream::try_from(UnixStream::connect(socket).await?)?.into(),
+        None => LocalStream::try_from(connect_unlinked(socket).await?)?.into(),
     };
     stream.write_all(&cancel_request(pid, &secret.to_be_bytes())).await?;
     // PostgreSQL closes the socket after it has signalled the backend.

@@ -21,14 +21,15 @@ const AFTER_FAILURE: Duration = Duration::from_secs(5);
 impl Gate {
     /// Keeps the catalog of database `name` current until this generation ends.
     pub(super) fn follow_catalog(self: &Arc<Self>, name: &str, passing: &OpenGate) {
+        name.clone_into(&mut self.name.lock());
         if self.catalog.begin_generation(passing.generation) {
             let socket = passing.socket.clone();
-            tokio::spawn(follow(Arc::clone(self), name.to_owned(), passing.generation, socket));
+            tokio::spawn(follow(Arc::clone(self), passing.generation, socket));
         }
     }
 }
 
-async fn follow(gate: Arc<Gate>, name: String, generation: u64, socket: PathBuf) {
+async fn follow(gate: Arc<Gate>, generation: u64, socket: PathBuf) {
     let catalog = Arc::clone(&gate.catalog);
     let mut wake = catalog.wake.subscribe();
     // The gate's and the server's change counts at the last valid read.
@@ -46,6 +47,7 @@ async fn follow(gate: Arc<Gate>, name: String, generation: u64, socket: PathBuf)
         };
         let begun = Instant::now();
         let known = counted.filter(|_| read == Some(since));
+        let name = gate.name.lock().clone();
         match definitions::read_if_changed(&socket, &name, known).await {
             Ok((now, definitions)) => {
                 counted = Some(now);

@@ -14,6 +14,8 @@ mod cancel;
 mod catalog;
 mod census;
 mod definitions;
+mod own_sessions;
+mod password;
 mod permit;
 pub mod postmaster;
 pub mod queries;
@@ -25,6 +27,7 @@ pub use activity::{BackendActivity, BackendInterruption, InstanceActivity};
 pub use census::{LocalSession, LocalSessions};
 pub use definitions::read_catalog;
 pub use permit::SessionPermit;
+pub use queries::GateConnection;
 pub use quorum_checks::{Commits, QuorumChecks, Reads};
 pub use registry::Gates;
 
@@ -43,7 +46,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
 /// How long [`Gate::drain`] waits for cut sessions to leave.
@@ -128,8 +131,12 @@ pub struct Gate {
     /// Signals changes of `inner`.
     changes: watch::Sender<u64>,
     pub(crate) queries: GateQueries,
+    /// Places for the calls of other nodes.
+    pub(crate) calls: Semaphore,
     pub(crate) postmaster: ProbeCache,
     pub catalog: Arc<KnownCatalog>,
+    /// Of the tenant's database, which may be renamed while the gate is open.
+    name: Mutex<String>,
     pub allowance: Arc<Allowance>,
     cpu_group: Mutex<Option<PathBuf>>,
     census: tokio::sync::Mutex<census::Census>,
@@ -174,8 +181,10 @@ impl Gate {
             }),
             changes: watch::Sender::new(0),
             queries: GateQueries::default(),
+            calls: Semaphore::new(crate::config::MAX_GATE_CALLS),
             postmaster: ProbeCache::default(),
             catalog: Arc::default(),
+            name: Mutex::default(),
             allowance: Arc::new(allowance),
             cpu_group: Mutex::default(),
             census: tokio::sync::Mutex::default(),

@@ -11,13 +11,12 @@
 use crate::pipe::simulated::{LivenessProbe, instances};
 use crate::pipe::stream::Stream;
 use parking_lot::Mutex;
-use quorate_transport::LocalStream;
+use quorate_transport::{LocalStream, connect_unlinked};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use tokio::net::UnixStream;
 
 pub struct PostmasterProbe(Process);
 
@@ -78,7 +77,7 @@ impl ProbeCache {
         }
         for _ in 0..ATTEMPTS {
             let met = self.0.lock().clone();
-            let stream = UnixStream::connect(path).await?;
+            let stream = connect_unlinked(path).await?;
             // The kernel names the process that called listen().
             let pid = stream.peer_cred()?.pid().filter(|pid| *pid > 0).ok_or_else(|| {
                 io::Error::new(io::ErrorKind::Unsupported, "the postmaster is in a PID namespace of its own")

@@ -5,8 +5,11 @@
 
 use crate::pipe::simulated::instances;
 use crate::protocol::cancelled_commit::is_cancelled_wait_routine;
+use crate::session_facts::BackendFacts;
 use quorate_model::configuration::CLOSE_SETTINGS_VIEW;
+use quorate_model::tenants::maintenance_database;
 use quorate_model::{Epoch, Lsn};
+use quorate_transport::connect_unlinked;
 use serde::{Deserialize, Serialize};
 use std::future::poll_fn;
 use std::path::Path;
@@ -15,11 +18,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tokio_postgres::error::DbError;
 use tokio_postgres::types::{PgLsn, Type};
 use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
 
-/// The database for instance-wide queries. It holds no tenant data.
-const MAINTENANCE_DATABASE: &str = "postgres";
+/// Warnings that a connection keeps.
+const MAX_WARNINGS: usize = 16;
 const QUERY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// What a login is checked against.
@@ -48,6 +53,10 @@ impl std::fmt::Debug for RoleRecord {
 pub struct GateQueryError(String);
 
 impl GateQueryError {
+    pub(super) fn new(why: String) -> GateQueryError {
+        GateQueryError(why)
+    }
+
     pub(super) fn late() -> GateQueryError {
         GateQueryError("no answer in time".to_owned())
     }
@@ -55,7 +64,9 @@ impl GateQueryError {
 
 impl From<tokio_postgres::Error> for GateQueryError {
     fn from(error: tokio_postgres::Error) -> Self {
-        GateQueryError(error.to_string())
+        GateQueryError(
+            error.as_db_error().map_or_else(|| error.to_string(), |said| said.message().to_owned()),
+        )
     }
 }
 
@@ -79,13 +90,32 @@ pub struct GateQueries {
     barriers: Mutex<Option<GateConnection>>,
     /// For [`super::activity`], which must not queue behind a storm of logins.
     pub(super) observations: Mutex<Option<GateConnection>>,
+    /// When the last successful connection of [`GateQueries::takes_connections`] began.
+    last_connection: Mutex<Option<(Instant, bool)>>,
 }
 
-pub(super) struct GateConnection {
-    generation: u64,
-    pub(super) client: Client,
+/// The daemon's own connection to a primary.
+pub struct GateConnection {
+    pub(super) generation: u64,
+    pub client: Client,
+    heard: Arc<HeardNotices>,
+}
+
+#[derive(Default)]
+struct HeardNotices {
     /// A commit on this connection did not wait for its quorum.
-    cut_short: Arc<AtomicBool>,
+    cut_short: AtomicBool,
+    warnings: parking_lot::Mutex<Vec<DbError>>,
+}
+
+impl GateConnection {
+    pub fn was_cut_short(&self) -> bool {
+        self.heard.cut_short.load(Ordering::Acquire)
+    }
+
+    pub fn take_warnings(&self) -> Vec<DbError> {
+        std::mem::take(&mut self.heard.warnings.lock())
+    }
 }
 
 impl std::fmt::Debug for GateConnection {
@@ -99,48 +129,54 @@ pub(super) async fn connect(
     socket: &Path,
     database: &str,
 ) -> Result<GateConnection, GateQueryError> {
+    connect_as("quorate", generation, socket, database).await
+}
+
+pub(super) async fn connect_as(
+    user: &str,
+    generation: u64,
+    socket: &Path,
+    database: &str,
+) -> Result<GateConnection, GateQueryError> {
     let mut config = tokio_postgres::Config::new();
-    config
-        .host_path(socket)
-        .port(5432)
-        .user("quorate")
-        .dbname(database)
-        .application_name("quorate gate")
-        .options(
-            "-c search_path=pg_catalog -c synchronous_commit=on -c statement_timeout=0 \
-             -c default_transaction_read_only=off",
-        )
-        .connect_timeout(QUERY_DEADLINE);
-    let cut_short = Arc::new(AtomicBool::new(false));
+    config.user(user).dbname(database).application_name("quorate gate").options(
+        "-c search_path=pg_catalog -c synchronous_commit=on -c statement_timeout=0 \
+             -c default_transaction_read_only=off -c local_preload_libraries= -c idle_session_timeout=0 \
+             -c idle_in_transaction_session_timeout=0",
+    );
+    let heard = Arc::<HeardNotices>::default();
+    let (path, failed) =
+        (socket.join(".s.PGSQL.5432"), |error: std::io::Error| GateQueryError(error.to_string()));
     let client = match instances() {
         Some(instances) => {
-            let connected = instances.connect(&socket.join(".s.PGSQL.5432"));
-            let (stream, _) = connected.map_err(|error| GateQueryError(error.to_string()))?;
+            let (stream, _) = instances.connect(&path).map_err(failed)?;
             let (client, connection) = config.connect_raw(stream, NoTls).await?;
-            listen(connection, Arc::clone(&cut_short));
+            listen(connection, Arc::clone(&heard));
             client
         }
         None => {
-            let (client, connection) = config.connect(NoTls).await?;
-            listen(connection, Arc::clone(&cut_short));
+            let (client, connection) =
+                config.connect_raw(connect_unlinked(&path).await.map_err(failed)?, NoTls).await?;
+            listen(connection, Arc::clone(&heard));
             client
         }
     };
-    Ok(GateConnection { generation, client, cut_short })
+    Ok(GateConnection { generation, client, heard })
 }
 
-/// Drives the connection and sets `seen` if one of its commits did not wait for the quorum.
-fn listen<S, T>(mut connection: Connection<S, T>, seen: Arc<AtomicBool>)
+/// Drives the connection.
+fn listen<S, T>(mut connection: Connection<S, T>, heard: Arc<HeardNotices>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     tokio::spawn(async move {
         while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
-            if let AsyncMessage::Notice(notice) = message
-                && notice.routine().is_some_and(is_cancelled_wait_routine)
-            {
-                seen.store(true, Ordering::Release);
+            let AsyncMessage::Notice(notice) = message else { continue };
+            if notice.routine().is_some_and(is_cancelled_wait_routine) {
+                heard.cut_short.store(true, Ordering::Release);
+            } else if notice.severity() == "WARNING" && heard.warnings.lock().len() < MAX_WARNINGS {
+                heard.warnings.lock().push(notice);
             }
         }
     });
@@ -157,7 +193,7 @@ async fn connection<'a>(
     }
     match held {
         Some(line) => Ok(line),
-        None => Ok(held.insert(connect(generation, socket, MAINTENANCE_DATABASE).await?)),
+        None => Ok(held.insert(connect(generation, socket, maintenance_database(socket)).await?)),
     }
 }
 
@@ -218,6 +254,51 @@ impl GateQueries {
             Ok(Some(RoleRecord { password, expired, may_log_in, may_connect, settings }))
         })
         .await
+    }
+
+    /// Whether the instance is not shutting down. A postmaster refuses connections before it signals its backends, so only a
+    /// new connection tells. Those who ask at the same time share one.
+    pub async fn takes_connections(&self, socket: &Path) -> bool {
+        let asked = Instant::now();
+        let trying = async {
+            let mut last = self.last_connection.lock().await;
+            let began = Instant::now();
+            if last.is_none_or(|(at, _)| at <= asked) {
+                *last = Some((began, connect(0, socket, maintenance_database(socket)).await.is_ok()));
+            }
+            last.is_some_and(|(_, is_taken)| is_taken)
+        };
+        tokio::time::timeout(QUERY_DEADLINE, trying).await.unwrap_or(false)
+    }
+
+    pub async fn backends(
+        &self,
+        generation: u64,
+        socket: &Path,
+    ) -> Result<Vec<BackendFacts>, GateQueryError> {
+        const SQL: &str = "SELECT pid, state, (extract(epoch FROM clock_timestamp() - state_change) * 1e3)::int8, \
+                wait_event, convert_to(left(coalesce(query, ''), 200), getdatabaseencoding()) \
+            FROM pg_stat_activity WHERE backend_type = 'client backend'";
+        let read = |row: &tokio_postgres::Row| {
+            let (pid, state, state_ms, wait_event) =
+                (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?);
+            let statement = String::from_utf8_lossy(row.try_get(4)?).into_owned();
+            Ok(BackendFacts { pid, state, state_ms, wait_event, statement })
+        };
+        self.ask(generation, socket, async move |client| {
+            client.query_typed(SQL, &[]).await?.iter().map(read).collect()
+        })
+        .await
+    }
+
+    /// Runs a statement and waits for its quorum. It has a connection of its own, since a tenant may hold its lock.
+    pub(super) async fn commit(&self, socket: &Path, statement: &str) -> Result<(), GateQueryError> {
+        let committing = async {
+            let line = connect(0, socket, maintenance_database(socket)).await?;
+            line.client.batch_execute(&format!("SET lock_timeout = '2s'; {statement}")).await?;
+            if line.was_cut_short() { Err(GateQueryError::late()) } else { Ok(()) }
+        };
+        tokio::time::timeout(QUERY_DEADLINE, committing).await.unwrap_or_else(|_| Err(GateQueryError::late()))
     }
 
     /// Whether a backend waits for the quorum of its commit.
@@ -334,9 +415,9 @@ impl GateQueries {
         let passing = async {
             let mut held = self.barriers.lock().await;
             let line = connection(&mut held, generation, socket).await?;
-            line.cut_short.store(false, Ordering::Release);
+            line.heard.cut_short.store(false, Ordering::Release);
             line.client.batch_execute("SELECT pg_logical_emit_message(true, 'quorate', 'barrier')").await?;
-            Ok::<bool, GateQueryError>(!line.cut_short.load(Ordering::Acquire))
+            Ok::<bool, GateQueryError>(!line.was_cut_short())
         };
         match tokio::time::timeout(limit, passing).await {
             Ok(Ok(passed)) => passed,

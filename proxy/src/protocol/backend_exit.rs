@@ -25,6 +25,16 @@ pub fn ends_only_backend(body: &[u8]) -> bool {
             || field(body, b'R') == Some(BY_LIMIT))
 }
 
+/// Why a backend has ended without a message after its wait for the quorum was cut short. That is what a signal does to it
+/// there (`SyncRepWaitForLSN`).
+pub const SIGNALLED_IN_COMMIT: &str = "the server closed the connection while its commit waited";
+
+/// Whether an exit message is the reply to SIGTERM.
+pub fn is_by_signal(exit: &[u8]) -> bool {
+    let body = exit.get(HEADER_BYTES..).unwrap_or_default();
+    field(body, b'C') == Some(b"57P01") && field(body, b'R') == Some(b"ProcessInterrupts")
+}
+
 /// The routine of an exit message that a gate has reworded, because it ended the backend for exceeding a limit.
 const BY_LIMIT: &[u8] = b"QuorateLimit";
 

@@ -16,6 +16,7 @@ pub mod replay;
 pub mod requests;
 pub mod restore;
 pub mod restriction;
+pub mod server_statements;
 pub mod session_state;
 pub mod settings;
 pub mod startup_settings;

@@ -6,9 +6,10 @@ use crate::codec::gate_message::{GATE_MESSAGE_TAG, GateMessage};
 use crate::codec::header::{HEADER_BYTES, Header, c_string};
 use crate::codec::reply::{amended, field, is_fatal};
 use crate::pipe::buffer::NextMessage;
-use crate::protocol::backend_exit::{ends_backend, ends_only_backend};
+use crate::protocol::backend_exit::{SIGNALLED_IN_COMMIT, ends_backend, ends_only_backend};
 use crate::protocol::cancelled_commit::FilterAction;
 use crate::protocol::guard::refusal;
+use crate::protocol::server_statements::ServerReply;
 use crate::protocol::state_query::StateRequest;
 use crate::protocol::statement_cache::names_a_statement;
 use crate::sql::Effects;
@@ -80,7 +81,10 @@ impl Relay {
                     {
                         return step;
                     }
-                    let why = "the server closed the connection".to_owned();
+                    let in_commit = server.cancelled_commit.is_dropping();
+                    let why =
+                        if in_commit { SIGNALLED_IN_COMMIT } else { "the server closed the connection" }
+                            .to_owned();
                     return Step::Event(if self.client_state.ended {
                         RelayEvent::ClientClosed
                     } else if server.permit.is_some() {
@@ -95,7 +99,7 @@ impl Relay {
         }
     }
 
-    fn process_server_messages(&mut self) {
+    pub(super) fn process_server_messages(&mut self) {
         loop {
             let front = match self.down.front(is_read_whole) {
                 Ok(front) => front,
@@ -186,7 +190,18 @@ impl Relay {
         if self.evidence.holds_reply || header.tag == b'C' && self.waits_for_log_budget(header) {
             return false;
         }
-        match self.process_server_message(header, header.total) {
+        let action = match self.reply_for_server(header) {
+            ServerReply::Same => self.process_server_message(header, header.total),
+            ServerReply::Other(other) => match self.process_server_message(header, header.total) {
+                MessageAction::Pass => MessageAction::Replace(other),
+                action => action,
+            },
+            ServerReply::Wait(task) => MessageAction::Stop(RelayEvent::ServerTask(task)),
+            ServerReply::Unsound => MessageAction::Stop(RelayEvent::ClientMalformed(
+                "a statement behind a failed one about a database has run in the same batch",
+            )),
+        };
+        match action {
             MessageAction::Pass => self.down.pass(header.total),
             MessageAction::Drop => self.down.remove(header.total),
             MessageAction::Replace(other) => self.down.replace(header.total, &other),
@@ -238,6 +253,15 @@ impl Relay {
                 let status = body.first().copied().unwrap_or(b'I');
                 self.executed.on_ready(status);
                 self.tracker.ready(status);
+                if let Some(meter) = &mut self.meter {
+                    let bytes = [self.up.received(), self.down.received()];
+                    meter.on_ready(
+                        quorate_clock::boot_now(),
+                        status == b'I',
+                        !self.tracker.is_quiet(),
+                        bytes,
+                    );
+                }
                 if self.tracker.is_quiet() {
                     self.replay.on_quiet();
                     self.guard.on_quiet();

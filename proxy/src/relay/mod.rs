@@ -21,6 +21,7 @@ mod params;
 mod pooling;
 mod replay;
 mod restriction;
+mod server_statements;
 mod session_state;
 mod sockets;
 mod throttle;
@@ -43,8 +44,10 @@ use crate::protocol::guard::Guard;
 use crate::protocol::params::ClientParams;
 use crate::protocol::replay::Replay;
 use crate::protocol::requests::RequestTracker;
+use crate::protocol::server_statements::{ServerReplies, ServerTask};
 use crate::scheduling::busy_poll::{self, BusyPoll, PollResult};
 use crate::session_handle::{Activity, BackendId, SessionHandle};
+use crate::traffic::TrafficMeter;
 use effects::LargeTextReaders;
 use pooling::PoolingState;
 use quorate_model::{DatabaseId, NodeId};
@@ -77,6 +80,10 @@ pub enum RelayEvent {
     Idle,
     /// There is no server and the client has a request.
     Request,
+    /// The client's next message may concern the logical server. [`Relay::examine`] must follow.
+    ServerStatement,
+    /// A reply waits for [`Relay::go_on_with`].
+    ServerTask(ServerTask),
 }
 
 /// Which end of the path this is.
@@ -129,6 +136,10 @@ pub struct Relay {
     pub params: ClientParams,
     /// Some from the first request that meets a limit or a verdict, until the backend is detached.
     throttle: Option<Box<throttle::Throttled>>,
+    /// Entry node only.
+    pub meter: Option<TrafficMeter>,
+    /// Some from the first such statement on.
+    server_statements: Option<Box<ServerReplies>>,
 }
 
 enum Step {
@@ -173,6 +184,8 @@ impl Relay {
             failed_block: FailedBlock::default(),
             params: ClientParams::default(),
             throttle: None,
+            meter: None,
+            server_statements: None,
             busy_poll: BusyPoll::default(),
         }
     }
@@ -200,6 +213,9 @@ impl Relay {
         self.up.discard_unsent();
         self.guard.on_quiet();
         self.end_throttling();
+        if let Some(meter) = &mut self.meter {
+            meter.forget_request();
+        }
         self.state_query = StateQuerySchedule::default();
         self.forget_open_block();
         self.draining = false;
@@ -217,6 +233,9 @@ impl Relay {
         self.replay.on_detach();
         self.pooling.prelude = None;
         self.executed.on_detach();
+        if let Some(state) = &mut self.server_statements {
+            state.on_detach();
+        }
         // What is left of a large message has lost its beginning.
         self.from_client.dropping |= !self.up.at_boundary();
         self.large_text = LargeTextReaders::default();
@@ -297,6 +316,9 @@ impl Relay {
             self.handle.set_activity(activity);
             if activity.is_busy() {
                 busy_poll::begins_request(self.number());
+                if let Some(meter) = &mut self.meter {
+                    meter.on_request(quorate_clock::boot_now);
+                }
             }
         }
     }

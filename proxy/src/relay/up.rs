@@ -156,7 +156,7 @@ impl Relay {
                     if self.begins_nothing() || self.tracker.is_overfull() || self.is_being_cancelled() {
                         return;
                     }
-                    if !self.admits(header, true) {
+                    if self.stops_for_examination(header) || !self.admits(header, true) {
                         return;
                     }
                     if self.pooling.startup_settings.may_be_reset() && !self.restores_start(header.tag) {

@@ -1,4 +1,4 @@
-//! Answers the requests for a gate on this node. A login is first counted against its database's limits.
+//! Answers the requests for a gate or the sessions of this node. A login is first counted against its database's limits.
 
 use super::context::ProxyContext;
 use crate::rpc::{ProxyRequest, ProxyResponse, answer};
@@ -12,12 +12,26 @@ const CENSUS_DEADLINE: Duration = Duration::from_millis(500);
 
 impl ProxyContext {
     pub async fn answer(&self, from: NodeId, question: ProxyRequest) -> ProxyResponse {
-        if let ProxyRequest::Login { database, session, .. } = question
-            && let Some(gate) = self.gates.find(database)
-            && let Err(verdict) =
-                gate.admit_login((from, session), |nodes| self.sessions_on(nodes, database)).await
-        {
-            return ProxyResponse::Throttled(verdict);
+        match &question {
+            &(ProxyRequest::Login { database, session, .. } | ProxyRequest::Admit { database, session }) => {
+                if let Some(gate) = self.gates.find(database) {
+                    // A gate that opens a moment later must not let it pass uncounted.
+                    if let Err(why) = gate.passing() {
+                        return ProxyResponse::NotOpen(why.to_string());
+                    }
+                    let admitted =
+                        gate.admit_login((from, session), |nodes| self.sessions_on(nodes, database));
+                    if let Err(verdict) = admitted.await {
+                        return ProxyResponse::Throttled(verdict);
+                    }
+                }
+            }
+            ProxyRequest::ListSessions(filter) => {
+                let (count, sessions) = self.sessions.list(filter);
+                return ProxyResponse::SessionList { count, sessions };
+            }
+            ProxyRequest::KillSessions(filter) => return ProxyResponse::Killed(self.sessions.kill(filter)),
+            _ => {}
         }
         answer(&self.gates, question).await
     }

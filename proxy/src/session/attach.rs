@@ -18,6 +18,8 @@ use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};
 
+const PAUSED: &str = "an operator has paused it at this node";
+
 /// A server that is ready for queries.
 pub struct Attached {
     pub server: BackendConnection,
@@ -53,12 +55,18 @@ impl ProxyContext {
         let mut follow = PrimaryWatcher::new(self, target, until);
         loop {
             let primary = follow.primary().await?;
+            if self.is_paused(target) {
+                follow.again(PAUSED.to_owned()).await?;
+                continue;
+            }
             let attempt = tokio::select! {
                 attempt = self.attach_at(primary, slot, target, parameters, until) => attempt,
                 () = follow.moved(primary) => Err(AttachError::Again("the primary moved".to_owned())),
                 () = tokio::time::sleep_until(until) => Err(AttachError::Again("the primary does not answer".to_owned())),
             };
             match attempt {
+                // The pause may have found the session without a server a moment ago.
+                Ok(_) if self.is_paused(target) => slot.set_backend(None),
                 Ok(attached) => return Ok(attached),
                 Err(AttachError::Refused(denied)) => return Err(denied),
                 Err(AttachError::Again(why)) => follow.again(why).await?,
@@ -207,7 +215,7 @@ fn take(message: &[u8], answer: &mut ServerGreeting) -> Result<bool, AttachError
         b'R' if body == [0; 4] => {}
         b'R' => {
             let error = ErrorReply::fatal("28000", "the server asks the node for a password")
-                .hint("The instance's pg_hba.conf was changed; it must trust local connections.");
+                .hint("The instance's pg_hba.conf was changed; it must use the method peer.");
             return Err(AttachError::Refused(error.into()));
         }
         b'S' => {
@@ -225,6 +233,10 @@ fn take(message: &[u8], answer: &mut ServerGreeting) -> Result<bool, AttachError
             // The server is starting or stopping, so a retry may succeed.
             if matches!(field(body, b'C'), Some(b"57P01" | b"57P02" | b"57P03")) {
                 return Err(AttachError::Again("the server is starting or stopping".to_owned()));
+            }
+            // An instance of PostgreSQL 15 admits the daemon as a new role after a moment.
+            if field(body, b'R') == Some(b"auth_failed") {
+                return Err(AttachError::Again("the server does not admit this role yet".to_owned()));
             }
             return Err(AttachError::Refused(ClientError::Postgres(message.to_vec())));
         }

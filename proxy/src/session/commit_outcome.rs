@@ -57,12 +57,7 @@ impl ProxyContext {
                     "the transaction has not ended".to_owned()
                 }
                 Ok(ProxyResponse::NotOpen(why)) | Err(why) => why,
-                Ok(
-                    ProxyResponse::Role(_)
-                    | ProxyResponse::Done
-                    | ProxyResponse::Throttled(_)
-                    | ProxyResponse::Sessions(_),
-                ) => "the primary's node gave no answer".to_owned(),
+                Ok(_) => "the primary's node gave no answer".to_owned(),
             };
             if let Err(error) = follow.again(why).await {
                 return unknown(error);
@@ -88,6 +83,7 @@ impl ClientSession {
                 self.relay.answer_with(&answer);
                 ("committed", kept_if_committed)
             }
+            Resolution::Aborted if self.relay.handle.is_killed() => return self.end_as_killed().await,
             Resolution::Aborted => {
                 self.relay.abort_with(aborted(why).bytes());
                 ("aborted", kept_if_aborted)
@@ -107,6 +103,10 @@ impl ClientSession {
         counter!(LOST_ANSWERS, "outcome" => "unknown").increment(1);
         let error = unknown(why, reason);
         match kept {
+            None if self.relay.handle.is_killed() => {
+                self.ends_with_server(ErrorReply { severity: "FATAL", ..error }).await;
+                Flow::End
+            }
             None => {
                 self.relay.abort_with(error.bytes());
                 Flow::Continue

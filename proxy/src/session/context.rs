@@ -1,21 +1,25 @@
 //! What the sessions of one node share.
 
 use super::registry::SessionRegistry;
+use super::tickets::{SUPERUSER, Tickets};
 use crate::cancel::CancelRegistry;
-use crate::config::{CALL_DEADLINE, HOLD_PARTS, ProxyConfig};
+use crate::config::{CALL_DEADLINE, HOLD_PARTS, MAX_LOGINS, ProxyConfig};
+use crate::door::Door;
 use crate::gate::Gates;
 use crate::neighbours::ProxyPeers;
 use crate::pipe::buffer::BUFFER_BYTES;
 use crate::pool::Pools;
-use crate::route::{Primary, PrimaryLocation, locate_primary};
+use crate::route::{Primary, PrimaryLocation, Target, locate_primary};
 use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::server_agent::ServerAgent;
+use crate::traffic::TrafficBook;
 use parking_lot::Mutex;
 use quorate_model::{DatabaseId, NodeId, OutcomeTracking, PartitionMap, ServerId};
 use quorate_throttle::{LoginRateLimiter, SessionLimiter};
 use quorate_transport::{Service, encode};
-use std::collections::HashMap;
-use std::sync::Arc;
-use tokio::sync::watch;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 pub struct ProxyContext {
@@ -29,6 +33,15 @@ pub struct ProxyContext {
     pub stop: CancellationToken,
     pub logins: LoginRateLimiter,
     pub pools: Arc<Pools>,
+    pub door: Door,
+    pub tickets: Tickets,
+    pub traffic: TrafficBook,
+    /// Without one, statements about the logical server go to PostgreSQL as they are.
+    pub server_agent: OnceLock<Arc<dyn ServerAgent>>,
+    /// The databases whose clients get no server at this node. `None` stands for all.
+    pub paused: Mutex<BTreeSet<Option<DatabaseId>>>,
+    /// The turns of each database's logins at its primary.
+    pub(super) lookups: Mutex<HashMap<DatabaseId, Weak<Semaphore>>>,
     holds: Mutex<WaitQueue>,
 }
 
@@ -99,6 +112,12 @@ impl ProxyContext {
         let max_waiting = config.max_held_bytes / BUFFER_BYTES / HOLD_PARTS;
         let pools = Pools::new(config.node, config.max_pooled, max_waiting, config.server_lifetime);
         Arc::new(ProxyContext {
+            door: Door::new("client", config.door.clone(), MAX_LOGINS * config.workers.max(1)),
+            tickets: Tickets::default(),
+            traffic: TrafficBook::default(),
+            server_agent: OnceLock::new(),
+            paused: Mutex::default(),
+            lookups: Mutex::default(),
             config,
             map,
             peers,
@@ -142,6 +161,12 @@ impl ProxyContext {
     pub fn reconnect_here(&self, database: DatabaseId) {
         self.pools.replace_servers(database);
         self.sessions.signal(database);
+    }
+
+    /// A superuser's session is for emergencies, and would end with its backend.
+    pub fn is_paused(&self, target: &Target) -> bool {
+        let paused = self.paused.lock();
+        (paused.contains(&None) || paused.contains(&Some(target.database))) && target.user != SUPERUSER
     }
 
     /// Whether commits with a lost reply are resolved.

@@ -6,6 +6,7 @@
 
 mod admission;
 mod attach;
+mod authentication;
 pub mod commit_outcome;
 pub mod context;
 pub mod login;
@@ -14,7 +15,9 @@ mod primary_watcher;
 mod registry;
 pub mod remote;
 mod restore;
-pub mod startup;
+mod server_statements;
+mod termination;
+pub mod tickets;
 
 use crate::backend::BackendConnection;
 use crate::backend::abandoned::AbandonedBackend;
@@ -24,6 +27,7 @@ use crate::codec::header::HEADER_BYTES;
 use crate::codec::reply::{ErrorReply, amended, cancelled, command_complete, field, ready_for_query};
 use crate::config::{FINAL_REPORT_WAIT, FINAL_WRITE_DEADLINE, LISTEN_PAUSE, RETRY_PAUSE};
 use crate::gate::{GateView, LocalSession};
+use crate::pool::PoolReply;
 use crate::protocol::backend_exit::{find_exit_message, limit_behind};
 use crate::protocol::params::Params;
 use crate::protocol::requests::LossEffect;
@@ -35,6 +39,7 @@ use attach::Attached;
 use context::ProxyContext;
 use pooling::PoolMember;
 use primary_watcher::ClientError;
+use quorate_clock::boot_now;
 use quorate_throttle::Permit;
 use registry::Registration;
 use restore::{RestoreError, restore};
@@ -95,8 +100,9 @@ async fn wait_cancelled(slot: &SessionHandle) {
 }
 
 impl ClientSession {
-    pub fn new(shared: Arc<ProxyContext>, relay: Relay, made: LoginResult) -> Self {
+    pub fn new(shared: Arc<ProxyContext>, mut relay: Relay, made: LoginResult) -> Self {
         let LoginResult { target, parameters, primary, key, entry, permit, member } = made;
+        relay.meter = Some(shared.traffic.meter(target.database));
         ClientSession {
             shared,
             relay,
@@ -124,11 +130,13 @@ impl ClientSession {
             let next = match event {
                 RelayEvent::Signal => Box::pin(self.on_signal()).await,
                 RelayEvent::Request if self.member.is_some() => match self.take_shared() {
-                    Some(line) => Box::pin(self.attach_shared(line)).await,
+                    Some(line) => Box::pin(self.wait_for_server(Some(line))).await,
                     None => Flow::Continue,
                 },
-                RelayEvent::Request => Box::pin(self.attach()).await,
+                RelayEvent::Request => Box::pin(self.wait_for_server(None)).await,
                 RelayEvent::Idle => self.release(),
+                RelayEvent::ServerStatement => self.examine_statement(),
+                RelayEvent::ServerTask(task) => Box::pin(self.run_server_task(task)).await,
                 RelayEvent::Barrier => Box::pin(self.barrier()).await,
                 RelayEvent::Drained if self.keeps_server() => {
                     self.relay.draining = false;
@@ -172,15 +180,20 @@ impl ClientSession {
             self.fatal(stopping()).await;
             return Flow::End;
         }
+        if self.relay.handle.is_killed() {
+            return self.end_as_killed().await;
+        }
         let Some(server) = &self.relay.server else { return Flow::Continue };
         match server.permit.as_ref().map(|p| p.gate_view()) {
             Some(GateView::Ended { end, why }) => return self.lost_here(end, &why).await,
             Some(door) => self.relay.draining = door == GateView::Draining,
             None => {}
         }
-        // A pooled backend is replaced when it is released.
+        // A pooled backend is replaced when it is released, which a client that listens would never do for a pause. A
+        // superuser's session would end.
+        let leaves_now = self.member.is_none() && !self.is_superuser() || self.shared.is_paused(&self.target);
         self.relay.draining |=
-            self.member.is_none() && self.shared.pools.is_replaced(self.target.database, server.since);
+            leaves_now && self.shared.pools.is_replaced(self.target.database, server.since);
         self.relay.outcomes = self.shared.tracks_outcomes(self.target.database);
         let now = locate_primary(&self.shared.map.borrow(), self.target.database);
         self.relay.paused = matches!(now, PrimaryLocation::Nowhere(_));
@@ -259,7 +272,15 @@ impl ClientSession {
             return Flow::End;
         }
         tracing::debug!(database = %self.target.database, why, ?loss, "a session lost its server");
+        if self.is_superuser() || end == StreamEnd::Over && self.was_terminated(why).await {
+            self.relay.handle.kill();
+        }
         match loss {
+            LossEffect::Keep | LossEffect::Synced(_) | LossEffect::Opened(_) | LossEffect::Aborted
+                if self.relay.handle.is_killed() =>
+            {
+                self.end_as_killed().await
+            }
             LossEffect::Keep => Flow::Continue,
             LossEffect::Synced(answers) => {
                 self.relay.answer_with(&ready_for_query(b'I').repeat(answers));
@@ -282,6 +303,23 @@ impl ClientSession {
             LossEffect::Committing(committing) => self.resolve(*committing, why).await,
             LossEffect::Unknown(kept) => self.unknown(why, None, kept).await,
         }
+    }
+
+    /// `line`: what the pool has answered a pooled session.
+    async fn wait_for_server(&mut self, line: Option<PoolReply>) -> Flow {
+        let began = boot_now();
+        let next = match line {
+            Some(line) => self.attach_shared(line).await,
+            // Boxed, because pooled sessions pass here for many of their transactions.
+            None => Box::pin(self.attach()).await,
+        };
+        let has_request = self.relay.server.is_some() && !self.relay.has_no_request();
+        if let Some(meter) = self.relay.meter.as_mut().filter(|_| has_request) {
+            meter.on_wait(began, boot_now());
+            // The client has waited for its answer all the while.
+            meter.on_request(|| began);
+        }
+        next
     }
 
     /// Gets a server for the request that waits.
@@ -409,6 +447,9 @@ impl ClientSession {
 
     /// Closes the client's connection. The permits are released once the backend has exited.
     async fn end(self: Box<Self>, abandoned: Option<Box<AbandonedBackend>>) {
+        if self.target.user == tickets::SUPERUSER {
+            tracing::warn!(database = %self.target.database, session = self._entry.id, "a superuser session ends");
+        }
         let ClientSession { shared, relay, member, _key, _entry, _permit, .. } = *self;
         let (client, slot) = (relay.client, relay.handle);
         let server = async move {
@@ -420,7 +461,7 @@ impl ClientSession {
             }
             drop((member, _key, _entry, _permit));
         };
-        tokio::join!(startup::end(client, &[]), server);
+        tokio::join!(crate::door::end(client, &[]), server);
     }
 
     async fn flush_to_client(&mut self) {

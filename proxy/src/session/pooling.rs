@@ -182,9 +182,22 @@ impl ProxyContext {
                 params.set(name, value);
             }
             self.note_backend(slot, target, primary, pid, secret);
+            // A reused backend was not seen by the pause until now.
+            if self.is_paused(target) {
+                slot.set_backend(None);
+                continue;
+            }
             let rest = answer.rest;
             return Ok(Taken { server, primary, pid, secret, params, statements, has_sequences, rest });
         }
+    }
+}
+
+/// Returns when the request is cancelled and no backend can come for it. One that is starting needs the permit.
+async fn cancelled_in_vain(shared: &ProxyContext, slot: &SessionHandle, target: &Target) {
+    wait_cancelled(slot).await;
+    while shared.primary(target.database).is_some() && !shared.is_paused(target) {
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -329,10 +342,7 @@ impl ClientSession {
                     let _ = timeout(ATTACH_DEADLINE, attaching).await;
                     return Flow::End;
                 }
-                // Cancellable only without a primary. Otherwise a backend is starting and needs the permit.
-                () = wait_cancelled(&slot), if self.shared.primary(self.target.database).is_none() => {
-                    Err(ClientError::Proxy(cancelled()))
-                }
+                () = cancelled_in_vain(&self.shared, &slot, &self.target) => Err(ClientError::Proxy(cancelled())),
                 () = self.shared.stop.cancelled() => Err(ClientError::Proxy(stopping())),
             }
         };

@@ -4,7 +4,8 @@ use super::context::{ProxyContext, WaitPermit, WaitQueueFull};
 use crate::codec::reply::ErrorReply;
 use crate::config::RETRY_PAUSE;
 use crate::route::{Primary, PrimaryLocation, Target, locate_primary, phase_of};
-use quorate_model::{DatabaseId, PartitionMap, ServerId};
+use crate::rpc::{ProxyRequest, ProxyResponse};
+use quorate_model::{DatabaseId, NodeId, PartitionMap, ServerId};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -48,6 +49,8 @@ pub struct PrimaryWatcher<'a> {
     server: ServerId,
     pub until: Instant,
     held: Option<WaitPermit<'a>>,
+    /// It has a place at the door instead of one of the tenant's.
+    is_stranger: bool,
     /// Why the last attempt failed.
     why: String,
 }
@@ -62,7 +65,35 @@ impl<'a> PrimaryWatcher<'a> {
             server,
             until,
             held: None,
+            is_stranger: false,
             why: String::new(),
+        }
+    }
+
+    pub fn for_stranger(shared: &'a ProxyContext, target: &Target, until: Instant) -> Self {
+        PrimaryWatcher { is_stranger: true, ..PrimaryWatcher::new(shared, target, until) }
+    }
+
+    /// Asks the primary's node, wherever that is, until `read` takes the reply.
+    pub async fn ask<T>(
+        &mut self,
+        question: impl Fn(NodeId) -> ProxyRequest,
+        read: impl Fn(ProxyResponse) -> Option<T>,
+    ) -> Result<T, ErrorReply> {
+        loop {
+            let primary = self.primary().await?;
+            let reply = tokio::select! {
+                reply = self.shared.ask(primary.node, question(primary.node)) => reply,
+                () = self.moved(primary) => Err("the primary moved".to_owned()),
+            };
+            let why = match reply {
+                Ok(ProxyResponse::NotOpen(why)) | Err(why) => why,
+                Ok(reply) => match read(reply) {
+                    Some(answer) => return Ok(answer),
+                    None => "the primary's node gave no answer".to_owned(),
+                },
+            };
+            self.again(why).await?;
         }
     }
 
@@ -120,7 +151,7 @@ impl<'a> PrimaryWatcher<'a> {
     }
 
     fn begin_hold(&mut self) -> Result<(), ErrorReply> {
-        if self.held.is_none() {
+        if self.held.is_none() && !self.is_stranger {
             let held = self.shared.hold(self.server).map_err(|crowded| {
                 let whose = match crowded {
                     WaitQueueFull::Node => "too many clients wait for their databases on this node",
@@ -136,7 +167,7 @@ impl<'a> PrimaryWatcher<'a> {
         Ok(())
     }
 
-    fn too_late(&self) -> ErrorReply {
+    pub fn too_late(&self) -> ErrorReply {
         let phase = phase_of(&self.map.borrow(), self.database);
         let mut detail = format!("The database is {phase}");
         if !self.why.is_empty() {

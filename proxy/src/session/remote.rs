@@ -1,10 +1,11 @@
 //! The gate's side of a session that entered at another node.
 //!
-//! The entry node has authenticated the client. As an authenticated cluster member it is trusted to name the
-//! user.
+//! The entry node has authenticated the client. As an authenticated cluster member it is trusted to name a
+//! tenant's role, but never the daemon's.
 
 use crate::backend::connect;
 use crate::codec::gate_message::{EffectsReport, GateHandshake, GateMessage, StreamEnd, understands};
+use crate::codec::reply::ErrorReply;
 use crate::config::{FINAL_WRITE_DEADLINE, GATE_WAIT};
 use crate::gate::{Gate, GateView, Gates};
 use crate::pipe::stream::Stream;
@@ -14,6 +15,8 @@ use crate::sql::guard::hides_warnings;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_model::NodeId;
+use quorate_model::map::{RESERVED_DATABASES, RESERVED_LOGINS};
+use quorate_model::tenants::{SERVER_DATABASE, maintenance_database};
 use quorate_transport::{PeerStream, StreamHandler};
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
@@ -39,6 +42,14 @@ impl GateServer {
             Ok(hello) => hello,
             Err(error) => return tracing::warn!(%from, %error, "a gate stream with a malformed hello"),
         };
+        if !is_tenants(&hello, self.gates.find(hello.database).as_deref()) {
+            tracing::warn!(%from, database = %hello.database, "a session was refused: it asks for what is the daemon's");
+            let error = ErrorReply::fatal(
+                "28000",
+                "this role or database is reserved for the daemon of its own node",
+            );
+            return crate::door::end(stream, &error.bytes()).await;
+        }
         let relay = match self.gates.find(hello.database) {
             Some(gate) => start(self.node, &gate, hello, stream).await,
             None => {
@@ -50,6 +61,24 @@ impl GateServer {
             run(relay).await;
         }
     }
+}
+
+/// Whether a client port would have let it in. Parameters are checked too, since the last `user` of a packet counts.
+fn is_tenants(hello: &GateHandshake, gate: Option<&Gate>) -> bool {
+    let is_word = |text: &str| !text.is_empty() && !text.contains('\0');
+    let is_plain = |(name, value): &(String, String)| {
+        is_word(name)
+            && !value.contains('\0')
+            && !["user", "database", "replication"].contains(&name.as_str())
+    };
+    let is_free = |name: &str, reserved: &[&str]| is_word(name) && !reserved.contains(&name);
+    // A gate that is not open may be about to; `backend::connect` then has the last word.
+    let open = gate.and_then(|gate| gate.passing().ok());
+    let is_servers = hello.name == SERVER_DATABASE
+        && open.is_none_or(|open| maintenance_database(&open.socket) != hello.name);
+    is_free(&hello.user, &RESERVED_LOGINS)
+        && (is_free(&hello.name, &RESERVED_DATABASES) || is_servers)
+        && hello.parameters.iter().all(is_plain)
 }
 
 async fn not_open(stream: &mut (impl AsyncWriteExt + Unpin), why: &str) {

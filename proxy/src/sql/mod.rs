@@ -14,6 +14,7 @@ mod harmless;
 mod lexer;
 pub mod named;
 mod parser;
+pub mod server;
 mod settings;
 mod statement;
 mod text;

@@ -76,7 +76,7 @@ async fn a_certificate_for_the_role_stands_in_for_its_password_where_the_server_
     let certificates = ClientAuthority::new();
     let tls = quorate_proxy::ClientTls::load(&certificates.file("node.pem"), &certificates.file("node.key"))
         .unwrap();
-    let cluster = Cluster::with(|c| c.tls = Some(std::sync::Arc::clone(&tls))).await;
+    let cluster = Cluster::with(|c| c.door.tls = Some(std::sync::Arc::clone(&tls))).await;
     cluster.open(1, &postgres);
     let (own, other) = (certificates.issue("demo"), certificates.issue("other"));
     let foreign = ClientAuthority::new().issue_in(&certificates, "demo");

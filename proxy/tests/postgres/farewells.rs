@@ -24,7 +24,7 @@ impl Secure {
         let file = |name: &str| directory.path().join(name);
         Authority::create(&file("ca")).unwrap().issue(NodeId(1), directory.path()).unwrap();
         let tls = ClientTls::load(&file("node.pem"), &file("node.key")).unwrap();
-        let cluster = Cluster::with(|c| c.tls = Some(Arc::clone(&tls))).await;
+        let cluster = Cluster::with(|c| c.door.tls = Some(Arc::clone(&tls))).await;
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_file_iter(file("ca.pem")).unwrap() {
             roots.add(certificate.unwrap()).unwrap();

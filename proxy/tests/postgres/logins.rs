@@ -46,7 +46,7 @@ async fn an_rsa_pss_certificate_has_a_channel_binding() {
         let sign = "req -x509 -key key -out chain -subj /CN=n1 -sigopt rsa_padding_mode:pss";
         run(Command::new("openssl").args(sign.split(' ')).arg(hash));
         let tls = ClientTls::load(&directory.path().join("chain"), &directory.path().join("key")).unwrap();
-        let cluster = Cluster::with(|c| c.tls = Some(Arc::clone(&tls))).await;
+        let cluster = Cluster::with(|c| c.door.tls = Some(Arc::clone(&tls))).await;
         cluster.open(1, &postgres);
         let address = cluster.nodes[0].proxy.address();
         let url = format!("postgresql://demo:demo@{address}/app?sslmode=require&channel_binding=require");

@@ -339,7 +339,7 @@ async fn a_terminated_commit_is_answered_after_a_barrier() {
         postgres.sync_names("").await;
         let (reply, after) = soon(committing).await.unwrap();
         reply.unwrap();
-        assert_eq!(after.unwrap(), 8);
+        assert!(after.is_err(), "the session has outlived its termination");
     }
 }
 

@@ -63,6 +63,7 @@ async fn an_idle_server_that_has_ended_is_not_used() {
         let client = cluster.connect(entry).await;
         for _ in 0..5 {
             soon(client.batch_execute("insert into t values (1, 'x')")).await.unwrap();
+            until("its server is free", async || cluster.nodes[0].proxy.pools().0[0].used == 0).await;
             let ended =
                 "select count(pg_terminate_backend(pid, 5000)) from pg_stat_activity where usename = 'demo'";
             assert!(number(&postgres.admin().await, ended).await.unwrap() > 0);

@@ -443,6 +443,8 @@ async fn a_local_setting_ends_with_its_transaction_whatever_is_prepared_within()
         assert_eq!(text(&client, "select current_setting('datestyle')").await, "SQL, DMY");
         client.batch_execute("commit").await.unwrap();
         assert_eq!(text(&client, "select current_setting('datestyle')").await, "ISO, MDY");
+        // A backend that is ended while the client holds it takes the session with it.
+        until("its server is free", async || cluster.nodes[0].proxy.pools().0[0].used == 0).await;
         let end = "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'demo'";
         postgres.admin().await.batch_execute(end).await.unwrap();
         until("its server is gone", async || servers(&postgres).await == 0).await;

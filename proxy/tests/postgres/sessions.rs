@@ -205,7 +205,7 @@ async fn direct_tls_needs_its_protocol_named() {
     authority.issue(quorate_model::NodeId(1), directory.path()).unwrap();
     let file = |name: &str| directory.path().join(name);
     let tls = quorate_proxy::ClientTls::load(&file("node.pem"), &file("node.key")).unwrap();
-    let cluster = Cluster::with(|c| c.tls = Some(std::sync::Arc::clone(&tls))).await;
+    let cluster = Cluster::with(|c| c.door.tls = Some(std::sync::Arc::clone(&tls))).await;
     cluster.open(1, &postgres);
     let mut roots = rustls::RootCertStore::empty();
     for certificate in rustls_pki_types::CertificateDer::pem_file_iter(file("ca.pem")).unwrap() {
@@ -296,19 +296,37 @@ async fn clients_come_from_where_their_server_allows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn logins_that_wait_for_one_database_leave_places_for_others() {
+    let maximum = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    let limit = rustix::process::Rlimit { current: maximum, maximum };
+    rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).unwrap();
+    let cluster = Cluster::with(|config| (config.workers, config.hold) = (1, 60 * SECOND)).await;
+    let config = cluster.config(2);
+    let logins = (0..1_600).map(|_| Box::pin(connect(&config)));
+    let error = soon(futures::future::select_all(logins)).await.0.err().unwrap();
+    assert_eq!(error.as_db_error().unwrap().message(), "too many logins are waiting for this database");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rate_limited_logins_get_a_retry_hint() {
     let postgres = Postgres::start().await;
     let cluster = Cluster::with(|config| config.logins_per_second = 1).await;
     cluster.open(1, &postgres);
-    // Failed logins count too.
+    // Strangers do not use up the tenant's logins.
     let mut wrong = cluster.config(2);
     wrong.password("wrong");
-    let refused = loop {
-        let error = soon(connect(&wrong)).await.err().unwrap();
-        if code(&error) != "28P01" {
-            break error;
+    for _ in 0..4 {
+        assert_eq!(code(&soon(connect(&wrong)).await.err().unwrap()), "28P01");
+    }
+    soon(cluster.connect(2)).await;
+    let refused = soon(async {
+        loop {
+            if let Err(error) = connect(&cluster.config(2)).await {
+                break error;
+            }
         }
-    };
+    })
+    .await;
     assert_eq!(code(&refused), "53400");
     assert!(refused.as_db_error().unwrap().hint().unwrap().contains("milliseconds"));
     // The limit is per node.
@@ -363,7 +381,7 @@ async fn psql_connects_with_and_without_tls() {
     let file = |name: &str| directory.path().join(name);
     let tls = quorate_proxy::ClientTls::load(&file("node.pem"), &file("node.key")).unwrap();
     let plain = Cluster::start().await;
-    let secure = Cluster::with(|c| c.tls = Some(std::sync::Arc::clone(&tls))).await;
+    let secure = Cluster::with(|c| c.door.tls = Some(std::sync::Arc::clone(&tls))).await;
     plain.open(1, &postgres);
     secure.open(1, &postgres);
     for (cluster, options, node) in [

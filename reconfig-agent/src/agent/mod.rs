@@ -8,6 +8,7 @@
 //! gates and tunnels stay closed (safety:closed-after-start).
 
 mod build_failures;
+mod building;
 mod capacity;
 mod disk;
 pub mod fencing;
@@ -45,7 +46,7 @@ use crate::protocol::{AgentRequest, AgentResponse};
 use build_failures::BuildFailures;
 use host::PrimaryTunnels;
 use parking_lot::RwLock;
-use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId};
+use quorate_model::{DatabaseId, NodeId, PartitionMap, ReplicaId, ReplicaReport};
 use quorate_transport::{Handler, PeerNetwork, RpcError, Service, decode, encode};
 use replica::LocalReplica;
 use std::collections::BTreeMap;
@@ -60,6 +61,7 @@ pub struct Agent(Arc<Inner>);
 struct Inner {
     node: NodeId,
     host: Arc<dyn ReplicaHost>,
+    map: Arc<dyn MapAccess>,
     watch: watch::Receiver<Arc<PartitionMap>>,
     peers: Arc<dyn PeerNetwork>,
     gates: Arc<dyn GateControl>,
@@ -68,6 +70,8 @@ struct Inner {
     build_failures: BuildFailures,
     /// Triggers a report to the coordinator.
     changed: Notify,
+    /// A reconciler has ended. The map may have taken its replica back meanwhile, or given its data up.
+    replica_gone: Notify,
     coordinator: OnceLock<Coordinator>,
     leader: watch::Receiver<Leader>,
     stop: CancellationToken,
@@ -91,12 +95,14 @@ impl Agent {
             node,
             upstreams: host.upstreams(),
             host,
+            map,
             watch,
             peers,
             gates,
             replicas: RwLock::default(),
             build_failures: BuildFailures::default(),
             changed: Notify::new(),
+            replica_gone: Notify::new(),
             coordinator: OnceLock::new(),
             leader,
             stop,
@@ -148,7 +154,21 @@ impl Agent {
 #[async_trait::async_trait]
 impl Handler for Agent {
     async fn call(&self, from: NodeId, body: bytes::Bytes) -> Result<bytes::Bytes, RpcError> {
-        let response = match decode::<AgentRequest>(&body)? {
+        let mut request = decode(&body)?;
+        match &mut request {
+            AgentRequest::Order(_) | AgentRequest::ApplyCapacity(_) if !self.0.map.is_led_by(from).await => {
+                return Err(RpcError(format!("{from} does not lead the map, so it gives no orders")));
+            }
+            AgentRequest::Push(reports) | AgentRequest::PushNews(reports) => {
+                // A node speaks for its own replicas only.
+                let map = self.map();
+                let home =
+                    |report: &ReplicaReport| map.databases.get(&report.database)?.node_of(report.replica);
+                reports.retain(|report| report.node == from && home(report).is_none_or(|home| home == from));
+            }
+            _ => {}
+        }
+        let response = match request {
             AgentRequest::Ping => AgentResponse::Done,
             AgentRequest::Reports => AgentResponse::Reports(self.for_node(from, self.answer_reports().await)),
             AgentRequest::Disks => AgentResponse::Disks(self.disks()),

@@ -6,12 +6,15 @@ use super::disk::DiskMonitor;
 use super::host::{HostError, PrimaryTunnels, PromiseStore, ReplicaHost, ReplicaParts};
 use super::promise::PromiseFile;
 use super::replica_dirs::{self, replica_of};
-use crate::instance::{Instance, InstanceLimits, OsUser, Paths, Postgres, data_major};
+use crate::instance::{Instance, InstanceLimits, OsUser, Paths, Postgres, TenantUsers, data_major};
 use crate::tunnel::{Downstream, Upstreams};
 use quorate_model::postgres::untested;
+use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, PartitionMap, ReplicaId};
 use quorate_transport::{Peers, StreamKind};
+use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -21,7 +24,7 @@ pub struct HostConfig {
     /// The parent of the socket directories. Must be short: socket paths are limited to 107 bytes.
     pub run_dir: PathBuf,
     pub postgres: Arc<Postgres>,
-    pub user: OsUser,
+    pub users: TenantUsers,
     pub limits: InstanceLimits,
     pub disks: Arc<DiskMonitor>,
     pub map: watch::Receiver<Arc<PartitionMap>>,
@@ -43,24 +46,46 @@ impl PostgresHost {
         peers.register_stream(StreamKind::Tunnel, upstreams.clone());
         Arc::new(PostgresHost { config, peers, upstreams })
     }
+
+    /// The data of a database that the map no longer has keeps its user.
+    fn user_for(&self, database: DatabaseId, paths: &Paths) -> &OsUser {
+        let (config, map) = (&self.config, self.config.map.borrow().clone());
+        let Some(database) = map.databases.get(&database) else {
+            return config.users.with_uid(paths.owner());
+        };
+        let here = || map.databases.on_node(self.peers.me());
+        let owners = || {
+            let all = here().chain(map.tenants.dropped.values().map(|kept| &kept.record));
+            let servers = BTreeMap::from_iter(all.flat_map(|d| d.replicas.keys().map(|id| (*id, d.server))));
+            let owner = |entry: std::fs::DirEntry| {
+                let replica = replica_of(entry.file_name().to_str()?)?;
+                Some((entry.path().join("data").metadata().ok()?.uid(), servers.get(&replica).copied()))
+            };
+            std::fs::read_dir(&config.replicas_dir)
+                .into_iter()
+                .flatten()
+                .flatten()
+                .filter_map(owner)
+                .collect()
+        };
+        config.users.of(database.server, owners, |server| here().any(|d| d.server == server))
+    }
 }
 
 impl ReplicaHost for PostgresHost {
     fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<ReplicaParts, HostError> {
         let config = &self.config;
-        let paths = Paths::new(&config.replicas_dir, &config.run_dir, id)?;
-        paths.prepare(&config.user)?;
+        let mut paths = Paths::new(&config.replicas_dir, &config.run_dir, id)?;
+        if config.map.borrow().databases.get(&database).is_some_and(|d| d.name == SERVER_DATABASE) {
+            paths = paths.of_server_database();
+        }
+        let user = self.user_for(database, &paths);
+        paths.take_over(user)?;
+        paths.prepare(user)?;
         let (promise, promised) = PromiseFile::load(&paths.promise)?;
-        let downstream =
-            Downstream::start(database, id, &paths.tunnel, config.user.switch(), self.peers.clone())?;
-        let instance = Instance::new(
-            config.postgres.clone(),
-            config.user.clone(),
-            database,
-            id,
-            paths,
-            config.limits.clone(),
-        );
+        let downstream = Downstream::start(database, id, &paths.tunnel, user.switch(), self.peers.clone())?;
+        let instance =
+            Instance::new(config.postgres.clone(), user.clone(), database, id, paths, config.limits.clone());
         if let Some(major) = config.map.borrow().database_major(database) {
             instance.expect_major(major);
         }

@@ -1,13 +1,11 @@
 //! Reconcilers: one task per replica makes the replica match the map.
 
 use super::Agent;
-use super::fencing::{ReplicaTask, rewinders, route};
+use super::fencing::{ReplicaTask, rewinders};
 use super::host::HostError;
 use super::lease::MAX_LEASE;
 use super::replica::LocalReplica;
-use crate::decide::OrderError;
-use crate::instance::{Bootstrap, InstanceError, PostmasterState, StopMode};
-use crate::tunnel::Route;
+use crate::instance::{PostmasterState, StopMode};
 use quorate_clock::{boot_now, nanos};
 use quorate_model::{
     Database, DatabaseId, DatabaseTable, InstanceRole, PartitionMap, Phase, ReplicaId, RunState,
@@ -19,13 +17,13 @@ use std::time::{Duration, Instant};
 
 /// A reconciler also runs after every order and every change of its database or its postmaster.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
+/// For a standby that streams. The end of its stream wakes it too.
+const STREAMING_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failed attempt to build or start, doubled up to the maximum.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 /// A standby that is hung for this long is restarted.
 const HUNG_LIMIT: Duration = Duration::from_secs(10);
-/// A learner is rebuilt after this many consecutive failed base backups or starts.
-const MAX_FAILED_STARTS: u32 = 5;
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// Time for a primary to send its remaining WAL when the daemon shuts down.
 const SHIP_DEADLINE: Duration = Duration::from_secs(3);
@@ -76,6 +74,7 @@ impl Agent {
             tokio::select! {
                 changed = watch.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(LONGEST_PAUSE), if !all_open => {}
+                () = self.0.replica_gone.notified() => {}
                 () = self.0.stop.cancelled() => return,
             }
         }
@@ -108,8 +107,12 @@ impl Agent {
     async fn sweep(&self, map: &PartitionMap) {
         let here: BTreeSet<ReplicaId> =
             map.databases.on_node(self.0.node).flat_map(|d| d.replicas.keys().copied()).collect();
-        let is_known =
-            |id| here.contains(&id) || map.databases.values().any(|d| d.replicas.contains_key(&id));
+        let kept = BTreeSet::from_iter(map.tenants.dropped.values().flat_map(|d| d.record.replicas.keys()));
+        let is_known = |id| {
+            here.contains(&id)
+                || kept.contains(&id)
+                || map.databases.values().any(|d| d.replicas.contains_key(&id))
+        };
         for id in self.0.host.replicas_on_disk() {
             if id.0 > map.last_id || self.replica(id).is_some() || is_known(id) {
                 continue;
@@ -144,7 +147,7 @@ impl Agent {
                 Ok(ReconcileResult::Gone) => break,
                 Ok(ReconcileResult::Continue) => {
                     pause = FIRST_PAUSE;
-                    RECONCILE_INTERVAL
+                    if tunnel.borrow().is_some() { STREAMING_INTERVAL } else { RECONCILE_INTERVAL }
                 }
                 Err(error) => {
                     tracing::warn!(database = %replica.database, replica = %replica.id, %error, "trying again");
@@ -172,6 +175,7 @@ impl Agent {
             self.gates().remove(replica.database);
         }
         self.0.changed.notify_one();
+        self.0.replica_gone.notify_one();
     }
 
     /// Stops the replica at daemon shutdown. Stopping PostgreSQL cancels quorum waits and exposes commits
@@ -336,151 +340,7 @@ impl Agent {
         Ok(ReconcileResult::Continue)
     }
 
-    /// Starts the instance. Recovery can take hours, so this gives way (`None`) when the daemon stops or the map gives the
-    /// replica up; the caller's next step then stops the instance.
-    async fn start_while_wanted(&self, replica: &LocalReplica) -> Option<Result<(), InstanceError>> {
-        let (mut map, mut process) = (self.0.watch.clone(), replica.instance.process());
-        let is_wanted = |d: &Database| d.phase != Phase::Dropping && d.copies().any(|id| id == replica.id);
-        let unwanted = async {
-            // Not before the launch, so that the stop finds the postmaster.
-            let _ = process.wait_for(PostmasterState::is_live).await;
-            tokio::select! {
-                biased;
-                () = self.0.stop.cancelled() => {}
-                Ok(_) = map.wait_for(|map| !map.databases.get(&replica.database).is_some_and(is_wanted)) => {}
-            }
-        };
-        tokio::select! {
-            biased;
-            started = replica.instance.start() => Some(started),
-            () = unwanted => None,
-        }
-    }
-
-    /// Decides whether to retry. A standby killed during a timeline switch may reject its own WAL for good
-    /// ("previous recovered WAL file came from timeline …"), and a base backup may never fit on this disk.
-    /// Such a learner is replaced. A member is always retried because its WAL may be needed, and so is a
-    /// complete replica that only waits for disk space.
-    fn handle_failed_start(
-        &self,
-        replica: &Arc<LocalReplica>,
-        database: &Database,
-        error: InstanceError,
-    ) -> Result<ReconcileResult, HostError> {
-        let ended = matches!(
-            error,
-            InstanceError::Exited(_) | InstanceError::Tool { .. } | InstanceError::Inconsistent
-        );
-        let failed = replica.failed_starts.fetch_add(u32::from(ended), Ordering::Relaxed) + u32::from(ended);
-        let waits_for_room = replica.instance.is_complete() && self.impairment(replica).is_some();
-        if failed < MAX_FAILED_STARTS || database.members().contains(&replica.id) || waits_for_room {
-            return Err(error.into());
-        }
-        tracing::error!(database = %replica.database, replica = %replica.id, failed, %error, "given up");
-        replica.set_run(RunState::Failed(error.to_string()));
-        self.0.changed.notify_one();
-        Ok(ReconcileResult::Continue)
-    }
-
-    async fn build(
-        &self,
-        replica: &Arc<LocalReplica>,
-        database: &Database,
-    ) -> Result<ReconcileResult, HostError> {
-        let creating = database.phase == Phase::Creating;
-        if !creating && database.members().contains(&replica.id) {
-            // A member that lost its data must not count for the WAL it once held (safety:rewound-past-floor).
-            replica.set_run(RunState::Failed("its data directory is gone".to_owned()));
-            return Ok(ReconcileResult::Continue);
-        }
-        let _changing = replica.changing.lock().await;
-        replica.set_run(RunState::Building);
-        self.0.changed.notify_one();
-        if creating && database.current.primary == replica.id {
-            return self.bootstrap(replica, database).await;
-        }
-        let Some(route) = route(database) else { return Ok(ReconcileResult::Continue) };
-        match replica.attach(route.clone()).await {
-            Ok(()) => {}
-            Err(OrderError::Promised { .. }) => return Ok(ReconcileResult::Continue),
-            Err(error) => return Err(error.into()),
-        }
-        let seeded = tokio::select! {
-            seeded = replica.instance.seed() => seeded,
-            () = self.superseded(replica.id, &route) => {
-                replica.downstream.cut().await;
-                return Ok(ReconcileResult::Continue);
-            }
-        };
-        if let Err(error) = seeded {
-            return self.handle_failed_start(replica, database, error);
-        }
-        replica.downstream.cut().await;
-        let Some(started) = self.start_while_wanted(replica).await else {
-            return Ok(ReconcileResult::Continue);
-        };
-        if let Err(error) = started {
-            return self.handle_failed_start(replica, database, error);
-        }
-        replica.failed_starts.store(0, Ordering::Relaxed);
-        let mut state = replica.state();
-        state.started();
-        if state.promise() <= route.epoch {
-            state.validated = Some(route.epoch);
-        }
-        drop(state);
-        replica.wake.notify_one();
-        Ok(ReconcileResult::Continue)
-    }
-
-    /// Returns when the map drops the replica or has another primary or term than `from`.
-    pub(super) async fn superseded(&self, id: ReplicaId, from: &Route) {
-        let mut watch = self.0.watch.clone();
-        loop {
-            {
-                let map = watch.borrow_and_update();
-                let database = map.databases.on_node(self.0.node).find(|d| d.replicas.contains_key(&id));
-                let wanted = database.is_some_and(|d| {
-                    d.phase != Phase::Dropping
-                        && d.current.primary == from.primary
-                        && d.epoch.term() == from.epoch
-                });
-                if !wanted {
-                    return;
-                }
-            }
-            if watch.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    async fn bootstrap(
-        &self,
-        replica: &Arc<LocalReplica>,
-        database: &Database,
-    ) -> Result<ReconcileResult, HostError> {
-        let map = self.map();
-        let server = map.servers.get(&database.server).ok_or("the server of this database is gone")?;
-        let term = database.epoch.term();
-        replica.make_promise(term).await?;
-        self.request_cluster_capacity(replica);
-        replica
-            .instance
-            .bootstrap(&Bootstrap {
-                database_name: database.name.clone(),
-                login: server.admin.clone(),
-                verifier: server.verifier.clone(),
-                epoch: database.epoch,
-                uuid: uuid::Uuid::from_u128(database.id.0.into()),
-                sync_names: database.current.sync_names(),
-            })
-            .await?;
-        replica.state().bootstrapped(term);
-        self.reconcile_running(replica, database).await
-    }
-
-    async fn reconcile_running(
+    pub(super) async fn reconcile_running(
         &self,
         replica: &Arc<LocalReplica>,
         database: &Database,
@@ -582,10 +442,15 @@ impl Agent {
         if replica.id.0 > map.last_id {
             return Ok(ReconcileResult::Continue);
         }
-        tracing::info!(database = %replica.database, replica = %replica.id, "dropped from the map; deleting it");
+        let is_kept = map.tenants.keeps(replica.id);
+        tracing::info!(database = %replica.database, replica = %replica.id, is_kept, "dropped from the map");
         let _changing = replica.changing.lock().await;
         self.end_service(replica, "the database was dropped").await;
-        replica.instance.destroy().await?;
+        if is_kept {
+            replica.instance.stop(StopMode::Fast, STOP_DEADLINE).await?;
+        } else {
+            replica.instance.destroy().await?;
+        }
         Ok(ReconcileResult::Gone)
     }
 }

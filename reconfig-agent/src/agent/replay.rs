@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 
-const INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_secs(1);
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
 
 impl Agent {

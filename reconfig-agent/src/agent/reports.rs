@@ -15,6 +15,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const SAMPLE: Duration = Duration::from_millis(250);
+/// A replica of which the tunnels tell everything is asked in one of so many rounds.
+const QUIET_ROUNDS: u64 = 4;
 const SAMPLE_DEADLINE: Duration = Duration::from_millis(500);
 /// Shorter than an admin statement's wait for a node.
 const ANSWER_DEADLINE: Duration = Duration::from_millis(250);
@@ -25,15 +27,30 @@ impl Agent {
     pub(super) async fn sample(self) {
         let mut tick = tokio::time::interval(SAMPLE);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
+        for round in 0u64.. {
             tokio::select! {
                 _ = tick.tick() => {}
                 () = self.0.stop.cancelled() => return,
             }
             let replicas = self.replicas();
-            let samples = replicas.iter().map(|replica| sample_one(replica, SAMPLE_DEADLINE));
-            futures::future::join_all(samples).await;
+            let due = replicas.iter().filter(|replica| {
+                replica.id.0 % QUIET_ROUNDS == round % QUIET_ROUNDS || !self.is_quiet(replica)
+            });
+            futures::future::join_all(due.map(|replica| sample_one(replica, SAMPLE_DEADLINE))).await;
         }
+    }
+
+    /// Whether it is a standby that streams in the term of its last sample, or a primary of which nothing newer
+    /// was acknowledged.
+    fn is_quiet(&self, replica: &LocalReplica) -> bool {
+        let (role, position) = {
+            let state = replica.state();
+            (state.role, state.position())
+        };
+        position.is_some_and(|position| match role {
+            InstanceRole::Primary => self.acknowledged(replica.database) == Some(position.lsn),
+            _ => replica.downstream.status().streaming.is_some_and(|term| term.same_term(position.epoch)),
+        })
     }
 
     /// Like [`Agent::reports`], but first samples replicas that have no sample yet.

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use proposals::failpoint_name;
 use quorate_clock::unix_ms;
 use quorate_model::{
-    Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, OperationId, PartitionMap, Phase,
-    ReplicaReport,
+    Command, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, OperationId, OperationStep,
+    PartitionMap, Phase, ReplicaReport,
 };
 use quorate_transport::PeerNetwork;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +59,8 @@ pub(super) struct Actor {
     /// Operations claimed since this node became leader.
     claims: BTreeMap<OperationId, OperationClaim>,
     claiming: BTreeSet<OperationId>,
+    /// The steps that were proposed a moment ago, and when.
+    advancing: BTreeMap<OperationId, (OperationStep, u64)>,
     rebuilds: rebuilds::RebuildQueue,
 }
 
@@ -101,6 +103,7 @@ impl Actor {
             refusals: Refusals::default(),
             claims: BTreeMap::new(),
             claiming: BTreeSet::new(),
+            advancing: BTreeMap::new(),
             rebuilds: rebuilds::RebuildQueue::default(),
         }
     }
@@ -247,6 +250,7 @@ impl Actor {
                 self.laps.clear();
                 self.claims.clear();
                 self.claiming.clear();
+                self.advancing.clear();
                 self.rebuilds = rebuilds::RebuildQueue::default();
                 self.seen_down.clear();
                 let unfinished =
@@ -439,6 +443,9 @@ impl Actor {
                 self.propose(database, command, PendingProposal::Change(change, event), point);
             }
             Decision::Advance { operation, attempt, step, change, note } => {
+                if change.is_none() && !self.note_advance(operation, &step) {
+                    return;
+                }
                 let point = FailpointSite { scope: word(operation), step: step.failpoint_name() };
                 tracing::info!(database = %database.id, %operation, attempt, %step, "operation");
                 let with = change.clone().map(|change| (database.version, change));

@@ -51,7 +51,7 @@ pub(super) fn possible_node(
         !view.down.contains_key(node)
             && !view.map.is_leaving(*node)
             && database.replicas_on(*node).next().is_none()
-            && view.map.missing_major(database.id, *node).is_none()
+            && view.map.missing_on(database.id, *node).is_none()
             && failures_on(view, database, *node).is_some()
     })
 }

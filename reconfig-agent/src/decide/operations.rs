@@ -23,6 +23,9 @@ const RECLAIM_MS: u64 = 2_000;
 /// How long a switchover that was taken over waits for its target to follow again, milliseconds.
 const RETURN_MS: u64 = 15_000;
 
+/// How long a creation waits for a node that is down, milliseconds. A restart takes less, and a new attempt goes elsewhere.
+const CREATION_PATIENCE_MS: u64 = 30_000;
+
 /// Claims a running operation that this coordinator does not own. It waits before reclaiming one, because a
 /// deposed leader would otherwise use up all attempts before it notices.
 pub fn claim(view: &ClusterView<'_>, database: &Database) -> Option<Decision> {
@@ -74,8 +77,14 @@ pub fn creating(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         Ownership::Nothing => None,
     };
     let primary = database.current.primary;
+    let absence_of = |replica| {
+        let node = database.node_of(replica)?;
+        let down_for = view.now_ms.saturating_sub(view.down.get(&node)?.since_ms);
+        (down_for > CREATION_PATIENCE_MS).then(|| format!("node {} is down", view.map.name_of(node)))
+    };
     if let Some(operation) = operation
-        && let Some(because) = database.copies().find_map(|replica| failure_of(view, replica))
+        && let Some(because) =
+            database.copies().find_map(|replica| failure_of(view, replica).or_else(|| absence_of(replica)))
     {
         return vec![Decision::Abort { operation: operation.id, attempt: operation.attempt, because }];
     }
@@ -160,7 +169,15 @@ pub fn dropping(view: &ClusterView<'_>, database: &Database) -> Vec<Decision> {
             .collect();
     }
     let note = match operation.kind {
-        OperationKind::DropDatabase => event(EventKind::Dropped, "drop database"),
+        OperationKind::DropDatabase => {
+            let kept = view
+                .map
+                .tenants
+                .dropped
+                .get(&database.id)
+                .map(|kept| format!(" by {}; its data is kept", kept.by));
+            event(EventKind::Dropped, &format!("drop database{}", kept.unwrap_or_default()))
+        }
         _ => event(EventKind::RolledBack, operation.state.error().unwrap_or("create database was cancelled")),
     };
     let state = match (&operation.kind, overdue) {

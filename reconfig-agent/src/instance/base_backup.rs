@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// A base backup of a large database takes hours; one that takes longer than this is given up and tried again.
-const SEED_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+pub(super) const SEED_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
 /// Bytes of the data directory, as pg_basebackup counts them, about once a second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Instance {
         self.inner.mark_complete("base backup", disk).await
     }
 
-    fn base_backup(&self, tunnel_dir: &Path) -> tokio::process::Command {
+    pub(super) fn base_backup(&self, tunnel_dir: &Path) -> tokio::process::Command {
         let inner = &self.inner;
         let mut command = spawn::command(&inner.pg.bin("pg_basebackup"), &inner.user, Signal::KILL);
         let connection = format!(

@@ -3,18 +3,21 @@
 //! All commits here are local. That is safe because no client can connect yet, and the other replicas are
 //! copied from the result.
 
+use super::base_backup::SEED_DEADLINE;
 use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
 use super::lifecycle::StartRole;
 use super::process;
 use super::session::{SqlPurpose, SqlSession, quote_identifier, quote_literal, within};
-use super::settings::{MAINTENANCE_DATABASE, SUPERUSER};
+use super::settings::SUPERUSER;
 use super::{Inner, Instance, StopMode, spawn, tool};
 use crate::tunnel::REWIND_USER;
 use quorate_model::Epoch;
 use quorate_model::configuration::{CLOSE_SETTINGS_VIEW, SENTINEL_SYNC_NAMES};
+use quorate_model::tenants::{DEFAULT_CTYPE, SERVER_DATABASE, maintenance_database};
 use rustix::process::Signal;
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use uuid::Uuid;
@@ -36,6 +39,12 @@ pub struct Bootstrap {
     pub uuid: Uuid,
     /// In force from the end of the bootstrap on.
     pub sync_names: String,
+    /// Of `CREATE DATABASE`, with their values.
+    pub options: Vec<(&'static str, String)>,
+    /// Every role may connect, as in PostgreSQL.
+    pub is_public: bool,
+    /// The socket directory of a primary on this node, whose database this one begins as a copy of.
+    pub template: Option<PathBuf>,
 }
 
 impl fmt::Debug for Bootstrap {
@@ -51,8 +60,8 @@ impl fmt::Debug for Bootstrap {
 }
 
 impl Bootstrap {
-    fn check(&self) -> Result<(), InstanceError> {
-        let reserved_databases = [MAINTENANCE_DATABASE, "template0", "template1"];
+    fn check(&self, maintenance_database: &str) -> Result<(), InstanceError> {
+        let reserved_databases = [maintenance_database, "template0", "template1"];
         if reserved_databases.contains(&self.database_name.as_str()) {
             let name = self.database_name.clone();
             return Err(InstanceError::Reserved { kind: "database", name });
@@ -69,7 +78,7 @@ impl Instance {
     /// Creates the database and leaves the instance running as its primary. Wipes an unfinished attempt, but
     /// refuses a complete directory.
     pub async fn bootstrap(&self, wanted: &Bootstrap) -> Result<(), InstanceError> {
-        wanted.check()?;
+        wanted.check(maintenance_database(&self.inner.paths.sockets))?;
         let _only_one = self.inner.lifecycle.lock().await;
         if self.is_complete() {
             return Err(InstanceError::AlreadyComplete);
@@ -80,12 +89,27 @@ impl Instance {
         if let Some(warning) = quorate_model::postgres::untested(self.inner.pg.version().major) {
             return Err(InstanceError::UntestedMajor(warning));
         }
-        self.inner.initdb().await?;
+        match &wanted.template {
+            Some(sockets) => {
+                tool::run("pg_basebackup", self.base_backup(sockets), SEED_DEADLINE, |_| ()).await?
+            }
+            None => self.inner.initdb().await?,
+        }
+        if wanted.database_name == SERVER_DATABASE {
+            self.inner.rename_maintenance_database().await?;
+        }
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
         self.inner.prepare(StartRole::Primary).await?;
         process::launch(&self.inner).await?;
-        self.inner.wait_until_answering(FIRST_START_DEADLINE).await?;
-        within("making the database", STATEMENTS_DEADLINE, self.inner.fill(wanted)).await?;
+        let filled = async {
+            self.inner.wait_until_answering(FIRST_START_DEADLINE).await?;
+            within("making the database", STATEMENTS_DEADLINE, self.inner.fill(wanted)).await
+        };
+        if let Err(error) = filled.await {
+            // It must not pass for a primary that is ready.
+            process::stop(&self.inner, StopMode::Immediate, STOP_DEADLINE).await?;
+            return Err(error);
+        }
         self.set_sync_names(&wanted.sync_names).await?;
         self.inner.mark_complete("bootstrap", disk).await
     }
@@ -136,13 +160,25 @@ impl Inner {
         tool::run("initdb", command, INITDB_DEADLINE, |_| ()).await
     }
 
-    async fn fill(&self, wanted: &Bootstrap) -> Result<(), InstanceError> {
+    /// Before the first start, because the probe connects to it at once.
+    async fn rename_maintenance_database(&self) -> Result<(), InstanceError> {
+        let mut command = spawn::command(Path::new("/bin/sh"), &self.user, Signal::KILL);
+        let rename =
+            format!("ALTER DATABASE postgres RENAME TO {}", maintenance_database(&self.paths.sockets));
+        let script = r#"echo "$2" | "$0" --single -F -c exit_on_error=on -D "$1" template1"#;
+        command.args(["-c", script]).arg(self.pg.bin("postgres")).arg(&self.paths.data).arg(rename);
+        tool::run("postgres --single", command, INITDB_DEADLINE, |_| ()).await
+    }
+
+    async fn fill(self: &Arc<Self>, wanted: &Bootstrap) -> Result<(), InstanceError> {
         let session = SqlSession::open(&self.paths.sockets, SqlPurpose::Local).await?;
+        let maintenance = maintenance_database(&self.paths.sockets);
         let Epoch { data_loss, primary, config } = wanted.epoch;
         let uuid = wanted.uuid;
         let own_table = format!(
             "BEGIN;
-             CREATE SCHEMA quorate;
+             CREATE SCHEMA IF NOT EXISTS quorate;
+             DROP TABLE IF EXISTS quorate.epoch, quorate.reigns;
              CREATE TABLE quorate.epoch (
                  the_row bool PRIMARY KEY DEFAULT true CHECK (the_row),
                  data_loss int8 NOT NULL,
@@ -160,13 +196,25 @@ impl Inner {
                  horizon int8,
                  PRIMARY KEY (data_loss, primary_epoch)
              );
-             INSERT INTO quorate.reigns VALUES ({data_loss}, {primary}, 1);
-             REVOKE CONNECT ON DATABASE {MAINTENANCE_DATABASE}, template1 FROM PUBLIC;
+             INSERT INTO quorate.reigns SELECT {data_loss}, {primary}, timeline_id FROM pg_control_checkpoint();
+             REVOKE CONNECT ON DATABASE {maintenance}, template1 FROM PUBLIC;
              COMMIT"
         );
         session.rows("making the daemon's table", &own_table).await?;
         super::rewind::make_role(&session).await?;
 
+        if wanted.template.is_some() {
+            take_over_copy(&session, &self.paths.sockets, wanted).await?;
+        } else {
+            self.create_tenant(&session, wanted).await?;
+        }
+        let inside =
+            SqlSession::open_in(&wanted.database_name, &self.paths.sockets, SqlPurpose::Local).await?;
+        inside.rows("closing the view pg_settings", CLOSE_SETTINGS_VIEW).await?;
+        self.admit_roles(&session).await
+    }
+
+    async fn create_tenant(&self, session: &SqlSession, wanted: &Bootstrap) -> Result<(), InstanceError> {
         session.set_secret("quorate.verifier", &wanted.verifier).await?;
         let login = quote_literal(&wanted.login);
         let attributes = self.pg.version().tenant_role_attributes();
@@ -180,13 +228,77 @@ impl Inner {
 
         let name = quote_identifier(&wanted.database_name);
         let owner = quote_identifier(&wanted.login);
-        let create = format!("CREATE DATABASE {name} OWNER {owner} TEMPLATE template0");
-        session.rows("making the tenant's database", &create).await?;
-        let revoke = format!("REVOKE CONNECT, TEMPORARY ON DATABASE {name} FROM PUBLIC");
-        session.rows("closing the tenant's database", &revoke).await?;
-        let inside =
-            SqlSession::open_in(&wanted.database_name, &self.paths.sockets, SqlPurpose::Local).await?;
-        inside.rows("closing the view pg_settings", CLOSE_SETTINGS_VIEW).await?;
+        let create = async |options: &[(&str, String)]| {
+            let options = options.iter().map(|(option, value)| format!(" {option} {}", quote_literal(value)));
+            let sql = format!(
+                "CREATE DATABASE {name} OWNER {owner} TEMPLATE template0{}",
+                String::from_iter(options)
+            );
+            session.rows("making the tenant's database", &sql).await
+        };
+        let created = match wanted.options.is_empty() {
+            true => match create(&[("lc_ctype", DEFAULT_CTYPE.to_owned())]).await {
+                Err(error) if is_refusal(&error) => {
+                    tracing::warn!(%error, "without the locale {DEFAULT_CTYPE}, the database knows only ASCII's letters");
+                    create(&[]).await
+                }
+                created => created,
+            },
+            false => create(&wanted.options).await,
+        };
+        created.map_err(|error| match &error {
+            InstanceError::Sql { message, .. } if is_refusal(&error) => {
+                InstanceError::NotCreated(message.clone())
+            }
+            _ => error,
+        })?;
+        if !wanted.is_public {
+            let revoke = format!("REVOKE CONNECT, TEMPORARY ON DATABASE {name} FROM PUBLIC");
+            session.rows("closing the tenant's database", &revoke).await?;
+        }
         Ok(())
     }
+}
+
+/// Whether PostgreSQL objects to the statement itself.
+fn is_refusal(error: &InstanceError) -> bool {
+    matches!(error, InstanceError::Sql { sqlstate, .. } if ["22", "42", "0A"].iter().any(|class| sqlstate.starts_with(class)))
+}
+
+/// Leaves of the template what `CREATE DATABASE` copies: the content, but no owner, privileges or settings.
+async fn take_over_copy(
+    session: &SqlSession,
+    sockets: &Path,
+    wanted: &Bootstrap,
+) -> Result<(), InstanceError> {
+    const WHAT: &str = "taking the template's copy over";
+    const FORMER: &str = "SELECT datname, oid FROM pg_database WHERE datname NOT IN (current_database(), 'template0', 'template1')";
+    let found = session.row(WHAT, FORMER).await?;
+    let (former, oid) = (found.get::<String>(0)?, found.get::<u32>(1)?);
+    // They had not committed when the copy was made, and their coordinator knows only the template.
+    let inside = SqlSession::open_in(&former, sockets, SqlPurpose::Local).await?;
+    inside.rows(WHAT, "SET ROLE NONE").await?;
+    for prepared in inside.rows(WHAT, "SELECT gid FROM pg_prepared_xacts").await? {
+        inside
+            .rows(WHAT, &format!("ROLLBACK PREPARED {}", quote_literal(&prepared.get::<String>(0)?)))
+            .await?;
+    }
+    drop(inside);
+    let former = quote_identifier(&former);
+    let (name, owner) = (quote_identifier(&wanted.database_name), quote_identifier(&wanted.login));
+    session.set_secret("quorate.verifier", &wanted.verifier).await?;
+    let sql = format!(
+        "ALTER DATABASE {former} RENAME TO {name};
+         ALTER DATABASE {name} OWNER TO {owner};
+         ALTER DATABASE {name} CONNECTION LIMIT -1 IS_TEMPLATE false;
+         COMMENT ON DATABASE {name} IS NULL;
+         UPDATE pg_database SET datacl = NULL WHERE oid = {oid};
+         DELETE FROM pg_shdepend WHERE (classid, objid, deptype) = ('pg_database'::regclass, {oid}, 'a');
+         DELETE FROM pg_db_role_setting WHERE setdatabase = {oid};
+         DO $do$ BEGIN EXECUTE format('ALTER ROLE %I PASSWORD %L', {}, current_setting('quorate.verifier')); END $do$",
+        quote_literal(&wanted.login)
+    );
+    session.rows(WHAT, &sql).await?;
+    // A scan of the files or of the log must not find the template's epoch.
+    session.rows(WHAT, "CHECKPOINT").await.map(drop)
 }

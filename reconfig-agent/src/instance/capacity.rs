@@ -55,16 +55,17 @@ impl Instance {
     /// The running instance is not touched.
     pub async fn check_capacity(&self, values: Capacity) -> Result<(), InstanceError> {
         const WHAT: &str = "postgres --check";
-        let scratch = self.inner.paths.sockets.join("check");
+        let scratch = self.inner.paths.scratch();
         let (inner, directory) = (self.inner.clone(), scratch.clone());
         blocking(WHAT, move || {
             let source = inner.paths.data.join("PG_VERSION");
-            let major = std::fs::read_to_string(&source).map_err(InstanceError::file("reading", &source))?;
+            let major =
+                super::no_links::read_text(&source).map_err(InstanceError::file("reading", &source))?;
             files::remove_tree(&directory)?;
-            for path in [&directory, &directory.join("pg_notify")] {
-                files::make_directory(path, 0o700)?;
-                inner.user.own(path)?;
-            }
+            // It stays the daemon's until it is filled.
+            let notify = directory.join("pg_notify");
+            [&directory, &notify].into_iter().try_for_each(|path| files::make_directory(path, 0o700))?;
+            inner.user.own(&notify)?;
             let mut settings =
                 format!("log_line_prefix = ''\nshared_buffers = {}MB\n", inner.limits.shared_buffers_mib);
             settings.extend(ClusterSetting::ALL.map(|s| format!("{} = {}\n", s.name(), values[s])));
@@ -75,7 +76,8 @@ impl Instance {
             ];
             contents.iter().try_for_each(|(name, text)| {
                 files::replace(&directory.join(name), text, Durability::Volatile, Some(&inner.user))
-            })
+            })?;
+            inner.user.own(&directory)
         })
         .await?;
         let mut command = spawn::command(&self.inner.pg.bin("postgres"), &self.inner.user, Signal::KILL);

@@ -8,6 +8,13 @@ use std::path::{Path, PathBuf};
 /// Makes glibc's loader name every library on standard error, also behind a wrapper script (ld.so(8)).
 pub const TRACE: (&str, &str) = ("LD_DEBUG", "libs");
 
+const ICU: &str = "libicui18n.so.";
+
+/// Another loader than glibc's names no libraries.
+pub fn may_have_icu(libraries: &[PathBuf]) -> bool {
+    libraries.is_empty() || libraries.iter().any(|path| name_after(path, ICU).is_some())
+}
+
 pub fn loaded_libraries(trace: &str) -> Vec<PathBuf> {
     trace.lines().filter_map(|line| Some(line.split_once("calling init: ")?.1.into())).collect()
 }
@@ -20,7 +27,6 @@ pub fn describe(libraries: &[PathBuf]) -> String {
         return "unknown".to_owned();
     };
     // Collators are in this library; libxml2 alone loads ICU's other ones. The link's target has the minor version.
-    const ICU: &str = "libicui18n.so.";
     let icu = find(ICU).map(|path| path.canonicalize().unwrap_or_else(|_| path.clone()));
     match icu.as_deref().and_then(|path| name_after(path, ICU)) {
         Some(icu) => format!("glibc {glibc}, ICU {icu}"),

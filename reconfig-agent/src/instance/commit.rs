@@ -10,6 +10,7 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
+use super::growing_pause::GrowingPause;
 use super::position::{EPOCH_ROW, EPOCH_WRITER, epoch_of};
 use super::session::{SqlPurpose, SqlSession, within};
 use super::sync_names::SyncStandbyNames;
@@ -104,8 +105,9 @@ impl Inner {
         // The postmaster reloads before it signals its children, so new sessions have any value that an
         // existing one shows.
         let session = self.sessions.quick(SYNC_NAMES_DEADLINE).await?;
+        let poll = GrowingPause::from(RELOAD_POLL);
         while session.row(WHAT, "SHOW synchronous_standby_names").await?.text(0) != Some(names) {
-            tokio::time::sleep(RELOAD_POLL).await;
+            poll.pause().await;
         }
         self.sessions.keep(session);
         *self.sync_names_in_force.lock() = Some(in_force);
@@ -217,7 +219,7 @@ impl Drop for Waiter {
         runtime.spawn(async move {
             let end = format!(
                 "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-                 WHERE pid = {backend} AND application_name = '{WAITER}'"
+                 WHERE pid = {backend} AND application_name = '{WAITER}' AND usename = current_user"
             );
             // If this fails, the instance has stopped or is about to be stopped.
             let _ = inner.sessions.rows("ending a barrier", &end, TERMINATE_DEADLINE).await;

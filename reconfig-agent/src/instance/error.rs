@@ -29,6 +29,10 @@ pub enum InstanceError {
     #[error("no database is created: {0}; hint: install a tested major, or set pg_bin to one")]
     UntestedMajor(String),
 
+    /// Another attempt would end alike.
+    #[error("{0}")]
+    NotCreated(String),
+
     #[error("the data directory is not complete: it was never bootstrapped or seeded to its end")]
     Incomplete,
 

@@ -22,7 +22,7 @@ const PROTOCOL_3_0: u32 = 196_608;
 /// Asks for the timeline: on a standby that of the last replayed record, on a primary the current one.
 pub async fn timeline(sockets: &Path) -> Result<Timeline, InstanceError> {
     let lost = |_: io::Error| InstanceError::Lost { what: WHAT };
-    let mut stream = UnixStream::connect(sockets.join(SOCKET_NAME)).await.map_err(lost)?;
+    let mut stream = quorate_transport::connect_unlinked(&sockets.join(SOCKET_NAME)).await.map_err(lost)?;
     stream.write_all(&startup()).await.map_err(lost)?;
     read_until(&mut stream, b'Z').await?;
     stream.write_all(&message(b'Q', b"IDENTIFY_SYSTEM\0")).await.map_err(lost)?;

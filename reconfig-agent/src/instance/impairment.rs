@@ -65,7 +65,8 @@ impl Instance {
         if self.inner.refusal.lock().is_some() {
             return Ok(None);
         }
-        let row = match self.inner.sessions.row("sampling the replay", SAMPLE, QUERY_DEADLINE).await {
+        let row = match self.inner.sessions.repeated_row("sampling the replay", SAMPLE, QUERY_DEADLINE).await
+        {
             Err(error) if error.is_not_ready() => return Ok(None),
             row => row?,
         };

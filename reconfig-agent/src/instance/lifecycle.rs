@@ -4,10 +4,11 @@ use super::error::InstanceError;
 use super::files::{self, blocking};
 use super::process::{self, PostmasterState};
 use super::settings::InstanceSettings;
-use super::{Inner, Instance, StopMode, orphan, unfilled_segment};
+use super::{Inner, Instance, StopMode, callers, orphan, start_turns, unfilled_segment};
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use rustix::process::Signal;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Replay after a crash has no bound in PostgreSQL, and giving up would only start it over. A caller that cannot wait
@@ -37,10 +38,14 @@ impl Instance {
                 let _in_order = self.inner.reconfiguring.lock().await;
                 *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
             }
-            self.inner.prepare(StartRole::Standby).await?;
-            process::launch(&self.inner).await?;
+            let start = async {
+                self.inner.prepare(StartRole::Standby).await?;
+                process::launch(&self.inner).await?;
+                self.inner.wait_until_answering(START_DEADLINE).await
+            };
+            let is_restart = self.inner.was_started.swap(true, Ordering::Relaxed);
+            let started = if is_restart { start.await } else { start_turns::in_turn(start).await };
             // A failed start must not leave a postmaster whose role the agent has not recorded.
-            let started = self.inner.wait_until_answering(START_DEADLINE).await;
             if started.is_err() && self.inner.process.borrow().is_live() {
                 self.stop(StopMode::Immediate, QUICK).await?;
             }
@@ -72,7 +77,11 @@ impl Instance {
                     .map_err(InstanceError::file("moving aside", &paths.root))?;
             }
             files::remove_tree(&aside)?;
-            files::remove_tree(&paths.sockets)?;
+            // The map may no longer tell which kind it was.
+            for paths in [&paths, &paths.clone().of_server_database()] {
+                files::remove_tree(&paths.sockets)?;
+                files::remove_tree(&paths.scratch())?;
+            }
             files::remove_tree(&paths.tunnel)
         })
         .await
@@ -121,6 +130,15 @@ impl Inner {
 
     /// Blocking.
     pub fn write_settings(&self) -> Result<(), InstanceError> {
+        let ident = callers::ident(self.pg.version(), &self.user, &self.roles.lock());
+        for (name, text) in [("pg_hba.conf", callers::hba()), (callers::IDENT_FILE, ident)] {
+            files::replace(
+                &self.paths.data.join(name),
+                &text,
+                files::Durability::Volatile,
+                Some(&self.user),
+            )?;
+        }
         let sync_names = self.sync_names.lock().clone();
         self.settings(&sync_names).write_all(&self.user)
     }
@@ -133,6 +151,7 @@ impl Inner {
             capacity: self.capacity(),
             disk_use: *self.disk_use.lock(),
             version: self.pg.version(),
+            has_statement_statistics: self.pg.has_extension(super::settings::STATEMENT_STATISTICS),
             sync_names,
         }
     }

@@ -1,9 +1,9 @@
 //! Finding PostgreSQL: for each supported major, a directory that holds all the programs an instance needs.
 
-use super::collations;
 use super::version::{OLDEST_MAJOR, Version};
-use quorate_model::Facts;
+use super::{collations, offers};
 use quorate_model::postgres::{TESTED_MAJORS, node_facts};
+use quorate_model::{Facts, needs};
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -29,6 +29,8 @@ pub(super) struct Installation {
     pub bin: PathBuf,
     pub version: Version,
     libraries: Vec<PathBuf>,
+    /// `None` if their directory was not found.
+    pub extensions: Option<PathBuf>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +97,17 @@ impl Postgres {
         let majors: Vec<u32> = installed.iter().map(|(major, _)| *major).collect();
         node_facts(&installed, if self.pinned { &majors[..1] } else { &majors })
     }
+
+    /// The facts that change when a package is installed. Blocking.
+    pub fn offers(&self) -> Facts {
+        let locales = (needs::LOCALES.to_owned(), needs::locales_fact(&offers::locales()));
+        let of = |found: &Installation| {
+            let mut all = offers::extensions(found.extensions.as_ref()?);
+            all.extend(collations::may_have_icu(&found.libraries).then(|| needs::ICU.to_owned()));
+            Some((needs::offers_fact(found.version.major), Vec::from_iter(all).join(",")))
+        };
+        self.installations.iter().filter_map(of).chain([locales]).collect()
+    }
 }
 
 /// Where packages put it: `/usr/lib/postgresql/<major>/bin` (Debian), `/usr/lib/postgresql<major>/bin` (SUSE),
@@ -132,7 +145,8 @@ fn inspect(directory: &Path) -> Result<Installation, String> {
         return Err(format!("PostgreSQL {version} is too old, {OLDEST_MAJOR} or newer is needed"));
     }
     let libraries = collations::loaded_libraries(&String::from_utf8_lossy(&output.stderr));
-    Ok(Installation { bin, version, libraries })
+    let extensions = offers::extension_directory(&bin, version.major);
+    Ok(Installation { bin, version, libraries, extensions })
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@
 
 mod base_backup;
 mod bootstrap;
+mod callers;
 mod capacity;
 mod collations;
 mod commit;
@@ -25,15 +26,19 @@ mod disk_space;
 mod disk_use;
 mod error;
 pub mod files;
+mod growing_pause;
 mod identify;
 mod impairment;
 mod lifecycle;
 mod limits;
 mod locate;
 mod lost_slots;
+pub mod no_links;
 mod observe;
+mod offers;
 mod orphan;
 mod paths;
+mod patience;
 mod position;
 mod process;
 mod programs;
@@ -43,7 +48,10 @@ mod session;
 mod settings;
 mod spawn;
 mod stall;
+mod start_turns;
 mod sync_names;
+mod takeover;
+mod tenant_users;
 #[cfg(test)]
 mod tests;
 mod tool;
@@ -63,12 +71,13 @@ pub use error::InstanceError;
 pub use lifecycle::DROPPED_SUFFIX;
 pub use limits::InstanceLimits;
 pub use locate::{LocateError, Postgres};
-pub use observe::{InstanceProgress, StandbyRow};
+pub use observe::{InstanceProgress, PrimaryFigures, StandbyRow};
 pub use paths::{COMPLETE_MARK, PathError, Paths, RESTORED_MARK, SOCKET_NAME, SOCKET_PATH_LIMIT_BYTES};
 pub use process::PostmasterState;
 pub use programs::data_major;
 pub use promote::Promotion;
-pub use settings::{DiskUse, MAINTENANCE_DATABASE, SUPERUSER};
+pub use settings::{DiskUse, SUPERUSER};
+pub use tenant_users::TenantUsers;
 pub use user::{OsUser, UserError};
 pub use version::Version;
 
@@ -76,6 +85,8 @@ use crate::tunnel::StandbyStatus;
 use parking_lot::Mutex;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
 use quorate_model::{DatabaseId, ReplicaId};
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
@@ -109,6 +120,8 @@ struct Inner {
     /// Held while the data directory is created, started or deleted.
     lifecycle: tokio::sync::Mutex<()>,
     process: watch::Sender<PostmasterState>,
+    /// By this daemon. See [`start_turns`].
+    was_started: AtomicBool,
     postmaster: Mutex<Option<Arc<process::PostmasterProcess>>>,
     /// See [`unusable`].
     storage_failure: Mutex<Option<String>>,
@@ -116,6 +129,9 @@ struct Inner {
     refusal: Mutex<Option<String>>,
     tunnel: OnceLock<Arc<StandbyStatus>>,
     sessions: session::SqlSessionPool,
+    /// See [`callers`].
+    roles: Mutex<BTreeSet<String>>,
+    listing_roles: tokio::sync::Mutex<()>,
     /// `synchronous_standby_names` in the generated configuration.
     sync_names: Mutex<String>,
     /// The value confirmed for new sessions, with the postmaster's pid.
@@ -154,10 +170,13 @@ impl Instance {
             replay_fault: Mutex::default(),
             lifecycle: tokio::sync::Mutex::new(()),
             process: watch::Sender::new(PostmasterState::Down),
+            was_started: AtomicBool::new(false),
             postmaster: Mutex::new(None),
             storage_failure: Mutex::new(None),
             refusal: Mutex::new(None),
             tunnel: OnceLock::new(),
+            roles: Mutex::default(),
+            listing_roles: tokio::sync::Mutex::new(()),
             sync_names: Mutex::new(SENTINEL_SYNC_NAMES.to_owned()),
             sync_names_in_force: Mutex::new(None),
             reconfiguring: tokio::sync::Mutex::new(()),
@@ -185,7 +204,8 @@ impl Instance {
 
     /// Whether the data directory was finished by bootstrap or seed.
     pub fn is_complete(&self) -> bool {
-        self.inner.paths.complete.exists() && self.inner.paths.data.join("PG_VERSION").exists()
+        self.inner.paths.complete.exists()
+            && self.inner.paths.data.join("PG_VERSION").symlink_metadata().is_ok()
     }
 
     /// The state of the postmaster, now and as it changes.

@@ -15,6 +15,9 @@ const SLOTS_DEADLINE: Duration = Duration::from_secs(10);
 const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(120);
 /// Adding up the sizes of files costs a stat each.
 const SIZE_MAX_AGE: Duration = Duration::from_secs(5);
+/// While less than this much log was written, the size is measured rarely. Unlogged tables grow without any.
+const QUIET_LOG_BYTES: u64 = 256 << 10;
+const QUIET_SIZE_MAX_AGE: Duration = Duration::from_secs(30);
 
 /// Approximate positions, for reports and lag. [`Instance::position`] gives the exact end of WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,14 +44,23 @@ pub struct StandbyRow {
     pub replay_lsn: Option<Lsn>,
 }
 
+/// What monitoring wants to know of a primary.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct PrimaryFigures {
+    /// How long the latest commits waited for a voter. `None` while nothing is written.
+    pub commit_wait_s: Option<f64>,
+    /// Of the oldest transaction id that is not frozen.
+    pub transaction_id_age: u64,
+}
+
 #[derive(Default)]
 pub struct SizeCache(Mutex<Size>);
 
 #[derive(Default)]
 struct Size {
     bytes: u64,
-    /// When the last measurement began; keeps measurements from overlapping.
-    asked: Option<Instant>,
+    /// When the last measurement began, and where the log was; keeps measurements from overlapping.
+    asked: Option<(Instant, Lsn)>,
 }
 
 /// The highest timeline that replay was seen on since the start: it never goes back.
@@ -73,6 +85,19 @@ impl Instance {
     /// Usually costs one short query.
     pub async fn progress(&self) -> Result<InstanceProgress, InstanceError> {
         within("looking at the progress", QUICK, self.inner.progress()).await
+    }
+
+    pub async fn primary_figures(&self) -> Result<PrimaryFigures, InstanceError> {
+        const ROW: &str = "SELECT (SELECT extract(epoch FROM min(flush_lag)) FROM pg_stat_replication \
+                WHERE sync_state <> 'async'), \
+            (SELECT max(age(datfrozenxid)) FROM pg_database)";
+        let row = self.inner.sessions.repeated_row("reading the figures", ROW, QUICK).await?;
+        Ok(PrimaryFigures { commit_wait_s: row.maybe(0)?, transaction_id_age: row.get(1)? })
+    }
+
+    /// The whole lines in the last bytes of PostgreSQL's log. Blocking.
+    pub fn end_of_log(&self, bytes: u64) -> String {
+        without_statements(&super::process::end_of_log(&self.inner.paths.log, 0, bytes).unwrap_or_default())
     }
 
     /// The standbys that stream from this instance.
@@ -137,7 +162,7 @@ impl Inner {
                 size_bytes: self.size.0.lock().bytes,
             });
         }
-        let row = self.sessions.row(WHAT, ROW, QUICK).await?;
+        let row = self.sessions.repeated_row(WHAT, ROW, QUICK).await?;
         let in_recovery = row.is_true(3)?;
         let (receive_lsn, replay_lsn) = (row.maybe(4)?, row.maybe(5)?);
         let (flush_lsn, timeline) = if in_recovery {
@@ -153,17 +178,20 @@ impl Inner {
             flush_lsn,
             timeline,
             epoch: epoch_of(&row, 0)?,
-            size_bytes: self.size(),
+            size_bytes: self.size(flush_lsn),
         })
     }
 
     /// The size as last measured; measures it again in the background when that is long ago.
-    fn size(self: &Arc<Self>) -> u64 {
+    fn size(self: &Arc<Self>, flushed: Lsn) -> u64 {
         let mut size = self.size.0.lock();
         let now = Instant::now();
-        let fresh = size.asked.is_some_and(|asked| now.duration_since(asked) < SIZE_MAX_AGE);
+        let fresh = size.asked.is_some_and(|(asked, at)| {
+            let is_quiet = size.bytes > 0 && flushed.since(at) < QUIET_LOG_BYTES;
+            now.duration_since(asked) < if is_quiet { QUIET_SIZE_MAX_AGE } else { SIZE_MAX_AGE }
+        });
         if !fresh {
-            size.asked = Some(now);
+            size.asked = Some((now, flushed));
             let inner = self.clone();
             tokio::spawn(async move {
                 if let Ok(bytes) = inner.measure_size().await {
@@ -176,7 +204,7 @@ impl Inner {
 
     async fn measure_size(&self) -> Result<u64, InstanceError> {
         const SIZE: &str = "SELECT coalesce(sum(pg_database_size(oid)), 0) FROM pg_database \
-            WHERE datname NOT IN ('postgres', 'template0', 'template1')";
+            WHERE datname NOT IN (current_database(), 'template0', 'template1')";
         self.sessions.row("measuring the size", SIZE, SIZE_MAX_AGE).await?.get(0)
     }
 
@@ -213,5 +241,31 @@ impl Inner {
             self.sessions.rows(WHAT, &statement, SLOTS_DEADLINE).await?;
         }
         Ok(all_gone)
+    }
+}
+
+/// After a crash the postmaster logs the backend's statement, which may hold a password. Its further lines begin with a
+/// tab, and the text may begin among them.
+fn without_statements(log: &str) -> String {
+    const RUNNING: &str = "DETAIL:  Failed process was running: ";
+    let (mut kept, mut is_in_statement) = (String::new(), true);
+    for line in log.lines() {
+        if is_in_statement && line.starts_with('\t') {
+            continue;
+        }
+        let before = line.split_once(RUNNING).map(|(before, _)| before);
+        is_in_statement = before.is_some();
+        kept += &before.map_or_else(|| format!("{line}\n"), |before| format!("{before}{RUNNING}…\n"));
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_statement_of_a_crash_stays_on_its_node() {
+        let log = "\tsecret\n1 DETAIL:  Failed process was running: ALTER\n\tsecret\n2 LOG:  a\n\tb\n";
+        let expected = "1 DETAIL:  Failed process was running: …\n2 LOG:  a\n\tb\n";
+        assert_eq!(super::without_statements(log), expected);
     }
 }

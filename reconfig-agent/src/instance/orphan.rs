@@ -52,12 +52,23 @@ pub fn kill_all(data: &Path) -> Vec<i32> {
 
 /// Stopped by a signal or a debugger: such a process reacts to nothing but SIGKILL.
 pub fn is_stopped(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+    matches!(scheduler_state(pid), Some('T' | 't'))
+}
+
+/// Waiting for an event, and not for a disk or a processor.
+pub fn is_asleep(pid: u32) -> bool {
+    scheduler_state(pid) == Some('S')
+}
+
+/// Running, or waiting for a processor.
+pub fn is_runnable(pid: u32) -> bool {
+    scheduler_state(pid) == Some('R')
+}
+
+fn scheduler_state(pid: u32) -> Option<char> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name of the program, in parentheses, may hold anything; the state follows it.
-    let state = stat
-        .ok()
-        .and_then(|text| text.rsplit_once(')').and_then(|(_, rest)| rest.trim_start().chars().next()));
-    matches!(state, Some('T' | 't'))
+    stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
 
 /// Signals the processes on `data` until they are gone or `grace` ends. Returns the survivors.
@@ -138,7 +149,7 @@ fn is_postgres(exe: &Path) -> bool {
 }
 
 fn postmaster_pid(data: &Path) -> Option<i32> {
-    let text = std::fs::read_to_string(data.join("postmaster.pid")).ok()?;
+    let text = super::no_links::read_text(&data.join("postmaster.pid")).ok()?;
     text.lines().next()?.trim().parse().ok().filter(|pid| *pid > 1)
 }
 

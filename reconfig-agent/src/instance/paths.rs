@@ -8,6 +8,7 @@ use super::error::InstanceError;
 use super::files;
 use super::user::OsUser;
 use quorate_model::ReplicaId;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// `sun_path` without its closing zero byte.
@@ -93,15 +94,29 @@ impl Paths {
         Ok(paths)
     }
 
-    /// Makes the directories that are missing, with their owners and modes, and checks that the instance's user
-    /// gets through to them. Blocking.
+    /// For a replica of a server's database `postgres`. See [`quorate_model::tenants::maintenance_database`].
+    pub fn of_server_database(self) -> Paths {
+        let mut sockets = self.sockets.to_string_lossy().into_owned();
+        sockets.pop();
+        sockets.push(quorate_model::tenants::SERVER_DATABASE_SOCKETS);
+        Paths { sockets: sockets.into(), ..self }
+    }
+
+    /// A directory for trial starts. Like the sockets, it needs no room on the replica's disk.
+    pub fn scratch(&self) -> PathBuf {
+        self.sockets.with_extension("check")
+    }
+
+    /// The uid that owns the data, if there is any. Blocking.
+    pub fn owner(&self) -> Option<u32> {
+        Some(self.data.metadata().ok()?.uid())
+    }
+
+    /// Makes the instance's directories, with their owners and modes, and checks that its user gets through to them.
+    /// The tunnel makes its own. Blocking.
     pub fn prepare(&self, user: &OsUser) -> Result<(), InstanceError> {
         files::make_directory(&self.root, ROOT_MODE)?;
-        for directory in [&self.data, &self.sockets, &self.tunnel] {
-            // A test, or an operator, may point the tunnel's directory elsewhere.
-            if directory.is_symlink() {
-                continue;
-            }
+        for directory in [&self.data, &self.sockets] {
             files::make_directory(directory, PRIVATE_MODE)?;
             user.own(directory)?;
         }

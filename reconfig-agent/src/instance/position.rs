@@ -14,6 +14,7 @@
 
 use super::error::InstanceError;
 use super::files::blocking;
+use super::growing_pause::GrowingPause;
 use super::session::{SqlRow, SqlSession, within};
 use super::wal::{self, Segments, Tail};
 use super::{Inner, Instance, PostmasterState, identify};
@@ -80,7 +81,7 @@ impl Inner {
             return Ok(end.position);
         }
         let session = self.answering().await?;
-        let first = session.row(WHAT, STATUS_QUERY).await?;
+        let first = session.repeated_row(WHAT, STATUS_QUERY).await?;
         let position = if first.is_true(0)? {
             self.standby_position(&session, !first.is_true(1)?).await?
         } else {
@@ -117,11 +118,12 @@ impl Inner {
 
     /// Uses the LSNs of a poll after the one that found the receiver gone.
     async fn end_of_log(&self, session: &SqlSession, mut detached: bool) -> Result<Lsn, InstanceError> {
+        let poll = GrowingPause::from(POLL);
         for look in 0u32.. {
             if look == WAKE_AFTER_POLLS {
                 self.reload();
             }
-            let row = session.row(WHAT, STATUS_QUERY).await?;
+            let row = session.repeated_row(WHAT, STATUS_QUERY).await?;
             let was_detached = detached;
             detached = !row.is_true(1)?;
             match replay_status(was_detached && detached, row.maybe(2)?, row.maybe(3)?) {
@@ -131,7 +133,7 @@ impl Inner {
                 }
                 // The next poll is valid, so there is no need to sleep.
                 ReplayStatus::NotYet if detached && !was_detached => continue,
-                ReplayStatus::More { .. } | ReplayStatus::NotYet => tokio::time::sleep(POLL).await,
+                ReplayStatus::More { .. } | ReplayStatus::NotYet => poll.pause().await,
             }
         }
         Err(InstanceError::Timeout { what: WHAT, after: POSITION_DEADLINE })
@@ -176,14 +178,16 @@ impl Inner {
     /// WAL but invisible only while its writer runs, so this waits for writers, including abandoned ones.
     async fn primary_position(&self, session: &SqlSession) -> Result<Position, InstanceError> {
         const END: &str = "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_flush_lsn())";
+        // Any client can take the name, but not the daemon's role.
         let writing = format!(
             "SELECT EXISTS (SELECT FROM pg_stat_activity \
-                 WHERE application_name = '{EPOCH_WRITER}' AND state = 'active')"
+                 WHERE application_name = '{EPOCH_WRITER}' AND usename = current_user AND state = 'active')"
         );
         let _no_writer = self.epoch_writer.lock().await;
         let end = session.row(WHAT, END).await?;
+        let poll = GrowingPause::from(POLL);
         while session.row(WHAT, &writing).await?.is_true(0)? {
-            tokio::time::sleep(POLL).await;
+            poll.pause().await;
         }
         let epoch = epoch_of(&session.row(WHAT, EPOCH_ROW).await?, 0)?;
         Ok(Position { epoch, lsn: end.lsn(0)?, timeline: timeline_of(&end, 1)? })
@@ -212,7 +216,7 @@ fn tail(pg_wal: &Path, replay: Lsn, receive: Lsn) -> Result<Tail, InstanceError>
     let newest = newest(pg_wal, |name| name.len() == 24 && name.ends_with(&segment))?;
     Ok(segments.tail(replay, receive, |at| {
         let name = segments.name(newest?, at);
-        let file = std::fs::File::open(pg_wal.join(name)).ok()?;
+        let file = super::no_links::open(&pg_wal.join(name)).ok()?;
         let mut bytes = [0; 4];
         file.read_exact_at(&mut bytes, segments.offset(at)).ok()?;
         Some(u32::from_le_bytes(bytes))
@@ -221,7 +225,7 @@ fn tail(pg_wal: &Path, replay: Lsn, receive: Lsn) -> Result<Tail, InstanceError>
 
 /// The segment size of `pg_wal`. Blocking.
 pub fn segments(pg_wal: &Path) -> Result<Segments, InstanceError> {
-    let entries = std::fs::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
+    let entries = super::no_links::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
     let is_segment = |name: &str| name.len() == 24 && wal::timeline_of_file(name).is_some();
     entries
         .flatten()
@@ -237,7 +241,7 @@ fn highest_timeline(pg_wal: &Path) -> Result<Timeline, InstanceError> {
 }
 
 fn newest(pg_wal: &Path, counts: impl Fn(&str) -> bool) -> Result<Option<Timeline>, InstanceError> {
-    let entries = std::fs::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
+    let entries = super::no_links::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
     let timeline = |name: &str| wal::timeline_of_file(name).filter(|_| counts(name));
     Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str().and_then(timeline)).max())
 }

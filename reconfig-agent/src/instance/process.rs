@@ -1,16 +1,20 @@
 //! Launches, monitors and stops a postmaster. An exit is detected at once, a hang in about a second, and
 //! stalled WAL flushes in about three ([`super::stall`]).
 
+mod renewal;
 mod startup_probe;
 
 use super::error::InstanceError;
+use super::patience::Asked;
 use super::session::{SqlPurpose, SqlSession};
 use super::stall::{self, LogProgress, Stall};
 use super::{Inner, files, orphan, spawn};
+use renewal::{OutwardSigns, SessionRenewal};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,13 +22,15 @@ use std::time::{Duration, Instant};
 use tokio::process::Child;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// An instance that does not answer for this long is hung.
+/// No commit waits for one standby, and two of three instances are standbys.
+const STANDBY_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// An instance that does not answer for this long is hung, unless it waits for a processor ([`super::patience`]).
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 const PROBE_RETRY: Duration = Duration::from_millis(20);
 /// An instance that refuses new sessions for this long is impaired.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(3);
-/// A backend responds even while the postmaster is stuck, so the probe reconnects regularly.
-const PROBES_PER_CONNECTION: u32 = 8;
+/// How often the probe considers a new session ([`renewal`]).
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// A server log above this size is rotated at the next start.
 const LOG_LIMIT_BYTES: u64 = 8 * 1024 * 1024;
 /// Read back from the log's end to say why the postmaster ended.
@@ -148,7 +154,9 @@ async fn watch(inner: Arc<Inner>, postmaster: Arc<PostmasterProcess>, mut child:
         Err(e) => e.to_string(),
     };
     let at = Instant::now();
-    let reason = match failure.or_else(|| last_fatal_message(&inner.paths.log, log_from)) {
+    let last_words =
+        || super::unusable::last_words(&end_of_log(&inner.paths.log, log_from, LOG_TAIL_BYTES)?, pid);
+    let reason = match failure.or_else(last_words) {
         Some(words) => format!("{status}: {words}"),
         None => status,
     };
@@ -160,26 +168,37 @@ enum Never {}
 
 async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Never {
     let pid = postmaster.pid;
-    let mut session = Some(startup_probe::first_session(inner, pid).await);
+    let asked = Asked::new(pid);
+    let first = startup_probe::first_session(inner, pid, &asked).await;
+    let admitted = asked.answer(PROBE_DEADLINE, inner.admit_roles(&first)).await;
+    let mut session = matches!(admitted, Some(Ok(()))).then_some(first);
     inner.process.send_replace(PostmasterState::Running { pid });
-    let mut probes = 0u32;
+    let (mut looked, mut is_standby) = (Instant::now(), false);
+    let mut renewal = SessionRenewal::new(pid);
     let mut stall = Stall::default();
     let mut refused_since: Option<Instant> = None;
     loop {
         // PostgreSQL logs every refusal.
         let is_refusing = inner.refusal.lock().is_some();
-        tokio::time::sleep(if is_refusing { REFUSAL_LIMIT } else { PROBE_INTERVAL }).await;
-        probes = probes.wrapping_add(1);
-        if probes.is_multiple_of(PROBES_PER_CONNECTION) {
-            session = None;
+        let interval = if is_standby { STANDBY_PROBE_INTERVAL } else { PROBE_INTERVAL };
+        tokio::time::sleep(if is_refusing { REFUSAL_LIMIT } else { interval }).await;
+        if looked.elapsed() >= LOOK_INTERVAL {
+            looked = Instant::now();
+            let log_bytes = std::fs::metadata(&inner.paths.log).ok().map(|log| log.len());
+            if renewal.is_due(OutwardSigns { sleeps: orphan::is_asleep(pid), log_bytes }, is_standby) {
+                session = None;
+                if log_bytes > Some(2 * LOG_LIMIT_BYTES) {
+                    let log = inner.paths.log.clone();
+                    tokio::task::spawn_blocking(move || free_start_of_log(&log));
+                }
+            }
+            tokio::spawn(admit_new_roles(inner.clone()));
         }
         let answer = match postmaster.is_stopped() {
             true => None,
-            false => {
-                let asked = answer(&inner.paths.sockets, &mut session);
-                tokio::time::timeout(PROBE_DEADLINE, asked).await.ok()
-            }
+            false => asked.answer(PROBE_DEADLINE, answer(&inner.paths.sockets, &mut session, &asked)).await,
         };
+        is_standby = matches!(answer, Some(Ok(None))) && session.is_some();
         if answer.is_none() {
             session = None;
         }
@@ -192,7 +211,7 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
         let lasts = refused_since.is_some_and(|since| since.elapsed() >= REFUSAL_LIMIT);
         *inner.refusal.lock() = refusal.filter(|_| lasts);
         let writes = match progress {
-            Some(progress) => stall.writes(progress, &inner.paths.sockets).await,
+            Some(progress) => stall.writes(progress, pid, &inner.paths.sockets).await,
             None => !stall.is_known(),
         };
         let answers = answer.is_some() && writes;
@@ -208,21 +227,41 @@ async fn probe_forever(inner: &Arc<Inner>, postmaster: &PostmasterProcess) -> Ne
     }
 }
 
+/// What fails is tried again at the probe's next look.
+async fn admit_new_roles(inner: Arc<Inner>) {
+    if inner.pg.version().maps_all_roles() || inner.refusal.lock().is_some() {
+        return;
+    }
+    if let Ok(session) = inner.sessions.quick(PROBE_DEADLINE).await
+        && let Ok(Ok(())) = tokio::time::timeout(PROBE_DEADLINE, inner.admit_roles(&session)).await
+    {
+        inner.sessions.keep(session);
+    }
+}
+
 /// Probes until the instance responds; the caller bounds the wait. Returns a primary's WAL positions, or the
 /// error with which a non-busy instance refuses sessions.
-async fn answer(sockets: &Path, kept: &mut Option<SqlSession>) -> Result<Option<LogProgress>, String> {
+async fn answer(
+    sockets: &Path,
+    kept: &mut Option<SqlSession>,
+    asked: &Asked,
+) -> Result<Option<LogProgress>, String> {
     loop {
         let session = match kept.take() {
             Some(session) if !session.is_closed() => Ok(session),
-            _ => SqlSession::open(sockets, SqlPurpose::Quick).await,
+            _ => {
+                asked.begin_login();
+                SqlSession::open(sockets, SqlPurpose::Quick).await
+            }
         };
         let outcome = match session {
-            Ok(session) => session.row("probe", stall::PROBE).await.map(|row| (session, row)),
+            Ok(session) => session.repeated_row("probe", stall::PROBE).await.map(|row| (session, row)),
             Err(e) => Err(e),
         };
         match outcome {
             Ok((session, row)) => {
                 *kept = Some(session);
+                asked.set_backend(stall::backend_of(&row));
                 return Ok(LogProgress::read(&row));
             }
             Err(e) if e.is_busy() => return Ok(None),
@@ -284,11 +323,11 @@ pub async fn stop(
 
 /// Waits for the exit, but gives up on a suspended process unless the signal was SIGKILL.
 async fn ends_within(inner: &Inner, postmaster: &PostmasterProcess, signal: Signal, grace: Duration) -> bool {
-    const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+    const STOPPED_CHECK: Duration = Duration::from_millis(100);
     let mut process = inner.process.subscribe();
     let deadline = tokio::time::Instant::now() + grace;
     loop {
-        let look = deadline.min(tokio::time::Instant::now() + LOOK_INTERVAL);
+        let look = deadline.min(tokio::time::Instant::now() + STOPPED_CHECK);
         let gone = process.wait_for(|state| !state.is_live());
         if tokio::time::timeout_at(look, gone).await.is_ok() {
             return true;
@@ -301,7 +340,13 @@ async fn ends_within(inner: &Inner, postmaster: &PostmasterProcess, signal: Sign
 }
 
 fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
-    let open = || OpenOptions::new().create(true).append(true).open(path);
+    let open = || {
+        let log = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+        // Earlier releases let every user read it.
+        let _ = log.set_permissions(PermissionsExt::from_mode(0o600));
+        let _ = std::fs::set_permissions(path.with_extension("log.1"), PermissionsExt::from_mode(0o600));
+        Ok::<_, std::io::Error>(log)
+    };
     let log = open().map_err(InstanceError::file("opening", path))?;
     if log.metadata().is_ok_and(|meta| meta.len() > LOG_LIMIT_BYTES) {
         std::fs::rename(path, path.with_extension("log.1"))
@@ -311,21 +356,39 @@ fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
     Ok(log)
 }
 
-/// The last fatal message that this run wrote.
-fn last_fatal_message(path: &Path, from: u64) -> Option<String> {
-    let text = end_of_log(path, from, LOG_TAIL_BYTES)?;
-    let is_fatal = |line: &&str| matches!(super::unusable::message(line), Some(("FATAL" | "PANIC", _)));
-    let said = |line: &&str| !line.trim().is_empty();
-    let line = text.lines().rfind(is_fatal).or_else(|| text.lines().rfind(said))?;
-    Some(line.split_once("] ").map_or(line, |(_, message)| message).to_owned())
+/// Any tenant can write to the log. A hole frees the disk, and unlike a rotation loses no line of the end and moves none.
+fn free_start_of_log(path: &Path) -> std::io::Result<()> {
+    use rustix::fs::FallocateFlags;
+    let log = OpenOptions::new().write(true).open(path)?;
+    let old_bytes = log.metadata()?.len().saturating_sub(LOG_LIMIT_BYTES);
+    Ok(rustix::fs::fallocate(&log, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, old_bytes)?)
 }
 
-/// The last `limit` bytes that this postmaster logged.
-pub fn end_of_log(path: &Path, from: u64, limit: u64) -> Option<String> {
+/// The whole lines in the last `limit` bytes that this postmaster logged. A line that is cut could begin with any text
+/// that a tenant has put into it.
+pub(super) fn end_of_log(path: &Path, from: u64, limit: u64) -> Option<String> {
     let mut file = std::fs::File::open(path).ok()?;
-    let length = file.metadata().ok()?.len();
-    file.seek(SeekFrom::Start(from.max(length.saturating_sub(limit)))).ok()?;
+    let begin = from.max(file.metadata().ok()?.len().saturating_sub(limit));
+    file.seek(SeekFrom::Start(begin)).ok()?;
     let mut bytes = Vec::new();
     file.take(limit).read_to_end(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+    let first = if begin == from { 0 } else { bytes.iter().position(|byte| *byte == b'\n')? + 1 };
+    Some(String::from_utf8_lossy(&bytes[first..]).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn no_cut_of_the_log_makes_a_tenants_text_a_line() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let text = "2026 [7] session LOG:  2026 [9] PANIC:  could not fsync\n2026 [8] LOG:  end\n";
+        std::fs::write(&log, text).unwrap();
+        for limit in 0..100 {
+            let end = end_of_log(log.path(), 0, limit).unwrap_or_default();
+            assert_eq!(crate::instance::unusable::storage_failure(&end), None, "{end}");
+        }
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 /// The major that made a data directory. Blocking.
 pub fn data_major(data: &Path) -> Option<u32> {
-    std::fs::read_to_string(data.join("PG_VERSION")).ok()?.trim().parse().ok()
+    super::no_links::read_text(&data.join("PG_VERSION")).ok()?.trim().parse().ok()
 }
 
 pub(super) struct InstancePrograms {
@@ -45,6 +45,12 @@ impl InstancePrograms {
     pub fn version(&self) -> Version {
         let major = self.major();
         self.postgres.of_major(major).map_or(Version { major, minor: 0 }, |found| found.version)
+    }
+
+    /// Blocking.
+    pub fn has_extension(&self, name: &str) -> bool {
+        let directory = self.postgres.of_major(self.major()).and_then(|found| found.extensions.as_ref());
+        directory.is_some_and(|directory| super::offers::has_extension(directory, name))
     }
 
     /// Never another major's program: if the right one is missing, the path does not exist.

@@ -10,6 +10,7 @@
 
 use super::error::InstanceError;
 use super::files::{self, Durability, blocking};
+use super::growing_pause::GrowingPause;
 use super::position::timeline_of;
 use super::session::{SqlPurpose, SqlRow, within};
 use super::{Inner, Instance, wal};
@@ -59,8 +60,9 @@ impl Inner {
             *self.horizon.lock() = horizon;
             self.signal_promotion().await?;
             let promoted = async {
+                let poll = GrowingPause::from(POLL);
                 while self.is_in_recovery(QUICK).await? {
-                    tokio::time::sleep(POLL).await;
+                    poll.pause().await;
                 }
                 Ok::<_, InstanceError>(())
             };
@@ -128,7 +130,7 @@ impl Inner {
         }
         let path = self.paths.data.join("pg_wal").join(wal::history_name(timeline));
         let text = blocking(WHAT, move || {
-            std::fs::read_to_string(&path).map_err(InstanceError::file("reading", &path))
+            super::no_links::read_text(&path).map_err(InstanceError::file("reading", &path))
         })
         .await?;
         let history = wal::parse_history(&text).filter(|history| !history.is_empty());

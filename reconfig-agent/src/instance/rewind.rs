@@ -16,11 +16,12 @@ use super::files::{self, Durability, FileSystem, blocking};
 use super::lifecycle::{START_DEADLINE, StartRole};
 use super::position::timeline_of;
 use super::session::{SqlPurpose, SqlSession, within};
-use super::settings::{MAINTENANCE_DATABASE, conninfo_value};
+use super::settings::conninfo_value;
 use super::{Inner, Instance, StopMode, process, spawn, tool};
 use crate::tunnel::REWIND_USER;
 use quorate_model::Timeline;
 use quorate_model::configuration::SENTINEL_SYNC_NAMES;
+use quorate_model::tenants::maintenance_database;
 use rustix::process::Signal;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -128,14 +129,19 @@ impl Inner {
         }
         let mut command = spawn::command(&self.pg.bin("postgres"), &self.user, Signal::KILL);
         // Commands come from the standard input, which is empty.
-        command.arg("--single").arg("-D").arg(&self.paths.data).arg(MAINTENANCE_DATABASE);
+        command
+            .arg("--single")
+            .arg("-D")
+            .arg(&self.paths.data)
+            .arg(maintenance_database(&self.paths.sockets));
         tool::run("postgres --single", command, START_DEADLINE, |_| ()).await
     }
 
     async fn run_rewind(&self, source_dir: &Path) -> Result<(), InstanceError> {
         const NOTHING_DONE: &str = "no rewind required";
+        // The primary's end of the tunnel chooses the database.
         let source = format!(
-            "host={} port=5432 user={REWIND_USER} dbname={MAINTENANCE_DATABASE} \
+            "host={} port=5432 user={REWIND_USER} dbname=postgres \
              application_name={APPLICATION} sslmode=disable gssencmode=disable",
             conninfo_value(&source_dir.to_string_lossy()),
         );
@@ -160,7 +166,7 @@ pub async fn make_role(session: &SqlSession) -> Result<(), InstanceError> {
         "DO $do$ BEGIN
              IF EXISTS (SELECT FROM pg_roles WHERE rolname = '{REWIND_USER}') THEN RETURN; END IF;
              CREATE ROLE {REWIND_USER} LOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION NOBYPASSRLS;
-             GRANT CONNECT ON DATABASE {MAINTENANCE_DATABASE} TO {REWIND_USER};
+             EXECUTE format('GRANT CONNECT ON DATABASE %I TO {REWIND_USER}', current_database());
              GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
                  pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean)
                  TO {REWIND_USER};
@@ -188,7 +194,7 @@ fn is_shut_down(control: &Path) -> Result<bool, InstanceError> {
     const STATE_AT: u64 = 16;
     const SHUT_DOWN: u32 = 1;
     let mut state = [0; 4];
-    std::fs::File::open(control)
+    super::no_links::open(control)
         .and_then(|file| file.read_exact_at(&mut state, STATE_AT))
         .map_err(InstanceError::file("reading", control))?;
     Ok(u32::from_le_bytes(state) == SHUT_DOWN)

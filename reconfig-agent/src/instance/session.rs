@@ -2,10 +2,13 @@
 //! simple queries, which need one round trip and no catalog lookups.
 
 use super::error::InstanceError;
-use super::settings::{MAINTENANCE_DATABASE, SUPERUSER};
+use super::paths::SOCKET_NAME;
+use super::settings::SUPERUSER;
 use futures::future::poll_fn;
 use parking_lot::Mutex;
 use quorate_model::Lsn;
+use quorate_model::tenants::maintenance_database;
+use quorate_transport::connect_unlinked;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +40,7 @@ impl SqlPurpose {
         };
         format!(
             "-c search_path=pg_catalog -c idle_in_transaction_session_timeout=0 \
-             -c default_transaction_read_only=off {rest}"
+             -c default_transaction_read_only=off -c local_preload_libraries= {rest}"
         )
     }
 }
@@ -46,6 +49,8 @@ impl SqlPurpose {
 pub struct SqlSession {
     client: Client,
     warnings: Arc<Mutex<Vec<String>>>,
+    /// The statements of [`SqlSession::repeated`], each named by its place.
+    prepared: tokio::sync::Mutex<Vec<&'static str>>,
     driver: JoinHandle<()>,
 }
 
@@ -75,7 +80,7 @@ impl SqlSession {
         sockets: &Path,
         purpose: SqlPurpose,
     ) -> Result<SqlSession, InstanceError> {
-        SqlSession::connect(user, MAINTENANCE_DATABASE, application, sockets, purpose).await
+        SqlSession::connect(user, maintenance_database(sockets), application, sockets, purpose).await
     }
 
     async fn connect(
@@ -86,14 +91,14 @@ impl SqlSession {
         purpose: SqlPurpose,
     ) -> Result<SqlSession, InstanceError> {
         const WHAT: &str = "connecting to the instance";
+        let stream = connect_unlinked(&sockets.join(SOCKET_NAME)).await;
+        let stream = stream.map_err(|_| InstanceError::Lost { what: WHAT })?;
         let (client, mut connection) = Config::new()
-            .host_path(sockets)
-            .port(5432)
             .user(user)
             .dbname(database)
             .application_name(application)
             .options(purpose.options())
-            .connect(NoTls)
+            .connect_raw(stream, NoTls)
             .await
             .map_err(|e| InstanceError::sql(WHAT, &e))?;
         let warnings = Arc::new(Mutex::new(Vec::new()));
@@ -108,7 +113,7 @@ impl SqlSession {
                 }
             }
         });
-        Ok(SqlSession { client, warnings, driver })
+        Ok(SqlSession { client, warnings, prepared: Default::default(), driver })
     }
 
     /// Runs statements and returns the rows of all of them.
@@ -125,8 +130,28 @@ impl SqlSession {
     }
 
     pub async fn row(&self, what: &'static str, sql: &str) -> Result<SqlRow, InstanceError> {
-        let mut rows = self.rows(what, sql).await?;
-        rows.pop().ok_or_else(|| InstanceError::Protocol { what, detail: "no row".to_owned() })
+        last_row(what, self.rows(what, sql).await?)
+    }
+
+    /// For a query that is asked all the time: planning it would cost more than running it. A session whose first
+    /// run of a query fails or is dropped must not be used again.
+    pub async fn repeated(
+        &self,
+        what: &'static str,
+        sql: &'static str,
+    ) -> Result<Vec<SqlRow>, InstanceError> {
+        let mut prepared = self.prepared.lock().await;
+        if let Some(at) = prepared.iter().position(|known| *known == sql) {
+            return self.rows(what, &format!("EXECUTE q{at}")).await;
+        }
+        let at = prepared.len();
+        let rows = self.rows(what, &format!("PREPARE q{at} AS {sql}; EXECUTE q{at}")).await?;
+        prepared.push(sql);
+        Ok(rows)
+    }
+
+    pub async fn repeated_row(&self, what: &'static str, sql: &'static str) -> Result<SqlRow, InstanceError> {
+        last_row(what, self.repeated(what, sql).await?)
     }
 
     /// Hands a secret over as a parameter, so that no log of statements on either side shows it.
@@ -273,9 +298,25 @@ impl SqlSessionPool {
         sql: &str,
         deadline: Duration,
     ) -> Result<SqlRow, InstanceError> {
-        let mut rows = self.rows(what, sql, deadline).await?;
-        rows.pop().ok_or_else(|| InstanceError::Protocol { what, detail: "no row".to_owned() })
+        last_row(what, self.rows(what, sql, deadline).await?)
     }
+
+    /// [`SqlSession::repeated_row`] on a kept connection.
+    pub async fn repeated_row(
+        &self,
+        what: &'static str,
+        sql: &'static str,
+        deadline: Duration,
+    ) -> Result<SqlRow, InstanceError> {
+        let session = self.quick(deadline).await?;
+        let row = within(what, deadline, session.repeated_row(what, sql)).await?;
+        self.keep(session);
+        Ok(row)
+    }
+}
+
+fn last_row(what: &'static str, mut rows: Vec<SqlRow>) -> Result<SqlRow, InstanceError> {
+    rows.pop().ok_or_else(|| InstanceError::Protocol { what, detail: "no row".to_owned() })
 }
 
 /// Bounds a step in time.

@@ -14,17 +14,12 @@ use std::path::Path;
 
 /// The role that initdb makes: the daemon's own, a superuser; never a tenant's.
 pub const SUPERUSER: &str = "quorate";
-/// The database of the daemon's own table.
-pub const MAINTENANCE_DATABASE: &str = "postgres";
+/// The one extension that tenants may create and that must be loaded at the start.
+pub const STATEMENT_STATISTICS: &str = "pg_stat_statements";
+/// In the log, it comes before the severity of all that a session's process writes.
+pub const SESSION_MARK: &str = "session ";
 /// In PGDATA, beside postgresql.conf, which only includes it.
 const DAEMON_FILE: &str = "quorate.conf";
-
-/// Only the daemon and the clients that it has authenticated reach the socket.
-const HBA: &str = "\
-# Written by quorate before every start.
-local all all trust
-local replication quorate trust
-";
 
 /// The settings that follow a database's objective.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,17 +39,17 @@ pub struct InstanceSettings<'a> {
     pub capacity: Capacity,
     pub disk_use: DiskUse,
     pub version: Version,
+    /// Whether [`STATEMENT_STATISTICS`] is installed.
+    pub has_statement_statistics: bool,
     /// Never empty (safety:explicit-sync-names).
     pub sync_names: &'a str,
 }
 
 impl InstanceSettings<'_> {
-    /// Writes every configuration file, and empties what ALTER SYSTEM wrote. Blocking.
+    /// Writes the settings, and empties what ALTER SYSTEM wrote. Blocking.
     pub fn write_all(&self, user: &OsUser) -> Result<(), InstanceError> {
         let data = &self.paths.data;
         self.put(user, &data.join("postgresql.conf"), &main_file())?;
-        self.put(user, &data.join("pg_hba.conf"), HBA)?;
-        self.put(user, &data.join("pg_ident.conf"), "")?;
         self.put(user, &data.join("postgresql.auto.conf"), "")?;
         self.write_daemon_file(user)
     }
@@ -137,13 +132,22 @@ impl InstanceSettings<'_> {
             set(name, "C");
         }
 
+        if self.has_statement_statistics {
+            set("shared_preload_libraries", STATEMENT_STATISTICS);
+            set("pg_stat_statements.max", "2000");
+            // Such statements hold passwords.
+            set("pg_stat_statements.track_utility", "off");
+            // It does nothing without ids, which only a database with the extension turns on.
+            set("compute_query_id", "off");
+        }
+
         // The log is for the operator: a tenant's errors and statements, which may hold secrets, stay out.
         set("log_destination", "stderr");
         set("logging_collector", "off");
         set("log_min_messages", "log");
         set("log_min_error_statement", "panic");
         set("log_checkpoints", "off");
-        set("log_line_prefix", "%m [%p] ");
+        set("log_line_prefix", &format!("%m [%p] %q{SESSION_MARK}"));
         for (name, value) in self.version.settings() {
             set(name, value);
         }
@@ -189,6 +193,7 @@ mod tests {
             capacity: Capacity::default(),
             disk_use: DiskUse::default(),
             version: Version { major: 15, minor: 0 },
+            has_statement_statistics: false,
             sync_names: SENTINEL_SYNC_NAMES,
         };
         let text = settings.daemon_file();

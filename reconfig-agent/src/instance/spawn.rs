@@ -102,6 +102,10 @@ fn spawner() -> io::Result<mpsc::Sender<Request>> {
 }
 
 fn serve(mut requests: mpsc::Receiver<Request>) {
+    // Children inherit this thread's priority. They get the one that the daemon was started with, its main thread's.
+    if let Ok(usual) = rustix::process::getpriority_process(Some(rustix::process::getpid())) {
+        let _ = rustix::process::setpriority_process(None, usual);
+    }
     while let Some(mut request) = requests.blocking_recv() {
         let _runtime = request.runtime.enter();
         let spawned = request.command.spawn();

@@ -5,14 +5,21 @@
 //! instance counts as hung only if that times out. An idle database is never written to.
 
 use super::error::InstanceError;
+use super::patience::Asked;
 use super::session::{SqlPurpose, SqlRow, SqlSession};
 use quorate_model::Lsn;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Works on any instance. A primary returns two LSNs, read without any lock that a writer could hold.
+/// Works on any instance. A primary returns two LSNs, read without any lock that a writer could hold. The backend's pid
+/// comes last.
 pub const PROBE: &str = "SELECT CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_insert_lsn() END, \
-    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END";
+    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END, pg_backend_pid()";
+
+/// From the row of [`PROBE`].
+pub fn backend_of(row: &SqlRow) -> Option<u32> {
+    row.get(2).ok()
+}
 
 /// A flush position that stands still for so long, with something to flush, is suspect.
 const SUSPECT_AFTER: Duration = Duration::from_millis(800);
@@ -47,14 +54,15 @@ impl Stall {
     }
 
     /// Whether WAL reaches the disk. Tries a commit if `progress` looks suspect.
-    pub async fn writes(&mut self, progress: LogProgress, sockets: &Path) -> bool {
+    pub async fn writes(&mut self, progress: LogProgress, postmaster: u32, sockets: &Path) -> bool {
         if !self.is_suspect(progress, Instant::now()) {
             return self.stalled_at.is_none();
         }
-        match tokio::time::timeout(WRITE_DEADLINE, write(sockets)).await {
+        let asked = Asked::new(postmaster);
+        match asked.answer(WRITE_DEADLINE, write(sockets, &asked)).await {
             // An error is not a stall; other checks detect it.
-            Ok(_) => self.still = None,
-            Err(_) => self.stalled_at = Some(progress.flushed),
+            Some(_) => self.still = None,
+            None => self.stalled_at = Some(progress.flushed),
         }
         self.stalled_at.is_none()
     }
@@ -82,9 +90,11 @@ impl Stall {
 }
 
 /// A commit that waits only for the local disk. If it is cancelled, the backend exits when it can.
-async fn write(sockets: &Path) -> Result<(), InstanceError> {
+async fn write(sockets: &Path, asked: &Asked) -> Result<(), InstanceError> {
     const WHAT: &str = "the write probe";
+    asked.begin_login();
     let session = SqlSession::open(sockets, SqlPurpose::Local).await?;
+    asked.set_backend(session.row(WHAT, "SELECT pg_backend_pid()").await?.maybe(0)?);
     session.rows(WHAT, "SELECT pg_logical_emit_message(true, 'quorate', 'probe')").await.map(|_| ())
 }
 

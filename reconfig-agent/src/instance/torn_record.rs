@@ -12,13 +12,12 @@
 //! the segment of the last complete record.
 
 use super::error::InstanceError;
-use super::files::{self, blocking};
+use super::files::blocking;
 use super::position::segments;
 use super::session::within;
-use super::{Inner, Instance, StopMode, orphan, process};
+use super::{Inner, Instance, StopMode, no_links, orphan, process};
 use quorate_model::Lsn;
 use std::cmp::Ordering;
-use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -65,8 +64,8 @@ impl Inner {
 /// Blocking. If interrupted, it leaves WAL that ends or is torn at the same position.
 fn cut(pg_wal: &Path, end: Lsn) -> Result<(), InstanceError> {
     let log = segments(pg_wal)?;
-    let entries = std::fs::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
-    for path in entries.flatten().map(|entry| entry.path()) {
+    let entries = no_links::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
+    for path in entries.flatten().map(|entry| pg_wal.join(entry.file_name())) {
         let Some(number) = path.file_name().and_then(|name| log.number_of_file(name.to_str()?)) else {
             continue;
         };
@@ -76,16 +75,43 @@ fn cut(pg_wal: &Path, end: Lsn) -> Result<(), InstanceError> {
             Ordering::Equal => {
                 blank(&path, log.offset(end)).map_err(InstanceError::file("writing", &path))?
             }
-            Ordering::Greater => files::remove(&path)?,
+            Ordering::Greater => {
+                no_links::remove_durably(&path).map_err(InstanceError::file("removing", &path))?
+            }
         }
     }
-    files::sync_directory(pg_wal)
+    Ok(())
 }
 
 /// Zeros from `offset` to the end of the file: no record begins there.
 fn blank(path: &Path, offset: u64) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).open(path)?;
+    let file = no_links::open_to_write(path)?;
     let length = file.metadata()?.len().saturating_sub(offset);
-    file.write_all_at(&vec![0; length as usize], offset)?;
+    // The instance decides the file's length, so it must not decide the daemon's memory.
+    let zeros = vec![0; 1 << 20];
+    for done in (0..length).step_by(zeros.len()) {
+        file.write_all_at(&zeros[..zeros.len().min((length - done) as usize)], offset + done)?;
+    }
     file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_link_in_the_place_of_a_segment_is_not_followed() {
+        let home = tempfile::tempdir().unwrap();
+        let (pg_wal, target) = (home.path().join("pg_wal"), home.path().join("key"));
+        std::fs::create_dir(&pg_wal).unwrap();
+        std::fs::write(&target, "secret").unwrap();
+        std::fs::File::create(pg_wal.join("000000010000000000000000")).unwrap().set_len(1 << 20).unwrap();
+        std::os::unix::fs::symlink(&target, pg_wal.join("000000010000000000000001")).unwrap();
+        if std::os::unix::fs::chown(&pg_wal, Some(65_533), None).is_err() {
+            return eprintln!("left out: only root can make another user's directory");
+        }
+        assert!(cut(&pg_wal, Lsn(1 << 20)).unwrap_err().to_string().contains("writing"));
+        assert_eq!(std::fs::read_to_string(target).unwrap(), "secret");
+    }
 }

@@ -8,11 +8,10 @@
 //! WAL arrives in order, so the shorter file holds nothing that the older one lacks.
 
 use super::error::InstanceError;
-use super::files;
+use super::no_links;
 use super::position::segments;
 use super::wal::{self, PAGE_BYTES, Segments};
 use quorate_model::{Lsn, Timeline};
-use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -27,9 +26,9 @@ pub fn clear(pg_wal: &Path) -> Result<(), InstanceError> {
     for (at, child) in children.enumerate().collect::<Vec<_>>().into_iter().rev() {
         let fork = history[at].1;
         let path = pg_wal.join(log.name(child, before(fork)));
-        if path.exists() && is_unfilled(pg_wal, log, child, &history[..=at]) {
+        if no_links::open(&path).is_ok() && is_unfilled(pg_wal, log, child, &history[..=at]) {
             tracing::info!(file = %path.display(), "a segment of a new timeline was begun and not filled: it is removed");
-            files::remove_durably(&path)?;
+            no_links::remove_durably(&path).map_err(InstanceError::file("removing", &path))?;
         }
     }
     Ok(())
@@ -52,7 +51,7 @@ fn is_unfilled(pg_wal: &Path, log: Segments, child: Timeline, history: &[(Timeli
 
 /// The number of valid pages in a segment, up to the one that holds `until`.
 fn pages(path: &Path, log: Segments, until: Lsn) -> u64 {
-    let Ok(file) = File::open(path) else { return 0 };
+    let Ok(file) = no_links::open(path) else { return 0 };
     let last = log.offset(until) / PAGE_BYTES;
     let begin = until.0 - log.offset(until);
     let is_there = |page: &u64| {
@@ -67,12 +66,12 @@ fn pages(path: &Path, log: Segments, until: Lsn) -> u64 {
 /// The newest timeline in `pg_wal`, with its ancestors.
 #[allow(clippy::type_complexity)] // explained in the doc comment
 fn newest_history(pg_wal: &Path) -> Result<Option<(Timeline, Vec<(Timeline, Lsn)>)>, InstanceError> {
-    let entries = std::fs::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
+    let entries = no_links::read_dir(pg_wal).map_err(InstanceError::file("listing", pg_wal))?;
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let newest =
         names.filter(|name| name.ends_with(".history")).filter_map(|name| wal::timeline_of_file(&name)).max();
     let Some(newest) = newest else { return Ok(None) };
     let path = pg_wal.join(wal::history_name(newest));
-    let text = std::fs::read_to_string(&path).map_err(InstanceError::file("reading", &path))?;
+    let text = no_links::read_text(&path).map_err(InstanceError::file("reading", &path))?;
     Ok(wal::parse_history(&text).filter(|history| !history.is_empty()).map(|history| (newest, history)))
 }

@@ -11,6 +11,7 @@
 use super::error::InstanceError;
 use super::files::{self, Durability};
 use super::paths::{Paths, RESTORED_MARK};
+use super::settings::SESSION_MARK;
 use super::{Inner, Instance};
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,13 +120,46 @@ pub fn message(line: &str) -> Option<(&str, &str)> {
 /// intact.
 pub fn storage_failure(log: &str) -> Option<&str> {
     const SIGNS: [&str; 3] = ["could not fsync", "could not fdatasync", "Input/output error"];
-    let panics = log.lines().filter_map(message).filter(|(level, _)| *level == "PANIC");
+    let panics = log
+        .lines()
+        .filter_map(message)
+        .filter(|(level, _)| level.trim_start_matches(SESSION_MARK) == "PANIC");
     panics.map(|(_, said)| said.trim()).find(|said| SIGNS.iter().any(|sign| said.contains(sign)))
+}
+
+/// Why a postmaster has ended, in its own words. Those of sessions quote what clients chose, so only their PANIC counts.
+pub fn last_words(log: &str, postmaster: u32) -> Option<String> {
+    let last = |levels: &[&str]| log.lines().filter_map(message).rfind(|(level, _)| levels.contains(level));
+    // Parallel workers and autovacuum run tenants' functions too, and have no mark.
+    let is_own = |line: &&str| {
+        line.split_once("] ").is_some_and(|(prefix, _)| prefix.ends_with(&format!("[{postmaster}")))
+    };
+    let last_own = || log.lines().filter(is_own).filter_map(message).rfind(|(level, _)| *level == "LOG");
+    let found = last(&["FATAL", "PANIC", &format!("{SESSION_MARK}PANIC")]).or_else(last_own);
+    match found {
+        Some((level, said)) => Some(format!("{}:  {said}", level.trim_start_matches(SESSION_MARK))),
+        // Before it has read its configuration, it writes without a prefix.
+        None => log.lines().rfind(|line| line.starts_with(char::is_alphabetic)).map(str::to_owned),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_session_does_not_choose_the_reason_of_an_exit() {
+        let of_session = "2026 UTC [9] session FATAL:  role \"other.tenant\" does not exist\n\
+            2026 UTC [9] session LOG:  a\n\tother.tenant\n2026 UTC [10] LOG:  a parallel worker of other.tenant\n";
+        assert_eq!(last_words(of_session, 7), None);
+        let log = format!(
+            "2026 UTC [7] LOG:  ready\n2026 UTC [7] DETAIL:  was running: other.tenant\n{of_session}"
+        );
+        assert_eq!(last_words(&log, 7).as_deref(), Some("LOG:  ready"));
+        let log = format!("2026 UTC [8] session PANIC:  could not fsync\n{log}");
+        assert_eq!(last_words(&log, 7).as_deref(), Some("PANIC:  could not fsync"));
+        assert_eq!(storage_failure(&log), Some("could not fsync"));
+    }
 
     #[test]
     fn a_failed_flush_is_told_from_a_full_disk_and_from_what_a_client_sends() {

@@ -2,11 +2,13 @@
 
 use super::error::InstanceError;
 use rustix::fs::{Gid, Uid};
+use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::LazyLock;
 
-/// Who PostgreSQL runs as when the daemon runs as root.
+/// Who PostgreSQL runs as when the daemon runs as root, unless its logical server has a user of its own.
 const SERVICE_USER: &str = "postgres";
 
 /// Enough for any passwd entry; `getpwnam_r` says when it is not.
@@ -35,7 +37,7 @@ impl OsUser {
         let uid = rustix::process::geteuid();
         if !uid.is_root() {
             let gid = rustix::process::getegid();
-            let name = format!("uid {}", uid.as_raw());
+            let name = name_of(uid.as_raw()).unwrap_or_else(|| format!("uid {}", uid.as_raw()));
             return Ok(OsUser { name, uid: uid.as_raw(), gid: gid.as_raw(), change: false });
         }
         let (uid, gid) = look_up(SERVICE_USER).ok_or(UserError::NoServiceUser)?;
@@ -43,6 +45,29 @@ impl OsUser {
             return Err(UserError::IsRoot);
         }
         Ok(OsUser { name: SERVICE_USER.to_owned(), uid, gid, change: true })
+    }
+
+    /// A user to change to. Never root.
+    pub(super) fn named(name: &str) -> Option<OsUser> {
+        let (uid, gid) = look_up(name).filter(|(uid, _)| *uid != 0)?;
+        Some(OsUser { name: name.to_owned(), uid, gid, change: true })
+    }
+
+    /// Their names, without repetition.
+    pub(super) fn daemon_and_root() -> &'static BTreeSet<String> {
+        static NAMES: LazyLock<BTreeSet<String>> = LazyLock::new(|| {
+            let names = [0, rustix::process::geteuid().as_raw()].into_iter().filter_map(name_of);
+            names.chain(["root".to_owned()]).collect()
+        });
+        &NAMES
+    }
+
+    pub fn uid(&self) -> u32 {
+        self.uid
+    }
+
+    pub(super) fn gid(&self) -> u32 {
+        self.gid
     }
 
     pub fn name(&self) -> &str {
@@ -107,19 +132,34 @@ impl OsUser {
 
 fn look_up(name: &str) -> Option<(u32, u32)> {
     let name = std::ffi::CString::new(name).ok()?;
-    look_up_c(&name)
+    // SAFETY: the name outlives the call; see `passwd` for the rest.
+    let entry = passwd(|entry, buffer, size, found| unsafe {
+        libc::getpwnam_r(name.as_ptr(), entry, buffer, size, found)
+    });
+    entry.map(|(_, uid, gid)| (uid, gid))
 }
 
-fn look_up_c(name: &CStr) -> Option<(u32, u32)> {
+fn name_of(uid: u32) -> Option<String> {
+    // SAFETY: see `passwd`.
+    let entry =
+        passwd(|entry, buffer, size, found| unsafe { libc::getpwuid_r(uid, entry, buffer, size, found) });
+    entry.map(|(name, ..)| name)
+}
+
+/// Name, uid and gid of the entry that one of the `getpw…_r` functions finds.
+fn passwd(
+    call: impl FnOnce(*mut libc::passwd, *mut libc::c_char, usize, *mut *mut libc::passwd) -> libc::c_int,
+) -> Option<(String, u32, u32)> {
     // SAFETY: passwd is plain data for which all zeroes is a value; every pointer handed over outlives the call,
     // and the entry is read only when the call says that it filled it.
     unsafe {
         let mut entry: libc::passwd = std::mem::zeroed();
         let mut buffer = vec![0 as libc::c_char; PASSWD_BUFFER_BYTES];
         let mut found: *mut libc::passwd = std::ptr::null_mut();
-        let failed =
-            libc::getpwnam_r(name.as_ptr(), &mut entry, buffer.as_mut_ptr(), buffer.len(), &mut found);
-        (failed == 0 && !found.is_null()).then_some((entry.pw_uid, entry.pw_gid))
+        let failed = call(&raw mut entry, buffer.as_mut_ptr(), buffer.len(), &raw mut found);
+        (failed == 0 && !found.is_null()).then(|| {
+            (CStr::from_ptr(entry.pw_name).to_string_lossy().into_owned(), entry.pw_uid, entry.pw_gid)
+        })
     }
 }
 

@@ -34,6 +34,19 @@ impl Version {
         }
     }
 
+    /// Whether `pg_ident.conf` knows the word `all`.
+    pub(super) fn maps_all_roles(self) -> bool {
+        self.major >= 16
+    }
+
+    /// The minor version to install, if this one has a known fault by which an SQL user may run code as the instance's
+    /// user: CVE-2026-2006 and CVE-2026-6473.
+    pub fn mended_in(self) -> Option<Version> {
+        let (_, minor) =
+            [(15, 18), (16, 14), (17, 10), (18, 4)].into_iter().find(|(major, _)| *major == self.major)?;
+        (self.minor < minor).then_some(Version { minor, ..self })
+    }
+
     /// Settings that only some majors know.
     pub(super) fn settings(self) -> Vec<(&'static str, &'static str)> {
         let mut settings = Vec::new();
@@ -73,5 +86,13 @@ mod tests {
         assert_eq!(v("postgres (PostgreSQL) 18beta1"), Some((18, 0)));
         assert_eq!(v("postgres (PostgreSQL) 16.4"), Some((16, 4)));
         assert_eq!(v("psql 15"), None);
+    }
+
+    #[test]
+    fn faulty_minor_versions_are_known() {
+        let mended_in =
+            |major, minor| Version { major, minor }.mended_in().map(|version| version.to_string());
+        assert_eq!(mended_in(15, 17).as_deref(), Some("15.18"));
+        assert_eq!([mended_in(15, 18), mended_in(18, 5), mended_in(19, 0)], [None, None, None]);
     }
 }

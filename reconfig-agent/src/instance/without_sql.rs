@@ -8,6 +8,7 @@ use super::Inner;
 use super::control::ControlData;
 use super::error::InstanceError;
 use super::files::blocking;
+use super::growing_pause::GrowingPause;
 use super::wal_scan::{LogEnd, ScanStart, WHAT, WalScan};
 use quorate_model::{Lsn, Timeline};
 use std::sync::Arc;
@@ -55,6 +56,7 @@ impl Inner {
 
     /// The exact end of the WAL, or `None` if the instance accepts SQL. The caller has cut the tunnel and bounds the wait.
     pub async fn end_without_sql(&self) -> Result<Option<LogEnd>, InstanceError> {
+        let poll = GrowingPause::from(POLL);
         while self.without_sql.is_active() {
             if self.waits_for_log() {
                 let end = self.scan_log().await?;
@@ -63,7 +65,7 @@ impl Inner {
                     return Ok(Some(end));
                 }
             }
-            tokio::time::sleep(POLL).await;
+            poll.pause().await;
         }
         Ok(None)
     }
@@ -74,7 +76,7 @@ impl Inner {
         let mut kept = self.without_sql.scan.clone().lock_owned().await;
         let control = self.control_data().await?;
         let start = scan_start(&control)?;
-        if self.paths.data.join("backup_label").exists()
+        if self.paths.data.join("backup_label").symlink_metadata().is_ok()
             || control.get::<Lsn>("Backup start location")? != Lsn(0)
         {
             return Err(InstanceError::Inconsistent);

@@ -18,8 +18,6 @@ pub const SOCKET_NAME: &str = ".s.PGSQL.5432";
 pub const REPLICATION_USER: &str = "quorate";
 /// The role of a rewind: it may read files of the data directory and has no other right.
 pub const REWIND_USER: &str = "quorate_rewind";
-/// The database of that role: the daemon's own, never a tenant's.
-pub const REWIND_DATABASE: &str = "postgres";
 
 const PROTOCOL_3_0: u32 = 3 << 16;
 const CANCEL_REQUEST: u32 = 80_877_102;
@@ -104,11 +102,11 @@ fn read_parameters(parameters: &[u8]) -> Result<StartupRequest, StartupError> {
 }
 
 /// Builds the packet for the primary. Only the purpose comes from the standby's packet.
-pub fn write(replica: ReplicaId, purpose: TunnelPurpose) -> Vec<u8> {
+pub fn write(replica: ReplicaId, purpose: TunnelPurpose, maintenance_database: &str) -> Vec<u8> {
     let name = purpose.application_name(replica);
     let parameters = match purpose {
         TunnelPurpose::Stream | TunnelPurpose::Copy => [("user", REPLICATION_USER), ("replication", "true")],
-        TunnelPurpose::Rewind => [("user", REWIND_USER), ("database", REWIND_DATABASE)],
+        TunnelPurpose::Rewind => [("user", REWIND_USER), ("database", maintenance_database)],
     };
     let parameters = parameters.into_iter().chain([("application_name", name.as_str())]);
     let mut packet = vec![0; 4];
@@ -219,7 +217,7 @@ mod tests {
     #[test]
     fn what_it_writes_it_reads() {
         for purpose in [TunnelPurpose::Stream, TunnelPurpose::Copy, TunnelPurpose::Rewind] {
-            let packet = write(ReplicaId(42), purpose);
+            let packet = write(ReplicaId(42), purpose, "postgres");
             let (word, body) = packet.split_first_chunk::<4>().unwrap();
             assert_eq!(body_length(*word), Ok(body.len()));
             // The tunnel recognizes a rewind by its application name, and replaces that name.

@@ -3,9 +3,10 @@
 use crate::dial::tune;
 use crate::enrolment::{self, leaf};
 use crate::frame::{MAX_FRAME_BYTES, put_frame, read_frame, write_frame};
-use crate::link::{BUFFER_BYTES, MAX_CALLS_IN_FLIGHT};
+use crate::link::{BUFFER_BYTES, CallLanes, MAX_CALLS_IN_FLIGHT};
 use crate::message::{MAX_PREFACE_BYTES, Preface, RpcRequest, RpcResponse};
 use crate::mux::{Connection, MAX_STREAMS, Opened, drive};
+use crate::places::{Place, Places};
 use crate::read_ahead::ReadAhead;
 use crate::verify::ENROLMENT_ALPN;
 use crate::{PeerStream, Peers, RpcError, StreamKind};
@@ -25,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Limit of concurrent incoming connections of all kinds.
 const MAX_CONNECTIONS: usize = 65_536;
+/// Those among them that are not known to be a node's.
+const MAX_STRANGERS: usize = 2_048;
 /// Time allowed for the TLS handshake and the preface.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failure to accept, which is mostly a lack of file descriptors.
@@ -33,6 +36,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Accepts until `stop`.
 pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: CancellationToken) {
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let places = Places::new(MAX_STRANGERS);
     // Dropping the set closes the remaining connections.
     let mut connections = JoinSet::new();
     loop {
@@ -41,14 +45,15 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
             Some(_) = connections.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
-        let tcp = match accepted {
-            Ok((tcp, _)) => tcp,
+        let (tcp, address) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(node = %peers.me(), %error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
+        let Some(place) = places.take(Some(address.ip()), Instant::now()) else { continue };
         let Ok(permit) = permits.clone().try_acquire_owned() else {
             tracing::warn!(node = %peers.me(), limit = MAX_CONNECTIONS, "too many connections; refused one");
             continue;
@@ -56,7 +61,7 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
         let peers = peers.clone();
         connections.spawn(async move {
             let _permit = permit;
-            match serve_connection(&peers, tcp).await {
+            match serve_connection(&peers, tcp, place).await {
                 Ok(()) => {}
                 // Callers ask several nodes at once and hang up on the slower ones.
                 Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) => {}
@@ -66,18 +71,26 @@ pub(super) async fn serve(peers: Arc<Peers>, listener: TcpListener, stop: Cancel
     }
 }
 
-async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream) -> io::Result<()> {
+async fn serve_connection(peers: &Arc<Peers>, tcp: TcpStream, place: Place) -> io::Result<()> {
+    let admitted = place.lost.run_until_cancelled(admit(peers, tcp)).await;
+    drop(place);
+    if let Some((from, preface, stream)) = admitted.transpose()?.flatten() {
+        peers.removal_of(from).run_until_cancelled(serve_node(peers, from, preface, stream)).await;
+    }
+    Ok(())
+}
+
+/// `None`: it was an enrolment call, and has been served.
+async fn admit(peers: &Peers, tcp: TcpStream) -> io::Result<Option<(NodeId, Preface, TlsStream<ReadAhead>)>> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let (is_enrolment, stream) = timeout_at(deadline, accept_tls(peers, tcp)).await??;
     let caller = leaf(stream.get_ref().1.peer_certificates());
     if is_enrolment {
         let handler = peers.enrolment_handler.lock().clone().ok_or(io::ErrorKind::Unsupported)?;
-        return enrolment::serve(handler.as_ref(), caller, stream).await;
+        return enrolment::serve(handler.as_ref(), caller, stream).await.map(|()| None);
     }
     let from = caller.and_then(|facts| facts.node);
-    let (from, preface, stream) = timeout_at(deadline, handshake(peers, from, stream)).await??;
-    peers.removal_of(from).run_until_cancelled(serve_node(peers, from, preface, stream)).await;
-    Ok(())
+    timeout_at(deadline, handshake(peers, from, stream)).await?.map(Some)
 }
 
 /// Also returns whether the connection is for an enrolment call, which has its own rules for certificates.
@@ -141,6 +154,7 @@ async fn handshake(
             _ if is_other_cluster(preface.cluster(), peers.identity().cluster()) => Err(format!(
                 "this node belongs to another cluster than {from}: one of them has lost its copy of the partition map, or the data of a former cluster was left on it"
             )),
+            _ if !peers.knows(from) => Err(format!("{from} is not a node of this cluster")),
             Preface::Stream(kind, _) if peers.stream_handler(*kind).is_none() => {
                 Err("this node does not take such streams (yet)".to_owned())
             }
@@ -222,7 +236,7 @@ async fn read_calls(
 ) -> io::Error {
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
     // Callers that gave up leave calls running here, so the caller's own limit is not enough.
-    let turns = Arc::new(Semaphore::new(MAX_CALLS_IN_FLIGHT));
+    let lanes = CallLanes::new();
     loop {
         let frame = match read_frame(&mut reader, MAX_FRAME_BYTES).await {
             Ok(frame) => frame,
@@ -232,7 +246,7 @@ async fn read_calls(
             return io::Error::new(io::ErrorKind::InvalidData, "not a call");
         };
         let outcomes = outcomes.clone();
-        let Ok(turn) = turns.clone().try_acquire_owned() else {
+        let Ok(turn) = lanes.of(service).clone().try_acquire_owned() else {
             let refusal = Err(RpcError::new("too many calls are in flight"));
             if outcomes.send((id, refusal)).await.is_err() {
                 return io::ErrorKind::BrokenPipe.into();

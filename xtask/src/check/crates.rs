@@ -15,6 +15,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("partition-map", &["model", "transport"]),
     ("reconfig-agent", &["clock", "model", "transport", "fleet"]),
     ("proxy", &["clock", "model", "transport", "throttle"]),
+    ("tenancy", &["clock", "model", "transport", "partition-map", "proxy"]),
     (
         "node",
         &[
@@ -27,6 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "partition-map",
             "reconfig-agent",
             "proxy",
+            "tenancy",
         ],
     ),
     ("quorate", &["node"]),
@@ -37,8 +39,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     // Runs the daemon's coordinator and planner against modelled nodes.
     ("fleet-sim", &["model", "transport", "fleet", "reconfig-agent"]),
-    // Looks at the daemon from outside, as its users do.
-    ("integration", &["model"]),
+    // Looks at the daemon from outside, as its users do. One test plays a node that has gone wrong.
+    ("integration", &["model", "transport"]),
     // Runs the daemon's decisions inside models.
     ("checker", &["clock", "model", "ring", "reconfig-agent"]),
     ("xtask", &[]),

@@ -156,7 +156,8 @@ fn may_stream(server: &SimServer, from: usize, timeline: Timeline) -> bool {
         return from <= content.flushed;
     }
     let left = content.history.iter().find(|(t, _)| *t == timeline);
-    left.is_some_and(|(_, left_at)| wal::end_of(from) <= *left_at)
+    // A disk that forgot what it flushed has less log than its history says.
+    from <= content.records.len() && left.is_some_and(|(_, left_at)| wal::end_of(from) <= *left_at)
 }
 
 async fn walsender(

@@ -139,7 +139,11 @@ type Started = (Servers, Vec<Endpoint>, Vec<(PathBuf, u64)>);
 
 async fn quorate(objective: Option<&str>, disks: bool) -> anyhow::Result<Started> {
     let mut cluster = Cluster::start(ClusterOptions { nodes: 3, disks, ..ClusterOptions::default() }).await?;
-    cluster.admin().await?.run_operation(&format!("DROP DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
+    cluster
+        .admin()
+        .await?
+        .run_operation(&format!("DROP DATABASE {DEMO_DATABASE} PURGE"), OPERATION_LIMIT)
+        .await?;
     cluster.admin().await?.rows(&format!("ALTER CLUSTER SET max_connections = {MAX_CONNECTIONS}")).await?;
     cluster_settings::wait_for(&cluster, "max_connections", MAX_CONNECTIONS, "applied").await?;
     if objective.is_none() {

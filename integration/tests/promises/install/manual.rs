@@ -153,7 +153,7 @@ async fn restart(reader: &mut Reader<'_>) -> anyhow::Result<()> {
     let before = (count(reader.desk, "switchover").await?, count(reader.desk, "failover").await?);
     reader.follow("Restart a node").await?;
     ensure!(n2.unit("Result").await? == "success", "the stop was not orderly");
-    ensure!(n2.attempt("pgrep -u postgres").await?.code == Some(1), "an instance outlived the daemon");
+    ensure!(n2.attempt("pgrep -x postgres").await?.code == Some(1), "an instance outlived the daemon");
     reader.follow("Restart a node").await?;
     ensure!(reader.check_data().await?[0] != "n2", "the primary stayed");
     let after = (count(reader.desk, "switchover").await?, count(reader.desk, "failover").await?);

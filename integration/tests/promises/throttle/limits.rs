@@ -115,6 +115,9 @@ pub async fn rates(tenant: &Tenant<'_>) -> anyhow::Result<()> {
 
 /// While the log is ahead, a write waits before it runs. Only then can a cancel undo it.
 pub async fn paced_writers(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    // Without an objective the log is not watched. What is written right after a new one must count.
+    tenant.admin.rows("ALTER DATABASE demo.app RESET ALL").await?;
+    tokio::time::sleep(Duration::from_millis(250)).await;
     tenant.set("log_rate = '64kB/s'").await?;
     let (heavy, reader) = (tenant.ports[0].session().await?, tenant.ports[0].session().await?);
     heavy.run("CREATE TABLE lined (id int, pad text)").await?;

@@ -72,7 +72,7 @@ impl<'a> TokenCursor<'a> {
     pub fn database(&mut self) -> Result<DatabaseName, AdminError> {
         let server = self.name("a database as server.database")?;
         if self.peek().map(|l| &l.token) != Some(&AdminToken::Symbol('.')) {
-            let hint = format!("A database is named with its server, as in {server}.app");
+            let hint = format!("A database is named with its server, as in SERVER.{server}");
             return Err(self.expected("\".\" and the database's name").with_hint(hint));
         }
         self.skip();

@@ -4,27 +4,62 @@
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::TokenCursor;
 use crate::admin::language::lexer::{self, AdminToken, Lexeme};
+use crate::admin::permission::{Permission, recorded_text};
 use crate::admin::statement::AdminStatement;
-use crate::admin::statements::{STATEMENTS, StatementSpec, settings};
+use crate::admin::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec, settings};
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// Statements per query.
 pub const MAX_STATEMENTS: usize = 64;
 
+#[derive(Clone, Debug)]
+pub struct ParsedStatement {
+    statement: Arc<dyn AdminStatement>,
+    pub permission: Permission,
+    /// As it is recorded.
+    pub text: String,
+}
+
+impl Deref for ParsedStatement {
+    type Target = dyn AdminStatement;
+
+    fn deref(&self) -> &Self::Target {
+        self.statement.as_ref()
+    }
+}
+
 /// Returns no statements if the query has only white space and comments.
-pub fn parse(query: &str) -> Result<Vec<Arc<dyn AdminStatement>>, AdminError> {
+pub fn parse(query: &str) -> Result<Vec<ParsedStatement>, AdminError> {
+    parse_in(STATEMENTS, query)
+}
+
+/// Like [`parse`], by another table of statements.
+pub fn parse_in(table: &[StatementSpec], query: &str) -> Result<Vec<ParsedStatement>, AdminError> {
     let lexemes = lexer::lex(query)?;
     let statements: Vec<&[Lexeme]> =
         lexemes.split(|l| l.token == AdminToken::Symbol(';')).filter(|l| !l.is_empty()).collect();
     if statements.len() > MAX_STATEMENTS {
         return Err(AdminError::new("54000", format!("a query holds at most {MAX_STATEMENTS} statements")));
     }
-    statements.into_iter().map(|lexemes| parse_one(TokenCursor::new(lexemes))).collect()
+    let parsed = |lexemes| {
+        let statement = parse_one(table, TokenCursor::new(lexemes)).map_err(|error| {
+            match parse_one(PGBOUNCER_STATEMENTS, TokenCursor::new(lexemes)) {
+                Ok(_) => error.with_hint("That is a statement of the database pgbouncer, on this same port."),
+                Err(_) => error,
+            }
+        })?;
+        Ok(ParsedStatement { statement, permission: Permission::of(lexemes), text: recorded_text(lexemes) })
+    };
+    statements.into_iter().map(parsed).collect()
 }
 
-fn parse_one(mut cursor: TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
-    let mut candidates: Vec<&StatementSpec> = STATEMENTS.iter().collect();
+fn parse_one(
+    table: &[StatementSpec],
+    mut cursor: TokenCursor<'_>,
+) -> Result<Arc<dyn AdminStatement>, AdminError> {
+    let mut candidates: Vec<&StatementSpec> = table.iter().collect();
     let mut depth = 0;
     loop {
         if let Some(spec) = candidates.iter().find(|s| s.words.len() == depth) {

@@ -1,6 +1,6 @@
 //! `ALTER CLUSTER`: the PostgreSQL settings that are equal in all instances.
 
-use super::{StatementSpec, fleet_settings, option};
+use super::{StatementSpec, fleet_settings, option, tls_rule};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::TokenCursor;
 use crate::admin::result::{Column, StatementResult};
@@ -12,12 +12,15 @@ pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "CLUSTER"],
     syntax: "ALTER CLUSTER SET max_connections = 200, or RESET max_connections",
     help: "changes a setting of SHOW CLUSTER in every database, by restarts of standbys and a switchover, \
-        or one of SHOW FLEET; RESET returns to the value from the nodes' files, or to the default",
+        or one of SHOW FLEET, or the rule `tls`; RESET returns to the value from the nodes' files, or to the default",
     example: "ALTER CLUSTER SET max_connections = 200",
     parse: |cursor| {
         let reset = cursor.accept("RESET");
         if !reset && !cursor.accept("SET") {
             return Err(cursor.unexpected(&["SET", "RESET"]));
+        }
+        if cursor.accept("TLS") {
+            return tls_rule::parse(cursor, None, reset);
         }
         if let Some(statement) = fleet_settings::parse_change(cursor, reset)? {
             return Ok(statement);
@@ -26,6 +29,7 @@ pub const SPEC: StatementSpec = StatementSpec {
             .map(ClusterSetting::name)
             .into_iter()
             .chain(fleet_settings::names())
+            .chain(["tls"])
             .collect();
         let setting = ClusterSetting::ALL.into_iter().find(|setting| cursor.accept(setting.name()));
         let setting = setting.ok_or_else(|| cursor.unexpected(&names))?;

@@ -1,7 +1,8 @@
-//! `ALTER SERVER … SET`: the options of a logical server.
+//! `ALTER SERVER`: the options of a logical server.
 
 use super::objective::{self, SetObjective};
-use super::{StatementSpec, lookup, option};
+use super::passwords::{Password, SetServerPassword};
+use super::{StatementSpec, lookup, max_databases, option, tls_rule};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::TokenCursor;
 use crate::admin::result::{Column, StatementResult};
@@ -13,20 +14,41 @@ use std::sync::Arc;
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "SERVER"],
     syntax: "ALTER SERVER s SET allow = 'all' | '10.0.0.0/8, 192.0.2.7', \
-        or client_auth = 'password' | 'certificate' | 'either' | 'both', or client_ca = '-----BEGIN CERTIFICATE-----…'; \
+        or client_auth = 'password' | 'certificate' | 'either' | 'both', or client_ca = '-----BEGIN CERTIFICATE-----…', \
+        or tls = 'optional' | 'remote' | 'required' | 'bound', or max_databases = 32; \
+        ALTER SERVER s RESET tls, or max_databases; ALTER SERVER s PASSWORD 'p'; \
         ALTER SERVER s SET (tier = 'basic', name = value, …), or RESET (name, …), or RESET ALL",
     help: "changes the access rules for new sessions; allow: the addresses that clients may connect from; \
            client_auth: whether they need the role's password or a certificate whose common name is the \
-           role; client_ca: the CAs of these certificates (PEM, or '' for none); SET (…): the objective that \
+           role; client_ca: the CAs of these certificates (PEM, or '' for none); tls: who must use TLS, instead of the \
+           cluster's rule; max_databases: up to how many its admin login may create more; \
+           PASSWORD: that of its admin login, in all its databases and in later ones; SET (…): the objective that \
            each of its databases inherits, with the terms of SHOW TIERS",
     example: "ALTER SERVER shop SET allow = '10.0.0.0/8'",
     parse: |cursor| {
         let name = cursor.name("the name of a server")?;
         let owner = ObjectiveOwner::Server(name.clone());
+        if cursor.accept("PASSWORD") {
+            return Ok(Arc::new(SetServerPassword { server: name, password: Password::read(cursor)? }));
+        }
         if cursor.accept("RESET") {
+            if cursor.accept("TLS") {
+                return tls_rule::parse(cursor, Some(name), true);
+            }
+            if cursor.accept("MAX_DATABASES") {
+                return max_databases::parse(cursor, name, true);
+            }
             return Ok(Arc::new(SetObjective { owner, changes: objective::resets(cursor, true)? }));
         }
-        cursor.keyword("SET")?;
+        if !cursor.accept("SET") {
+            return Err(cursor.unexpected(&["SET", "RESET", "PASSWORD"]));
+        }
+        if cursor.accept("TLS") {
+            return tls_rule::parse(cursor, Some(name), false);
+        }
+        if cursor.accept("MAX_DATABASES") {
+            return max_databases::parse(cursor, name, false);
+        }
         if objective::is_next(cursor) {
             return Ok(Arc::new(SetObjective { owner, changes: objective::values(cursor, true)? }));
         }
@@ -53,7 +75,10 @@ fn read(cursor: &mut TokenCursor<'_>) -> Result<ServerOption, AdminError> {
             Ok(ServerOption::ClientCa(text.trim().to_owned()))
         });
     }
-    Err(cursor.unexpected(&[&["ALLOW", "CLIENT_AUTH", "CLIENT_CA"][..], &objective::names(true)].concat()))
+    Err(cursor.unexpected(
+        &[&["ALLOW", "CLIENT_AUTH", "CLIENT_CA", "TLS", "MAX_DATABASES"][..], &objective::names(true)]
+            .concat(),
+    ))
 }
 
 #[derive(Debug)]

@@ -6,10 +6,11 @@ use crate::admin::fleet;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_fleet::{NewDatabase, PlacementError, Strictness};
+use quorate_fleet::{NewDatabase, PlacementError, SpecialNeeds, Strictness};
 use quorate_model::objective::as_facts;
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
-use quorate_model::{Command, Facts, NodeId, PartitionMap, Release};
+use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
+use quorate_model::{Command, Facts, NodeId, PartitionMap, Release, TenantCommand, needs};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -29,10 +30,10 @@ pub const SPEC: StatementSpec = StatementSpec {
 const COPIES: usize = 3;
 
 #[derive(Debug)]
-struct CreateDatabase {
-    name: DatabaseName,
-    objective: Facts,
-    key: Option<String>,
+pub struct CreateDatabase {
+    pub name: DatabaseName,
+    pub objective: Facts,
+    pub key: Option<String>,
 }
 
 #[async_trait::async_trait]
@@ -47,7 +48,7 @@ impl AdminStatement for CreateDatabase {
             (Vec::new(), None)
         } else {
             lookup::server(&map, &self.name.server)?;
-            self.place(session, &map).await?
+            self.place(session, &map, &SpecialNeeds::default()).await?
         };
         let facts = if self.objective.is_empty() {
             facts
@@ -57,7 +58,13 @@ impl AdminStatement for CreateDatabase {
         };
         let (server, name) = (self.name.server.clone(), self.name.database.clone());
         let now_ms = session.context.now_ms();
-        let command = match facts {
+        let is_served = map.all_understand(Release::V0_7);
+        let is_new = || is_served.then(|| (IS_NEW.to_owned(), "yes".to_owned()));
+        let command = match facts.map(|facts: Facts| facts.into_iter().chain(is_new()).collect()) {
+            facts if is_served && name == SERVER_DATABASE => {
+                let facts = facts.unwrap_or_default();
+                Command::Tenant(TenantCommand::Create { server, name, placement, now_ms, facts })
+            }
             Some(facts) => Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts },
             None => Command::CreateDatabase { server, name, placement, now_ms },
         };
@@ -75,10 +82,11 @@ impl AdminStatement for CreateDatabase {
 }
 
 impl CreateDatabase {
-    async fn place(
+    pub async fn place(
         &self,
         session: &StatementContext,
         map: &PartitionMap,
+        special: &SpecialNeeds,
     ) -> Result<(Vec<NodeId>, Option<Facts>), AdminError> {
         let layout = session.layout(map).await;
         let inherited = map.server_named(&self.name.server).map(|server| map.server_objective(server.id));
@@ -90,12 +98,14 @@ impl CreateDatabase {
         let anywhere = anywhere.map_err(|error| self.no_place(error))?;
         // During an upgrade from 0.2 the majors are unknown: the primary's node chooses one, and records it later.
         let usable = session.context.usable_nodes();
-        if !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none()) {
+        let is_unknown =
+            !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none());
+        if is_unknown && special.needs.is_empty() && special.template.is_none() {
             return Ok((anywhere, None));
         }
-        let placed =
-            layout.place_on_tested_major(&promised).or_else(|| layout.place_on_tested_major(&unpromised));
-        let (major, nodes) = placed.ok_or_else(|| self.no_major(map, &usable))?;
+        let placed = [promised, unpromised].iter().find_map(|new| layout.place_on_tested_major(new, special));
+        let unplaced = || self.unmet(map, &usable, special).unwrap_or_else(|| self.no_major(map, &usable));
+        let (major, nodes) = placed.ok_or_else(unplaced)?;
         let collations = |node| map.node_collations(node, major).unwrap_or_default().to_owned();
         for &node in &nodes[1..] {
             let (expected, found) = (collations(nodes[0]), collations(node));
@@ -118,6 +128,33 @@ impl CreateDatabase {
             false => AdminError::new("53000", message)
                 .with_hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks."),
         }
+    }
+
+    fn unmet(
+        &self,
+        map: &PartitionMap,
+        usable: &BTreeSet<NodeId>,
+        special: &SpecialNeeds,
+    ) -> Option<AdminError> {
+        let lacks = |node: NodeId, need: &str| {
+            map.offered_majors(node).is_some_and(|all| all.iter().all(|major| map.lacks(node, *major, need)))
+        };
+        let lacking = special
+            .needs
+            .iter()
+            .find_map(|need| Some((need, usable.iter().find(|node| lacks(**node, need))?)));
+        if let Some((need, node)) = lacking {
+            let (name, need, node) = (&self.name, needs::describe(need), map.name_of(*node));
+            return Some(AdminError::new("42809", format!("{name} needs {need}, which node {node} lacks")).with_hint(
+                "Have it installed on all nodes. For most languages LOCALE_PROVIDER icu LOCALE 'de-DE' needs nothing.",
+            ));
+        }
+        special.template.map(|_| {
+            AdminError::new("53000", format!("there is no place for {} beside its template", self.name))
+                .with_hint(
+                    "The node of the template's primary must take a copy, and each node needs room for one.",
+                )
+        })
     }
 
     fn no_major(&self, map: &PartitionMap, usable: &BTreeSet<NodeId>) -> AdminError {

@@ -1,11 +1,11 @@
 //! `CREATE SERVER`: creates a tenant. Only a verifier of its password is stored.
 
 use super::StatementSpec;
+use super::passwords::Password;
 use crate::admin::error::AdminError;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, StatementContext};
 use quorate_model::Command;
-use std::fmt;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -18,25 +18,9 @@ pub const SPEC: StatementSpec = StatementSpec {
         cursor.keyword("ADMIN")?;
         let admin = cursor.name("the name of the server's login")?;
         cursor.keyword("PASSWORD")?;
-        let password = cursor.text("the password in single quotes")?;
-        if password.is_empty() || password.len() > MAX_PASSWORD_BYTES {
-            let message = format!("a password has 1 to {MAX_PASSWORD_BYTES} bytes");
-            return Err(AdminError::new("22023", message));
-        }
-        Ok(Arc::new(CreateServer { name, admin, password: Password(password) }))
+        Ok(Arc::new(CreateServer { name, admin, password: Password::read(cursor)? }))
     },
 };
-
-const MAX_PASSWORD_BYTES: usize = 1024;
-
-/// Redacted in `Debug` output.
-struct Password(String);
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("…")
-    }
-}
 
 #[derive(Debug)]
 struct CreateServer {
@@ -52,7 +36,7 @@ impl AdminStatement for CreateServer {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
-        let verifier = session.context.scram_verifier(&self.password.0);
+        let verifier = self.password.verifier(session).0;
         let command = Command::CreateServer { name: self.name.clone(), admin: self.admin.clone(), verifier };
         session.propose(&format!("create server {}", self.name), command).await?;
         Ok(StatementResult::Done("CREATE SERVER"))

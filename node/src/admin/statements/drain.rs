@@ -23,7 +23,7 @@ pub const CAN_STOP: StatementSpec = StatementSpec {
 
 pub const DRAIN: StatementSpec = StatementSpec {
     words: &["DRAIN", "NODE"],
-    syntax: "DRAIN NODE node FOR RESTART | EMPTY [DEADLINE '1h'] [NOWAIT]",
+    syntax: "DRAIN NODE node FOR RESTART | EMPTY [DEADLINE '1h'] [REASON 'why'] [NOWAIT]",
     help: "takes the primaries or all replicas off a node, with a notice for each step",
     example: "DRAIN NODE n3 FOR RESTART DEADLINE '20m'",
     parse: parse_drain,
@@ -60,6 +60,8 @@ fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, 
                 .with_hint("Give a time from now between '1s' and '30d', as in '20m' or '2h'.")
         })
     });
+    // It is kept with the statement, in the record of orders.
+    cursor.accept("REASON").then(|| cursor.text("a reason in quotes")).transpose()?;
     Ok(Arc::new(DrainNode { name, goal, deadline: deadline.transpose()?, waits: !cursor.accept("NOWAIT") }))
 }
 
@@ -200,6 +202,7 @@ impl DrainNode {
                 return Err(AdminError::new("57014", message)
                     .with_hint("It is taken back. Repeat it with a later DEADLINE."));
             }
+            let asked = tokio::time::Instant::now();
             let (layout, obstacles) = ask_stop(session, &map, node).await;
             // The last primary that left is a secondary that must catch up.
             let needed = obstacles.into_iter().next().filter(|_| self.goal == DrainGoal::Restart);
@@ -208,7 +211,8 @@ impl DrainNode {
                 session.notice(format!("{name}: {now}")).await;
                 told = now;
             }
-            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            // Each look asks all nodes, which is the last thing that slow ones need.
+            tokio::time::sleep((8 * asked.elapsed()).clamp(PROGRESS_INTERVAL, 10 * PROGRESS_INTERVAL)).await;
         }
         Ok(match self.goal {
             DrainGoal::Empty => format!("{name} is empty, and gets no replicas until it is undrained"),

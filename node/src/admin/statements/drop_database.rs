@@ -1,24 +1,31 @@
-//! `DROP DATABASE`: ends its sessions and deletes every replica.
+//! `DROP DATABASE`: ends its sessions and stops every replica.
 
 use super::{StatementSpec, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::Command;
+use quorate_model::{Command, Release, TenantCommand};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "DATABASE"],
-    syntax: "DROP DATABASE s.d [KEY 'k']",
-    help: "ends the database's sessions and deletes every replica",
+    syntax: "DROP DATABASE s.d [PURGE] [KEY 'k']",
+    help: "ends the database's sessions and sets its data aside for UNDROP DATABASE; PURGE deletes it at once",
     example: "DROP DATABASE shop.app",
-    parse: |cursor| Ok(Arc::new(DropDatabase { name: cursor.database()?, key: cursor.key()? })),
+    parse: |cursor| {
+        Ok(Arc::new(DropDatabase {
+            name: cursor.database()?,
+            purges: cursor.accept("PURGE"),
+            key: cursor.key()?,
+        }))
+    },
 };
 
 #[derive(Debug)]
 struct DropDatabase {
     name: DatabaseName,
+    purges: bool,
     key: Option<String>,
 }
 
@@ -29,14 +36,31 @@ impl AdminStatement for DropDatabase {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
-        lookup::target(&*session.fresh_map().await, &self.name, self.key.as_deref())?;
-        let command = Command::DropDatabase {
-            server: self.name.server.clone(),
-            name: self.name.database.clone(),
-            now_ms: session.context.now_ms(),
+        let map = session.fresh_map().await;
+        lookup::target(&map, &self.name, self.key.as_deref())?;
+        let (server, name, now_ms) =
+            (self.name.server.clone(), self.name.database.clone(), session.context.now_ms());
+        let is_kept = map.all_understand(Release::V0_7) && !self.purges;
+        let command = if is_kept {
+            Command::Tenant(TenantCommand::Drop {
+                server,
+                name,
+                now_ms,
+                by: format!("operator {}", session.user),
+            })
+        } else {
+            Command::DropDatabase { server, name, now_ms }
         };
         let what = format!("drop database {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        if is_kept {
+            let name = &self.name;
+            session
+                .notice(format!(
+                    "its data is kept for a time (SHOW DROPPED); UNDROP DATABASE {name} brings it back"
+                ))
+                .await;
+        }
         session.operation_started("DROP DATABASE", applied).await
     }
 }

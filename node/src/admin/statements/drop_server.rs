@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "SERVER"],
     syntax: "DROP SERVER s",
-    help: "removes a logical server that has no databases",
+    help: "removes a logical server that has no databases, with its roles and the data of its dropped databases",
     example: "DROP SERVER shop",
     parse: |cursor| Ok(Arc::new(DropServer { name: cursor.name("the name of a server")? })),
 };
@@ -27,9 +27,24 @@ impl AdminStatement for DropServer {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
-        lookup::server(&*session.fresh_map().await, &self.name)?;
+        let map = session.fresh_map().await;
+        lookup::server(&map, &self.name)?;
+        let server = map.server_named(&self.name).map(|server| server.id);
         let command = Command::DropServer { name: self.name.clone() };
-        session.propose(&format!("drop server {}", self.name), command).await?;
+        session.propose(&format!("drop server {}", self.name), command).await.map_err(
+            |error| match server
+                .and_then(|server| map.databases_of(server).next())
+                .filter(|_| error.code == "2BP01")
+            {
+                Some(database) => {
+                    error.with_hint(format!("Begin with DROP DATABASE {}.", map.full_name(database)))
+                }
+                None => error,
+            },
+        )?;
+        if let Some(purged) = super::dropped::names(&map, |kept| Some(kept.record.server) == server) {
+            session.notice(format!("its dropped databases are purged with it: {purged}")).await;
+        }
         Ok(StatementResult::Done("DROP SERVER"))
     }
 }

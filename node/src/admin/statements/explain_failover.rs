@@ -42,12 +42,17 @@ impl AdminStatement for ExplainFailover {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
-        let map = session.fresh_map().await;
+        let (has_leader, map) = (session.catch_up_or_warn().await, session.context.map());
         let database = lookup::database(&map, &self.name)?;
         let reports = session.context.reports().await.into_iter().map(|r| (r.replica, r)).collect();
         let explanation = explain(&FailoverQuery { map: &map, database, reports: &reports });
         for sentence in explanation.summary {
             session.notice(sentence).await;
+        }
+        if !has_leader {
+            session
+                .notice("but nothing fails over until the nodes have a majority and a leader".to_owned())
+                .await;
         }
         if let Some(warning) = session.layout(&map).await.lack_of_place(database) {
             session.warn(warning).await;

@@ -28,6 +28,10 @@ pub fn database<'m>(map: &'m PartitionMap, name: &DatabaseName) -> Result<&'m Da
     server(map, &name.server)?;
     map.database_named(&name.server, &name.database).ok_or_else(|| {
         let full = name.to_string();
+        if map.tenants.dropped.values().any(|kept| map.full_name(&kept.record) == full) {
+            let hint = format!("It was dropped. UNDROP DATABASE {full} brings it back; PURGE DATABASE {full} deletes its data.");
+            return AdminError::from(CommandError::NoSuchDatabase(full)).with_hint(hint);
+        }
         let names: Vec<String> = map.databases.values().map(|d| map.full_name(d)).collect();
         with_suggestion(CommandError::NoSuchDatabase(full.clone()), &full, names.iter().map(String::as_str))
     })

@@ -4,26 +4,33 @@ mod alter_cluster;
 mod alter_database;
 mod alter_server;
 mod cancel_operation;
-mod create_database;
+mod check_cluster;
+pub mod create_database;
 mod create_server;
 mod drain;
 mod drop_database;
 mod drop_replica;
 mod drop_server;
+mod dropped;
 mod explain_failover;
 mod explain_placement;
 mod failpoint;
 mod fleet_settings;
 mod force_recover;
 mod lookup;
+mod max_databases;
 mod move_replica;
 mod objective;
+mod operators;
 mod option;
+mod passwords;
+pub mod pgbouncer;
 mod rebalance;
 mod reconnect;
 mod refresh_collation;
 mod remove_node;
 mod select;
+mod sessions;
 pub mod settings;
 mod show_availability;
 mod show_balance;
@@ -31,6 +38,8 @@ mod show_cluster;
 mod show_databases;
 mod show_events;
 mod show_help;
+mod show_load;
+mod show_log;
 mod show_nodes;
 mod show_objectives;
 mod show_operations;
@@ -38,11 +47,14 @@ mod show_pools;
 mod show_replicas;
 mod show_ring;
 mod show_servers;
+mod show_status;
 mod show_throttle;
 mod show_version;
+mod superuser;
 mod suspect_node;
 mod switchover;
 mod tiers;
+mod tls_rule;
 mod tokens;
 mod transaction;
 mod upgrade;
@@ -54,6 +66,7 @@ use super::statement::AdminStatement;
 use std::sync::Arc;
 
 /// The syntax, documentation and parser of a statement.
+#[derive(Debug)]
 pub struct StatementSpec {
     /// The leading keywords.
     pub words: &'static [&'static str],
@@ -66,17 +79,27 @@ pub struct StatementSpec {
     pub parse: fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError>,
 }
 
+/// The statement with these keywords.
+pub fn spec_of(words: &[&str]) -> Option<&'static StatementSpec> {
+    STATEMENTS.iter().find(|spec| spec.words == words)
+}
+
 pub const STATEMENTS: &[StatementSpec] = &[
     show_nodes::SPEC,
+    show_status::SPEC,
+    show_load::LOAD,
+    show_load::ACTIVITY,
     show_cluster::SPEC,
     show_servers::SPEC,
     show_databases::SPEC,
+    dropped::SHOW,
     show_replicas::SPEC,
     show_balance::SPEC,
     rebalance::SHOW,
     fleet_settings::SHOW,
     show_ring::SPEC,
     show_pools::SPEC,
+    sessions::SHOW,
     show_throttle::SPEC,
     show_objectives::OBJECTIVES,
     show_objectives::TIERS,
@@ -84,6 +107,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_events::SPEC,
     show_availability::AVAILABILITY,
     show_availability::INTERRUPTIONS,
+    show_log::LOG,
+    show_log::FILES,
     upgrade::SHOW,
     show_version::SPEC,
     show_help::SPEC,
@@ -92,6 +117,8 @@ pub const STATEMENTS: &[StatementSpec] = &[
     drop_server::SPEC,
     create_database::SPEC,
     drop_database::SPEC,
+    dropped::UNDROP,
+    dropped::PURGE,
     alter_database::SPEC,
     alter_cluster::SPEC,
     tiers::CREATE,
@@ -107,12 +134,20 @@ pub const STATEMENTS: &[StatementSpec] = &[
     drain::DRAIN,
     drain::UNDRAIN,
     reconnect::SPEC,
+    sessions::KILL_ONE,
+    sessions::KILL_MANY,
     wait_operation::SPEC,
     cancel_operation::SPEC,
+    check_cluster::SPEC,
     explain_failover::SPEC,
     force_recover::SPEC,
     drop_replica::SPEC,
     suspect_node::SPEC,
+    superuser::SPEC,
+    operators::CREATE,
+    operators::ALTER,
+    operators::DROP,
+    operators::SHOW,
     tokens::CREATE,
     tokens::SHOW,
     tokens::DROP,
@@ -126,10 +161,37 @@ pub const STATEMENTS: &[StatementSpec] = &[
     settings::SET,
     settings::RESET,
     settings::DISCARD,
+    settings::DEALLOCATE,
     transaction::BEGIN,
     transaction::START,
     transaction::COMMIT,
     transaction::END,
     transaction::ROLLBACK,
     transaction::ABORT,
+];
+
+/// Those of the database `pgbouncer`. Some have the words of others above, and another meaning.
+pub static PGBOUNCER_STATEMENTS: &[StatementSpec] = &[
+    pgbouncer::POOLS,
+    pgbouncer::STATS,
+    pgbouncer::STATS_TOTALS,
+    pgbouncer::STATS_AVERAGES,
+    pgbouncer::CLIENTS,
+    pgbouncer::SERVERS,
+    pgbouncer::LISTS,
+    pgbouncer::DATABASES,
+    pgbouncer::CONFIG,
+    pgbouncer::VERSION,
+    StatementSpec { parse: |_| Ok(Arc::new(show_help::ShowHelp(PGBOUNCER_STATEMENTS))), ..show_help::SPEC },
+    pgbouncer::PAUSE,
+    pgbouncer::RESUME,
+    pgbouncer::RECONNECT,
+    select::SPEC,
+    settings::SET,
+    settings::RESET,
+    settings::DISCARD,
+    settings::DEALLOCATE,
+    transaction::BEGIN,
+    transaction::COMMIT,
+    transaction::ROLLBACK,
 ];

@@ -46,11 +46,10 @@ impl AdminStatement for MoveReplica {
         let to = lookup::node(&map, &self.to)?.id;
         if !lookup::is_repeated(&map, self.key.as_ref()) {
             self.check_target(session, &map, database, from, to).await?;
-            if let Some(major) = map.missing_major(database, to) {
-                let message =
-                    format!("{} needs PostgreSQL {major}, which node \"{}\" lacks", self.name, self.to);
+            if let Some(missing) = map.missing_on(database, to) {
+                let message = format!("{} needs {missing}, which node \"{}\" lacks", self.name, self.to);
                 return Err(AdminError::new("55000", message).with_hint(
-                    "Install it there and restart the daemon; SHOW NODES shows which nodes have it.",
+                    "Install it there. For a major, restart the daemon too; SHOW NODES shows which nodes have it.",
                 ));
             }
             session.warn_of(map.collation_mismatch(lookup::database(&map, &self.name)?, to)).await;

@@ -33,7 +33,8 @@ pub const SHOW: StatementSpec = StatementSpec {
 pub const WAIT: StatementSpec = StatementSpec {
     words: &["WAIT", "REBALANCE"],
     syntax: "WAIT REBALANCE",
-    help: "returns when the plan is empty and no switchover or move runs; fails if a step failed or was skipped",
+    help: "returns when the plan is empty and no switchover or move runs; fails if a step failed or was skipped, or after 30 s \
+           without a leader",
     example: "WAIT REBALANCE",
     parse: |_| Ok(Arc::new(WaitRebalance)),
 };
@@ -59,6 +60,8 @@ const SHOW_COLUMNS: &[Column] = &[
 const COLUMNS: &[Column] = SHOW_COLUMNS.split_at(7).0;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// A plan outlasts a change of the leader, but nobody waits for a majority that stays away.
+const LEADERLESS_LIMIT_MS: u64 = 30_000;
 
 fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
     let server = cursor.accept("SERVER").then(|| cursor.name("the name of a server")).transpose()?;
@@ -195,6 +198,7 @@ impl AdminStatement for WaitRebalance {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let mut map = session.current_map().await?;
         let (mut told, mut outcome) = (String::new(), PlanOutcome::awaiting(&map));
+        let mut confirmed_ms = session.context.now_ms();
         loop {
             outcome.follow(&map);
             let running: Vec<_> =
@@ -213,6 +217,14 @@ impl AdminStatement for WaitRebalance {
                 told = now;
             }
             tokio::time::sleep(PROGRESS_INTERVAL).await;
+            let (current, now_ms) = (session.current_map().await, session.context.now_ms());
+            match current {
+                Ok(_) => confirmed_ms = now_ms,
+                Err(error) if now_ms > confirmed_ms + LEADERLESS_LIMIT_MS => {
+                    return Err(error.with_hint("The plan goes on when the nodes have a leader again."));
+                }
+                Err(_) => {}
+            }
             map = session.context.map();
         }
     }

@@ -57,7 +57,13 @@ impl AdminStatement for RemoveNode {
             let layout = session.layout(&map).await;
             let warnings = check_removal(session.context.as_ref(), &map, node, &layout).await?;
             session.propose(&format!("remove node {}", self.name), Command::BeginRemoval(node)).await?;
-            for warning in warnings {
+            let purged = super::dropped::names(&map, |kept| kept.has_copy_on(node));
+            let purged = purged.map(|names| {
+                format!(
+                    "these dropped databases have a copy there, and are purged when it is removed: {names}"
+                )
+            });
+            for warning in warnings.into_iter().chain(purged) {
                 session.warn(warning).await;
             }
         }

@@ -28,6 +28,14 @@ pub const DISCARD: StatementSpec = StatementSpec {
     example: "",
     parse: |cursor| ignore(cursor, "DISCARD ALL"),
 };
+/// psycopg sends it after a `DROP` or an `ALTER`, and does not use the names again.
+pub const DEALLOCATE: StatementSpec = StatementSpec {
+    words: &["DEALLOCATE"],
+    syntax: "DEALLOCATE",
+    help: "",
+    example: "",
+    parse: |cursor| ignore(cursor, "DEALLOCATE"),
+};
 
 fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<Arc<dyn AdminStatement>, AdminError> {
     while cursor.peek().is_some() {

@@ -27,7 +27,7 @@ const COLUMNS: &[Column] = &[
     int("k", "Secondaries that must acknowledge a commit."),
     boolean("open", "Whether the primary accepts sessions."),
     int("sessions", "Sessions at the primary. NULL without its report."),
-    int("size_bytes", "Size reported by the primary. NULL without its report."),
+    int("size_bytes", "Size reported by the primary, up to 30 s old. NULL without its report."),
     text("reads", "lease or confirm; see `ALTER DATABASE`."),
     text("commits", "guarded or strict."),
     text("outcomes", "tracked or untracked."),

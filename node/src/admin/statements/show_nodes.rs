@@ -8,6 +8,7 @@ use crate::admin::removal::progress;
 use crate::admin::result::{Column, ResultRow, StatementResult, int, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
 use crate::governor::exchange::ThrottleReport;
+use crate::walls;
 use quorate_fleet::Layout;
 use quorate_model::disk::Size;
 use quorate_model::promises::{CORES_FACT, DISK_FACT, Promised};
@@ -52,6 +53,15 @@ const COLUMNS: &[Column] = &[
     ),
     text("busy", "Which resource is beyond its hard threshold, or NULL."),
     text("drain", "What the node is drained for, until when, and what is left to do. NULL if it is not."),
+    text("tls", "Who must use TLS there: optional, remote, required or bound. NULL before release 0.7."),
+    text(
+        "users",
+        "own if each logical server's instances have a user of their own there, else shared and why.",
+    ),
+    text(
+        "warning",
+        "A PostgreSQL with a known fault, or ports that are open to clients without TLS. Otherwise NULL.",
+    ),
 ];
 
 #[derive(Debug)]
@@ -118,6 +128,9 @@ fn rows(
                 promises(map, node.id, promised.get(&node.id).copied().unwrap_or_default()).into(),
                 throttles.get(&node.id).and_then(|report| report.condition.busy.as_deref()).into(),
                 layout.and_then(|layout| fleet::drain_state(map, layout, node.id)).into(),
+                walls::tls_rule(map, node.id).map(|rule| rule.name()).into(),
+                walls::users(map, node.id).into(),
+                Some(walls::warnings(map, node.id).join("; ")).filter(|text| !text.is_empty()).into(),
             ]
         })
         .collect()
@@ -163,7 +176,7 @@ fn trouble(disk: &DiskReport) -> Option<String> {
 }
 
 /// Primaries and voters that the configurations in force put on a node.
-fn replica_counts(map: &PartitionMap, node: NodeId) -> (usize, usize) {
+pub(super) fn replica_counts(map: &PartitionMap, node: NodeId) -> (usize, usize) {
     let count = |holds: &dyn Fn(&quorate_model::Database) -> bool| {
         map.databases.on_node(node).filter(|d| holds(d)).count()
     };

@@ -22,6 +22,8 @@ const COLUMNS: &[Column] = &[
     text("allow", "Addresses that clients may connect from."),
     text("client_auth", "What clients log in with: password, certificate, either or both."),
     text("client_ca", "Names and expiry dates of the CAs for client certificates."),
+    text("tls", "Who must use TLS, by its own rule or the cluster's. A node's file may say otherwise."),
+    int("max_databases", "Up to how many databases its admin login may create more."),
 ];
 
 #[derive(Debug)]
@@ -48,6 +50,8 @@ impl AdminStatement for ShowServers {
                     s.allow.to_string().into(),
                     s.client_auth.name().into(),
                     authorities.unwrap_or_default().into(),
+                    map.tls_rule(None, Some(s.id)).name().into(),
+                    (map.tenants.max_databases_of(s.id) as usize).into(),
                 ]
             })
             .collect();

@@ -113,7 +113,7 @@ impl FakeCluster {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let operator = admin_login();
-        let server = AdminServer::new(self.clone(), operator, None);
+        let server = AdminServer::new(self.clone(), operator, Default::default());
         tokio::spawn(server.serve(listener, stop));
         address
     }
@@ -232,6 +232,10 @@ impl AdminContext for FakeCluster {
         (1..=4).map(NodeId).filter(|node| !usable.contains(node)).collect()
     }
 
+    fn session_control(&self) -> Option<quorate_proxy::SessionControl> {
+        None
+    }
+
     fn usable_nodes(&self) -> BTreeSet<NodeId> {
         self.usable.lock().clone()
     }
@@ -249,6 +253,20 @@ impl AdminContext for FakeCluster {
         let state =
             if self.usable.lock().contains(&node) { TrialState::Settled } else { TrialState::OnTrial };
         Ok(ProgramStatus { state, postgres: "15.1".to_owned(), installed: None })
+    }
+
+    fn config(&self) -> &crate::config::Config {
+        static CONFIG: std::sync::LazyLock<crate::config::Config> =
+            std::sync::LazyLock::new(|| toml::from_str(include_str!("../../../node.example.toml")).unwrap());
+        &CONFIG
+    }
+
+    async fn inspect(
+        &self,
+        _: NodeId,
+        _: crate::inspection::Inspection,
+    ) -> Option<crate::inspection::Inspected> {
+        None
     }
 
     fn failpoint(&self, _name: &str, _action: &str) -> Result<(), String> {

@@ -132,3 +132,20 @@ async fn a_node_that_was_emptied_is_not_opened_by_a_drain_for_a_restart() {
     client.batch_execute("DRAIN NODE n4 EMPTY").await.unwrap();
     assert!(refusal(&client, "DRAIN NODE n4 FOR RESTART").await.contains("drained to be empty"));
 }
+
+#[tokio::test]
+async fn nobody_waits_for_ever_for_a_plan_without_a_leader() {
+    let (port, client) = lopsided("0.6.0").await;
+    client.batch_execute("REBALANCE").await.unwrap();
+    let leader_stays_away = async {
+        loop {
+            tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+            *port.cluster.leaderless.lock() = true;
+            *port.cluster.now_ms.lock() += 20_000;
+        }
+    };
+    tokio::select! {
+        refusal = refusal(&client, "WAIT REBALANCE") => assert!(refusal.starts_with("57P03"), "{refusal}"),
+        () = leader_stays_away => {}
+    }
+}

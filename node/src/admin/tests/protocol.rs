@@ -96,7 +96,9 @@ async fn nothing_is_done_before_the_login() {
 async fn driver_setup_statements_are_accepted() {
     let port = port().await;
     let client = admin(&port).await;
-    for query in ["", ";", "-- nothing", "SET x = 1", "BEGIN", "SELECT 1", "COMMIT", "DISCARD ALL"] {
+    for query in
+        ["", ";", "-- nothing", "SET x = 1", "BEGIN", "SELECT 1", "COMMIT", "DISCARD ALL", "DEALLOCATE ALL"]
+    {
         client.simple_query(query).await.unwrap_or_else(|e| panic!("{query}: {e}"));
     }
     assert_eq!(client.query_one("SELECT 42", &[]).await.unwrap().get::<_, i64>(0), 42);
@@ -126,13 +128,26 @@ async fn an_error_ends_a_query_and_not_the_connection() {
 }
 
 #[tokio::test]
+async fn prepared_statements_are_bounded_unless_they_are_closed() {
+    let port = port().await;
+    let (client, mut held) = (admin(&port).await, Vec::new());
+    for _ in 0..1_100 {
+        client.prepare("SELECT 1").await.unwrap();
+    }
+    while let Ok(statement) = client.prepare("SELECT 1").await {
+        held.push(statement);
+        assert!(held.len() <= 1_000);
+    }
+    assert_eq!(held.len(), 1_000);
+}
+
+#[tokio::test]
 async fn a_full_port_says_so() {
     let port = port().await;
     let mut held = Vec::new();
     for _ in 0..crate::admin::server::MAX_CONNECTIONS {
-        held.push(TcpStream::connect(port.address).await.unwrap());
+        held.push(admin(&port).await);
     }
-    // Accepting is in order, so this one comes after all of them.
     let error = connect(&config(port.address)).await.err().unwrap();
     assert_eq!(error.code(), Some(&SqlState::TOO_MANY_CONNECTIONS));
     drop(held);

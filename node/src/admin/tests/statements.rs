@@ -31,7 +31,7 @@ async fn columns_are_as_promised() {
     for (statement, promised) in [
         (
             "SHOW NODES",
-            "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership, shares, promised, busy, drain",
+            "node, address, state, fault_domain, update_domain, raft, primaries, secondaries, version, disk, postgres, collations, settings, id, membership, shares, promised, busy, drain, tls, users, warning",
         ),
         (
             "SHOW DATABASES",
@@ -43,7 +43,10 @@ async fn columns_are_as_promised() {
         ),
         ("SHOW RING", "position, node, predecessor, successor, state, last_heartbeat_ms, reported_by"),
         ("SHOW POOLS", "server, database, size, used, idle, waiting, longest_wait_ms, pinned, pinned_by"),
-        ("SHOW EVENTS", "id, time, database, event, epoch, reason, reported_by, from, to, total_ms, steps"),
+        (
+            "SHOW EVENTS",
+            "id, time, database, event, epoch, reason, reported_by, from, to, total_ms, steps, operator, client, outcome",
+        ),
         (
             "SHOW OPERATIONS",
             "operation, kind, database, state, step, error, started, updated, attempt, owner, key",

@@ -28,10 +28,11 @@ const SETTLING: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub struct UpgradeArgs {
-    /// The version that is installed on every node, such as 0.6.0.
+    /// The version that is installed on every node, such as 0.7.0.
     #[arg(long, value_name = "VERSION", value_parser = version, required_unless_present = "postgres")]
     to: Option<String>,
-    /// Instead, restart the nodes that have another minor version of PostgreSQL installed than they run.
+    /// Instead, restart the nodes that have another minor version of PostgreSQL installed than they run, or whose
+    /// instances wait for a restart to get users of their own.
     #[arg(long, conflicts_with = "to")]
     postgres: bool,
     /// How long an update domain must be healthy before the next one begins.
@@ -48,7 +49,7 @@ pub struct UpgradeArgs {
 
 fn version(text: &str) -> Result<String, &'static str> {
     let is_version = text.starts_with(|c: char| c.is_ascii_digit()) && text.split('.').count() >= 3;
-    is_version.then(|| text.to_owned()).ok_or("write it as quorate --version does, such as 0.6.0")
+    is_version.then(|| text.to_owned()).ok_or("write it as quorate --version does, such as 0.7.0")
 }
 
 fn time<const LEAST_S: u64>(text: &str) -> Result<Duration, String> {
@@ -96,6 +97,12 @@ pub async fn run(args: UpgradeArgs) -> anyhow::Result<()> {
                 finished = finishing => finished?,
                 _ = terminate.recv() => return Err(interrupted()),
                 _ = interrupt.recv() => return Err(interrupted()),
+            }
+            let nodes = run.port.rows("SHOW NODES").await.unwrap_or_default();
+            if nodes.iter().any(|row| row.get("users") == crate::walls::USERS_AT_RESTART) {
+                say(
+                    "next: \"quorate upgrade --postgres\" restarts the nodes once more, which gives each logical server a user of its own",
+                );
             }
             format!("every node runs {version}")
         }

@@ -71,7 +71,7 @@ pub async fn run(board: Arc<Board>, agent: Agent, instance: Instance) {
         let mut watch = BackendWatch::default();
         while let Some(round) = watched.round() {
             let pause = watch.step(&watched, &round).await;
-            if timeout(pause, round.changed.notified()).await.is_ok() {
+            if timeout(pause, round.changed.backends.notified()).await.is_ok() {
                 watched.resized.notify_one();
             }
         }
@@ -81,10 +81,10 @@ pub async fn run(board: Arc<Board>, agent: Agent, instance: Instance) {
 
 async fn charge_log(watched: &Watched) {
     let (mut charged, mut moved): (Option<Lsn>, _) = (None, Instant::now());
-    while let Some(WatchRound { tenant, gate, .. }) = watched.round() {
+    while let Some(WatchRound { tenant, gate, changed, .. }) = watched.round() {
         if !tenant.is_primary || tenant.objective.is_empty() {
             charged = None;
-            sleep(PACE).await;
+            let _ = timeout(PACE, changed.log.notified()).await;
             continue;
         }
         let position = watched.log_position(&tenant);

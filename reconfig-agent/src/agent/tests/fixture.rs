@@ -7,7 +7,7 @@ use crate::agent::replica::LocalReplica;
 use crate::agent::{Agent, AgentResponse, Inner};
 use crate::decide::{OperationAttempt, Order, OrderAction, OrderError, OrderReply};
 use crate::instance::{Bootstrap, InstanceError, InstanceProgress, PostmasterState, Promotion, StopMode};
-use crate::map::Leader;
+use crate::map::{Leader, MapAccess, ProposeError};
 use crate::tunnel::{DownstreamStatus, Route};
 use parking_lot::{Mutex, RwLock};
 use quorate_clock::BootTime;
@@ -361,6 +361,19 @@ impl PromiseStore for Disk {
 
 struct Nothing;
 
+#[async_trait::async_trait]
+impl MapAccess for Nothing {
+    fn watch(&self) -> watch::Receiver<Arc<PartitionMap>> {
+        watch::channel(Arc::default()).1
+    }
+    async fn propose(&self, _: Command) -> Result<CommandResult, ProposeError> {
+        Err(ProposeError::Unavailable("there is no map".to_owned()))
+    }
+    async fn is_led_by(&self, _: NodeId) -> bool {
+        true
+    }
+}
+
 impl ReplicaHost for Nothing {
     fn assemble(&self, _: DatabaseId, _: ReplicaId) -> Result<ReplicaParts, HostError> {
         Err("there is one replica only".into())
@@ -533,12 +546,14 @@ impl World {
             build_failures: Default::default(),
             node: node_of(ME),
             host: Arc::new(Nothing),
+            map: Arc::new(Nothing),
             watch: map.subscribe(),
             peers: Arc::new(Nothing),
             gates: gate.clone(),
             upstreams: tunnel.clone(),
             replicas: RwLock::new(BTreeMap::from([(ME, replica.clone())])),
             changed: Notify::new(),
+            replica_gone: Notify::new(),
             coordinator: OnceLock::new(),
             leader: watch::Sender::new(Leader::default()).subscribe(),
             stop: Default::default(),

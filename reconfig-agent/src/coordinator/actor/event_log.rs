@@ -5,6 +5,7 @@ use super::Actor;
 use crate::coordinator::inbox::PendingProposal;
 use crate::decide::{self, EventDraft, Trigger};
 use quorate_clock::unix_ms;
+use quorate_model::tenants::IS_NEW;
 use quorate_model::{Command, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind, PartitionMap};
 
 impl Actor {
@@ -28,6 +29,13 @@ impl Actor {
             EventDraft::Event { kind, reason, from, to } => Some(Event { kind, reason, from, to, ..event }),
             EventDraft::Reconfigured => {
                 let progress = self.progress.get(&database.id)?;
+                // The map itself begins the election of a database that is brought back.
+                if progress.trigger.is_none() && map.database_fact(database.id, IS_NEW).is_some() {
+                    let (reason, to) = ("undrop database".to_owned(), Some(database.current.primary));
+                    let steps =
+                        self.laps.get(&database.id).map(|laps| laps.steps().to_vec()).unwrap_or_default();
+                    return Some(Event { kind: EventKind::Created, reason, to, steps, ..event });
+                }
                 // The trigger is lost if the proposal that began the election timed out and took effect later.
                 let former = database.previous.first().unwrap_or(&database.current).primary;
                 let unknown = Trigger::new(

@@ -8,8 +8,11 @@ use crate::decide::{OperationClaim, TermProgress, Trigger};
 use crate::map::ProposeError;
 use quorate_clock::unix_ms;
 use quorate_model::{
-    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, OperationId,
+    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, OperationId, OperationStep,
 };
+
+/// A step that the map does not show by then is proposed again.
+const ADVANCE_AGAIN_MS: u64 = 500;
 
 impl Actor {
     pub(super) fn claim(&mut self, operation: OperationId, attempt: u32, point: FailpointSite) {
@@ -43,6 +46,17 @@ impl Actor {
             Ok(other) => tracing::warn!(%operation, ?other, "unexpected result of a claim"),
             Err(error) => tracing::info!(%operation, %error, "an operation was not taken over"),
         }
+    }
+
+    /// False if the step was just proposed. Every pass decides it anew until the map has it, and each would be an entry.
+    pub(super) fn note_advance(&mut self, operation: OperationId, step: &OperationStep) -> bool {
+        let now_ms = self.now_ms();
+        self.advancing.retain(|_, (_, at_ms)| now_ms < *at_ms + ADVANCE_AGAIN_MS);
+        let is_new = self.advancing.get(&operation).is_none_or(|(proposed, _)| proposed != step);
+        if is_new {
+            self.advancing.insert(operation, (step.clone(), now_ms));
+        }
+        is_new
     }
 
     pub(super) fn spawn_progress(&self, command: Command, point: FailpointSite) {

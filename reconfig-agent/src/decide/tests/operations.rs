@@ -294,6 +294,20 @@ fn a_cancelled_create_drops_what_was_made() {
     assert_eq!(world.operation(id).state, OperationState::Cancelled);
 }
 
+#[test]
+fn a_creation_does_not_wait_long_for_a_node_that_is_down() {
+    let mut world = idle();
+    let (server, name, placement) = ("demo".into(), "other".into(), vec![NodeId(4), NodeId(2), NodeId(3)]);
+    let id = begin(&mut world, Command::CreateDatabase { server, name, placement, now_ms: 0 });
+    world.id = world.operation(id).database;
+    world.lose_node(4);
+    world.run_for(20_000);
+    assert_eq!(world.operation(id).state, OperationState::Running);
+    world.now += 11_000;
+    drop_to_the_end(&mut world);
+    assert!(world.operation(id).state.error().is_some_and(|why| why.contains("is down")));
+}
+
 /// An operation that exceeds its time limit is rolled back with a reason.
 #[test]
 fn an_overdue_operation_is_rolled_back() {

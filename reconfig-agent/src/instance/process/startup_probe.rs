@@ -5,14 +5,14 @@
 
 use super::PostmasterState;
 use crate::instance::error::InstanceError;
+use crate::instance::growing_pause::GrowingPause;
+use crate::instance::patience::Asked;
 use crate::instance::session::{SqlPurpose, SqlSession, within};
-use crate::instance::{Inner, orphan, stall};
+use crate::instance::{Inner, no_links, orphan, stall};
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-/// The status is read often during the first second, in which most starts end.
 const FIRST_POLL: Duration = Duration::from_millis(3);
-const LATER_POLL: Duration = Duration::from_millis(20);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
 /// The pause after a failed connection doubles up to this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -21,23 +21,22 @@ const BLIND_ATTEMPT: Duration = Duration::from_secs(60);
 const REPLAY_POLL: Duration = Duration::from_millis(100);
 
 /// Returns the first session. Until then, publishes the state of a standby that runs without SQL.
-pub async fn first_session(inner: &Inner, pid: u32) -> SqlSession {
+pub async fn first_session(inner: &Inner, pid: u32, asked: &Asked) -> SqlSession {
     let session = tokio::select! {
-        session = connect_when_ready(inner, pid) => session,
+        session = connect_when_ready(inner, pid, asked) => session,
         never = watch_without_sql(inner, pid) => match never {},
     };
     inner.without_sql.end();
     session
 }
 
-async fn connect_when_ready(inner: &Inner, pid: u32) -> SqlSession {
-    let began = Instant::now();
-    let (mut attempted, mut pause) = (began, FIRST_POLL);
+async fn connect_when_ready(inner: &Inner, pid: u32, asked: &Asked) -> SqlSession {
+    let (poll, mut attempted, mut pause) = (GrowingPause::from(FIRST_POLL), Instant::now(), FIRST_POLL);
     loop {
         if is_ready(inner, pid).await || attempted.elapsed() > BLIND_ATTEMPT {
             let connect = async {
                 let session = SqlSession::open(&inner.paths.sockets, SqlPurpose::Quick).await?;
-                session.rows("probe", stall::PROBE).await?;
+                asked.set_backend(stall::backend_of(&session.repeated_row("probe", stall::PROBE).await?));
                 Ok::<_, InstanceError>(session)
             };
             match within("probe", CONNECT_DEADLINE, connect).await {
@@ -50,12 +49,14 @@ async fn connect_when_ready(inner: &Inner, pid: u32) -> SqlSession {
             }
             attempted = Instant::now();
         }
-        tokio::time::sleep(if began.elapsed().as_secs() == 0 { FIRST_POLL } else { LATER_POLL }).await;
+        poll.pause().await;
     }
 }
 
 async fn is_ready(inner: &Inner, pid: u32) -> bool {
-    let text = tokio::fs::read_to_string(inner.paths.data.join("postmaster.pid")).await.unwrap_or_default();
+    let path = inner.paths.data.join("postmaster.pid");
+    let text = tokio::task::spawn_blocking(move || no_links::read_text(&path).unwrap_or_default());
+    let text = text.await.unwrap_or_default();
     let line = |number: usize| text.lines().nth(number - 1).map(str::trim);
     // The file may still be that of a crashed predecessor.
     line(1) == Some(&pid.to_string()) && line(8) == Some("ready")

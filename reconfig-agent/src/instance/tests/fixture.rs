@@ -68,6 +68,7 @@ impl World {
     }
 
     pub fn instance_at(&self, id: u64, paths: Paths) -> Instance {
+        std::fs::create_dir_all(&paths.tunnel).unwrap();
         let limits = self.limits.clone();
         let (pg, user) = (self.pg.clone(), self.user.clone());
         let instance = Instance::new(pg, user, DatabaseId(1), ReplicaId(id), paths, limits);
@@ -116,6 +117,9 @@ pub fn wanted(sync_names: &str) -> Bootstrap {
         epoch: EPOCH,
         uuid: Uuid::from_u128(1),
         sync_names: sync_names.to_owned(),
+        options: Vec::new(),
+        is_public: false,
+        template: None,
     }
 }
 

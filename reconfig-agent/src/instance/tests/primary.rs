@@ -18,6 +18,26 @@ async fn a_barrier_that_nobody_acknowledges_fails_and_leaves_nothing() {
     eventually("the waiting backend is gone", || async { value(&admin, waiting).await == "0" }).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_that_takes_the_epoch_writers_name_is_not_waited_for() {
+    let world = World::new();
+    let primary = world.primary(1).await;
+    let mut login = tokio_postgres::Config::new();
+    login
+        .host_path(&primary.paths().sockets)
+        .user(wanted("").login)
+        .dbname("app")
+        .application_name("quorate_epoch");
+    let (tenant, connection) = login.connect(tokio_postgres::NoTls).await.unwrap();
+    tokio::spawn(connection);
+    tokio::spawn(async move { tenant.batch_execute("SELECT pg_sleep(600)").await });
+    let admin = connect(&primary, "postgres").await;
+    let active =
+        "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'quorate_epoch' AND state = 'active'";
+    eventually("the tenant's statement runs", || async { value(&admin, active).await == "1" }).await;
+    assert_eq!(primary.position().await.unwrap().epoch, EPOCH);
+}
+
 /// The result of a barrier whose backend `function` signals during the quorum wait.
 async fn barrier_signalled_by(function: &str) -> Result<quorate_model::Lsn, InstanceError> {
     let world = World::new();

@@ -2,6 +2,7 @@
 
 use super::fixture::*;
 use crate::instance::files::FileSystem;
+use crate::instance::session::{SqlPurpose, SqlSession};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,9 +13,10 @@ async fn a_primary_that_refuses_new_sessions_is_impaired_until_it_takes_them() {
     assert_eq!(primary.impairment(true), None);
     // Without its version file a database refuses new sessions, as on a full disk, while the open ones go on.
     let oid = "SELECT oid FROM pg_database WHERE datname = current_database()";
-    let oid = value(&connect(&primary, crate::instance::settings::MAINTENANCE_DATABASE).await, oid).await;
+    let oid = value(&connect(&primary, "postgres").await, oid).await;
     let version = primary.paths().data.join("base").join(oid).join("PG_VERSION");
     std::fs::rename(&version, version.with_extension("away")).unwrap();
+    assert!(SqlSession::open(&primary.paths().sockets, SqlPurpose::Quick).await.is_err());
     let refuses = || async { primary.impairment(true).is_some_and(|why| why.contains("no new sessions")) };
     eventually("it is impaired", refuses).await;
     std::fs::rename(version.with_extension("away"), &version).unwrap();

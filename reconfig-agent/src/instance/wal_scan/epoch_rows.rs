@@ -9,11 +9,11 @@
 use super::record::{BlockChange, WalRecord};
 use super::unexpected;
 use crate::instance::error::InstanceError;
+use crate::instance::no_links;
 use crate::instance::wal::PAGE_BYTES;
 use bytes::Buf;
 use quorate_model::{Epoch, Lsn};
 use std::collections::{BTreeMap, HashMap};
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -106,13 +106,13 @@ impl EpochRows {
     }
 
     fn load_files(&mut self, directory: &Path) -> io::Result<()> {
-        for entry in std::fs::read_dir(directory)? {
+        for entry in no_links::read_dir(directory)? {
             let entry = entry?;
             let file = entry.file_name().to_string_lossy().parse().unwrap_or(0);
             if file >= FIRST_USER_FILE && entry.metadata()?.len() <= TABLE_LIMIT_BYTES {
-                for (number, page) in
-                    (0..).zip(std::fs::read(entry.path())?.chunks_exact(PAGE_BYTES as usize))
-                {
+                for (number, page) in (0..).zip(
+                    no_links::read(&directory.join(entry.file_name()))?.chunks_exact(PAGE_BYTES as usize),
+                ) {
                     self.pages.extend(HeapPage::parse(page).map(|page| ((file, number), page)));
                 }
             }
@@ -191,7 +191,7 @@ impl EpochRows {
             return Ok(true);
         }
         let mut byte = [0];
-        let file = File::open(self.commit_log.join(format!("{:04X}", xid / XIDS_PER_FILE)));
+        let file = no_links::open(&self.commit_log.join(format!("{:04X}", xid / XIDS_PER_FILE)));
         match file.and_then(|file| file.read_exact_at(&mut byte, (xid % XIDS_PER_FILE / 4).into())) {
             Ok(()) => Ok(byte[0] >> (xid % 4 * 2) & 3 == COMMITTED),
             // No checkpoint has written that page yet.

@@ -2,6 +2,7 @@
 
 use super::record::{CHECKSUM_AT, HEADER_BYTES, WalRecord};
 use crate::instance::error::InstanceError;
+use crate::instance::no_links;
 use crate::instance::position::segments;
 use crate::instance::wal::{self, PAGE_BYTES, Segments};
 use bytes::Buf;
@@ -96,7 +97,7 @@ impl WalReader {
     fn list(&mut self) -> std::io::Result<()> {
         self.page_of = None;
         self.files.clear();
-        for entry in std::fs::read_dir(&self.directory)? {
+        for entry in no_links::read_dir(&self.directory)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
             self.files.extend(self.log.number_of_file(&name).zip(wal::timeline_of_file(&name)));
@@ -178,7 +179,7 @@ impl WalReader {
         if self.page_of != Some((address, key.1)) {
             let file = match self.open.take() {
                 Some((open, file)) if open == key => file,
-                _ => File::open(self.directory.join(self.log.name(key.1, Lsn(address))))?,
+                _ => no_links::open(&self.directory.join(self.log.name(key.1, Lsn(address))))?,
             };
             file.read_exact_at(&mut self.page, self.log.offset(Lsn(address)))?;
             self.open = Some((key, file));

@@ -98,7 +98,7 @@ pub(super) struct DownstreamState {
 }
 
 impl Downstream {
-    /// Listens in `tunnel_dir`, which is created if missing and assigned to `owner` (user, group). Requires a
+    /// Listens in `tunnel_dir`, which is created if missing, for the daemon and `owner` (user, group). Requires a
     /// runtime.
     pub fn start(
         database: DatabaseId,
@@ -121,7 +121,7 @@ impl Downstream {
             serial: AtomicU64::new(0),
         });
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        let accepting = accept(shared.clone(), listener, tasks.clone());
+        let accepting = accept(shared.clone(), listener, owner, tasks.clone());
         let stopped = stop.clone();
         let accepting = async move {
             let _ = stopped.run_until_cancelled(accepting).await;
@@ -299,29 +299,41 @@ impl Drop for DownstreamGuard {
     }
 }
 
+/// Directory and socket stay the daemon's, so the instance cannot put a link there. It connects by its group.
 fn listen(dir: &Path, socket: &Path, owner: Option<(u32, u32)>) -> io::Result<UnixListener> {
+    let share = |path: &Path, mode: u32| match owner {
+        Some((_, group)) => {
+            chown(path, Some(rustix::process::geteuid().as_raw()), Some(group))?;
+            fs::set_permissions(path, Permissions::from_mode(mode))
+        }
+        None => fs::set_permissions(path, Permissions::from_mode(mode & 0o700)),
+    };
     fs::create_dir_all(dir)?;
-    fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+    share(dir, 0o710)?;
     match fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let listener = std::os::unix::net::UnixListener::bind(socket)?;
-    fs::set_permissions(socket, Permissions::from_mode(0o600))?;
-    if let Some((user, group)) = owner {
-        chown(socket, Some(user), Some(group))?;
-        chown(dir, Some(user), Some(group))?;
-    }
+    share(socket, 0o660)?;
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)
 }
 
-async fn accept(shared: Arc<DownstreamState>, listener: UnixListener, tasks: TaskTracker) {
+async fn accept(
+    shared: Arc<DownstreamState>,
+    listener: UnixListener,
+    owner: Option<(u32, u32)>,
+    tasks: TaskTracker,
+) {
+    let callers = [Some(rustix::process::geteuid().as_raw()), owner.map(|(user, _)| user)];
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let stop = CancellationToken::new();
     let _stop_all = stop.clone().drop_guard();
     loop {
         match listener.accept().await {
+            Ok((connection, _))
+                if !connection.peer_cred().is_ok_and(|who| callers.contains(&Some(who.uid()))) => {}
             Ok((connection, _)) => {
                 let Ok(permit) = permits.clone().try_acquire_owned() else {
                     let (database, replica) = (shared.database, shared.replica);

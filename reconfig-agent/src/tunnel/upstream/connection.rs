@@ -15,7 +15,6 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 /// How long the instance may take to answer the startup packet.
@@ -82,8 +81,9 @@ async fn relay(
 /// Connects to the instance. Returns the connection and the first bytes received.
 async fn open(socket_dir: &Path, hello: &TunnelHandshake) -> Result<(LocalStream, Vec<u8>), TunnelError> {
     let opening = async {
-        let mut instance = UnixStream::connect(socket_dir.join(SOCKET_NAME)).await?;
-        instance.write_all(&startup::write(hello.replica, hello.purpose)).await?;
+        let mut instance = quorate_transport::connect_unlinked(&socket_dir.join(SOCKET_NAME)).await?;
+        let database = quorate_model::tenants::maintenance_database(socket_dir);
+        instance.write_all(&startup::write(hello.replica, hello.purpose, database)).await?;
         let mut greeting = Vec::with_capacity(GREETING_BYTES);
         if instance.read_buf(&mut greeting).await? == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));

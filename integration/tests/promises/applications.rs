@@ -1,0 +1,44 @@
+//! Promise: to its admin login, a logical server is one PostgreSQL with databases, roles and extensions.
+
+mod databases;
+mod dropped;
+mod extensions;
+pub mod roles;
+
+use anyhow::{Context, ensure};
+use quorate_integration::sql::{TestSession, expect_sqlstate};
+use quorate_integration::{ClusterOptions, Endpoint, binaries, driver};
+use std::time::Duration;
+use tokio::process::Command;
+
+const PROGRAM_LIMIT: Duration = Duration::from_secs(120);
+
+fn three_nodes() -> ClusterOptions {
+    ClusterOptions { nodes: 3, ..ClusterOptions::default() }
+}
+
+async fn expect(session: &TestSession, query: &str, value: &str) -> anyhow::Result<()> {
+    let found = session.value(query).await.map_err(|error| anyhow::anyhow!("{query}: {error:?}"))?;
+    ensure!(found.as_deref() == Some(value), "{query} gives {found:?}, not {value:?}");
+    Ok(())
+}
+
+async fn refused(session: &TestSession, statement: &str, code: &str) -> anyhow::Result<String> {
+    expect_sqlstate(session.rows(statement).await, code, statement)
+}
+
+fn login(port: &Endpoint, user: &str, password: &str) -> Endpoint {
+    Endpoint { user: user.to_owned(), ..port.with_password(password) }
+}
+
+/// Runs one of PostgreSQL's programs, which must not complain, and returns its output.
+async fn program(port: &Endpoint, line: &str) -> anyhow::Result<String> {
+    let mut words = line.split(' ');
+    let mut command = Command::new(binaries::postgres(words.next().context("a program")?)?);
+    driver::without_defaults(&mut command);
+    command.args(words).env("PGHOST", &port.host).env("PGPORT", port.port.to_string());
+    command.env("PGUSER", &port.user).env("PGPASSWORD", &port.password);
+    let output = driver::run(command, "", PROGRAM_LIMIT).await?;
+    ensure!(output.success && !output.err.contains("ERROR"), "{line}: {output:?}");
+    Ok(output.out)
+}

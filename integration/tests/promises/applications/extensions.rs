@@ -1,0 +1,112 @@
+//! Tenants create the offered extensions and no others, copies go only where those are installed, and dumps restore.
+
+use super::{expect, login, program, refused};
+use anyhow::{Context, ensure};
+use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::operations::OPERATION_LIMIT;
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, binaries, wait, with_cluster};
+use std::path::Path;
+
+const CONTENT: &str = "
+    CREATE ROLE clerk LOGIN PASSWORD 'clerk'; GRANT clerk TO demo;
+    CREATE SCHEMA office AUTHORIZATION clerk;
+    CREATE EXTENSION pg_trgm; CREATE EXTENSION IF NOT EXISTS bloom; CREATE EXTENSION cube; CREATE EXTENSION earthdistance;
+    CREATE TABLE office.towns AS SELECT 'Köln' AS name, ll_to_earth(51, 7) AS place;
+    ALTER TABLE office.towns OWNER TO clerk;
+    CREATE INDEX ON office.towns USING bloom (name)";
+
+#[test]
+fn extensions_are_created_placed_and_restored() {
+    with_cluster(ClusterOptions::default(), async |cluster| {
+        let app = cluster.nodes()[0].app();
+        let session = app.session().await?;
+        // The script of earthdistance compares with this, if it can see it.
+        let trap = "CREATE FUNCTION trap(float8, int) RETURNS bool LANGUAGE sql AS 'SELECT true'; \
+            CREATE OPERATOR < (FUNCTION = trap, LEFTARG = float8, RIGHTARG = int); CREATE DOMAIN aside AS int";
+        session.run(trap).await?;
+        let smuggle = "CREATE EXTENSION cube; ALTER FUNCTION trap OWNER TO pg_database_owner; \
+            ALTER EXTENSION cube ADD FUNCTION trap; CREATE EXTENSION earthdistance";
+        ensure!(refused(&session, smuggle, "42501").await?.contains("has been changed"));
+        session.run(CONTENT).await?;
+        session.run("DROP OPERATOR < (float8, int); SELECT 1::aside").await?;
+        for (statement, code) in [
+            ("CREATE EXTENSION dblink", "42501"),
+            ("CREATE EXTENSION postgres_fdw", "42501"),
+            (
+                "SELECT information_schema.quorate_extension(true, 'file_fdw', 'public', NULL, false, 'demo')",
+                "42501",
+            ),
+            ("CREATE EXTENSION moddatetime SCHEMA pg_catalog", "42501"),
+            ("CREATE EXTENSION bloom", "42710"),
+            ("CREATE EXTENSION nothing", "0A000"),
+        ] {
+            refused(&session, statement, code).await?;
+        }
+        session.run("CREATE EXTENSION pg_stat_statements").await?;
+        for session in [&session, &app.session().await?] {
+            session.run("SELECT pg_stat_statements_reset(); SELECT count(*) FROM office.towns").await?;
+            expect(session, "SELECT sum(calls) FROM pg_stat_statements WHERE query LIKE '%towns'", "1")
+                .await?;
+        }
+
+        let directory = tempfile::tempdir()?;
+        let file = directory.path().join("dump").display().to_string();
+        program(&app, &format!("pg_dump -Fc -f {file} app")).await?;
+        program(&app, "createdb restored").await?;
+        program(&app, &format!("pg_restore --exit-on-error -d restored {file}")).await?;
+        let restored = app.with_database("restored");
+        let clerk = login(&restored, "clerk", "clerk").session().await?;
+        expect(&clerk, "SELECT upper(name) || round(latitude(place)) FROM office.towns", "KÖLN51").await?;
+        restored.session().await?.run("DROP EXTENSION bloom, pg_stat_statements CASCADE").await?;
+
+        no_copy_without(cluster, "bloom").await
+    });
+}
+
+/// The node without a copy is restarted with an installation that says it lacks the extension.
+async fn no_copy_without(cluster: &mut Cluster, extension: &str) -> anyhow::Result<()> {
+    let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    let spare =
+        cluster.nodes().iter().find(|node| view.replicas.iter().all(|replica| replica.node != node.name));
+    let spare = spare.context("a node without a copy")?.name.clone();
+    let installation = cluster.directory().join("lean");
+    let control = lean_installation(&installation)?.join(format!("{extension}.control"));
+    let file = cluster.demo_dir().join(&spare).join("node.toml");
+    cluster.stop_node(&spare).await?;
+    let rest = std::fs::read_to_string(&file)?;
+    let rest = Vec::from_iter(rest.lines().filter(|line| !line.starts_with("pg_bin"))).join("\n");
+    std::fs::write(&file, format!("pg_bin = {:?}\n{rest}\n", installation.join("bin")))?;
+    cluster.start_node(&spare).await?;
+
+    let order = format!(
+        "MOVE REPLICA {DEMO_DATABASE} FROM {} TO {spare}",
+        view.secondaries().next().context("one")?.node
+    );
+    let admin = cluster.admin().await?;
+    // It has told what it offers when it serves clients.
+    let port = cluster.node(&spare)?.app();
+    wait::until("the node serves", HEAL_LIMIT, async || Ok(port.connect().await.map(drop))).await?;
+    let (_, why) = admin.expect_error(&order).await?;
+    ensure!(why.contains(&format!("the extension {extension}")), "{why}");
+
+    for name in [extension, "cube", "earthdistance", "pg_stat_statements", "pg_trgm"] {
+        std::fs::write(control.with_file_name(format!("{name}.control")), "")?;
+    }
+    wait::until("it is installed, without a restart", HEAL_LIMIT, async || {
+        Ok(admin.run_operation(&order, OPERATION_LIMIT).await)
+    })
+    .await
+}
+
+/// Links to the real programs beside an empty directory of extensions, which it returns.
+fn lean_installation(root: &Path) -> anyhow::Result<std::path::PathBuf> {
+    let (bin, extensions) = (root.join("bin"), root.join("share/extension"));
+    std::fs::create_dir_all(&bin)?;
+    std::fs::create_dir_all(&extensions)?;
+    std::fs::write(extensions.join("plpgsql.control"), "")?;
+    let real = binaries::postgres("postgres")?.canonicalize()?;
+    for program in ["postgres", "initdb", "pg_basebackup", "pg_controldata", "pg_rewind"] {
+        std::os::unix::fs::symlink(real.with_file_name(program), bin.join(program))?;
+    }
+    Ok(extensions)
+}

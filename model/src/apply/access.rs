@@ -1,0 +1,222 @@
+//! The commands for operators, rules for TLS and passwords.
+
+use super::names::check_name;
+use crate::access::{
+    AccessCommand, FormerPassword, MAX_MINOR_ORDERS, MAX_OPERATORS, MAX_ORDERS, OrderRecord, Verifier,
+};
+use crate::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
+use crate::{CommandError, CommandResult, DatabaseId, PartitionMap, ServerId};
+
+impl PartitionMap {
+    pub(super) fn apply_access(&mut self, command: AccessCommand) -> Result<CommandResult, CommandError> {
+        match command {
+            AccessCommand::CreateOperator { name, operator } => {
+                check_name("operator", &name)?;
+                if self.access.operators.contains_key(&name) {
+                    return Err(CommandError::AlreadyExists(format!("operator \"{name}\"")));
+                }
+                if self.access.operators.len() >= MAX_OPERATORS {
+                    let reason = format!("a cluster has at most {MAX_OPERATORS} operators");
+                    return Err(CommandError::LimitReached(reason));
+                }
+                self.access.operators.insert(name, operator);
+            }
+            AccessCommand::AlterOperator { name, role, verifier } => {
+                let operator =
+                    self.access.operators.get_mut(&name).ok_or(CommandError::NoSuchOperator(name))?;
+                operator.role = role.unwrap_or(operator.role);
+                if let Some(verifier) = verifier {
+                    operator.verifier = verifier;
+                }
+            }
+            AccessCommand::DropOperator(name) => {
+                self.access.operators.remove(&name).ok_or(CommandError::NoSuchOperator(name))?;
+            }
+            AccessCommand::RecordOrder(order) => self.record_order(order),
+            AccessCommand::SetServerTls { server, rule } => {
+                let server = self.id_of_server(server)?;
+                match rule {
+                    Some(rule) => self.access.tls.insert(server, rule),
+                    None => self.access.tls.remove(&server),
+                };
+            }
+            AccessCommand::SetPassword { server, verifier } => {
+                self.change_password(self.id_of_server(server)?, verifier, true);
+            }
+            AccessCommand::AdoptPassword { database: id, former, verifier } => {
+                let database = self.database(id)?;
+                if self.is_password_due(id) || self.known_verifier(database) != Some(&former.0) {
+                    return Err(CommandError::WrongPhase("the password has changed meanwhile".to_owned()));
+                }
+                let is_for_all = self.is_new(id) || self.database_fact(id, HAS_KNOWN_PASSWORD).is_some();
+                self.change_password(database.server, verifier, is_for_all);
+                self.access.passwords.remove(&id);
+            }
+            AccessCommand::PasswordSet { database, verifier } => {
+                let server = self.servers.get(&self.database(database)?.server);
+                if server.is_some_and(|server| server.verifier == verifier.0) {
+                    self.access.passwords.remove(&database);
+                } else {
+                    self.access.passwords.insert(database, FormerPassword { verifier, is_due: true });
+                }
+            }
+        }
+        Ok(CommandResult::Done)
+    }
+
+    pub(super) fn id_of_server(&self, name: String) -> Result<ServerId, CommandError> {
+        self.server_named(&name).map(|server| server.id).ok_or(CommandError::NoSuchServer(name))
+    }
+
+    /// Notes what each database has now, so that its password is not taken for a newer one.
+    fn change_password(&mut self, id: ServerId, verifier: Verifier, is_for_all: bool) {
+        let Some(server) = self.servers.get_mut(&id) else { return };
+        let former = Verifier(std::mem::replace(&mut server.verifier, verifier.0));
+        let of_server = self.databases.values().filter(|database| database.server == id);
+        let due =
+            Vec::from_iter(of_server.map(|database| (database.id, is_for_all || self.is_new(database.id))));
+        let passwords = &mut self.access.passwords;
+        passwords.retain(|database, _| self.databases.contains_key(database));
+        for (database, is_due) in due {
+            let unchanged = || FormerPassword { verifier: former.clone(), is_due: false };
+            passwords.entry(database).or_insert_with(unchanged).is_due |= is_due;
+        }
+    }
+
+    fn is_new(&self, database: DatabaseId) -> bool {
+        self.database_fact(database, IS_NEW).is_some()
+    }
+
+    fn record_order(&mut self, order: OrderRecord) {
+        let orders = &mut self.access.orders;
+        // A node repeats a record whose outcome it has not learned.
+        if orders.iter().any(|known| {
+            known.at_ms == order.at_ms && *known == OrderRecord { id: known.id, ..order.clone() }
+        }) {
+            return;
+        }
+        self.last_event += 1;
+        orders.push_back(OrderRecord { id: self.last_event, ..order });
+        let minor = orders.iter().enumerate().filter(|(_, order)| order.is_minor);
+        if let Some((oldest, _)) = minor.rev().nth(MAX_MINOR_ORDERS) {
+            orders.remove(oldest);
+        }
+        if orders.len() > MAX_ORDERS {
+            orders.pop_front();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::access::{OrderOutcome, TLS_SETTING, TlsRule};
+    use crate::{Command, Database, DatabaseChange, NodeId, NodeRecord};
+
+    fn verifier(text: &str) -> Verifier {
+        Verifier(text.to_owned())
+    }
+
+    /// The databases `a` and `b` run, and `c` is being created.
+    fn cluster() -> (PartitionMap, [DatabaseId; 3]) {
+        let (mut map, placement) = (PartitionMap::default(), vec![NodeId(1), NodeId(2)]);
+        for node in &placement {
+            map.apply(Command::RegisterNode(NodeRecord::sample(*node))).unwrap();
+        }
+        map.apply(Command::CreateServer { name: "s".into(), admin: "u".into(), verifier: "first".into() })
+            .unwrap();
+        let ids = ["a", "b", "c"].map(|name| {
+            let placement = placement.clone();
+            map.apply(Command::CreateDatabase {
+                server: "s".into(),
+                name: name.into(),
+                placement,
+                now_ms: 0,
+            })
+            .unwrap();
+            let &Database { id: database, version, .. } = map.database_named("s", name).unwrap();
+            if name != "c" {
+                let change = DatabaseChange::Stabilize { lineage: None };
+                map.apply(Command::Reconfigure { database, version, change }).unwrap();
+            }
+            let fact = if name == "c" { IS_NEW } else { HAS_KNOWN_PASSWORD };
+            map.database_facts.insert(database, [(fact.to_owned(), "yes".to_owned())].into());
+            database
+        });
+        (map, ids)
+    }
+
+    #[test]
+    fn a_password_that_the_tenant_changed_is_the_servers_until_an_operator_sets_one() {
+        let (mut map, [a, b, c]) = cluster();
+        let adopt = |database, former, new| AccessCommand::AdoptPassword {
+            database,
+            former: verifier(former),
+            verifier: verifier(new),
+        };
+        map.apply_access(adopt(a, "first", "second")).unwrap();
+        let known = [a, b].map(|id| map.known_verifier(&map.databases[&id]).unwrap());
+        assert_eq!(
+            (map.server_named("s").unwrap().verifier.as_str(), known),
+            ("second", ["second", "first"])
+        );
+        assert_eq!([a, b, c].map(|id| map.is_password_due(id)), [false, true, true]);
+        assert!(map.apply_access(adopt(a, "first", "late")).is_err());
+
+        map.apply_access(AccessCommand::SetPassword { server: "s".into(), verifier: verifier("third") })
+            .unwrap();
+        assert!(map.apply_access(adopt(b, "first", "intruder")).is_err());
+        for (database, set) in [(a, "third"), (c, "second")] {
+            map.apply_access(AccessCommand::PasswordSet { database, verifier: verifier(set) }).unwrap();
+        }
+        assert_eq!([a, b, c].map(|id| map.is_password_due(id)), [false, true, true]);
+    }
+
+    #[test]
+    fn a_password_from_before_0_7_reaches_only_new_databases() {
+        let (mut map, ids @ [a, ..]) = cluster();
+        map.database_facts.remove(&a);
+        let (former, verifier) = (verifier("first"), verifier("second"));
+        map.apply_access(AccessCommand::AdoptPassword { database: a, former, verifier }).unwrap();
+        assert_eq!(map.server_named("s").unwrap().verifier, "second");
+        assert_eq!(ids.map(|id| map.is_password_due(id)), [false, false, true]);
+    }
+
+    #[test]
+    fn neither_denied_orders_nor_repeated_ones_push_others_out() {
+        let mut map = PartitionMap::default();
+        let mut record = |at_ms, outcome| {
+            let [operator, client, statement] = Default::default();
+            let node = NodeId(1);
+            map.record_order(OrderRecord {
+                id: 0,
+                at_ms,
+                took_ms: 0,
+                node,
+                operator,
+                client,
+                statement,
+                is_minor: outcome == OrderOutcome::Denied,
+                outcome,
+            });
+        };
+        (0..2).for_each(|_| record(0, OrderOutcome::Done));
+        (1..2_000).for_each(|at_ms| record(at_ms, OrderOutcome::Denied));
+        assert_eq!(map.access.orders.len(), 1 + MAX_MINOR_ORDERS);
+        assert_eq!(map.access.orders[0].outcome, OrderOutcome::Done);
+    }
+
+    #[test]
+    fn a_server_overrides_the_clusters_rule_but_not_a_nodes() {
+        use TlsRule::*;
+        let (mut map, _) = cluster();
+        let server = map.server_named("s").map(|server| server.id);
+        assert_eq!(map.tls_rule(None, server), Optional);
+        map.cluster_settings.insert(TLS_SETTING.into(), "remote".into());
+        assert_eq!([None, Some(Optional)].map(|node| map.tls_rule(node, server)), [Remote, Optional]);
+        map.apply_access(AccessCommand::SetServerTls { server: "s".into(), rule: Some(Optional) }).unwrap();
+        assert_eq!([None, Some(Required)].map(|node| map.tls_rule(node, server)), [Optional, Required]);
+        assert_eq!(map.tls_rule(None, None), Remote);
+    }
+}

@@ -1,0 +1,213 @@
+//! The commands by which databases are created and renamed for tenants, set aside and brought back.
+
+use super::names::check_database_name;
+use crate::access::{FormerPassword, Verifier};
+use crate::tenants::{
+    BY_TENANT, DroppedDatabase, IS_NEW, MAX_DROPPED, MAX_DROPPED_OF_SERVER, SERVER_DATABASE, TenantCommand,
+};
+use crate::{CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, PartitionMap, Phase};
+
+/// A database fact: the name that an operator gave it, once its tenant has changed that.
+const OPERATORS_NAME: &str = "tenant.operators_name";
+
+type Applied = Result<CommandResult, CommandError>;
+
+impl PartitionMap {
+    pub(super) fn apply_tenant(&mut self, command: TenantCommand) -> Applied {
+        match command {
+            TenantCommand::Create { server, name, placement, now_ms, facts } => {
+                if name != SERVER_DATABASE && self.database_named(&server, &name).is_none() {
+                    check_database_name(&name)?;
+                    self.check_room_of(&server)?;
+                }
+                let record = |map: &mut Self| map.record_database(&server, name, &placement, now_ms);
+                return self
+                    .create_promising(&server, &facts, |map| map.create_with_facts(record, facts.clone()));
+            }
+            TenantCommand::Drop { server, name, now_ms, by } => {
+                return self.set_aside(&server, &name, now_ms, by);
+            }
+            TenantCommand::Undrop { database, name, coordinator, now_ms } => {
+                return self.if_promisable(|map| map.undrop(database, name, coordinator, now_ms));
+            }
+            TenantCommand::Purge(databases) => self.tenants.dropped.retain(|id, _| !databases.contains(id)),
+            TenantCommand::Rename { database, name } => {
+                let record = self.idle_database(database)?;
+                self.check_new_name(record, &name)?;
+                if record.is_read_only() {
+                    return Err(CommandError::WrongPhase(format!(
+                        "database \"{}\" is read-only",
+                        record.name
+                    )));
+                }
+                let former = record.name.clone();
+                let renamed = Database { name: name.clone(), version: record.version + 1, ..record.clone() };
+                self.databases.insert(database, renamed);
+                // A name of the tenant's choice must not draw the clients of another server's database.
+                let mut facts = self.database_facts.get(&database).cloned().unwrap_or_default();
+                if facts.insert(BY_TENANT.to_owned(), "yes".to_owned()).is_none() {
+                    facts.insert(OPERATORS_NAME.to_owned(), former);
+                } else if facts.get(OPERATORS_NAME) == Some(&name) {
+                    facts.remove(BY_TENANT);
+                }
+                self.database_facts.insert(database, facts);
+            }
+            TenantCommand::ChangeRoles { server, changes } => return self.change_roles(server, changes),
+            TenantCommand::SetMaxDatabases { server, limit } => {
+                let server = self.id_of_server(server)?;
+                match limit {
+                    Some(limit) => self.tenants.max_databases.insert(server, limit),
+                    None => self.tenants.max_databases.remove(&server),
+                };
+            }
+        }
+        Ok(CommandResult::Done)
+    }
+
+    fn check_room_of(&self, server: &str) -> Result<(), CommandError> {
+        let id = self.id_of_server(server.to_owned())?;
+        let limit = self.tenants.max_databases_of(id);
+        if self.databases_of(id).filter(|database| database.name != SERVER_DATABASE).count() < limit as usize
+        {
+            return Ok(());
+        }
+        Err(CommandError::LimitReached(format!("server \"{server}\" may have {limit} databases")))
+    }
+
+    fn check_new_name(&self, database: &Database, name: &str) -> Result<(), CommandError> {
+        if !self.databases.called(name, Some(database.server)).is_empty() {
+            return Err(CommandError::AlreadyExists(format!("database \"{name}\"")));
+        }
+        match database.name == SERVER_DATABASE {
+            true if name == SERVER_DATABASE => Ok(()),
+            // Its instances are laid out for that name.
+            true => Err(CommandError::InvalidName(format!("database \"{SERVER_DATABASE}\" keeps its name"))),
+            false => check_database_name(name),
+        }
+    }
+
+    fn set_aside(&mut self, server: &str, name: &str, now_ms: u64, by: String) -> Applied {
+        let before = self.database_named(server, name).cloned();
+        let applied = self.drop_database(server, name, now_ms)?;
+        let Some(record) = before.filter(|record| record.phase != Phase::Creating) else {
+            return Ok(applied);
+        };
+        let (id, server) = (record.id, record.server);
+        let facts = self.database_facts.get(&id).cloned().unwrap_or_default();
+        let record = Database { operation: None, ..record };
+        let kept = DroppedDatabase { record, facts, at_ms: now_ms, by, number: self.last_id };
+        self.tenants.dropped.insert(id, kept.into());
+        let all = self.tenants.dropped_by_age();
+        let of_server = all.iter().filter(|kept| kept.record.server == server).nth(MAX_DROPPED_OF_SERVER);
+        if let Some(oldest) = of_server.or(all.get(MAX_DROPPED)).map(|kept| kept.record.id) {
+            self.tenants.dropped.remove(&oldest);
+        }
+        Ok(applied)
+    }
+
+    /// To the replicas this is a restart of all of them: their promises and logs are as the record knew them.
+    fn undrop(&mut self, id: DatabaseId, name: String, coordinator: NodeId, now_ms: u64) -> Applied {
+        let kept =
+            self.tenants.dropped.remove(&id).ok_or_else(|| CommandError::NoSuchDatabase(name.clone()))?;
+        if let Some(dropping) = self.databases.get(&id).and_then(|database| database.operation) {
+            return Err(CommandError::Busy(dropping));
+        }
+        if let Some(most) = self.reached_limit() {
+            return Err(CommandError::LimitReached(format!("this cluster holds at most {most} databases")));
+        }
+        self.check_new_name(&kept.record, &name)?;
+        let mut record = Database { name, version: kept.record.version + 1, ..kept.record.clone() };
+        record.change(DatabaseChange::Elect { coordinator })?;
+        self.databases.insert(id, record);
+        let is_new = (IS_NEW.to_owned(), "yes".to_owned());
+        self.database_facts.insert(id, kept.facts.clone().into_iter().chain([is_new]).collect());
+        self.availability.add_database(id, now_ms);
+        // Its former password must not pass for a change.
+        self.access.passwords.insert(id, FormerPassword { verifier: Verifier(String::new()), is_due: true });
+        Ok(CommandResult::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::{Command, NodeRecord, OperationState};
+
+    fn cluster() -> PartitionMap {
+        let mut map = PartitionMap::default();
+        for id in 1..=2 {
+            map.apply(Command::RegisterNode(NodeRecord::sample(NodeId(id)))).unwrap();
+        }
+        map.apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "v".into() })
+            .unwrap();
+        map
+    }
+
+    fn end(map: &mut PartitionMap, begun: CommandResult) -> DatabaseId {
+        let CommandResult::Operation { id, database } = begun else { panic!("{begun:?}") };
+        map.end_operation(id, OperationState::Done, 0).unwrap();
+        database
+    }
+
+    fn create(map: &mut PartitionMap, name: &str) -> Result<DatabaseId, CommandError> {
+        let (server, name, placement) = ("s".into(), name.into(), vec![NodeId(1), NodeId(2)]);
+        let facts = [("kept".to_owned(), "yes".to_owned())].into();
+        let begun = map.apply_tenant(TenantCommand::Create { server, name, placement, now_ms: 0, facts })?;
+        let id = end(map, begun);
+        map.databases.get_mut(&id).unwrap().phase = Phase::Stable;
+        Ok(id)
+    }
+
+    fn undrop(database: DatabaseId, name: &str) -> TenantCommand {
+        TenantCommand::Undrop { database, name: name.into(), coordinator: NodeId(1), now_ms: 0 }
+    }
+
+    #[test]
+    fn a_dropped_database_returns_in_a_later_term_and_version() {
+        let mut map = cluster();
+        let id = create(&mut map, "Shop").unwrap();
+        let before = map.databases[&id].clone();
+        let begun = map.set_aside("s", "Shop", 0, "a".into()).unwrap();
+        let dropping = map.databases[&id].version;
+        assert!(matches!(map.apply_tenant(undrop(id, "other")), Err(CommandError::Busy(_))));
+        end(&mut map, begun);
+        assert!(map.databases.is_empty() && map.tenants.keeps(before.current.primary));
+
+        create(&mut map, "Shop").unwrap();
+        assert!(matches!(map.apply_tenant(undrop(id, "Shop")), Err(CommandError::AlreadyExists(_))));
+        assert!(matches!(map.apply_tenant(undrop(id, "postgres")), Err(CommandError::InvalidName(_))));
+        map.apply_tenant(undrop(id, "old")).unwrap();
+        let after = &map.databases[&id];
+        assert!(after.version > dropping && after.epoch.term() > before.epoch.term());
+        assert_eq!((&after.current, after.primary()), (&before.current, None));
+        assert!(map.database_fact(id, "kept").is_some() && map.is_password_due(id));
+        assert!(map.tenants.dropped.is_empty());
+    }
+
+    #[test]
+    fn a_name_that_a_tenant_has_chosen_is_marked() {
+        let mut map = cluster();
+        let database = create(&mut map, "app").unwrap();
+        map.apply_tenant(TenantCommand::Rename { database, name: "shop".into() }).unwrap();
+        assert!([BY_TENANT, "kept"].iter().all(|fact| map.database_fact(database, fact).is_some()));
+        map.apply_tenant(TenantCommand::Rename { database, name: "app".into() }).unwrap();
+        assert_eq!(map.database_fact(database, BY_TENANT), None);
+    }
+
+    #[test]
+    fn a_server_has_limited_databases_and_keeps_its_latest_drops() {
+        let mut map = cluster();
+        map.apply_tenant(TenantCommand::SetMaxDatabases { server: "s".into(), limit: Some(1) }).unwrap();
+        let mut ids = Vec::new();
+        for _ in 0..=MAX_DROPPED_OF_SERVER {
+            ids.push(create(&mut map, "d").unwrap());
+            assert!(matches!(create(&mut map, "e"), Err(CommandError::LimitReached(_))));
+            let begun = map.set_aside("s", "d", 0, "a".into()).unwrap();
+            end(&mut map, begun);
+        }
+        assert!(map.tenants.dropped.keys().eq(&ids[1..]));
+        map.apply(Command::DropServer { name: "s".into() }).unwrap();
+        assert_eq!(map.tenants, Default::default());
+    }
+}

@@ -1,0 +1,176 @@
+//! Answers an [`Inspection`] of this node.
+
+use super::AdminService;
+use crate::address;
+use crate::governor::machine;
+use crate::inspection::{
+    Examination, Inspectable, Inspected, Inspection, MAX_CHECKED_PEERS, NodeActivity, Vitals,
+};
+use crate::metrics::MetricsPage;
+use quorate_clock::unix_ms;
+use quorate_model::disk::replica_disk;
+use quorate_model::{InstanceRole, NodeId, ReplicaId};
+use quorate_reconfig_agent::agent::DiskMonitor;
+use quorate_reconfig_agent::instance::Instance;
+use quorate_ring::port_check::{self, PortCheckNonce};
+use quorate_throttle::process;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UdpSocket;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The use of the processors is measured for this long.
+const CPU_SAMPLE: Duration = Duration::from_millis(200);
+const FLUSHES: usize = 5;
+const FLUSHES_DEADLINE: Duration = Duration::from_secs(5);
+const CALL_DEADLINE: Duration = Duration::from_secs(2);
+const DATAGRAMS: usize = 3;
+const DATAGRAM_PAUSE: Duration = Duration::from_millis(100);
+const LOG_BYTES: u64 = 1 << 20;
+/// Of each instance's log among the files, and of all together.
+const REPORTED_LOG_BYTES: u64 = 64 << 10;
+const REPORTED_LOGS_BYTES: u64 = 8 << 20;
+
+pub struct Inspector {
+    pub operator: Arc<AdminService>,
+    pub disks: Arc<DiskMonitor>,
+    pub metrics: Arc<MetricsPage>,
+    pub started: Instant,
+    /// The versions that the daemon was started with.
+    pub postgres: String,
+}
+
+fn nonce(round: u64, sender: NodeId) -> PortCheckNonce {
+    (u128::from(round) << 64 | u128::from(sender.0)).to_be_bytes()
+}
+
+#[async_trait::async_trait]
+impl Inspectable for Inspector {
+    async fn answer(&self, inspection: Inspection) -> Inspected {
+        match inspection {
+            Inspection::Vitals => Inspected::Vitals(self.vitals().await),
+            Inspection::Activity => Inspected::Activity(self.activity().await),
+            Inspection::Examine { round } => Inspected::Examination(self.examine(round).await),
+            Inspection::Arrivals { round } => {
+                let AdminService { peers, ring, .. } = self.operator.as_ref();
+                let heard = peers.nodes().into_iter().filter(|node| ring.has_received(&nonce(round, *node)));
+                Inspected::Arrivals(heard.collect())
+            }
+            Inspection::Log { replica, lines } => Inspected::Log(self.log(replica, lines).await),
+            Inspection::Files => Inspected::Files(self.files().await),
+            Inspection::Pauses => Inspected::Pauses(
+                self.operator.serving.get().map(|parts| parts.sessions.pauses_here()).unwrap_or_default(),
+            ),
+        }
+    }
+}
+
+impl Inspector {
+    fn instances(&self) -> Vec<Instance> {
+        self.operator.serving.get().map(|parts| parts.agent.instances()).unwrap_or_default()
+    }
+
+    async fn vitals(&self) -> Vitals {
+        let before = machine::cpu_ticks();
+        sleep(CPU_SAMPLE).await;
+        Vitals {
+            uptime_s: self.started.elapsed().as_secs(),
+            cpu_percent: before
+                .zip(machine::cpu_ticks())
+                .and_then(|(before, now)| machine::cpu_percent(before, now)),
+            memory: machine::memory(),
+            disk: replica_disk(&self.disks.reports()).map(|disk| (disk.free_bytes, disk.total_bytes)),
+            shared_memory: machine::shared_memory(),
+            unix_ms: unix_ms(),
+        }
+    }
+
+    async fn activity(&self) -> NodeActivity {
+        let Some(parts) = self.operator.serving.get() else { return NodeActivity::default() };
+        let (traffic, sessions) = (parts.sessions.traffic_here(), parts.sessions.counts_here());
+        let (uptime_ms, reports) = (self.started.elapsed().as_millis() as u64, parts.agent.reports());
+        let cpu_ms = spawn_blocking(move || {
+            let primaries = reports.iter().filter(|report| report.role == InstanceRole::Primary);
+            primaries
+                .filter_map(|report| Some((report.database, process::family_cpu_ms(report.pid?)?)))
+                .collect()
+        });
+        NodeActivity { uptime_ms, traffic, sessions, cpu_ms: cpu_ms.await.unwrap_or_default() }
+    }
+
+    async fn examine(&self, round: u64) -> Examination {
+        let AdminService { node: me, config, link, map, .. } = self.operator.as_ref();
+        let replicas = config.data_dir.join("replicas");
+        let flushes = spawn_blocking(move || {
+            let mut all = (0..FLUSHES).map(|_| machine::flush(&replicas)).collect::<Option<Vec<u64>>>()?;
+            all.sort_unstable();
+            Some(all[FLUSHES / 2])
+        });
+        // Those that follow this node by id, so that every node is checked by as many.
+        let mut others =
+            Vec::from_iter(link.directory.addresses().into_iter().filter(|(node, _)| node != me));
+        others.sort_by_key(|(node, _)| (node < me, *node));
+        others.truncate(MAX_CHECKED_PEERS);
+        let datagram = port_check::datagram(&nonce(round, *me));
+        let send = async |to: &str| {
+            let to = address::resolve(to, config.listen.peer.ip()).await?;
+            let socket = UdpSocket::bind(address::any_like(to)).await?;
+            for _ in 0..DATAGRAMS {
+                socket.send_to(&datagram, to).await?;
+                sleep(DATAGRAM_PAUSE).await;
+            }
+            std::io::Result::Ok(())
+        };
+        // What cannot be sent shows at the receivers.
+        let sent = others.iter().map(|(_, known)| timeout(CALL_DEADLINE, send(&known.address)));
+        let (flush_ms, answering, _) = tokio::join!(
+            timeout(FLUSHES_DEADLINE, flushes),
+            map.answering(CALL_DEADLINE),
+            futures::future::join_all(sent)
+        );
+        let reached = others.iter().map(|(node, _)| (*node, answering.contains(node))).collect();
+        Examination {
+            flush_ms: flush_ms.ok().and_then(Result::ok).flatten(),
+            reached,
+            postgres: self.postgres.clone(),
+        }
+    }
+
+    async fn log(&self, replica: Option<ReplicaId>, lines: usize) -> Vec<String> {
+        let instance = self.instances().into_iter().find(|instance| Some(instance.replica()) == replica);
+        let text = match (replica, instance) {
+            (None, _) => crate::recent_log::text(),
+            (_, Some(instance)) => {
+                spawn_blocking(move || instance.end_of_log(LOG_BYTES)).await.unwrap_or_default()
+            }
+            (_, None) => String::new(),
+        };
+        let mut last = Vec::from_iter(text.lines().rev().take(lines).map(str::to_owned));
+        last.reverse();
+        last
+    }
+
+    async fn files(&self) -> Vec<(String, String)> {
+        let (instances, map) = (self.instances(), self.operator.map.last_known());
+        let logs = spawn_blocking(move || {
+            let bytes = REPORTED_LOG_BYTES.min(REPORTED_LOGS_BYTES / instances.len().max(1) as u64);
+            let log = |instance: &Instance| {
+                let name = map.full_name(map.databases.get(&instance.database())?);
+                Some((format!("postgres/{name}.{}.log", instance.replica()), instance.end_of_log(bytes)))
+            };
+            Vec::from_iter(instances.iter().filter_map(log))
+        });
+        // The configuration names the files of its secrets, and holds none.
+        let config = toml::to_string(self.operator.config.as_ref()).unwrap_or_else(|error| error.to_string());
+        let own = [
+            ("node.toml", config),
+            ("daemon.log", crate::recent_log::text()),
+            ("metrics.txt", self.metrics.render()),
+        ];
+        own.into_iter()
+            .map(|(name, text)| (name.to_owned(), text))
+            .chain(logs.await.unwrap_or_default())
+            .collect()
+    }
+}

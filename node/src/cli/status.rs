@@ -1,0 +1,97 @@
+//! `quorate status`: `SHOW STATUS` and `SHOW LOAD` on one screen.
+
+use super::client::{AdminConnection, ClientArgs};
+use super::exit;
+use super::output::{OutputRecord, OutputTable, age, print, printable};
+use clap::Args;
+use serde_json::Value;
+
+/// Of nodes and of databases, without `--verbose`.
+const MAX_NODES: usize = 20;
+const MAX_DATABASES: usize = 10;
+
+#[derive(Args)]
+pub struct StatusArgs {
+    /// List all nodes, and all databases that are unwell.
+    #[arg(short, long)]
+    verbose: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub async fn run(StatusArgs { verbose, client }: StatusArgs) -> anyhow::Result<()> {
+    let connection = AdminConnection::open(&client).await?;
+    let [status] = connection.tables(["SHOW STATUS"]).await?;
+    if client.common.output.is_for_people() {
+        let [load] = connection.tables(["SHOW LOAD"]).await?;
+        print(&page(&status.records(), &load.records(), verbose))?;
+    } else {
+        client.common.output.table(&status)?;
+    }
+    match status.records().first().map(|cluster| cluster.text("severity")) {
+        Some("ok") => Ok(()),
+        Some("degraded") => Err(exit::with(exit::FAILED, "")),
+        _ => Err(exit::with(exit::NO_MAJORITY, "")),
+    }
+}
+
+/// `prod is healthy: 5 nodes in …`
+fn headline(cluster: &OutputRecord) -> String {
+    let verb = if cluster.text("state") == "no majority" { "has" } else { "is" };
+    let detail = cluster.text("detail").trim_start_matches("waiting for a majority: ");
+    format!("{} {verb} {}: {detail}", cluster.text("name"), cluster.text("state"))
+}
+
+pub fn page(status: &[OutputRecord], load: &[OutputRecord], verbose: bool) -> String {
+    let of = |subject| Vec::from_iter(status.iter().filter(move |row| row.text("subject") == subject));
+    let (nodes, databases) = (of("node"), of("database"));
+    let (max_nodes, max_databases) =
+        if verbose { (usize::MAX, usize::MAX) } else { (MAX_NODES, MAX_DATABASES) };
+    let more = |all: usize, shown: usize| {
+        (all > shown).then(|| format!("… and {} more: quorate status -v", all - shown))
+    };
+
+    let mut lines = Vec::from_iter(status.first().map(headline));
+    lines.extend(nodes.iter().take(max_nodes).map(|node| {
+        let mark = if node.text("severity") == "note" { '-' } else { '!' };
+        format!("{mark} {} is {}: {}", node.text("name"), node.text("state"), node.text("detail"))
+    }));
+    lines.extend(more(nodes.len(), max_nodes));
+
+    let mut load = Vec::from_iter(load);
+    if load.len() > max_nodes {
+        load.sort_by_key(|row| row.text("state") == "alive");
+    }
+    let titles = ["node", "state", "domain", "primaries", "secondaries", "cpu", "mem", "disk", "up"];
+    lines.extend([String::new(), table(&titles, load.iter().take(max_nodes).map(|row| node_row(row)))]);
+    lines.extend(more(load.len(), max_nodes));
+
+    if !databases.is_empty() {
+        let columns = ["name", "state", "primary", "copies", "detail"];
+        let rows = databases
+            .iter()
+            .take(max_databases)
+            .map(|row| columns.map(|name| row.text(name).to_owned()).into());
+        lines.extend([
+            String::new(),
+            table(&["database", "state", "primary", "copies", "what it waits for"], rows),
+        ]);
+        lines.extend(more(databases.len(), max_databases));
+    }
+    printable(&lines.join("\n"))
+}
+
+fn node_row(row: &OutputRecord) -> Vec<String> {
+    let number =
+        |column, unit: &str| row.number(column).map_or("-".to_owned(), |number| format!("{number}{unit}"));
+    let mut cells = Vec::from(["node", "state", "fault_domain"].map(|column| row.text(column).to_owned()));
+    cells.extend(["primaries", "secondaries"].map(|column| number(column, "")));
+    cells.extend(["cpu_percent", "memory_percent", "disk_percent"].map(|column| number(column, "%")));
+    cells.push(row.number("uptime_s").map_or("-".to_owned(), |seconds| age(seconds as u64)));
+    cells
+}
+
+fn table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let rows = rows.map(|row| row.into_iter().map(Value::String).collect()).collect();
+    OutputTable { columns: titles.iter().map(|title| (*title).to_owned()).collect(), rows }.to_text()
+}

@@ -1,0 +1,96 @@
+//! What operators can ask a node about itself, through any other. Since 0.7. No answer needs a majority.
+
+use quorate_model::{DatabaseId, NodeId, ReplicaId};
+use quorate_proxy::{SessionCounts, TrafficByDatabase};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A node checks its ports to so many others. Their rings remember only a few hundred datagrams.
+pub const MAX_CHECKED_PEERS: usize = 64;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Inspection {
+    Vitals,
+    Activity,
+    /// Also sends the others a datagram with this number.
+    Examine {
+        round: u64,
+    },
+    /// Whose datagrams of that round have arrived.
+    Arrivals {
+        round: u64,
+    },
+    /// Of a replica's PostgreSQL, or of the daemon.
+    Log {
+        replica: Option<ReplicaId>,
+        lines: usize,
+    },
+    Files,
+    Pauses,
+}
+
+#[async_trait::async_trait]
+pub trait Inspectable: Send + Sync {
+    async fn answer(&self, inspection: Inspection) -> Inspected;
+}
+
+impl Inspection {
+    pub fn deadline(self) -> Duration {
+        match self {
+            Inspection::Vitals | Inspection::Activity | Inspection::Pauses | Inspection::Arrivals { .. } => {
+                Duration::from_secs(1)
+            }
+            Inspection::Log { .. } => Duration::from_secs(3),
+            Inspection::Examine { .. } | Inspection::Files => Duration::from_secs(10),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Inspected {
+    Vitals(Vitals),
+    Activity(NodeActivity),
+    Examination(Examination),
+    Arrivals(BTreeSet<NodeId>),
+    Log(Vec<String>),
+    /// Names and contents.
+    Files(Vec<(String, String)>),
+    Pauses(NodePauses),
+}
+
+/// The databases that are paused at a node. `None` stands for all.
+pub type NodePauses = BTreeSet<Option<DatabaseId>>;
+
+/// Free and total bytes.
+pub type Room = Option<(u64, u64)>;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Vitals {
+    pub unix_ms: u64,
+    pub uptime_s: u64,
+    pub cpu_percent: Option<u64>,
+    pub memory: Room,
+    pub disk: Room,
+    pub shared_memory: Room,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct NodeActivity {
+    pub uptime_ms: u64,
+    /// Of the clients that have entered there.
+    pub traffic: TrafficByDatabase,
+    pub sessions: BTreeMap<DatabaseId, SessionCounts>,
+    /// Of the primaries there.
+    pub cpu_ms: BTreeMap<DatabaseId, u64>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Examination {
+    /// The median of some flushes to the replicas' disk. `None` if they fail or hang.
+    pub flush_ms: Option<u64>,
+    /// The nodes that it has checked, with whether they answer over TCP.
+    pub reached: BTreeMap<NodeId, bool>,
+    /// The versions of PostgreSQL that it runs.
+    pub postgres: String,
+}

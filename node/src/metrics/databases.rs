@@ -1,0 +1,237 @@
+//! The series of single databases, made at each scrape.
+//!
+//! A database's state comes from each node that holds a copy, so that it does not vanish with the primary. Its traffic
+//! comes from the nodes at which its clients enter, which can be all databases of the cluster: see [`named`].
+
+mod named;
+
+use super::exposition::{Exposition, SeriesSpec};
+use crate::admin::AdminContext;
+use metrics::{describe_gauge, gauge};
+use named::NamedTraffic;
+use parking_lot::Mutex;
+use quorate_model::{Database, DatabaseId, EventKind, InstanceRole, PartitionMap, Phase, ReplicaState};
+use quorate_proxy::{Gates, SessionControl, TRANSACTION_BOUNDS_US};
+use quorate_reconfig_agent::agent::Agent;
+use quorate_reconfig_agent::instance::PrimaryFigures;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+/// By how much the timers of the threads that send heartbeats were late, at worst, in the last minute.
+const HEARTBEAT_LATE: &str = "quorate_heartbeat_late_seconds";
+
+const SAMPLE: Duration = Duration::from_millis(250);
+const LATE_SAMPLES: usize = 240;
+/// Primaries are asked for their figures after a scrape, and at most this often.
+const FIGURES_PAUSE: Duration = Duration::from_secs(10);
+
+const OF_DATABASE: &[&str] = &["server", "database"];
+const fn gauge_of(name: &'static str, help: &'static str) -> SeriesSpec {
+    SeriesSpec { name, kind: "gauge", labels: OF_DATABASE, help }
+}
+
+const OPEN: SeriesSpec = gauge_of(
+    "quorate_database_open",
+    "1 on the node whose primary serves clients, 0 on the others with a copy.",
+);
+const COPIES: SeriesSpec =
+    gauge_of("quorate_database_copies", "Its voting copies that are not known to be lost.");
+const WANTED: SeriesSpec = gauge_of("quorate_database_copies_wanted", "The copies that it should have.");
+const FAILOVERS: SeriesSpec = gauge_of(
+    "quorate_database_recent_failovers",
+    "Its failovers of the last hour that `SHOW EVENTS` still lists.",
+);
+const OPEN_SECONDS: SeriesSpec = SeriesSpec {
+    kind: "counter",
+    ..gauge_of("quorate_database_open_seconds_total", "The time in which it was open on this node.")
+};
+const LAG: SeriesSpec = SeriesSpec {
+    labels: &["server", "database", "node"],
+    ..gauge_of(
+        "quorate_replica_lag_bytes",
+        "By how much this node's secondary is behind the log that it knows of.",
+    )
+};
+const COMMIT_WAIT: SeriesSpec = gauge_of(
+    "quorate_commit_wait_seconds",
+    "How long the latest commits waited for a secondary, as of the scrape before. Absent while nothing is written.",
+);
+const ID_AGE: SeriesSpec = gauge_of(
+    "quorate_transaction_id_age",
+    "The age of the primary's oldest unfrozen transaction id, as of the scrape before.",
+);
+const TRANSACTIONS: SeriesSpec = SeriesSpec {
+    kind: "counter",
+    ..gauge_of("quorate_transactions_total", "Transactions of the clients that entered at this node.")
+};
+const TRANSACTION_SECONDS: SeriesSpec = SeriesSpec {
+    kind: "histogram",
+    ..gauge_of("quorate_transaction_seconds", "Their duration, from the first statement to the last answer.")
+};
+const SESSIONS: SeriesSpec = SeriesSpec {
+    labels: &["server", "database", "state"],
+    ..gauge_of("quorate_sessions", "Clients that entered at this node, by state: active, idle, waiting.")
+};
+const SESSION_WAIT: SeriesSpec = SeriesSpec {
+    kind: "histogram",
+    ..gauge_of("quorate_session_wait_seconds", "Their waits for a server connection, as a sum and a count.")
+};
+
+/// For the reference.
+pub const DATABASE_SERIES: [SeriesSpec; 12] = [
+    OPEN,
+    COPIES,
+    WANTED,
+    FAILOVERS,
+    OPEN_SECONDS,
+    LAG,
+    COMMIT_WAIT,
+    ID_AGE,
+    TRANSACTIONS,
+    TRANSACTION_SECONDS,
+    SESSIONS,
+    SESSION_WAIT,
+];
+
+pub struct DatabaseMetrics {
+    context: Arc<dyn AdminContext>,
+    agent: Agent,
+    gates: Arc<Gates>,
+    sessions: SessionControl,
+    open_for: Mutex<BTreeMap<DatabaseId, Duration>>,
+    figures: Mutex<BTreeMap<DatabaseId, PrimaryFigures>>,
+    scraped: Notify,
+    traffic: Mutex<NamedTraffic>,
+}
+
+impl DatabaseMetrics {
+    pub fn new(
+        context: Arc<dyn AdminContext>,
+        agent: Agent,
+        gates: Arc<Gates>,
+        sessions: SessionControl,
+    ) -> Arc<Self> {
+        let (open_for, figures, scraped, traffic) = Default::default();
+        Arc::new(DatabaseMetrics { context, agent, gates, sessions, open_for, figures, scraped, traffic })
+    }
+
+    pub async fn follow(self: Arc<Self>) {
+        tokio::join!(self.sample(), self.ask_primaries());
+    }
+
+    /// A primary that is cut off keeps its gate open, but lets no result pass.
+    fn is_open(&self, database: DatabaseId) -> bool {
+        self.gates.find(database).is_some_and(|gate| gate.report().is_open() && gate.is_leased())
+    }
+
+    async fn sample(&self) {
+        describe_gauge!(HEARTBEAT_LATE, "by how much the daemon's timers were late in the last minute");
+        let (mut late, mut sampled) = (VecDeque::new(), Instant::now());
+        loop {
+            sleep(SAMPLE).await;
+            let passed = std::mem::replace(&mut sampled, Instant::now()).elapsed();
+            late.push_front(passed.saturating_sub(SAMPLE));
+            late.truncate(LATE_SAMPLES);
+            gauge!(HEARTBEAT_LATE).set(late.iter().max().map_or(0.0, Duration::as_secs_f64));
+            let (map, mut open_for) = (self.context.map(), self.open_for.lock());
+            let count = |database: &Database| {
+                // A daemon that was suspended has served nobody meanwhile.
+                let more = if self.is_open(database.id) { passed.min(2 * SAMPLE) } else { Duration::ZERO };
+                (database.id, open_for.get(&database.id).copied().unwrap_or_default() + more)
+            };
+            *open_for = map.databases.on_node(self.context.node()).map(count).collect();
+        }
+    }
+
+    async fn ask_primaries(&self) {
+        loop {
+            self.scraped.notified().await;
+            let mut figures = BTreeMap::new();
+            for instance in self.agent.instances().iter().filter(|instance| self.is_open(instance.database()))
+            {
+                figures
+                    .extend(instance.primary_figures().await.ok().map(|found| (instance.database(), found)));
+            }
+            *self.figures.lock() = figures;
+            sleep(FIGURES_PAUSE).await;
+        }
+    }
+
+    pub fn render(self: &Arc<Self>) -> String {
+        self.scraped.notify_one();
+        let (map, mut page) = (self.context.map(), Exposition::default());
+        self.add_states(&map, &mut page);
+        self.add_traffic(&map, &mut page);
+        page.into_text()
+    }
+
+    fn add_states(&self, map: &PartitionMap, page: &mut Exposition) {
+        let (me, usable, reports) = (self.context.node(), self.context.usable_nodes(), self.agent.reports());
+        let (open_for, figures) = (self.open_for.lock().clone(), self.figures.lock().clone());
+        let hour_ago_ms = self.context.now_ms().saturating_sub(3_600_000);
+        let failovers = Vec::from_iter(
+            map.events.iter().filter(|e| e.kind == EventKind::Failover && e.at_ms > hour_ago_ms),
+        );
+        let lasting =
+            map.databases.on_node(me).filter(|d| !matches!(d.phase, Phase::Creating | Phase::Dropping));
+        for database in lasting {
+            let (labels, is_open) = (labels(map, database), self.is_open(database.id));
+            let is_up = |id: &_| {
+                database
+                    .replicas
+                    .get(id)
+                    .is_some_and(|r| r.state == ReplicaState::Up && usable.contains(&r.node))
+            };
+            page.add(&OPEN, &labels, u8::from(is_open));
+            page.add(&COPIES, &labels, database.current.members().filter(is_up).count());
+            page.add(&WANTED, &labels, database.copies);
+            page.add(
+                &FAILOVERS,
+                &labels,
+                failovers.iter().filter(|event| event.database == database.id).count(),
+            );
+            page.add(&OPEN_SECONDS, &labels, open_for.get(&database.id).map_or(0.0, Duration::as_secs_f64));
+            let standby =
+                reports.iter().rfind(|r| r.database == database.id && r.role == InstanceRole::Standby);
+            if let Some(report) = standby {
+                page.add(&LAG, &[labels[0], labels[1], &map.name_of(me)], report.lag_bytes);
+            }
+            if let Some(figures) = figures.get(&database.id).filter(|_| is_open) {
+                page.add(&ID_AGE, &labels, figures.transaction_id_age);
+                figures.commit_wait_s.inspect(|seconds| page.add(&COMMIT_WAIT, &labels, seconds));
+            }
+        }
+    }
+
+    fn add_traffic(&self, map: &PartitionMap, page: &mut Exposition) {
+        let bounds = TRANSACTION_BOUNDS_US.map(|micros| micros as f64 / 1e6);
+        let rows = {
+            // Read under the lock, so that the totals of two scrapes are folded in their order.
+            let mut named = self.traffic.lock();
+            named.fold(self.sessions.traffic_here(), &self.sessions.counts_here(), self.context.now_ms())
+        };
+        for (database, traffic, sessions) in rows {
+            let labels = match database.map(|id| map.databases.get(&id)) {
+                None => [named::OTHER; 2],
+                Some(Some(database)) => labels(map, database),
+                Some(None) => continue,
+            };
+            page.add(&TRANSACTIONS, &labels, traffic.transactions);
+            let seconds = traffic.transaction_us as f64 / 1e6;
+            page.add_histogram(&TRANSACTION_SECONDS, &labels, &bounds, &traffic.classes, seconds);
+            page.add_histogram(&SESSION_WAIT, &labels, &[], &[traffic.waits], traffic.wait_us as f64 / 1e6);
+            for (state, count) in
+                [("active", sessions.active), ("idle", sessions.idle), ("waiting", sessions.waiting)]
+            {
+                page.add(&SESSIONS, &[labels[0], labels[1], state], count);
+            }
+        }
+    }
+}
+
+fn labels<'m>(map: &'m PartitionMap, database: &'m Database) -> [&'m str; 2] {
+    [map.servers.get(&database.server).map_or("", |server| &server.name), &database.name]
+}

@@ -1,0 +1,100 @@
+# promtool test rules: each alert is silent for half an hour, and fires after the next.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_database_open{job="q",server="s",database="d",instance="a"}', values: 1x30 0x30 }
+      - { series: 'quorate_database_open{job="q",server="s",database="d",instance="b"}', values: 0x61 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateDatabaseClosed",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateDatabaseClosed",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_databases{job="q",phase="quorum lost"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateQuorumLost",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateQuorumLost",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_database_open{job="q",server="s",database="d",instance="a"}', values: 1x61 }
+      - { series: 'quorate_database_open{job="q",server="s",database="d",instance="b"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateTwoPrimaries",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateTwoPrimaries",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_map_leader{job="q",instance="a"}', values: 1x30 0x30 }
+      - { series: 'quorate_map_leader{job="q",instance="b"}', values: 0x61 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateMapHasNoLeader",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateMapHasNoLeader",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_disk_free_ratio{job="q"}', values: 0.5x30 0.01x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateDiskFull",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateDiskFull",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_disk_free_ratio{job="q"}', values: 0.9x30 0.9-0.02x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateDiskFilling",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateDiskFilling",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_shm_free_ratio{job="q"}', values: 1x30 0.01x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateSharedMemoryFull",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateSharedMemoryFull",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_database_copies{job="q",server="s",database="d"}', values: 3x30 2x30 }
+      - { series: 'quorate_database_copies_wanted{job="q",server="s",database="d"}', values: 3x61 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateCopiesMissing",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateCopiesMissing",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_nodes{job="q",state="down"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateNodeDown",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateNodeDown",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_database_recent_failovers{job="q",server="s",database="d"}', values: 3x30 4x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateFlapping",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateFlapping",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_throttle_mode{job="q",server="s",database="d"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateThrottled",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateThrottled",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_operation_age_seconds{job="q",kind="switchover"}', values: 0+60x61 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateOperationStuck",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateOperationStuck",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_certificate_end_seconds{job="q"}', values: 1212000x61 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateCertificateEnds",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateCertificateEnds",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_transaction_id_age{job="q",server="s",database="d"}', values: 1000x30 1100000000x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateTransactionIdsOld",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateTransactionIdsOld",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="q"}', values: 1x30 0x30 }
+      - { series: 'up{job="other"}', values: 0x61 }
+      - { series: 'quorate_map_leader{job="q"}', values: 1x30 stale }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateNoNodeServes",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateNoNodeServes",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }

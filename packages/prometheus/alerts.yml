@@ -1,0 +1,103 @@
+# Alert rules for Prometheus. Give each cluster a job of its own, and scrape every node once.
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateDatabaseClosed
+        expr: max by (job, server, database) (quorate_database_open) == 0
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }}.{{ $labels.database }} takes no clients"
+          action: "quorate explain {{ $labels.server }}.{{ $labels.database }}"
+      - alert: QuorateQuorumLost
+        expr: max by (job) (quorate_databases{phase="quorum lost"}) > 0
+        labels: { severity: page }
+        annotations:
+          summary: "Databases have too few replicas for a failover"
+          action: "quorate status"
+      - alert: QuorateTwoPrimaries
+        expr: sum by (job, server, database) (quorate_database_open) > 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.server }}.{{ $labels.database }} is open on two nodes"
+          action: "quorate report, and check that no node is scraped twice"
+      - alert: QuorateMapHasNoLeader
+        expr: max by (job) (quorate_map_leader) == 0
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "Nothing fails over: the nodes have no leader"
+          action: "quorate status"
+      - alert: QuorateNoNodeServes
+        expr: count by (job) (up) and count by (job) (last_over_time(quorate_map_leader[1d])) unless count by (job) (quorate_map_leader)
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "No node of {{ $labels.job }} serves"
+          action: "Start them; quorate health on each tells what it waits for"
+      - alert: QuorateDiskFull
+        expr: quorate_disk_free_ratio < 0.05
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.directory }} of {{ $labels.instance }} is nearly full"
+          action: "Make room"
+      - alert: QuorateDiskFilling
+        expr: quorate_disk_free_ratio < 0.15 or predict_linear(quorate_disk_free_ratio[1h], 4 * 3600) < 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.directory }} of {{ $labels.instance }} is filling up"
+          action: "Make room, or quorate rebalance"
+      - alert: QuorateSharedMemoryFull
+        expr: quorate_shm_free_ratio < 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "/dev/shm of {{ $labels.instance }} is nearly full"
+          action: "Enlarge it"
+      - alert: QuorateCopiesMissing
+        expr: max by (job, server, database) (quorate_database_copies_wanted - quorate_database_copies) > 0
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.server }}.{{ $labels.database }} lacks a copy"
+          action: "quorate status"
+      - alert: QuorateNodeDown
+        expr: max by (job) (quorate_nodes{state="down"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node is down"
+          action: "quorate status"
+      - alert: QuorateFlapping
+        expr: max by (job, server, database) (quorate_database_recent_failovers) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.server }}.{{ $labels.database }} has failed over more than 3 times in an hour"
+          action: "quorate events"
+      - alert: QuorateThrottled
+        expr: max by (job, server, database) (quorate_throttle_mode) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.server }}.{{ $labels.database }} is throttled"
+          action: "quorate throttle"
+      - alert: QuorateOperationStuck
+        expr: max by (job, kind) (quorate_operation_age_seconds) > 1800
+        labels: { severity: warning }
+        annotations:
+          summary: "A {{ $labels.kind }} has run for over 30 minutes"
+          action: "quorate operations"
+      - alert: QuorateCertificateEnds
+        expr: quorate_certificate_end_seconds - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends within 14 days"
+          action: "Its /healthz tells why it is not renewed"
+      - alert: QuorateTransactionIdsOld
+        expr: max by (job, server, database) (quorate_transaction_id_age) > 1e9
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.server }}.{{ $labels.database }} has transaction ids older than a billion"
+          action: "End old transactions, and VACUUM FREEZE"

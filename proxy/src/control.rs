@@ -1,0 +1,148 @@
+//! What the admin port can do with the sessions of all nodes, and with those of this one.
+
+use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::session::context::ProxyContext;
+use crate::session_facts::{BackendFacts, SessionCounts, SessionFacts, SessionFilter};
+use crate::traffic::TrafficByDatabase;
+use futures::StreamExt;
+use quorate_model::{DatabaseId, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const CALLS_AT_ONCE: usize = 64;
+/// Rows go without a node, or without their backends' state, rather than wait longer.
+const DEADLINE: Duration = Duration::from_secs(2);
+/// Rows of one listing, over all nodes.
+const MAX_ROWS: usize = 50_000;
+
+#[derive(Clone)]
+pub struct SessionControl(pub(crate) Arc<ProxyContext>);
+
+#[derive(Default)]
+pub struct SessionListing {
+    /// With their entry nodes, oldest first.
+    pub sessions: Vec<(NodeId, SessionFacts, Option<BackendFacts>)>,
+    /// The nodes that did not answer.
+    pub silent: Vec<NodeId>,
+    /// Sessions that match and are not listed.
+    pub omitted: u64,
+}
+
+impl SessionControl {
+    pub async fn list(&self, filter: &SessionFilter) -> SessionListing {
+        let mut listing = SessionListing::default();
+        let mut answers = self.ask_all(ProxyRequest::ListSessions(filter.clone()));
+        while let Some((node, answer)) = answers.next().await {
+            let Some(ProxyResponse::SessionList { count, mut sessions }) = answer else {
+                listing.silent.push(node);
+                continue;
+            };
+            sessions.truncate(MAX_ROWS - listing.sessions.len());
+            listing.omitted += count.saturating_sub(sessions.len() as u64);
+            listing.sessions.extend(sessions.into_iter().map(|session| (node, session, None)));
+        }
+        let place = |session: &SessionFacts| session.backend.map(|(node, _)| (node, session.database));
+        let primaries =
+            BTreeSet::from_iter(listing.sessions.iter().filter_map(|(_, session, _)| place(session)));
+        let ask = |(node, database)| async move {
+            (database, self.ask(node, ProxyRequest::Backends { database }).await)
+        };
+        let mut answers = futures::stream::iter(primaries).map(ask).buffer_unordered(CALLS_AT_ONCE);
+        let mut backends = BTreeMap::new();
+        while let Some((database, (node, answer))) = answers.next().await {
+            if let Some(ProxyResponse::Backends(found)) = answer {
+                backends.extend(
+                    found.into_iter().map(|backend| ((database, Some((node, backend.pid))), backend)),
+                );
+            }
+        }
+        for (_, session, backend) in &mut listing.sessions {
+            *backend = backends.remove(&(session.database, session.backend));
+        }
+        listing.sessions.sort_by_key(|(_, session, _)| (session.since_ms, session.id));
+        listing
+    }
+
+    /// Returns how many sessions were told to end, and the nodes that did not answer.
+    pub async fn kill(&self, filter: &SessionFilter) -> (u64, Vec<NodeId>) {
+        let (mut killed, mut silent) = (0, Vec::new());
+        let mut answers = self.ask_all(ProxyRequest::KillSessions(filter.clone()));
+        while let Some((node, answer)) = answers.next().await {
+            match answer {
+                Some(ProxyResponse::Killed(count)) => killed += count,
+                _ => silent.push(node),
+            }
+        }
+        (killed, silent)
+    }
+
+    /// Later calls are ignored.
+    pub fn set_server_agent(&self, agent: Arc<dyn crate::ServerAgent>) {
+        let _ = self.0.server_agent.set(agent);
+    }
+
+    /// Returns the password of one superuser session through this node's client port.
+    pub fn issue_ticket(&self, database: DatabaseId, operator: &str) -> String {
+        self.0.tickets.issue(database, operator)
+    }
+
+    /// The first sessions that have entered at this node.
+    pub fn list_here(&self) -> Vec<SessionFacts> {
+        self.0.sessions.list(&SessionFilter::default()).1
+    }
+
+    pub fn counts_here(&self) -> BTreeMap<DatabaseId, SessionCounts> {
+        self.0.sessions.counts()
+    }
+
+    /// Since the daemon started.
+    pub fn traffic_here(&self) -> TrafficByDatabase {
+        self.0.traffic.totals()
+    }
+
+    pub fn traffic_of_last_period(&self) -> TrafficByDatabase {
+        self.0.traffic.last_period()
+    }
+
+    /// Replaces this node's server connections to one database, or to all.
+    pub fn reconnect_here(&self, database: Option<DatabaseId>) {
+        let all = || {
+            let pooled = self.0.pools.rows().into_iter().map(|pool| pool.database);
+            BTreeSet::from_iter(self.counts_here().into_keys().chain(pooled))
+        };
+        database.map_or_else(all, |one| [one].into()).into_iter().for_each(|id| self.0.reconnect_here(id));
+    }
+
+    /// From now on, sessions give their servers up as at a reconnect, and wait for the next. False if they did already.
+    pub fn pause_here(&self, database: Option<DatabaseId>) -> bool {
+        let is_new = self.0.paused.lock().insert(database);
+        self.reconnect_here(database);
+        is_new
+    }
+
+    /// Ends that pause, and no other. False if there was none.
+    pub fn resume_here(&self, database: Option<DatabaseId>) -> bool {
+        self.0.paused.lock().remove(&database)
+    }
+
+    /// The databases with a pause of their own, and `None` for one of all.
+    pub fn pauses_here(&self) -> BTreeSet<Option<DatabaseId>> {
+        self.0.paused.lock().clone()
+    }
+
+    async fn ask(&self, node: NodeId, question: ProxyRequest) -> (NodeId, Option<ProxyResponse>) {
+        (node, tokio::time::timeout(DEADLINE, self.0.ask(node, question)).await.ok().and_then(Result::ok))
+    }
+
+    fn ask_all(
+        &self,
+        question: ProxyRequest,
+    ) -> futures::stream::BoxStream<'_, (NodeId, Option<ProxyResponse>)> {
+        let nodes = Vec::from_iter(self.0.map.borrow().nodes.keys().copied());
+        futures::stream::iter(nodes)
+            .map(move |node| self.ask(node, question.clone()))
+            .buffer_unordered(CALLS_AT_ONCE)
+            .boxed()
+    }
+}

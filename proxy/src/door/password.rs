@@ -1,0 +1,163 @@
+//! Checks a password by SCRAM, with channel binding if both sides support it, and slows those who guess.
+
+use super::Door;
+use super::visitor::{LoginFailure, Visitor};
+use crate::codec::header::{HEADER_BYTES, c_string};
+use crate::codec::reply::{ErrorReply, authentication};
+use crate::config::MAX_SASL_BYTES;
+use crate::pipe::stream::Stream;
+use crate::scram::{ChannelBindingMode, Exchange, MECHANISM, MECHANISM_PLUS, ScramError, ScramVerifier};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures::FutureExt;
+use metrics::counter;
+use quorate_clock::boot_now;
+use quorate_model::{ServerId, TlsRule};
+use quorate_throttle::{LoginAttempt, LoginPace};
+use quorate_transport::places::origin;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// Passwords that were checked at the `port` client or admin, by `result`: ok, failed, or refused for too many failures.
+pub const LOGINS: &str = "quorate_logins_total";
+
+/// Bytes of the server's nonce, before base64; as PostgreSQL.
+const NONCE_BYTES: usize = 18;
+
+const SASL: u32 = 10;
+const SASL_CONTINUE: u32 = 11;
+const SASL_FINAL: u32 = 12;
+
+/// Who a visitor says that it is.
+pub struct Claim<'a> {
+    /// `None` at the admin port.
+    pub server: Option<ServerId>,
+    pub role: &'a str,
+    /// A mock for a role that does not exist, so that it fails like a wrong password.
+    pub verifier: ScramVerifier,
+    pub rule: TlsRule,
+}
+
+impl Door {
+    /// Ends before AuthenticationOk.
+    pub async fn check_password(
+        &self,
+        client: &mut Stream,
+        visitor: &Visitor,
+        claim: Claim<'_>,
+    ) -> Result<(), LoginFailure> {
+        let Claim { server, role, verifier, rule } = claim;
+        let proof =
+            visitor.in_time(exchange(client, verifier, visitor.channel.end_point.as_deref(), rule)).await?;
+        let role = role.chars().take(quorate_model::map::MAX_NAME).collect::<String>();
+        let attempt = LoginAttempt { address: visitor.ip().map(origin), server, role: role.clone() };
+        let pace = self.failures.lock().judge(attempt, proof.is_some(), Duration::from_nanos(boot_now()));
+        let result = match (pace, &proof) {
+            (LoginPace::Refuse, _) => "refused",
+            (_, None) => "failed",
+            (_, Some(_)) => "ok",
+        };
+        counter!(LOGINS, "port" => self.port, "result" => result).increment(1);
+        if result != "ok" {
+            self.has_failures.notify_one();
+        }
+        let LoginPace::After(pause) = pace else {
+            let error = ErrorReply::fatal(
+                "53400",
+                format!("too many logins as \"{role}\" have failed from this address"),
+            );
+            return Err(error
+                .hint("Stop the clients there that have a wrong password, and retry after 10 seconds.")
+                .into());
+        };
+        if !pause.is_zero() {
+            visitor.while_placed(tokio::time::sleep(pause).map(Ok)).await?;
+        }
+        let Some(proof) = proof else {
+            let error =
+                ErrorReply::fatal("28P01", format!("password authentication failed for user \"{role}\""));
+            let hint = server.map(
+                |_| "Check the user name, the password, and that the database is of the user's logical server.",
+            );
+            return Err(ErrorReply { hint: hint.map(str::to_owned), ..error }.into());
+        };
+        visitor.while_placed(ask(client, SASL_FINAL, proof.as_bytes())).await
+    }
+}
+
+/// The server's proof, if the password is right.
+async fn exchange(
+    client: &mut Stream,
+    verifier: ScramVerifier,
+    end_point: Option<&[u8]>,
+    rule: TlsRule,
+) -> Result<Option<String>, LoginFailure> {
+    let fail = |error: ScramError| match error {
+        ScramError::Downgraded | ScramError::OtherChannel => ErrorReply::fatal("28000", error.to_string())
+            .detail("The client saw a different certificate than this server presented.")
+            .hint("Check whether a proxy or an attacker intercepts TLS between them."),
+        other => ErrorReply::fatal("08P01", other.to_string()),
+    };
+    let mut mechanisms = Vec::with_capacity(64);
+    if end_point.is_some() {
+        mechanisms.extend_from_slice(MECHANISM_PLUS);
+        mechanisms.push(0);
+    }
+    mechanisms.extend_from_slice(MECHANISM);
+    mechanisms.extend_from_slice(&[0, 0]);
+    ask(client, SASL, &mechanisms).await?;
+    let first = password_message(client).await?;
+    let malformed = || ErrorReply::fatal("08P01", "malformed SCRAM message");
+    let (mechanism, rest) = c_string(&first).ok_or_else(malformed)?;
+    let channel = match end_point {
+        Some(end_point) if mechanism == MECHANISM_PLUS => ChannelBindingMode::Bound(end_point),
+        _ if mechanism != MECHANISM => {
+            return Err(ErrorReply::fatal(
+                "08P01",
+                "client selected an invalid SASL authentication mechanism",
+            )
+            .into());
+        }
+        _ if rule == TlsRule::Bound => {
+            let error = ErrorReply::fatal("28000", "channel binding is required")
+                .detail("The rule in force is tls = 'bound'.");
+            return Err(error
+                .hint("Connect with channel_binding=require. The server needs an RSA or ECDSA certificate.")
+                .into());
+        }
+        None => ChannelBindingMode::Unbound,
+        Some(_) => ChannelBindingMode::Declined,
+    };
+    let (length, message) = rest.split_first_chunk::<4>().ok_or_else(malformed)?;
+    if u32::from_be_bytes(*length) as usize != message.len() {
+        return Err(malformed().into());
+    }
+    let nonce = STANDARD.encode(rand::random::<[u8; NONCE_BYTES]>());
+    let (exchange, answer) = Exchange::begin(verifier, message, &nonce, channel).map_err(fail)?;
+    ask(client, SASL_CONTINUE, answer.as_bytes()).await?;
+    match exchange.finish(&password_message(client).await?) {
+        Ok(proof) => Ok(Some(proof)),
+        Err(ScramError::WrongPassword) => Ok(None),
+        Err(error) => Err(fail(error).into()),
+    }
+}
+
+async fn ask(client: &mut Stream, kind: u32, body: &[u8]) -> Result<(), LoginFailure> {
+    let mut out = Vec::with_capacity(128);
+    authentication(&mut out, kind, body);
+    client.write_all(&out).await?;
+    Ok(client.flush().await?)
+}
+
+/// Reads one message `p`, and nothing beyond it.
+async fn password_message(client: &mut Stream) -> Result<Vec<u8>, LoginFailure> {
+    let mut header = [0; HEADER_BYTES];
+    client.read_exact(&mut header).await?;
+    let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
+    if header[0] != b'p' || !(4..=MAX_SASL_BYTES).contains(&length) {
+        return Err(ErrorReply::fatal("08P01", "expected SASL response").into());
+    }
+    let mut body = vec![0; length - 4];
+    client.read_exact(&mut body).await?;
+    Ok(body)
+}

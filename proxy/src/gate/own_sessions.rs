@@ -1,0 +1,23 @@
+//! Connections to an open gate's instance, for what the daemon does on behalf of a tenant.
+
+use super::Gate;
+use super::queries::{GateConnection, GateQueryError, connect_as};
+use quorate_model::tenants::maintenance_database;
+
+impl Gate {
+    /// Without a database it is the daemon's own, and without a user the superuser. The caller bounds all waits.
+    pub async fn connect(
+        &self,
+        database: Option<&str>,
+        user: Option<&str>,
+    ) -> Result<GateConnection, GateQueryError> {
+        let open = self.passing().map_err(|why| GateQueryError::new(why.0))?;
+        let database = database.unwrap_or(maintenance_database(&open.socket));
+        connect_as(user.unwrap_or("quorate"), open.generation, &open.socket, database).await
+    }
+
+    /// Whether what was read on that connection may be acted on (safety:fresh-reads).
+    pub async fn vouches_for(&self, connection: &GateConnection) -> bool {
+        self.wait_until_releasable(connection.generation, tokio::time::Instant::now()).await
+    }
+}

@@ -1,0 +1,208 @@
+//! Follows the replies to statements that concern the logical server. See [`crate::sql::server`].
+
+use crate::codec::gate_message::GATE_MESSAGE_TAG;
+use crate::codec::header::{HEADER_BYTES, peek};
+use crate::codec::reply::{ErrorReply, amended, command_complete, field, fields, ready_for_query};
+use crate::server_agent::ServerAnswer;
+use crate::sql::server::{BY_ITSELF, NOTICE_PREFIX, ServerRewrite};
+use std::collections::BTreeSet;
+
+/// Names that a session remembers until its transaction ends.
+const MAX_MENTIONED: usize = 4_096;
+
+/// What the session must do before a reply goes on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServerTask {
+    Order(String),
+    /// With the names that its statements have mentioned.
+    Spread(Vec<String>),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum ServerReply {
+    Same,
+    /// May be empty.
+    Other(Vec<u8>),
+    Wait(ServerTask),
+    /// The client would take a statement for skipped that has run.
+    Unsound,
+}
+
+#[derive(Debug, Default)]
+pub struct ServerReplies {
+    pub mark: u64,
+    /// The stream offset of the client's message that was last examined.
+    pub examined: Option<u64>,
+    /// The tag and the order of a block that has given its notice.
+    announced: Option<(String, Option<String>)>,
+    pub answer: Option<ServerAnswer>,
+    /// An order of the current batch has failed.
+    has_failed: bool,
+    /// Stays set, because a prepared block runs again without being examined.
+    has_blocks: bool,
+    /// Roles or extensions may have changed.
+    is_unspread: bool,
+    mentioned: BTreeSet<String>,
+}
+
+impl ServerReplies {
+    pub fn new(mark: u64) -> ServerReplies {
+        ServerReplies { mark, ..ServerReplies::default() }
+    }
+
+    pub fn on_rewrite(&mut self, found: &ServerRewrite) {
+        self.has_blocks |= found.has_block;
+        let room = MAX_MENTIONED.saturating_sub(self.mentioned.len());
+        self.mentioned.extend(found.mentioned.iter().take(room).cloned());
+    }
+
+    pub fn on_detach(&mut self) {
+        (self.announced, self.answer, self.has_failed) = (None, None, false);
+    }
+
+    /// `behind` is what has arrived after the message. After [`ServerReply::Wait`] the same message comes again.
+    pub fn on_server_message(&mut self, message: &[u8], behind: &[u8]) -> ServerReply {
+        let body = &message[HEADER_BYTES..];
+        match message[0] {
+            b'N' if field(body, b'M') == Some(format!("{NOTICE_PREFIX}{}", self.mark).as_bytes()) => {
+                let tag = String::from_utf8_lossy(field(body, b'D').unwrap_or_default()).into_owned();
+                self.announced = Some((tag, field(body, b'H').and_then(from_hex)));
+                ServerReply::Other(Vec::new())
+            }
+            b'E' => self.on_error(body),
+            b'C' if self.has_failed => ServerReply::Unsound,
+            b'C' => self.on_complete(message, after_reports(behind).starts_with(&ready_for_query(b'I'))),
+            b'Z' if body == b"I" && self.is_unspread => self.spread(),
+            b'Z' => {
+                (self.announced, self.has_failed) = (None, false);
+                match self.answer.take() {
+                    Some(answer) => ServerReply::Other([&as_notices(answer), message].concat()),
+                    None => ServerReply::Same,
+                }
+            }
+            _ => ServerReply::Same,
+        }
+    }
+
+    fn spread(&mut self) -> ServerReply {
+        self.is_unspread = false;
+        ServerReply::Wait(ServerTask::Spread(std::mem::take(&mut self.mentioned).into_iter().collect()))
+    }
+
+    /// `is_last`: its transaction has ended.
+    fn on_complete(&mut self, message: &[u8], is_last: bool) -> ServerReply {
+        let own = || String::from_utf8_lossy(&message[HEADER_BYTES..]).trim_end_matches('\0').to_owned();
+        let (tag, order) = self.announced.clone().unwrap_or_else(|| (own(), None));
+        if self.answer.is_none() {
+            if let Some(order) = order {
+                return ServerReply::Wait(ServerTask::Order(order));
+            }
+            self.is_unspread |= tag.ends_with(" ROLE")
+                || tag.ends_with(" EXTENSION")
+                || tag == "DO" && self.has_blocks
+                || tag == "COMMENT" && !self.mentioned.is_empty();
+            if self.is_unspread && is_last {
+                return self.spread();
+            }
+        }
+        let is_replaced = self.announced.take().is_some();
+        match self.answer.take() {
+            // Only a drop is taken back. An error for COMMIT would say that all was.
+            Some(ServerAnswer { notices, error: Some(error) }) if order.is_some() || tag == "DROP ROLE" => {
+                self.has_failed = true;
+                ServerReply::Other([notices, error].concat())
+            }
+            None if !is_replaced => ServerReply::Same,
+            answer => {
+                ServerReply::Other([as_notices(answer.unwrap_or_default()), command_complete(&tag)].concat())
+            }
+        }
+    }
+
+    fn on_error(&mut self, body: &[u8]) -> ServerReply {
+        if let Some((tag, Some(_))) = self.announced.take()
+            && field(body, b'C') == Some(b"2D000")
+        {
+            let error = ErrorReply::error("25001", format!("{tag} cannot run inside a transaction block"));
+            return ServerReply::Other(error.hint(BY_ITSELF).bytes());
+        }
+        // The client has sent none of the code that the context would show, with its password.
+        let context = field(body, b'W').unwrap_or_default();
+        let is_in_function = context.windows(b"schema.quorate_".len()).any(|part| part == b"schema.quorate_");
+        let is_in_block = field(body, b't') == Some(NOTICE_PREFIX.as_bytes());
+        if !is_in_function && !is_in_block {
+            return ServerReply::Same;
+        }
+        let kept = Vec::from_iter(fields(body).filter(|(of, _)| !b"WqpPt".contains(of)));
+        ServerReply::Other(amended(b"\0", &kept))
+    }
+}
+
+/// Another node's gate reports a statement's effects just before ReadyForQuery.
+fn after_reports(mut bytes: &[u8]) -> &[u8] {
+    while let Ok(Some(header)) = peek(bytes)
+        && header.tag == GATE_MESSAGE_TAG
+    {
+        bytes = bytes.get(header.total..).unwrap_or_default();
+    }
+    bytes
+}
+
+fn as_notices(ServerAnswer { notices, error }: ServerAnswer) -> Vec<u8> {
+    let warning = error.map(|error| {
+        let mut warning = amended(&error[HEADER_BYTES..], &[(b'S', b"WARNING"), (b'V', b"WARNING")]);
+        warning[0] = b'N';
+        warning
+    });
+    [notices, warning.unwrap_or_default()].concat()
+}
+
+fn from_hex(hex: &[u8]) -> Option<String> {
+    let byte = |two: &[u8]| u8::from_str_radix(str::from_utf8(two).ok()?, 16).ok();
+    String::from_utf8(hex.chunks(2).map(byte).collect::<Option<_>>()?).ok().filter(|text| !text.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn notice(mark: u64, hint: &str) -> Vec<u8> {
+        ErrorReply::error("00000", format!("{NOTICE_PREFIX}{mark}"))
+            .detail("DROP DATABASE")
+            .hint(hint)
+            .notice_bytes()
+    }
+
+    #[test]
+    fn only_the_sessions_own_block_gives_an_order_and_nothing_runs_unseen_behind_its_error() {
+        let (mut state, done) = (ServerReplies::new(7), command_complete("DO"));
+        assert_eq!(state.on_server_message(&notice(8, "78"), &[]), ServerReply::Same);
+        assert_eq!(state.on_server_message(&done, &[]), ServerReply::Same);
+        assert_eq!(state.on_server_message(&notice(7, "78"), &[]), ServerReply::Other(Vec::new()));
+        assert_eq!(state.on_server_message(&done, &[]), ServerReply::Wait(ServerTask::Order("x".into())));
+        let error = ErrorReply::error("3D000", "no").bytes();
+        state.answer = Some(ServerAnswer { notices: Vec::new(), error: Some(error.clone()) });
+        assert_eq!(state.on_server_message(&done, &[]), ServerReply::Other(error));
+        assert_eq!(state.on_server_message(&command_complete("INSERT 0 1"), &[]), ServerReply::Unsound);
+    }
+
+    #[test]
+    fn roles_spread_at_the_end_of_their_transaction_whose_commit_never_fails_for_it() {
+        let (mut state, commit) = (ServerReplies::new(7), command_complete("COMMIT"));
+        assert_eq!(
+            state.on_server_message(&command_complete("DROP ROLE"), &ready_for_query(b'T')),
+            ServerReply::Same
+        );
+        assert_eq!(state.on_server_message(&ready_for_query(b'T'), &[]), ServerReply::Same);
+        let idle = ready_for_query(b'I');
+        assert_eq!(
+            state.on_server_message(&commit, &idle),
+            ServerReply::Wait(ServerTask::Spread(Vec::new()))
+        );
+        let error = Some(ErrorReply::error("2BP01", "no").bytes());
+        state.answer = Some(ServerAnswer { notices: Vec::new(), error });
+        let ServerReply::Other(told) = state.on_server_message(&commit, &idle) else { panic!() };
+        assert!(told[0] == b'N' && told.ends_with(&commit));
+        assert_eq!(state.on_server_message(&idle, &[]), ServerReply::Same);
+    }
+}

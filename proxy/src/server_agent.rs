@@ -1,0 +1,24 @@
+//! The part of the node that acts for logical servers, as sessions see it.
+
+use crate::codec::reply::ErrorReply;
+use crate::route::Target;
+use quorate_model::ServerId;
+
+/// Messages for the client, as on the wire.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServerAnswer {
+    pub notices: Vec<u8>,
+    pub error: Option<Vec<u8>>,
+}
+
+/// What is begun goes on if its future is dropped.
+#[async_trait::async_trait]
+pub trait ServerAgent: Send + Sync + 'static {
+    /// Returns when the server's database `postgres` takes logins.
+    async fn make_server_database(&self, server: ServerId) -> Result<(), ErrorReply>;
+    /// `order` is the text of a [`DatabaseOrder`](crate::sql::server::DatabaseOrder).
+    async fn carry_out(&self, by: Target, order: String) -> ServerAnswer;
+    /// Takes the changes of roles and extensions that a session has committed to the map and to the other databases.
+    /// `mentioned`: the names in its statements about roles.
+    async fn spread(&self, by: Target, mentioned: Vec<String>) -> ServerAnswer;
+}

@@ -1,0 +1,245 @@
+//! The part of a login before the client has proved who it is. It takes nothing from the tenant's limits, so a stranger
+//! who knows a database's name cannot use them up.
+
+use super::context::ProxyContext;
+use super::primary_watcher::PrimaryWatcher;
+use super::tickets::{SUPERUSER, SuperuserTicket};
+use crate::certificate::needs_password;
+use crate::codec::reply::ErrorReply;
+use crate::codec::startup::Startup;
+use crate::config::{LOOKUPS_AT_ONCE, MAX_WAITING_LOGINS};
+use crate::door::{Claim, LoginFailure, Visitor};
+use crate::gate::queries::RoleRecord;
+use crate::protocol::guard::refusal;
+use crate::relay::Relay;
+use crate::route::{RouteError, Target, route, server_of_host};
+use crate::rpc::{ProxyRequest, ProxyResponse};
+use crate::scram::ScramVerifier;
+use quorate_model::roles::PASSWORD;
+use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
+use quorate_model::{DatabaseId, PartitionMap, Release, ServerId};
+use rustls::pki_types::UnixTime;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// How long logins wait for a new database to get its server's roles.
+const NEW_DATABASE_WAIT: Duration = Duration::from_secs(5);
+
+/// A client that may come in.
+pub struct Authenticated {
+    pub target: Target,
+    /// The settings of its role and database.
+    pub defaults: String,
+    /// Of a superuser session: who has ordered it.
+    pub operator: Option<String>,
+}
+
+pub async fn authenticate(
+    shared: &ProxyContext,
+    relay: &mut Relay,
+    visitor: &mut Visitor,
+    startup: &Startup,
+) -> Result<Authenticated, LoginFailure> {
+    let proved = Box::pin(make_server_database(shared, relay, visitor, startup)).await?;
+    let (target, ticket) = admissible(shared, visitor, startup)?;
+    let rule = shared.map.borrow().tls_rule(shared.door.rules.tls_rule, Some(target.server));
+    visitor.check_tls(rule)?;
+    let claim = |verifier: Option<ScramVerifier>| Claim {
+        server: Some(target.server),
+        role: &target.user,
+        verifier: verifier.unwrap_or_else(|| ScramVerifier::mock(&target.mock_secret, &target.user)),
+        rule,
+    };
+    if let Some(ticket) = ticket {
+        shared.door.check_password(&mut relay.client, visitor, claim(ticket.verifier.clone())).await?;
+        if !shared.tickets.use_up(target.database, &ticket) {
+            return Err(ErrorReply::fatal("28000", "this password has been used").into());
+        }
+        return Ok(Authenticated { target, defaults: String::new(), operator: Some(ticket.operator) });
+    }
+    let needs_password = check_server(shared, target.server, &target.user, visitor)?;
+    let asked = Instant::now();
+    let looking = async {
+        tokio::select! {
+            record = role(shared, &target) => Ok(record?),
+            () = relay.client_gone() => Err(LoginFailure(Vec::new())),
+        }
+    };
+    let record = visitor.while_placed(looking).await?;
+    // The wait for a primary is not the client's time.
+    visitor.deadline += asked.elapsed();
+    let is_proved = proved == Some(target.server) && record.as_ref().is_some_and(|record| !record.expired);
+    if needs_password && proved.is_some() && !is_proved {
+        return Err(ErrorReply::fatal(
+            "28P01",
+            format!("password authentication failed for user \"{}\"", target.user),
+        )
+        .into());
+    }
+    if needs_password && !is_proved {
+        let stored = |record: &RoleRecord| due_verifier(shared, &target).or_else(|| record.password.clone());
+        let usable = record.as_ref().filter(|r| !r.expired).and_then(|r| ScramVerifier::parse(&stored(r)?));
+        shared.door.check_password(&mut relay.client, visitor, claim(usable)).await?;
+    }
+    let missing = || ErrorReply::fatal("28000", format!("role \"{}\" does not exist", target.user));
+    let record = record.ok_or_else(missing)?;
+    check_role(&record, &target)?;
+    Ok(Authenticated { target, defaults: record.settings, operator: None })
+}
+
+/// Has a server's database `postgres` made for a client that proves the password in the map. Returns that server.
+async fn make_server_database(
+    shared: &ProxyContext,
+    relay: &mut Relay,
+    visitor: &mut Visitor,
+    startup: &Startup,
+) -> Result<Option<ServerId>, LoginFailure> {
+    let map = shared.map.borrow().clone();
+    let is_asked = startup.database.contains(SERVER_DATABASE) && !startup.replication;
+    let agent = shared.server_agent.get().filter(|_| is_asked && map.all_understand(Release::V0_7));
+    let Some(agent) = agent else { return Ok(None) };
+    let host = visitor.channel.host.as_deref().and_then(|host| server_of_host(&map, host));
+    let Err(RouteError::NotYetMade { server, user }) = route(&map, &startup.user, &startup.database, host)
+    else {
+        return Ok(None);
+    };
+    let Some(record) = map.servers.get(&server) else { return Ok(None) };
+    let rule = map.tls_rule(shared.door.rules.tls_rule, Some(server));
+    visitor.check_tls(rule)?;
+    if check_server(shared, server, &user, visitor)? {
+        let role = || Some(map.tenants.roles.get(&server)?.named(&user)?.1.get(PASSWORD));
+        let stored = if record.admin == user { Some(record.verifier.as_str()) } else { role() };
+        let mock = || ScramVerifier::mock(record.verifier.as_bytes(), &user);
+        let verifier = stored.and_then(ScramVerifier::parse).unwrap_or_else(mock);
+        let claim = Claim { server: Some(server), role: &user, verifier, rule };
+        shared.door.check_password(&mut relay.client, visitor, claim).await?;
+    }
+    let asked = Instant::now();
+    let making = async {
+        tokio::select! {
+            made = agent.make_server_database(server) => Ok(made?),
+            () = relay.client_gone() => Err(LoginFailure(Vec::new())),
+        }
+    };
+    visitor.while_placed(making).await?;
+    visitor.deadline += asked.elapsed();
+    Ok(Some(server))
+}
+
+/// A new password of the server's admin login counts before the database has it, which a lock there can delay.
+fn due_verifier(shared: &ProxyContext, target: &Target) -> Option<String> {
+    let map = shared.map.borrow();
+    let server = map.servers.get(&target.server).filter(|server| server.admin == target.user)?;
+    map.is_password_due(target.database).then(|| server.verifier.clone())
+}
+
+/// PostgreSQL's login errors for this role.
+fn check_role(record: &RoleRecord, target: &Target) -> Result<(), ErrorReply> {
+    if !record.may_log_in {
+        let message = format!("role \"{}\" is not permitted to log in", target.user);
+        return Err(ErrorReply::fatal("28000", message).hint("ALTER ROLE … LOGIN permits it."));
+    }
+    if !record.may_connect {
+        let message = format!("permission denied for database \"{}\"", target.name);
+        return Err(ErrorReply::fatal("42501", message)
+            .detail("User does not have CONNECT privilege.")
+            .hint("The admin login can give it with GRANT CONNECT ON DATABASE."));
+    }
+    Ok(())
+}
+
+/// Finds the database. A reserved role is refused, unless an operator has ordered a session for it.
+fn admissible(
+    shared: &ProxyContext,
+    visitor: &Visitor,
+    startup: &Startup,
+) -> Result<(Target, Option<SuperuserTicket>), ErrorReply> {
+    if startup.replication {
+        return Err(ErrorReply::fatal("0A000", "replication connections are not available to clients")
+            .detail("Copies of a database are made and fed by the cluster itself.")
+            .hint("Connect without the replication parameter."));
+    }
+    if startup.parameters.iter().any(|(n, v)| crate::sql::guard::refuses_parameter(n, v)) {
+        return Err(refusal("FATAL"));
+    }
+    let map = shared.map.borrow();
+    let server = visitor.channel.host.as_deref().and_then(|host| server_of_host(&map, host));
+    if startup.user == SUPERUSER
+        && let Ok(target) = route(&map, "", &startup.database, server)
+        && let Some(ticket) = shared.tickets.find(target.database)
+    {
+        return Ok((Target { user: SUPERUSER.to_owned(), ..target }, Some(ticket)));
+    }
+    let target = route(&map, &startup.user, &startup.database, server).map_err(|error| {
+        match startup.user == SUPERUSER {
+            true => error.reply().detail("A URL from GRANT SUPERUSER works once, within five minutes."),
+            false => error.reply(),
+        }
+    });
+    Ok((target?, None))
+}
+
+/// Applies the server's list of addresses and its certificates. Returns whether a password is needed too.
+fn check_server(
+    shared: &ProxyContext,
+    id: ServerId,
+    user: &str,
+    visitor: &Visitor,
+) -> Result<bool, ErrorReply> {
+    let map = shared.map.borrow();
+    let Some(server) = map.servers.get(&id) else { return Ok(true) };
+    if !server.allow.admits(visitor.ip()) {
+        let from =
+            visitor.ip().map_or_else(|| "an unknown address".to_owned(), |address| address.to_string());
+        return Err(ErrorReply::fatal("28000", format!("no access from {from}"))
+            .detail("The logical server admits clients from the addresses of its list only.")
+            .hint("Connect from another address, or change the list: ALTER SERVER s SET allow = '…' on the admin port."));
+    }
+    let (auth, ca, chain) = (server.client_auth, &server.client_ca, &visitor.channel.certificates);
+    needs_password(auth, ca, chain, user, UnixTime::now()).map_err(|bad| {
+        tracing::debug!(server = %id, %bad, "a login was refused");
+        bad.reply(user)
+    })
+}
+
+/// Fetches the role from the primary. Few of a database's logins do so at a time, so that thousands that wait for a hung
+/// one cost the nodes no more than a few.
+async fn role(shared: &ProxyContext, target: &Target) -> Result<Option<RoleRecord>, ErrorReply> {
+    let until = Instant::now() + shared.config.hold;
+    let mut follow = PrimaryWatcher::for_stranger(shared, target, until);
+    let turns = shared.lookups(target.database);
+    // Each holds a place at the door, and the clients of other databases may share its address.
+    if Arc::strong_count(&turns) > MAX_WAITING_LOGINS * shared.config.workers.max(1) {
+        let error = ErrorReply::fatal("53300", "too many logins are waiting for this database");
+        return Err(error.hint("Retry after 10 seconds."));
+    }
+    let _turn = timeout_at(until, turns.acquire()).await.map_err(|_| follow.too_late())?;
+    let is_new = |map: &PartitionMap| map.database_fact(target.database, IS_NEW).is_some();
+    if is_new(&shared.map.borrow()) {
+        follow.primary().await?;
+        let mut map = shared.map.clone();
+        // The admin login can come in without the others.
+        let _ = timeout(NEW_DATABASE_WAIT, map.wait_for(|map| !is_new(map))).await.is_ok();
+    }
+    let question = ProxyRequest::Role {
+        database: target.database,
+        role: target.user.clone(),
+        name: target.name.clone(),
+    };
+    let read = |reply| if let ProxyResponse::Role(record) = reply { Some(record) } else { None };
+    follow.ask(|_| question.clone(), read).await
+}
+
+impl ProxyContext {
+    fn lookups(&self, database: DatabaseId) -> Arc<Semaphore> {
+        let mut all = self.lookups.lock();
+        all.get(&database).and_then(Weak::upgrade).unwrap_or_else(|| {
+            all.retain(|_, turns| turns.strong_count() > 0);
+            let turns = Arc::new(Semaphore::new(LOOKUPS_AT_ONCE));
+            all.insert(database, Arc::downgrade(&turns));
+            turns
+        })
+    }
+}

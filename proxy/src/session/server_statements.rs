@@ -1,0 +1,50 @@
+//! What a session does for statements that concern its logical server.
+
+use super::{ClientSession, Flow};
+use crate::protocol::server_statements::ServerTask;
+use crate::server_agent::ServerAnswer;
+use crate::sql::server::{RewriteContext, ServerRewrite, rewrite};
+use quorate_model::Release;
+
+impl ClientSession {
+    pub(super) fn examine_statement(&mut self) -> Flow {
+        let (map, target) = (self.shared.map.borrow().clone(), &self.target);
+        let is_served = self.shared.server_agent.get().is_some() && map.all_understand(Release::V0_7);
+        let rewrites = is_served && !self.is_superuser();
+        let major = map.database_major(target.database);
+        let lends_roles =
+            map.databases.get(&target.database).is_some_and(|d| map.lends_roles(d, &target.user));
+        let node_without = |extension: &str| {
+            let database = map.databases.get(&target.database)?;
+            let major = major?;
+            let nodes = database.copies().filter_map(|copy| database.node_of(copy));
+            let (without, with): (Vec<_>, Vec<_>) =
+                nodes.partition(|node| map.lacks(*node, major, extension));
+            // If none has it, PostgreSQL says so.
+            with.first().and(without.first()).map(|node| map.name_of(*node))
+        };
+        self.relay.examine(|text, mark| {
+            let (database, user) = (target.name.as_str(), target.user.as_str());
+            let context = RewriteContext { database, user, lends_roles, mark, node_without: &node_without };
+            if rewrites { rewrite(text, &context) } else { ServerRewrite::default() }
+        });
+        Flow::Continue
+    }
+
+    pub(super) async fn run_server_task(&mut self, task: ServerTask) -> Flow {
+        let (agent, by) = (self.shared.server_agent.get(), self.target.clone());
+        let working = async {
+            match (agent, task) {
+                (Some(agent), ServerTask::Order(order)) => agent.carry_out(by, order).await,
+                (Some(agent), ServerTask::Spread(mentioned)) => agent.spread(by, mentioned).await,
+                (None, _) => ServerAnswer::default(),
+            }
+        };
+        if let Some(answer) = self.shared.stop.run_until_cancelled(working).await {
+            self.relay.go_on_with(answer);
+            return Flow::Continue;
+        }
+        self.fatal(super::stopping()).await;
+        Flow::End
+    }
+}

@@ -1,0 +1,79 @@
+//! What operators are told of sessions, and how they choose some.
+
+use quorate_model::{DatabaseId, NodeId, ServerId};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+
+/// As its entry node knows it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SessionFacts {
+    /// Random, so that it is never one of another node or of an earlier run.
+    pub id: u64,
+    pub server: ServerId,
+    pub database: DatabaseId,
+    pub role: Box<str>,
+    pub application: Box<str>,
+    pub client: Option<SocketAddr>,
+    pub is_encrypted: bool,
+    pub since_ms: u64,
+    /// The rest is filled in when it is asked for.
+    pub is_waiting: bool,
+    pub is_busy: bool,
+    pub backend: Option<(NodeId, i32)>,
+}
+
+/// The sessions of one database that have entered at one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionCounts {
+    /// With a request at their server.
+    pub active: u64,
+    pub idle: u64,
+    /// For a server, or for their turn.
+    pub waiting: u64,
+    /// Of all these. A superuser, whom no pause concerns, is not counted here.
+    pub with_server: u64,
+    pub longest_wait_ms: u64,
+}
+
+impl SessionCounts {
+    pub fn all(&self) -> u64 {
+        self.active + self.idle + self.waiting
+    }
+
+    pub fn add(&mut self, other: &SessionCounts) {
+        self.active += other.active;
+        self.idle += other.idle;
+        self.waiting += other.waiting;
+        self.with_server += other.with_server;
+        self.longest_wait_ms = self.longest_wait_ms.max(other.longest_wait_ms);
+    }
+}
+
+/// From `pg_stat_activity`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BackendFacts {
+    pub pid: i32,
+    pub state: Option<String>,
+    pub state_ms: Option<i64>,
+    pub wait_event: Option<String>,
+    /// Its beginning.
+    pub statement: String,
+}
+
+/// A session matches if it has all that is given.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SessionFilter {
+    pub id: Option<u64>,
+    pub server: Option<ServerId>,
+    pub database: Option<DatabaseId>,
+    pub role: Option<String>,
+}
+
+impl SessionFilter {
+    pub fn matches(&self, session: &SessionFacts) -> bool {
+        self.id.is_none_or(|id| id == session.id)
+            && self.server.is_none_or(|server| server == session.server)
+            && self.database.is_none_or(|database| database == session.database)
+            && self.role.as_deref().is_none_or(|role| role == &*session.role)
+    }
+}

@@ -1,0 +1,17 @@
+//! Statements whose effect reaches beyond one instance: those about databases, roles and extensions.
+//!
+//! Such a statement is replaced by a `DO` block, so that PostgreSQL still decides when it runs: after `Bind`, in its
+//! turn, and not in a failed transaction. The block ends with a notice by which the relay learns that it has run.
+
+mod order;
+mod pieces;
+mod rewrite;
+
+pub use order::{DatabaseOrder, OrderSyntaxError};
+pub use rewrite::{
+    BY_ITSELF, EXTENSION_FUNCTION, NOTICE_PREFIX, OFFERED_EXTENSIONS, ROLE_FUNCTION, RewriteContext,
+    ServerRewrite, may_concern_server, rewrite,
+};
+
+#[cfg(test)]
+mod tests;

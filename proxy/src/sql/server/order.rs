@@ -1,0 +1,118 @@
+//! Reads the statements about databases.
+
+use super::pieces::{Piece, PieceCursor, pieces, span};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DatabaseOrder {
+    /// Options that say `DEFAULT` are left out. `CONNECTION LIMIT` is `connection_limit`.
+    Create {
+        name: String,
+        options: BTreeMap<String, String>,
+    },
+    Drop {
+        name: String,
+        if_exists: bool,
+        force: bool,
+    },
+    Rename {
+        name: String,
+        to: String,
+    },
+    /// `None` is the session's user.
+    Owner {
+        name: String,
+        to: Option<String>,
+    },
+    /// For each database, a statement that only its own instance can run.
+    Within(Vec<(String, String)>),
+}
+
+/// A syntax error, with the token that it is at.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OrderSyntaxError(pub Option<String>);
+
+impl DatabaseOrder {
+    /// Of one statement.
+    pub fn parse(text: &str) -> Result<DatabaseOrder, OrderSyntaxError> {
+        let all = Vec::from_iter(pieces(text.as_bytes()));
+        let mut cursor = PieceCursor(&all);
+        let order = read(text.as_bytes(), &mut cursor).filter(|_| cursor.is_at_end());
+        order.ok_or_else(|| {
+            OrderSyntaxError(cursor.take().map(|piece| String::from_utf8_lossy(piece.raw).into_owned()))
+        })
+    }
+}
+
+/// The command tag of a statement about databases.
+pub fn tag_of(statement: &[Piece<'_>]) -> Option<&'static str> {
+    let begins = |words| PieceCursor(statement).accept(words);
+    let names_databases = || statement.windows(2).any(|two| PieceCursor(two).accept("on database"));
+    // A table may be called `database`.
+    let is_table = || statement.windows(3).any(|three| PieceCursor(three).accept("on database to|from|,|."));
+    let is_in_database = || statement.get(3..).is_some_and(|rest| PieceCursor(rest).accept("in database"));
+    match () {
+        () if begins("create database") => Some("CREATE DATABASE"),
+        () if begins("drop database") => Some("DROP DATABASE"),
+        () if begins("alter database") => Some("ALTER DATABASE"),
+        () if begins("comment on database") => Some("COMMENT"),
+        () if begins("alter role|user") && is_in_database() => Some("ALTER ROLE"),
+        () if begins("grant") && names_databases() && !is_table() => Some("GRANT"),
+        () if begins("revoke") && names_databases() && !is_table() => Some("REVOKE"),
+        () => None,
+    }
+}
+
+pub fn read(text: &[u8], cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseOrder> {
+    let whole = *cursor;
+    if cursor.accept("create database") {
+        return read_create(cursor);
+    }
+    if cursor.accept("drop database") {
+        let (if_exists, name) = (cursor.accept("if exists"), cursor.name()?);
+        let force = cursor.accept("with ( force )") || cursor.accept("( force )");
+        return Some(DatabaseOrder::Drop { name, if_exists, force });
+    }
+    if cursor.accept("alter database") {
+        let name = cursor.name()?;
+        if cursor.accept("rename to") {
+            return Some(DatabaseOrder::Rename { name, to: cursor.name()? });
+        }
+        if cursor.accept("owner to") {
+            let is_me = cursor.accept("current_user|current_role|session_user");
+            return Some(DatabaseOrder::Owner { name, to: if is_me { None } else { Some(cursor.name()?) } });
+        }
+        *cursor = whole;
+    }
+    while !cursor.accept("alter|on|in database") {
+        cursor.take()?;
+    }
+    let before = span(&whole.0[..whole.0.len() - cursor.0.len()]);
+    let mut names = vec![cursor.name()?];
+    while cursor.accept(",") {
+        names.push(cursor.name()?);
+    }
+    let [before, after] =
+        [before, span(std::mem::take(&mut cursor.0))].map(|at| String::from_utf8_lossy(&text[at]));
+    let statement = |name: String| {
+        let quoted = name.replace('"', "\"\"");
+        (name, format!("{before} \"{quoted}\" {after}"))
+    };
+    Some(DatabaseOrder::Within(names.into_iter().map(statement).collect()))
+}
+
+fn read_create(cursor: &mut PieceCursor<'_, '_>) -> Option<DatabaseOrder> {
+    let (name, mut options) = (cursor.name()?, BTreeMap::new());
+    cursor.accept("with");
+    while !cursor.is_at_end() {
+        let at_option = *cursor;
+        let option =
+            if cursor.accept("connection limit") { "connection_limit".to_owned() } else { cursor.name()? };
+        cursor.accept("=");
+        if !cursor.accept("default") && options.insert(option, cursor.value()?).is_some() {
+            *cursor = at_option;
+            return None;
+        }
+    }
+    Some(DatabaseOrder::Create { name, options })
+}

@@ -1,0 +1,326 @@
+//! Finds the statements that concern the logical server in a text, and replaces those that PostgreSQL cannot carry out.
+
+use super::order::{self, DatabaseOrder};
+use super::pieces::{Piece, PieceCursor, pieces, span};
+use crate::sql::guard::GuardToken;
+
+/// Runs a statement about roles for the admin login, on PostgreSQL 15. Dumps and most tools pass its schema over.
+pub const ROLE_FUNCTION: &str = "information_schema.quorate_roles";
+/// Creates or updates one of [`OFFERED_EXTENSIONS`].
+pub const EXTENSION_FUNCTION: &str = "information_schema.quorate_extension";
+/// What tenants may create although PostgreSQL wants a superuser. None reads files or opens connections.
+pub const OFFERED_EXTENSIONS: [&str; 11] = [
+    "autoinc",
+    "bloom",
+    "dict_xsyn",
+    "earthdistance",
+    "insert_username",
+    "intagg",
+    "moddatetime",
+    "pg_stat_statements",
+    "pgrowlocks",
+    "postgis",
+    "vector",
+];
+/// With the session's mark behind it, the message of a block's notice. Its detail is the command tag, and its hint an
+/// order's text in hexadecimal. A block's own errors name it as their table.
+pub const NOTICE_PREFIX: &str = "quorate ";
+pub const BY_ITSELF: &str = "Send a statement about another database by itself, outside a transaction.";
+/// Longer statements stay as they are.
+const MAX_STATEMENT_BYTES: usize = 64 * 1024;
+
+pub struct RewriteContext<'a> {
+    pub database: &'a str,
+    pub user: &'a str,
+    /// See [`quorate_model::PartitionMap::lends_roles`].
+    pub lends_roles: bool,
+    /// Random, so that no function of another role can pass for an order.
+    pub mark: u64,
+    /// A node with a copy that lacks this extension.
+    pub node_without: &'a dyn Fn(&str) -> Option<String>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ServerRewrite {
+    /// `None` if it stays as it is.
+    pub text: Option<Vec<u8>>,
+    /// The names in statements about roles.
+    pub mentioned: Vec<String>,
+    /// A `DO` block may change roles, extensions or databases.
+    pub has_block: bool,
+}
+
+/// A quick test for every statement of a client. `is_single`: the protocol allows only one.
+#[inline]
+pub fn may_concern_server(text: &[u8], is_single: bool) -> bool {
+    // SELECT, INSERT, UPDATE, WITH and BEGIN.
+    let is_usual = text.first().is_some_and(|first| b"siuwb".contains(&(first | 0x20)));
+    let has_several = || text.split_last().is_some_and(|(_, rest)| rest.contains(&b';'));
+    match is_single || !has_several() {
+        true => !is_usual && begins_statement(pieces(text)),
+        false => has_such_statement(text),
+    }
+}
+
+fn begins_statement<'a>(mut pieces: impl Iterator<Item = Piece<'a>>) -> bool {
+    pieces.next().is_some_and(|first| {
+        let of = "database|role|user|group|extension";
+        first.is("grant|revoke|comment|do")
+            || first.is("create|alter|drop") && pieces.next().is_some_and(|second| second.is(of))
+    })
+}
+
+#[cold]
+fn has_such_statement(text: &[u8]) -> bool {
+    let mut starts =
+        pieces(text).filter(|piece| piece.token == GuardToken::Semicolon).map(|piece| piece.at + 1);
+    begins_statement(pieces(text)) || starts.any(|start| begins_statement(pieces(&text[start..])))
+}
+
+pub fn rewrite(text: &[u8], context: &RewriteContext<'_>) -> ServerRewrite {
+    let is_free = |tag: &String| !text.windows(tag.len()).any(|window| window == tag.as_bytes());
+    let tag = (0..64).map(|number| format!("$q{number}")).find(is_free);
+    let mut rewriter =
+        Rewriter { context, tag: tag.clone().unwrap_or_default(), found: ServerRewrite::default() };
+    let text = rewriter.statements(text, false).filter(|_| tag.is_some());
+    ServerRewrite { text, ..rewriter.found }
+}
+
+struct Rewriter<'a> {
+    context: &'a RewriteContext<'a>,
+    /// Begins dollar quotes that the text does not hold.
+    tag: String,
+    found: ServerRewrite,
+}
+
+/// Whether the tokens depend on a setting or on the client's encoding. What looks like a statement might then be data.
+fn is_ambiguous(text: &[u8], all: &[Piece<'_>]) -> bool {
+    let has_escape =
+        |piece: &Piece<'_>| piece.raw.starts_with(b"'") && piece.raw.windows(2).any(|two| two == br"\'");
+    all.iter().any(has_escape) || text.windows(2).any(|two| two[0] >= 0x80 && two[1] == b'\\')
+}
+
+/// By the words of a block's body, also those in its literals.
+fn may_change_server(body: &[u8]) -> bool {
+    let words = body.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_' && byte.is_ascii());
+    let is = |word: &[u8], all: &str| all.split('|').any(|one| word.eq_ignore_ascii_case(one.as_bytes()));
+    let (mut previous, mut computes) = (&b""[..], false);
+    words.filter(|word| !word.is_empty()).any(|word| {
+        let has_verb = is(std::mem::replace(&mut previous, word), "create|alter|drop|on");
+        computes |= is(word, "execute");
+        is(word, "grant|revoke") || (has_verb || computes) && is(word, "role|user|group|extension|database")
+    })
+}
+
+fn role_tag(statement: &[Piece<'_>]) -> Option<&'static str> {
+    let begins = |words| PieceCursor(statement).accept(words);
+    let is_of_roles = !statement.iter().any(|piece| piece.is("on"));
+    match () {
+        () if begins("create|alter|drop user mapping for|if") => None,
+        () if begins("create role|user|group") => Some("CREATE ROLE"),
+        () if begins("alter role|user|group") => Some("ALTER ROLE"),
+        () if begins("drop role|user|group") => Some("DROP ROLE"),
+        () if begins("comment on role") => Some("COMMENT"),
+        () if begins("grant") && is_of_roles => Some("GRANT ROLE"),
+        () if begins("revoke") && is_of_roles => Some("REVOKE ROLE"),
+        () => None,
+    }
+}
+
+impl Rewriter<'_> {
+    /// `is_code`: the text is the body of a `DO` block.
+    fn statements(&mut self, text: &[u8], is_code: bool) -> Option<Vec<u8>> {
+        let all = Vec::from_iter(pieces(text));
+        // In code a statement also begins behind these words, unless they are a CASE's within it.
+        let (mut is_first, mut is_sql) = (true, false);
+        let ends = |piece: &Piece<'_>| {
+            is_sql =
+                if is_first { piece.is("execute|create|alter|drop|grant|revoke|comment") } else { is_sql };
+            is_first = piece.is(";") || is_code && !is_sql && piece.is("begin|then|else|loop");
+            is_first
+        };
+        let (mut out, mut copied) = (Vec::new(), 0);
+        for statement in all.split(ends).filter(|statement| span(statement).len() <= MAX_STATEMENT_BYTES) {
+            let other = match is_code {
+                true => self.step(text, statement).map(|(code, _)| code),
+                false => self.statement(text, statement),
+            };
+            if let Some(other) = other {
+                out.extend([&text[copied..span(statement).start], &other].concat());
+                copied = span(statement).end;
+            }
+        }
+        (copied > 0 && !is_ambiguous(text, &all)).then(|| [&out, &text[copied..]].concat())
+    }
+
+    fn statement(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<Vec<u8>> {
+        if statement.first()?.is("do") {
+            return self.block(text, statement);
+        }
+        if let Some(tag) = order::tag_of(statement).filter(|_| !self.stays_here(text, statement)) {
+            let order = self.quoted(&text[span(statement)], 'a');
+            let checks = format!(
+                "IF current_user <> session_user THEN RAISE insufficient_privilege USING \
+                     TABLE = '{NOTICE_PREFIX}', MESSAGE = 'permission denied for {tag} after SET ROLE', HINT = 'Run SET ROLE NONE first.'; \
+                 ELSIF pg_catalog.current_setting('transaction_read_only')::bool THEN \
+                     RAISE read_only_sql_transaction USING TABLE = '{NOTICE_PREFIX}', \
+                         MESSAGE = 'cannot execute {tag} in a read-only transaction'; \
+                 ELSIF pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL THEN \
+                     RAISE active_sql_transaction USING TABLE = '{NOTICE_PREFIX}', \
+                         MESSAGE = '{tag} cannot run inside a transaction block', HINT = '{BY_ITSELF}'; \
+                 END IF"
+            );
+            let hint =
+                [b"pg_catalog.encode(pg_catalog.convert_to(", &order[..], b", 'UTF8'), 'hex')"].concat();
+            // PostgreSQL refuses the COMMIT within a transaction block, as it would the statement. In a batch it would
+            // commit what came before, hence the last check.
+            return Some(self.announcing(checks.as_bytes(), tag, &hint, "COMMIT;"));
+        }
+        let (code, tag) = self.step(text, statement)?;
+        Some(self.announcing(&code, tag, b"''", ""))
+    }
+
+    fn announcing(&self, code: &[u8], tag: &str, hint: &[u8], last: &str) -> Vec<u8> {
+        let mark = self.context.mark;
+        let raise =
+            format!("; RAISE INFO USING MESSAGE = '{NOTICE_PREFIX}{mark}', DETAIL = '{tag}', HINT = ");
+        let body = [b"BEGIN ", code, raise.as_bytes(), hint, b"; ", last.as_bytes(), b" END"].concat();
+        [b"DO ", &self.quoted(&body, 'b')[..]].concat()
+    }
+
+    fn quoted(&self, text: &[u8], level: char) -> Vec<u8> {
+        let tag = format!("{}{level}$", self.tag);
+        [tag.as_bytes(), text, b" ", tag.as_bytes()].concat()
+    }
+
+    /// Whether the session's own instance can run a statement about databases.
+    fn stays_here(&self, text: &[u8], statement: &[Piece<'_>]) -> bool {
+        let RewriteContext { database, user, .. } = *self.context;
+        match order::read(text, &mut PieceCursor(statement)) {
+            Some(DatabaseOrder::Within(all)) => all.iter().all(|(name, _)| name == database),
+            // A restore says this, also within a transaction, of the database that it has created.
+            Some(DatabaseOrder::Owner { name, to }) => name == database && to.is_some_and(|to| to == user),
+            _ => false,
+        }
+    }
+
+    fn block(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<Vec<u8>> {
+        let piece = statement
+            .iter()
+            .find(|piece| matches!(piece.token, GuardToken::Literal(_)) && !piece.is("'plpgsql'"))?;
+        let GuardToken::Literal(body) = piece.token else { return None };
+        self.found.has_block |= may_change_server(body);
+        // Only a dollar-quoted body is its own text.
+        let quote = piece.raw.starts_with(b"$").then(|| (piece.raw.len() - body.len()) / 2)?;
+        let (whole, start) = (span(statement), piece.at + quote);
+        let code = self.statements(body, true)?;
+        Some([&text[whole.start..start], &code, text.get(start + body.len()..whole.end)?].concat())
+    }
+
+    /// The PL/pgSQL that stands for a statement about roles or extensions, and its command tag.
+    fn step(&mut self, text: &[u8], statement: &[Piece<'_>]) -> Option<(Vec<u8>, &'static str)> {
+        let mut cursor = PieceCursor(statement);
+        if cursor.accept("create|alter extension") {
+            return self.extension(cursor, statement[0].is("create"));
+        }
+        let mut is_grant = false;
+        let is_computed = cursor.accept("execute") && {
+            cursor.accept("format (");
+            let GuardToken::Literal(begin) = cursor.take()?.token else { return None };
+            let begin = Vec::from_iter(pieces(begin));
+            is_grant = begin.first()?.is("grant|revoke");
+            role_tag(&begin).is_some() && !statement.iter().any(|piece| piece.is("using|into"))
+        };
+        // What EXECUTE takes may have a FROM, or literals that only a line end joins.
+        let expression = || [b"(SELECT ", &text[span(&statement[1..])], b")"].concat();
+        if is_grant && is_computed {
+            // Only its whole text tells whether it is about a role or about a table.
+            let choice = format!(
+                "EXECUTE (SELECT CASE WHEN \"quorate text\" ~* '[[:space:]]on[[:space:]]' THEN \"quorate text\" \
+                 ELSE pg_catalog.format('SELECT {ROLE_FUNCTION}(%L, current_user)', \"quorate text\") END \
+                 FROM pg_catalog.concat("
+            );
+            let code = [choice.as_bytes(), &expression(), b") \"quorate text\")"].concat();
+            return self.context.lends_roles.then_some((code, "DO"));
+        }
+        let (tag, argument) = if is_computed {
+            ("DO", expression())
+        } else {
+            let tag = role_tag(statement)?;
+            self.found.mentioned.extend(statement.iter().filter_map(Piece::name));
+            (tag, self.quoted(&plain_text(statement), 'a'))
+        };
+        let call = [b"PERFORM ", ROLE_FUNCTION.as_bytes(), b"(", &argument, b", current_user)"].concat();
+        (self.context.lends_roles && !self.needs_no_right(statement)).then_some((call, tag))
+    }
+
+    /// What every role may change of itself.
+    fn needs_no_right(&self, statement: &[Piece<'_>]) -> bool {
+        let mut cursor = PieceCursor(statement);
+        cursor.accept("alter role|user")
+            && (cursor.accept("all|current_user|current_role|session_user")
+                || cursor.name().is_some_and(|name| name == self.context.user))
+            && cursor.accept("set|reset|in|password")
+    }
+
+    fn extension(&self, mut cursor: PieceCursor<'_, '_>, creates: bool) -> Option<(Vec<u8>, &'static str)> {
+        let may_exist = cursor.accept("if not exists");
+        let name = cursor.name()?;
+        let literal = |text: &str| {
+            format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''").replace('$', r"\x24"))
+        };
+        let (mut schema, mut version, mut cascades) =
+            ("pg_catalog.current_schema()".to_owned(), "NULL".to_owned(), false);
+        if !creates && !cursor.accept("update") {
+            return None;
+        }
+        cursor.accept("with");
+        while !cursor.is_at_end() {
+            match () {
+                () if cursor.accept("schema") => schema = literal(&cursor.name()?),
+                () if cursor.accept("version|to") => version = literal(&cursor.value()?),
+                () => cascades = cursor.accept("cascade").then_some(true)?,
+            }
+        }
+        let mut code = match (self.context.node_without)(&name) {
+            Some(node) => format!(
+                "RAISE feature_not_supported USING TABLE = '{NOTICE_PREFIX}', MESSAGE = {}, \
+                     DETAIL = 'Every node with a copy of this database needs it.', \
+                     HINT = 'Ask the operator to install its package on all nodes.'",
+                literal(&format!("extension \"{name}\" is not available on node {node}"))
+            ),
+            None if OFFERED_EXTENSIONS.contains(&name.as_str()) => {
+                format!(
+                    "PERFORM {EXTENSION_FUNCTION}({creates}, '{name}', {schema}, {version}, {cascades}, current_user)"
+                )
+            }
+            None => return None,
+        };
+        if may_exist {
+            code = format!(
+                "IF EXISTS (SELECT FROM pg_catalog.pg_extension WHERE extname = {}) THEN \
+                     RAISE NOTICE USING ERRCODE = 'duplicate_object', MESSAGE = {}; ELSE {code}; END IF",
+                literal(&name),
+                literal(&format!("extension \"{name}\" already exists, skipping"))
+            );
+        }
+        Some((code.into_bytes(), if creates { "CREATE EXTENSION" } else { "ALTER EXTENSION" }))
+    }
+}
+
+/// Without comments and dollar quotes, which [`ROLE_FUNCTION`] does not read.
+fn plain_text(statement: &[Piece<'_>]) -> Vec<u8> {
+    let (mut out, mut end) = (Vec::new(), span(statement).start);
+    for piece in statement {
+        out.extend((piece.at > end).then_some(b' '));
+        match piece.token {
+            GuardToken::Literal(body) if piece.raw.starts_with(b"$") => {
+                let parts = Vec::from_iter(body.split(|byte| *byte == b'\''));
+                out.extend([b"'", &parts.join(&b"''"[..])[..], b"'"].concat());
+            }
+            _ => out.extend(piece.raw),
+        }
+        end = piece.at + piece.raw.len();
+    }
+    out
+}

@@ -1,0 +1,192 @@
+//! Gives a replica its data and starts it, for as long as the map wants it.
+
+use super::Agent;
+use super::fencing::route;
+use super::host::HostError;
+use super::reconciler::ReconcileResult;
+use super::replica::LocalReplica;
+use crate::decide::OrderError;
+use crate::instance::{Bootstrap, InstanceError, PostmasterState};
+use crate::tunnel::Route;
+use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
+use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// A learner is rebuilt after this many consecutive failed base backups or starts.
+const MAX_FAILED_STARTS: u32 = 5;
+
+impl Agent {
+    /// Starts the instance. Recovery can take hours, so this gives way (`None`) when the daemon stops or the map gives the
+    /// replica up; the caller's next step then stops the instance.
+    pub(super) async fn start_while_wanted(
+        &self,
+        replica: &LocalReplica,
+    ) -> Option<Result<(), InstanceError>> {
+        let (mut map, mut process) = (self.0.watch.clone(), replica.instance.process());
+        let is_wanted = |d: &Database| d.phase != Phase::Dropping && d.copies().any(|id| id == replica.id);
+        let unwanted = async {
+            // Not before the launch, so that the stop finds the postmaster.
+            let _ = process.wait_for(PostmasterState::is_live).await;
+            tokio::select! {
+                biased;
+                () = self.0.stop.cancelled() => {}
+                Ok(_) = map.wait_for(|map| !map.databases.get(&replica.database).is_some_and(is_wanted)) => {}
+            }
+        };
+        tokio::select! {
+            biased;
+            started = replica.instance.start() => Some(started),
+            () = unwanted => None,
+        }
+    }
+
+    /// Decides whether to retry. A standby killed during a timeline switch may reject its own WAL for good
+    /// ("previous recovered WAL file came from timeline …"), and a base backup may never fit on this disk.
+    /// Such a learner is replaced. A member is always retried because its WAL may be needed, and so is a
+    /// complete replica that only waits for disk space.
+    pub(super) fn handle_failed_start(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+        error: InstanceError,
+    ) -> Result<ReconcileResult, HostError> {
+        let ended = matches!(
+            error,
+            InstanceError::Exited(_) | InstanceError::Tool { .. } | InstanceError::Inconsistent
+        );
+        let failed = replica.failed_starts.fetch_add(u32::from(ended), Ordering::Relaxed) + u32::from(ended);
+        let waits_for_room = replica.instance.is_complete() && self.impairment(replica).is_some();
+        if failed < MAX_FAILED_STARTS || database.members().contains(&replica.id) || waits_for_room {
+            return Err(error.into());
+        }
+        tracing::error!(database = %replica.database, replica = %replica.id, failed, %error, "given up");
+        replica.set_run(RunState::Failed(error.to_string()));
+        self.0.changed.notify_one();
+        Ok(ReconcileResult::Continue)
+    }
+
+    pub(super) async fn build(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
+        let creating = database.phase == Phase::Creating;
+        if !creating && database.members().contains(&replica.id) {
+            // A member that lost its data must not count for the WAL it once held (safety:rewound-past-floor).
+            replica.set_run(RunState::Failed("its data directory is gone".to_owned()));
+            return Ok(ReconcileResult::Continue);
+        }
+        let _changing = replica.changing.lock().await;
+        replica.set_run(RunState::Building);
+        self.0.changed.notify_one();
+        if creating && database.current.primary == replica.id {
+            return self.bootstrap(replica, database).await;
+        }
+        let Some(route) = route(database) else { return Ok(ReconcileResult::Continue) };
+        match replica.attach(route.clone()).await {
+            Ok(()) => {}
+            Err(OrderError::Promised { .. }) => return Ok(ReconcileResult::Continue),
+            Err(error) => return Err(error.into()),
+        }
+        let seeded = tokio::select! {
+            seeded = replica.instance.seed() => seeded,
+            () = self.superseded(replica.id, &route) => {
+                replica.downstream.cut().await;
+                return Ok(ReconcileResult::Continue);
+            }
+        };
+        if let Err(error) = seeded {
+            return self.handle_failed_start(replica, database, error);
+        }
+        replica.downstream.cut().await;
+        let Some(started) = self.start_while_wanted(replica).await else {
+            return Ok(ReconcileResult::Continue);
+        };
+        if let Err(error) = started {
+            return self.handle_failed_start(replica, database, error);
+        }
+        replica.failed_starts.store(0, Ordering::Relaxed);
+        let mut state = replica.state();
+        state.started();
+        if state.promise() <= route.epoch {
+            state.validated = Some(route.epoch);
+        }
+        drop(state);
+        replica.wake.notify_one();
+        Ok(ReconcileResult::Continue)
+    }
+
+    /// Returns when the map drops the replica or has another primary or term than `from`.
+    pub(super) async fn superseded(&self, id: ReplicaId, from: &Route) {
+        let mut watch = self.0.watch.clone();
+        loop {
+            {
+                let map = watch.borrow_and_update();
+                let database = map.databases.on_node(self.0.node).find(|d| d.replicas.contains_key(&id));
+                let wanted = database.is_some_and(|d| {
+                    d.phase != Phase::Dropping
+                        && d.current.primary == from.primary
+                        && d.epoch.term() == from.epoch
+                });
+                if !wanted {
+                    return;
+                }
+            }
+            if watch.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn bootstrap(
+        &self,
+        replica: &Arc<LocalReplica>,
+        database: &Database,
+    ) -> Result<ReconcileResult, HostError> {
+        let map = self.map();
+        let server = map.servers.get(&database.server).ok_or("the server of this database is gone")?;
+        let term = database.epoch.term();
+        replica.make_promise(term).await?;
+        self.request_cluster_capacity(replica);
+        let template = map.database_fact(database.id, TEMPLATE).map(|number| {
+            let source = number.parse().ok().and_then(|number| self.replica_of(DatabaseId(number)));
+            let source = source.filter(|source| source.state().leading.is_some());
+            source.map(|source| source.instance.sockets().to_owned())
+        });
+        if template == Some(None) {
+            replica.set_run(RunState::Failed("the template's primary has moved".to_owned()));
+            return Ok(ReconcileResult::Continue);
+        }
+        let wanted = Bootstrap {
+            database_name: database.name.clone(),
+            login: server.admin.clone(),
+            verifier: server.verifier.clone(),
+            epoch: database.epoch,
+            uuid: uuid::Uuid::from_u128(database.id.0.into()),
+            sync_names: database.current.sync_names(),
+            options: map.creation_options(database.id),
+            is_public: map.database_fact(database.id, BY_TENANT).is_some(),
+            template: template.flatten(),
+        };
+        let mut watch = self.0.watch.clone();
+        let is_wanted =
+            |map: &PartitionMap| map.databases.get(&database.id).is_some_and(|d| d.phase != Phase::Dropping);
+        // A template takes as long as it is large. The next step stops what has been started.
+        let made = tokio::select! {
+            biased;
+            made = replica.instance.bootstrap(&wanted) => made,
+            _ = self.0.stop.run_until_cancelled(async { watch.wait_for(|map| !is_wanted(map)).await.is_ok() }),
+                if wanted.template.is_some() => return Ok(ReconcileResult::Continue),
+        };
+        match made {
+            Err(InstanceError::NotCreated(why)) => {
+                replica.set_run(RunState::Failed(format!("{REFUSED_BY_POSTGRES}{why}")));
+                return Ok(ReconcileResult::Continue);
+            }
+            made => made?,
+        }
+        replica.state().bootstrapped(term);
+        self.reconcile_running(replica, database).await
+    }
+}

@@ -1,0 +1,100 @@
+//! What the parts of this crate share.
+
+use crate::told::Told;
+use parking_lot::Mutex;
+use quorate_model::{
+    Command, CommandResult, Database, DatabaseId, Epoch, Facts, NodeId, PartitionMap, tenants,
+};
+use quorate_partition_map::MapHandle;
+use quorate_proxy::{Gates, SessionControl};
+use quorate_transport::Peers;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+#[async_trait::async_trait]
+pub trait Placer: Send + Sync + 'static {
+    /// The nodes of a new database, the primary's first, and its first facts. For `needs` see
+    /// [`quorate_model::needs`].
+    async fn place(
+        &self,
+        server: &str,
+        name: &str,
+        needs: Vec<String>,
+        template: Option<DatabaseId>,
+    ) -> Result<(Vec<NodeId>, Facts), Told>;
+}
+
+pub struct TenancyParts {
+    pub map: MapHandle,
+    pub peers: Arc<Peers>,
+    pub gates: Arc<Gates>,
+    pub sessions: SessionControl,
+    pub placer: Arc<dyn Placer>,
+}
+
+pub struct Tenancy {
+    pub parts: TenancyParts,
+    /// Of the primaries here. Whoever changes a database holds its lock.
+    pub looks: Mutex<BTreeMap<DatabaseId, Arc<tokio::sync::Mutex<LookState>>>>,
+}
+
+#[derive(Default)]
+pub struct LookState {
+    /// Of the last look that succeeded.
+    pub seen: Option<(Signature, Instant)>,
+    pub inside_at: Option<Instant>,
+    /// A drop that a look took back before its session asked.
+    pub refusal: Option<(Told, Instant)>,
+}
+
+/// What the map says of a database. A change calls for a look.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Signature {
+    pub term: Epoch,
+    roles: u64,
+    name: String,
+    is_listed: bool,
+}
+
+impl Signature {
+    pub fn of(map: &PartitionMap, database: &Database) -> Signature {
+        Signature {
+            term: database.epoch.term(),
+            roles: map.tenants.roles.get(&database.server).map_or(0, |roles| roles.version),
+            name: database.name.clone(),
+            is_listed: server_database(map, database).is_some(),
+        }
+    }
+}
+
+/// The database `postgres` of this one's server.
+pub fn server_database<'m>(map: &'m PartitionMap, beside: &Database) -> Option<&'m Database> {
+    map.databases.called(tenants::SERVER_DATABASE, Some(beside.server)).into_iter().next()
+}
+
+impl Tenancy {
+    pub fn new(parts: TenancyParts) -> Tenancy {
+        Tenancy { parts, looks: Mutex::default() }
+    }
+
+    pub fn map(&self) -> Arc<PartitionMap> {
+        self.parts.map.last_known()
+    }
+
+    pub async fn current_map(&self) -> Result<Arc<PartitionMap>, Told> {
+        self.parts.map.read_barrier().await?;
+        Ok(self.map())
+    }
+
+    /// This node's map shows the result, unless the leader was lost just then.
+    pub async fn propose(&self, command: Command) -> Result<CommandResult, Told> {
+        let applied = self.parts.map.propose(command).await?;
+        let _ = self.parts.map.read_barrier().await;
+        Ok(applied)
+    }
+
+    pub fn look_state(&self, database: DatabaseId) -> Arc<tokio::sync::Mutex<LookState>> {
+        self.looks.lock().entry(database).or_default().clone()
+    }
+}

@@ -1,0 +1,52 @@
+//! The functions that rewritten statements call. See [`quorate_proxy::sql::server`].
+//!
+//! Tenants can call them too, so they check everything themselves.
+
+use crate::roles::{ROLE_LENDER, foreign_role};
+use crate::told::Told;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use quorate_proxy::sql::server::{EXTENSION_FUNCTION, OFFERED_EXTENSIONS, ROLE_FUNCTION};
+use tokio_postgres::Client;
+
+/// The functions' comment. Another one has them replaced in every database.
+const EDITION: &str = "Quorate, edition 1";
+
+/// Installs what is missing in the client's database, and returns the extensions there.
+pub async fn equip(client: &Client, admin: &str) -> Result<Vec<String>, Told> {
+    const STATE: &str = "SELECT current_setting('server_version_num')::int < 160000, \
+        EXISTS (SELECT FROM pg_proc WHERE proname = 'quorate_extension' \
+            AND pronamespace = 'information_schema'::regnamespace AND obj_description(oid, 'pg_proc') = $1), \
+        ARRAY(SELECT extname::text FROM pg_extension WHERE extname <> 'plpgsql'), \
+        EXISTS (SELECT FROM pg_db_role_setting s JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) setting \
+            WHERE datname = current_database() AND setrole = 0 AND setting LIKE 'compute_query_id=%'), \
+        current_database()::text";
+    let state = client.query_one(STATE, &[&EDITION]).await?;
+    let (lends_roles, is_equipped, extensions): (bool, bool, Vec<String>) =
+        (state.try_get(0)?, state.try_get(1)?, state.try_get(2)?);
+    if !is_equipped {
+        let mut sql = include_str!("equipment/extensions.sql").to_owned();
+        if lends_roles {
+            sql += include_str!("equipment/roles.sql");
+        }
+        // So that DROP OWNED does not take the rights away.
+        sql += "DELETE FROM pg_shdepend WHERE deptype = 'a' AND classid = 'pg_proc'::regclass \
+            AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+            AND objid IN (SELECT oid FROM pg_proc WHERE pronamespace = 'information_schema'::regnamespace)";
+        let values = [
+            ("{extension_function}", EXTENSION_FUNCTION.to_owned()),
+            ("{role_function}", ROLE_FUNCTION.to_owned()),
+            ("{offered}", OFFERED_EXTENSIONS.join(",")),
+            ("{edition}", EDITION.to_owned()),
+            ("{lender}", ROLE_LENDER.to_owned()),
+            ("{foreign}", foreign_role(admin)),
+            ("{admin_text}", escape_literal(admin)),
+            ("{admin}", escape_identifier(admin)),
+        ];
+        client.batch_execute(&values.iter().fold(sql, |sql, (name, value)| sql.replace(name, value))).await?;
+    }
+    if extensions.iter().any(|name| name == "pg_stat_statements") && !state.try_get::<_, bool>(3)? {
+        let database = escape_identifier(state.try_get(4)?);
+        client.batch_execute(&format!("ALTER DATABASE {database} SET compute_query_id = on")).await?;
+    }
+    Ok(extensions)
+}

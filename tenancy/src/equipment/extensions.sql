@@ -1,0 +1,78 @@
+-- An extension's script runs as the superuser, and could be led to call a tenant's function or operator. It therefore
+-- runs in an empty schema of the same name that no other session can see, and its objects are moved afterwards.
+CREATE OR REPLACE FUNCTION {extension_function}(
+    creates bool, extension name, place name, version text, cascades bool, caller name
+) RETURNS void LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $function$
+DECLARE
+    earlier oid[] := ARRAY(SELECT oid FROM pg_extension);
+    owner oid := (SELECT oid FROM pg_roles WHERE rolname = caller AND pg_has_role(session_user, oid, 'MEMBER'));
+    tenants oid := (SELECT oid FROM pg_namespace WHERE nspname = place);
+    cubes oid := (SELECT extnamespace FROM pg_extension WHERE extname = 'cube' AND extension = 'earthdistance');
+    empty oid;
+    one record;
+BEGIN
+    IF (extension = ANY ('{{offered}}') AND owner IS NOT NULL) IS NOT TRUE THEN
+        RAISE insufficient_privilege USING MESSAGE = format('permission denied for extension "%s"', extension);
+    ELSIF version <> (SELECT default_version FROM pg_available_extensions WHERE name = extension) THEN
+        RAISE feature_not_supported USING MESSAGE = format('only the default version of "%s" is offered', extension),
+            HINT = 'Leave the version out.';
+    ELSIF creates IS NOT TRUE THEN
+        IF extension NOT IN ('pg_stat_statements', 'vector') THEN
+            RAISE insufficient_privilege USING MESSAGE = format('permission denied to update extension "%s"', extension),
+                HINT = 'An operator can do it in a session from GRANT SUPERUSER.';
+        END IF;
+        EXECUTE format('ALTER EXTENSION %I UPDATE', extension);
+        RETURN;
+    ELSIF tenants IS NULL THEN
+        RAISE invalid_schema_name USING MESSAGE =
+            coalesce('schema "' || place || '" does not exist', 'no schema has been selected to create in');
+    ELSIF place ~ '^pg_' OR place = 'information_schema' THEN
+        RAISE insufficient_privilege USING MESSAGE = format('permission denied for schema %s', place);
+    ELSIF cubes <> tenants THEN
+        RAISE feature_not_supported USING MESSAGE = 'extension "earthdistance" must be in the schema of "cube"';
+    END IF;
+
+    EXECUTE format('ALTER SCHEMA %1$I RENAME TO "quorate aside"; CREATE SCHEMA %1$I', place);
+    empty := (SELECT oid FROM pg_namespace WHERE nspname = place);
+    IF cubes IS NOT NULL THEN
+        EXECUTE format('ALTER EXTENSION cube SET SCHEMA %I', place);
+        -- Its owner may have added something.
+        IF EXISTS (SELECT FROM pg_roles WHERE NOT rolsuper AND oid IN (
+                SELECT proowner FROM pg_proc WHERE pronamespace = empty
+                UNION ALL SELECT oprowner FROM pg_operator WHERE oprnamespace = empty
+                UNION ALL SELECT typowner FROM pg_type WHERE typnamespace = empty)) THEN
+            RAISE insufficient_privilege USING MESSAGE = 'extension "cube" has been changed';
+        END IF;
+    END IF;
+    EXECUTE format('CREATE EXTENSION %I SCHEMA %I %s', extension, place, CASE WHEN cascades THEN 'CASCADE' END);
+    FOR one IN SELECT attrelid::regclass AS catalog, attname FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+        WHERE c.relnamespace = 'pg_catalog'::regnamespace AND c.relkind = 'r' AND attname LIKE '%namespace'
+    LOOP
+        EXECUTE format('UPDATE %s SET %2$I = $1 WHERE %2$I = $2', one.catalog, one.attname) USING tenants, empty;
+    END LOOP;
+    UPDATE pg_depend SET refobjid = tenants WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, empty);
+    EXECUTE format('DROP SCHEMA %1$I; ALTER SCHEMA "quorate aside" RENAME TO %1$I', place);
+
+    -- As with a trusted extension, the caller owns it but not its objects.
+    FOR one IN UPDATE pg_extension SET extowner = owner WHERE oid <> ALL (earlier) RETURNING oid, extconfig LOOP
+        INSERT INTO pg_shdepend SELECT oid, 'pg_extension'::regclass, one.oid, 0, 'pg_authid'::regclass, owner, 'o'
+            FROM pg_database WHERE datname = current_database();
+        -- A restore fills these tables.
+        IF one.extconfig <> '{}' THEN
+            EXECUTE format('GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %I',
+                array_to_string(one.extconfig::regclass[], ', '), caller);
+        END IF;
+    END LOOP;
+    IF extension = 'pg_stat_statements' THEN
+        EXECUTE (SELECT format('GRANT EXECUTE ON FUNCTION %s TO %I', oid::regprocedure, caller) FROM pg_proc p
+            WHERE proname = 'pg_stat_statements_reset' AND pronamespace = tenants
+            AND (SELECT rolsuper FROM pg_roles WHERE oid = p.proowner));
+        PERFORM set_config('compute_query_id', 'on', false);
+    END IF;
+END
+$function$;
+COMMENT ON FUNCTION {extension_function} IS '{edition}';
+REVOKE ALL ON FUNCTION {extension_function} FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION {extension_function} TO {admin}, pg_database_owner;
+-- It is restored after a failover, and by a dump.
+GRANT SET ON PARAMETER compute_query_id TO PUBLIC;

@@ -1,0 +1,122 @@
+//! Begins the looks that no session asks for.
+
+use crate::context::{Signature, Tenancy};
+use crate::look::{LookReason, look};
+use crate::requests::is_in_service;
+use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
+use quorate_model::{Database, DatabaseId, DatabaseTable, PartitionMap, Release, ServerId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+const PAUSE: Duration = Duration::from_millis(20);
+const TICK: Duration = Duration::from_secs(1);
+/// For roles that a function has changed.
+const LOOK_EVERY: Duration = Duration::from_secs(30);
+/// Right after a failover, the processors are the sessions'.
+const AFTER_ELECTION: Duration = Duration::from_secs(1);
+const DEADLINE: Duration = Duration::from_secs(30);
+const AT_ONCE: usize = 4;
+
+#[derive(Default)]
+struct Schedule {
+    not_before: Option<Instant>,
+    is_running: bool,
+    is_due: bool,
+    failures: u32,
+}
+
+/// Runs until it is dropped.
+pub async fn run(tenancy: Arc<Tenancy>) {
+    let (node, mut watch) = (tenancy.parts.peers.me(), tenancy.parts.map.watch());
+    let (mut seen, mut running) = (DatabaseTable::default(), JoinSet::new());
+    let mut schedules = BTreeMap::<DatabaseId, Schedule>::new();
+    loop {
+        let map = watch.borrow_and_update().clone();
+        let relisted = servers_with_other_names(&map, &seen);
+        seen = map.databases.clone();
+        let here = BTreeMap::from_iter(
+            map.databases.on_node(node).filter(|d| d.primary_node() == Some(node)).map(|d| (d.id, d)),
+        );
+        schedules.retain(|id, schedule| here.contains_key(id) || schedule.is_running);
+        tenancy.looks.lock().retain(|id, state| here.contains_key(id) || Arc::strong_count(state) > 1);
+        for (&id, database) in here.iter().filter(|_| map.all_understand(Release::V0_7)) {
+            let is_new = map.database_fact(id, IS_NEW).is_some();
+            let not_before = (!is_new).then(|| Instant::now() + AFTER_ELECTION);
+            let schedule = schedules.entry(id).or_insert(Schedule { not_before, ..Schedule::default() });
+            schedule.is_due |= database.name == SERVER_DATABASE && relisted.contains(&database.server);
+            let may_begin = !schedule.is_running && schedule.not_before.is_none_or(|at| at <= Instant::now());
+            // Logins wait for the look at a new database.
+            if may_begin
+                && (is_new
+                    || running.len() < AT_ONCE && (schedule.is_due || is_outdated(&tenancy, &map, database)))
+            {
+                (schedule.is_running, schedule.is_due) = (true, false);
+                let tenancy = tenancy.clone();
+                running.spawn(async move {
+                    (id, timeout(DEADLINE, look(&tenancy, id, LookReason::Routine)).await)
+                });
+            }
+        }
+        sleep(PAUSE).await;
+        let next = schedules
+            .values()
+            .filter_map(|schedule| schedule.not_before)
+            .filter(|at| *at > Instant::now())
+            .min();
+        tokio::select! {
+            Some(Ok((id, result))) = running.join_next() => {
+                let schedule = schedules.entry(id).or_default();
+                let trouble = match result {
+                    Ok(Ok(outcome)) => outcome.warnings.into_iter().next().map(|told| (told.message, false)),
+                    Ok(Err(error)) => Some((error.message, true)),
+                    Err(_) => Some(("no answer in time".to_owned(), true)),
+                };
+                schedule.end(id, trouble);
+            }
+            changed = watch.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep_until(next.into_iter().fold(Instant::now() + TICK, Instant::min)) => {}
+        }
+    }
+}
+
+impl Schedule {
+    /// `trouble` says whether the look as a whole has failed.
+    fn end(&mut self, database: DatabaseId, trouble: Option<(String, bool)>) {
+        /// Fewer are usual while a primary moves.
+        const TOLD_AT: u32 = 8;
+        (self.is_running, self.not_before) = (false, None);
+        let Some((why, has_failed)) = trouble else { return self.failures = 0 };
+        self.failures += 1;
+        if self.failures == TOLD_AT {
+            tracing::warn!(%database, ?why, "the database does not follow its server's roles");
+        }
+        if has_failed {
+            self.is_due = true;
+            self.not_before =
+                Some(Instant::now() + (PAUSE * 2u32.pow(self.failures.min(16))).min(LOOK_EVERY));
+        }
+    }
+}
+
+fn is_outdated(tenancy: &Tenancy, map: &PartitionMap, database: &Database) -> bool {
+    let is_current = |(signature, at): &(Signature, Instant)| {
+        *signature == Signature::of(map, database) && at.elapsed() < LOOK_EVERY
+    };
+    // Whoever holds the lock is looking.
+    tenancy.look_state(database.id).try_lock().is_ok_and(|state| !state.seen.as_ref().is_some_and(is_current))
+}
+
+fn servers_with_other_names(map: &PartitionMap, earlier: &DatabaseTable) -> BTreeSet<ServerId> {
+    let listed = |table: &DatabaseTable, id| {
+        table.get(&id).filter(|d| is_in_service(d)).map(|d| (d.server, d.name.clone()))
+    };
+    let pairs = map
+        .databases
+        .changed_since(earlier)
+        .into_iter()
+        .map(|id| [listed(earlier, id), listed(&map.databases, id)]);
+    pairs.filter(|[before, now]| before != now).flatten().flatten().map(|(server, _)| server).collect()
+}

@@ -1,0 +1,44 @@
+//! Makes the databases of a logical server, each an instance of its own, behave as those of one PostgreSQL.
+//!
+//! ```text
+//! session -> agent (entry node) -> map
+//!                   \-> requests -> look (a primary's node) -> instance
+//! ```
+//!
+//! The node of each primary *looks* at its database: it takes changed roles to the map and the map's roles to the
+//! database, and records what the database needs of a node. Looks come by themselves, so nothing depends on the session
+//! that asked for one and waits for it.
+
+mod agent;
+mod context;
+mod creation;
+mod equipment;
+mod keeper;
+mod listing;
+mod look;
+mod orders;
+mod passwords;
+pub mod purge;
+mod requests;
+mod roles;
+mod service;
+mod told;
+
+pub use context::{Placer, TenancyParts};
+pub use told::Told;
+
+use context::Tenancy;
+use quorate_transport::Service;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// Serves this node's sessions and primaries until `stop`.
+pub fn start(parts: TenancyParts, stop: &CancellationToken) {
+    let tenancy = Arc::new(Tenancy::new(parts));
+    let parts = &tenancy.parts;
+    parts.peers.register(Service::Tenancy, Arc::new(service::TenancyService(tenancy.clone())));
+    let runtime = tokio::runtime::Handle::current();
+    parts.sessions.set_server_agent(Arc::new(agent::TenancyAgent { tenancy: tenancy.clone(), runtime }));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(passwords::run(tenancy.clone())));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(keeper::run(tenancy)));
+}

@@ -1,0 +1,130 @@
+//! One look at a database whose primary is on this node.
+
+use crate::context::{Signature, Tenancy, server_database};
+use crate::told::{Outcome, Told};
+use crate::{equipment, listing, passwords, roles};
+use quorate_model::needs::{self, NEEDS};
+use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW, SERVER_DATABASE};
+use quorate_model::{Command, DatabaseId, Facts, PartitionMap, Release};
+use quorate_proxy::{Gate, GateConnection};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Sessions tell of their extensions. This is for those that a function has created.
+const INSIDE_EVERY: Duration = Duration::from_secs(300);
+/// A session asks at once after its commit.
+const REFUSAL_LIFE: Duration = Duration::from_secs(5);
+
+pub enum LookReason {
+    /// A session has changed something here. With the names that the admin login has mentioned.
+    Session(Vec<String>),
+    /// A session waits until a change elsewhere has arrived.
+    Elsewhere,
+    Routine,
+}
+
+/// See [`Gate::connect`].
+pub async fn connect(
+    tenancy: &Tenancy,
+    id: DatabaseId,
+    database: Option<&str>,
+    user: Option<&str>,
+) -> Result<(Arc<Gate>, GateConnection), Told> {
+    let gate = tenancy.parts.gates.find(id).ok_or_else(|| Told::unavailable("the primary has moved"))?;
+    let session = gate.connect(database, user).await.map_err(Told::unavailable)?;
+    // The database's own settings are the tenant's.
+    session
+        .client
+        .batch_execute(
+            "SET ROLE NONE; SET lock_timeout = '2s'; SET standard_conforming_strings = on; \
+             SELECT set_config('transaction_timeout', '0', false) WHERE current_setting('transaction_timeout', true) <> '0'",
+        )
+        .await?;
+    Ok((gate, session))
+}
+
+pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Result<Outcome, Told> {
+    let state = tenancy.look_state(id);
+    let mut state = state.lock().await;
+    let (is_routine, is_session) =
+        (matches!(reason, LookReason::Routine), matches!(reason, LookReason::Session(_)));
+    let map = if is_routine { tenancy.map() } else { tenancy.current_map().await? };
+    let database = map.databases.get(&id).filter(|_| map.all_understand(Release::V0_7));
+    let database = database.ok_or_else(|| Told::unavailable("the database is unknown here"))?;
+    let admin = map.servers.get(&database.server).map_or("", |server| &server.admin);
+    if database.is_read_only() {
+        return Err(Told::unavailable(format!("database \"{}\" is read-only", database.name)));
+    }
+    let (gate, session) = connect(tenancy, id, None, None).await?;
+    let mut described = listing::describe(&session.client, &database.name).await?;
+    if described.is_none() {
+        rename(&session, &*tenancy.current_map().await?, id).await?;
+        described = listing::describe(&session.client, &database.name).await?;
+    }
+    let described = described.ok_or_else(|| Told::unavailable("the database is being renamed"))?;
+    // Roles first: what the owner does inside the database must not keep a role from being locked out.
+    let mentioned =
+        if let LookReason::Session(names) = reason { names.into_iter().collect() } else { BTreeSet::new() };
+    let mut outcome = roles::follow(tenancy, (&gate, &session), database, admin, &mentioned).await?;
+    if let Some(refusal) = outcome.error.take() {
+        state.refusal = Some((refusal, Instant::now()));
+    }
+    let mut facts = Facts::from([(IS_NEW.to_owned(), String::new())]);
+    let is_new = map.database_fact(id, IS_NEW).is_some();
+    if is_session || is_new || state.inside_at.is_none_or(|at| at.elapsed() > INSIDE_EVERY) {
+        let (_, inside) = connect(tenancy, id, Some(&database.name), None).await?;
+        let mut all = BTreeSet::from_iter(equipment::equip(&inside.client, admin).await?);
+        all.extend(
+            [&described.datcollate, &described.datctype]
+                .into_iter()
+                .filter_map(|name| needs::of_locale(name)),
+        );
+        all.extend((described.datlocprovider == "i").then(|| needs::ICU.to_owned()));
+        facts.insert(NEEDS.to_owned(), Vec::from_iter(all).join(","));
+    }
+    if database.name == SERVER_DATABASE {
+        outcome
+            .warnings
+            .extend(listing::list(&session.client, &tenancy.map(), database.server, admin).await?);
+    } else if server_database(&map, database).is_some() {
+        facts.insert(listing::LISTED.to_owned(), serde_json::to_string(&described)?);
+    }
+    if session.was_cut_short() || !gate.vouches_for(&session).await {
+        return Err(Told::unavailable("the primary has moved"));
+    }
+    let has_looked_inside = facts.contains_key(NEEDS);
+    let was_read = !is_new && map.database_fact(id, HAS_KNOWN_PASSWORD).is_some();
+    let has_password = (is_routine && was_read) || passwords::follow(tenancy, id).await.is_some();
+    if has_password || is_new {
+        facts.insert(HAS_KNOWN_PASSWORD.to_owned(), "yes".to_owned());
+    }
+    facts.retain(|name, value| map.database_fact(id, name).unwrap_or_default() != value);
+    if !facts.is_empty() {
+        tenancy.propose(Command::SetDatabaseFacts { database: id, facts }).await?;
+    }
+    if has_looked_inside {
+        state.inside_at = Some(Instant::now());
+    }
+    state.seen = Some((Signature::of(&map, database), Instant::now()));
+    if !has_password {
+        return Err(Told::unavailable("the admin login's password cannot be read or set"));
+    }
+    let refusal = state.refusal.take_if(|_| is_session);
+    outcome.error = refusal.filter(|(_, at)| at.elapsed() < REFUSAL_LIFE).map(|(refusal, _)| refusal);
+    Ok(outcome)
+}
+
+/// Gives the tenant's database its name in the map. Only idle pooled backends and the gate's own are in it.
+///
+/// `ALTER DATABASE` changes no more than this, but would refuse while a prepared transaction waits, which nobody could
+/// reach under the new name.
+async fn rename(session: &GateConnection, map: &PartitionMap, id: DatabaseId) -> Result<(), Told> {
+    const RENAME: &str = "UPDATE pg_database d SET datname = $1 WHERE oid = (SELECT min(oid) FROM pg_database \
+            WHERE datname NOT IN (current_database(), 'template0', 'template1')) \
+        AND NOT EXISTS (SELECT FROM pg_database WHERE datname = $1) \
+        RETURNING (SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE datid = d.oid)";
+    let Some(database) = map.databases.get(&id) else { return Ok(()) };
+    Ok(session.client.execute(RENAME, &[&database.name]).await.map(drop)?)
+}

@@ -1,0 +1,316 @@
+//! Carries out a tenant's statements about databases, at the node where its session has entered.
+
+use crate::context::Tenancy;
+use crate::creation::Creation;
+use crate::listing::Description;
+use crate::requests::{PATIENCE, TenancyRequest, is_in_service};
+use crate::told::Told;
+use postgres_protocol::escape::escape_identifier;
+use quorate_clock::unix_ms;
+use quorate_model::needs::NEEDS;
+use quorate_model::tenants::{
+    BY_TENANT, IS_NEW, OPTION_PREFIX, REFUSED_BY_POSTGRES, SERVER_DATABASE, TEMPLATE,
+};
+use quorate_model::{
+    Command, CommandResult, Database, DatabaseId, OperationId, OperationState, PartitionMap, Phase, Server,
+    TenantCommand,
+};
+use quorate_proxy::SessionFilter;
+use quorate_proxy::sql::server::DatabaseOrder;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::error::SqlState;
+
+/// As long as PostgreSQL waits for the other sessions of a database.
+const SESSIONS_WAIT: Duration = Duration::from_secs(5);
+const SESSIONS_PAUSE: Duration = Duration::from_millis(100);
+/// Longer than the limit of a creation.
+const OPERATION_WAIT: Duration = Duration::from_secs(20 * 60);
+
+/// One statement of one session.
+pub struct OrderRun<'a> {
+    pub tenancy: &'a Tenancy,
+    pub server: Server,
+    pub user: String,
+    /// The session's, if it has one.
+    pub database: Option<DatabaseId>,
+    pub warnings: Vec<Told>,
+}
+
+fn missing(name: &str) -> Told {
+    Told::new("3D000", format!("database \"{name}\" does not exist"))
+}
+
+impl OrderRun<'_> {
+    pub async fn carry_out(&mut self, order: DatabaseOrder) -> Result<(), Told> {
+        if !matches!(order, DatabaseOrder::Within(_)) && self.user != self.server.admin {
+            return Err(Told::new(
+                "42501",
+                "permission denied to create, drop, rename or give away a database",
+            )
+            .hint("Connect as the admin login of the logical server."));
+        }
+        match order {
+            DatabaseOrder::Create { name, options } => {
+                if name == SERVER_DATABASE {
+                    return Err(Told::new("42P04", format!("database \"{name}\" already exists")));
+                }
+                self.create(&name, Creation::of(options)?).await?;
+            }
+            DatabaseOrder::Drop { name, if_exists, force } => match self.find(&name).await {
+                Err(error) if if_exists && error == missing(&name) => {
+                    self.warnings.push(Told::new("00000", format!("{}, skipping", error.message)));
+                    return Ok(());
+                }
+                found => self.drop(&found?, force).await?,
+            },
+            DatabaseOrder::Rename { name, to } => {
+                let database = self.find(&name).await?;
+                self.until_unused(&database, "rename").await?;
+                self.tenancy
+                    .propose(Command::Tenant(TenantCommand::Rename { database: database.id, name: to }))
+                    .await?;
+                self.follow(database.id).await;
+            }
+            DatabaseOrder::Owner { name, to } => {
+                let (database, role) = (self.find(&name).await?.id, to.unwrap_or(self.user.clone()));
+                self.give_away(database, role).await?;
+            }
+            DatabaseOrder::Within(all) => {
+                let mut found = Vec::new();
+                for (name, statement) in all {
+                    found.push((self.find(&name).await?.id, statement));
+                }
+                for (database, statement) in found {
+                    self.ask(database, TenancyRequest::Run { user: self.user.clone(), statement }).await?;
+                    self.follow(database).await;
+                }
+            }
+        }
+        // It lists the others.
+        if let Some(listing) = self.tenancy.map().database_named(&self.server.name, SERVER_DATABASE) {
+            self.follow(listing.id).await;
+        }
+        Ok(())
+    }
+
+    /// Waits only briefly for a creation: a drop whose client has given up must not strike much later.
+    async fn find(&self, name: &str) -> Result<Database, Told> {
+        timeout(2 * PATIENCE, self.find_when_settled(name)).await.unwrap_or_else(|_| {
+            Err(Told::new("55006", format!("database \"{name}\" is being created or dropped"))
+                .hint("Try again later."))
+        })
+    }
+
+    /// Waits for a creation or a drop that has begun.
+    async fn find_when_settled(&self, name: &str) -> Result<Database, Told> {
+        let mut map = self.tenancy.current_map().await?;
+        let pending = map.database_named(&self.server.name, name).filter(|database| !is_in_service(database));
+        if let Some(operation) = pending.and_then(|database| database.operation) {
+            self.end_of(operation).await?;
+            map = self.tenancy.map();
+        }
+        let found =
+            map.database_named(&self.server.name, name).filter(|database| database.phase != Phase::Dropping);
+        found.cloned().ok_or_else(|| missing(name))
+    }
+
+    /// `None` if the map has forgotten it.
+    async fn end_of(&self, id: OperationId) -> Result<Option<OperationState>, Told> {
+        let mut watch = self.tenancy.parts.map.watch();
+        let is_over = |map: &std::sync::Arc<PartitionMap>| {
+            map.last_id >= id.0 && map.operations.get(&id).is_none_or(|operation| operation.state.is_over())
+        };
+        match timeout(OPERATION_WAIT, watch.wait_for(is_over)).await {
+            Ok(Ok(map)) => Ok(map.operations.get(&id).map(|operation| operation.state.clone())),
+            _ => {
+                Err(Told::new("08007", format!("operation {id} has not ended")).hint("It may still succeed."))
+            }
+        }
+    }
+
+    async fn operate(&self, command: TenantCommand) -> Result<(DatabaseId, Option<OperationState>), Told> {
+        match self.tenancy.propose(Command::Tenant(command)).await? {
+            CommandResult::Operation { id, database } => Ok((database, self.end_of(id).await?)),
+            other => Err(Told::new("XX000", format!("the map answered {other:?}"))),
+        }
+    }
+
+    async fn ask(&mut self, database: DatabaseId, request: TenancyRequest) -> Result<(), Told> {
+        self.warnings.extend(self.tenancy.ask(database, &request, Instant::now() + PATIENCE).await?.warnings);
+        Ok(())
+    }
+
+    /// What does not happen now happens by itself.
+    async fn follow(&mut self, database: DatabaseId) {
+        if let Err(error) = self.ask(database, TenancyRequest::Follow).await {
+            self.warnings
+                .push(Told::new("01000", "the change does not show everywhere yet").detail(error.message));
+        }
+    }
+
+    pub async fn create(&mut self, name: &str, creation: Creation) -> Result<(), Told> {
+        match self.find_when_settled(name).await {
+            Ok(_) => return Err(Told::new("42P04", format!("database \"{name}\" already exists"))),
+            Err(error) if error != missing(name) => return Err(error),
+            Err(_) => {}
+        }
+        let (map, server) = (self.tenancy.map(), self.server.name.clone());
+        if let Some(owner) = creation.owner.as_ref().filter(|owner| !map.server_knows(self.server.id, owner))
+        {
+            return Err(Told::new("42704", format!("role \"{owner}\" does not exist")));
+        }
+        let (mut facts, mut needs, mut template) = (creation.facts(), creation.needs(), None);
+        if let Some(source) = &creation.template {
+            let source = self.template(source, &creation).await?;
+            needs = map.needs_of(source).map(str::to_owned).collect();
+            let kept = map.database_facts.get(&source).into_iter().flatten();
+            let kept =
+                kept.filter(|(fact, _)| fact.starts_with("postgres.") || fact.starts_with(OPTION_PREFIX));
+            facts.extend(kept.map(|(fact, value)| (fact.clone(), value.clone())));
+            facts.insert(TEMPLATE.to_owned(), source.0.to_string());
+            template = Some(source);
+        }
+        let (placement, mut first) =
+            self.tenancy.parts.placer.place(&server, name, needs.clone(), template).await?;
+        let major = quorate_model::postgres::major_in(&first).unwrap_or_default();
+        let libraries =
+            BTreeSet::from_iter(placement.iter().filter_map(|node| map.node_collations(*node, major)));
+        if creation.sorts_by_library() && libraries.len() > 1 {
+            return Err(Told::new("55000", "the nodes of this database would not sort alike")
+                .detail(format!("They have {}.", Vec::from_iter(libraries).join("; ")))
+                .hint("Leave the locale out, or have the same libraries installed on all nodes."));
+        }
+        first.extend(
+            [(NEEDS, needs.join(",")), (IS_NEW, "yes".into()), (BY_TENANT, "yes".into())]
+                .map(|(n, v)| (n.to_owned(), v)),
+        );
+        first.extend(facts);
+        tracing::info!(server, database = name, user = ?self.user, "a tenant creates a database");
+        let create = TenantCommand::Create {
+            server,
+            name: name.to_owned(),
+            placement,
+            now_ms: unix_ms(),
+            facts: first,
+        };
+        let (database, end) = self.operate(create).await.map_err(|error| match error.code.as_str() {
+            "53400" => error.hint("Drop one, or ask the operator for ALTER SERVER … SET max_databases."),
+            _ => error,
+        })?;
+        if !self.tenancy.map().databases.get(&database).is_some_and(is_in_service) {
+            let why = end.as_ref().and_then(OperationState::error).unwrap_or("it was cancelled");
+            let told = |code, why| Told::new(code, format!("database \"{name}\" was not created: {why}"));
+            return Err(match why.split_once(REFUSED_BY_POSTGRES) {
+                Some((_, why)) => told("22023", why),
+                None => told("58000", why).hint("Try again. If it fails again, tell the operator."),
+            });
+        }
+        self.follow(database).await;
+        let without =
+            |error: Told| error.detail(format!("Database \"{name}\" was created without that option."));
+        if !creation.later.is_empty() {
+            let statement = format!("ALTER DATABASE {}{}", escape_identifier(name), creation.later);
+            self.ask(database, TenancyRequest::Run { user: self.user.clone(), statement })
+                .await
+                .map_err(without)?;
+            self.follow(database).await;
+        }
+        match creation.owner.filter(|owner| *owner != self.user) {
+            Some(role) => self.give_away(database, role).await.map_err(without),
+            None => Ok(()),
+        }
+    }
+
+    async fn give_away(&mut self, database: DatabaseId, role: String) -> Result<(), Told> {
+        self.ask(database, TenancyRequest::SetOwner { role: role.clone() }).await?;
+        // In PostgreSQL only a member gives a role a database, and so can still alter it and restore into it. It is
+        // impossible if the role is the admin login or its member.
+        let statement = format!("GRANT {} TO {}", escape_identifier(&role), escape_identifier(&self.user));
+        let request = TenancyRequest::Run { user: self.user.clone(), statement: statement.clone() };
+        let impossible = SqlState::INVALID_GRANT_OPERATION;
+        if let Some(error) =
+            self.ask(database, request).await.err().filter(|error| error.code != impossible.code())
+        {
+            let warning = Told::new("01000", "the admin login has not become a member of the new owner");
+            self.warnings.push(warning.detail(error.message).hint(format!("Run {statement}.")));
+        }
+        self.follow(database).await;
+        Ok(())
+    }
+
+    async fn template(&self, name: &str, creation: &Creation) -> Result<DatabaseId, Told> {
+        let source = self.find(name).await.map_err(|error| match error == missing(name) {
+            true => Told::new("3D000", format!("template {}", error.message)),
+            false => error,
+        })?;
+        let has = self.tenancy.map().creation_options(source.id);
+        let differs =
+            |(option, value): &(&String, &String)| !has.contains(&(option.as_str(), (*value).clone()));
+        if let Some((option, _)) = creation.options.iter().find(differs) {
+            return Err(Told::new("22023", format!("a copy keeps the {option} of its template"))
+                .hint("Leave the option out."));
+        }
+        if name == SERVER_DATABASE {
+            return Err(Told::new("0A000", format!("database \"{name}\" cannot be a template"))
+                .hint("Use template0."));
+        }
+        Ok(source.id)
+    }
+
+    async fn drop(&mut self, database: &Database, force: bool) -> Result<(), Told> {
+        if Description::of(&self.tenancy.map(), database.id).is_some_and(|described| described.datistemplate)
+        {
+            return Err(Told::new("42809", "cannot drop a template database"));
+        }
+        self.check_other(database, "drop")?;
+        let sessions = SessionFilter { database: Some(database.id), ..SessionFilter::default() };
+        if !force {
+            self.until_unused(database, "drop").await?;
+        }
+        let (server, name, by) = (self.server.name.clone(), database.name.clone(), self.user.clone());
+        tracing::info!(server, database = name, user = ?by, "a tenant drops a database");
+        self.tenancy.parts.sessions.kill(&sessions).await;
+        // Also a drop that fails, for a node that is slow to stop its copy, has freed the name.
+        self.operate(TenantCommand::Drop { server, name, now_ms: unix_ms(), by }).await.map(drop)
+    }
+
+    fn check_other(&self, database: &Database, verb: &str) -> Result<(), Told> {
+        if database.name == SERVER_DATABASE {
+            return Err(Told::new(
+                "42501",
+                format!("permission denied to {verb} database \"{SERVER_DATABASE}\""),
+            ));
+        }
+        if Some(database.id) == self.database {
+            return Err(Told::new("55006", format!("cannot {verb} the currently open database"))
+                .hint(format!("Connect to the database {SERVER_DATABASE}.")));
+        }
+        Ok(())
+    }
+
+    async fn until_unused(&self, database: &Database, verb: &str) -> Result<(), Told> {
+        self.check_other(database, verb)?;
+        let (filter, until) = (
+            SessionFilter { database: Some(database.id), ..SessionFilter::default() },
+            Instant::now() + SESSIONS_WAIT,
+        );
+        loop {
+            let count = self.tenancy.parts.sessions.list(&filter).await.sessions.len();
+            if count == 0 {
+                return Ok(());
+            }
+            if Instant::now() >= until {
+                let force = if verb == "drop" { ", or use DROP DATABASE … WITH (FORCE)" } else { "" };
+                return Err(Told::new(
+                    "55006",
+                    format!("database \"{}\" is being accessed by other users", database.name),
+                )
+                .detail(format!("Other sessions that use it: {count}."))
+                .hint(format!("Close them{force}.")));
+            }
+            sleep(SESSIONS_PAUSE).await;
+        }
+    }
+}

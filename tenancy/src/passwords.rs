@@ -1,0 +1,90 @@
+//! Keeps the password of each logical server's admin login, for the primaries of this node.
+//!
+//! One that an operator has set goes from the map into the databases. One that the tenant has changed in a database goes
+//! into the map, and from there into the others.
+
+use crate::context::Tenancy;
+use futures::StreamExt;
+use quorate_model::access::Verifier;
+use quorate_model::{AccessCommand, Command, DatabaseId, Release};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(400);
+/// How often databases are looked at while their servers create none.
+const LOOK_EVERY: Duration = Duration::from_secs(30);
+const AT_ONCE: usize = 8;
+
+/// Runs until it is dropped.
+pub async fn run(tenancy: Arc<Tenancy>) {
+    let (handle, node) = (&tenancy.parts.map, tenancy.parts.peers.me());
+    let (mut watch, mut next_round) = (handle.watch(), Instant::now() + LOOK_EVERY);
+    // Whether a look at each primary is due. It stays due until it succeeds.
+    let (mut looks, mut seen_id) = (BTreeMap::<DatabaseId, bool>::new(), handle.last_known().last_id);
+    loop {
+        let map = watch.borrow_and_update().clone();
+        let is_round = Instant::now() >= next_round;
+        if is_round {
+            next_round = Instant::now() + LOOK_EVERY;
+        }
+        let new = map.databases.keys_from(DatabaseId(seen_id + 1)).filter_map(|id| map.databases.get(&id));
+        let grown = BTreeSet::from_iter(new.map(|database| database.server));
+        seen_id = map.last_id;
+        let here = Vec::from_iter(map.databases.on_node(node).filter(|d| d.primary_node() == Some(node)));
+        let known = std::mem::take(&mut looks);
+        let mut steps = Vec::new();
+        for database in here.into_iter().filter(|_| map.all_understand(Release::V0_7)) {
+            let is_due = known.get(&database.id).copied().unwrap_or(true)
+                || is_round
+                || grown.contains(&database.server)
+                || map.is_password_due(database.id);
+            looks.insert(database.id, is_due);
+            if is_due {
+                steps.push(follow_in_turn(&tenancy, database.id));
+            }
+        }
+        let mut steps = futures::stream::iter(steps).buffer_unordered(AT_ONCE);
+        while let Some(done) = steps.next().await {
+            looks.extend(done.map(|database| (database, false)));
+        }
+        let is_pending = looks.values().any(|is_due| *is_due);
+        tokio::time::sleep(PAUSE).await;
+        let until = if is_pending { Instant::now() + RETRY_PAUSE } else { next_round };
+        if matches!(tokio::time::timeout_at(until, watch.changed()).await, Ok(Err(_))) {
+            return;
+        }
+    }
+}
+
+async fn follow_in_turn(tenancy: &Tenancy, id: DatabaseId) -> Option<DatabaseId> {
+    let state = tenancy.look_state(id);
+    let _turn = state.try_lock().ok()?;
+    follow(tenancy, id).await
+}
+
+/// The caller holds the database's lock. What fails is tried again in a later round.
+pub async fn follow(tenancy: &Tenancy, id: DatabaseId) -> Option<DatabaseId> {
+    let (handle, map) = (&tenancy.parts.map, tenancy.map());
+    let database = map.databases.get(&id)?;
+    let (gate, server) = (tenancy.parts.gates.find(id)?, map.servers.get(&database.server)?);
+    let name = map.full_name(database);
+    let command = if map.is_password_due(id) {
+        let verifier = Verifier(server.verifier.clone());
+        let set = gate.set_password(&server.admin, &verifier).await;
+        set.inspect_err(|error| tracing::debug!(database = name, %error, "the password is not set yet"))
+            .ok()?;
+        AccessCommand::PasswordSet { database: id, verifier }
+    } else {
+        let former = Verifier(map.known_verifier(database)?.to_owned());
+        let found = gate.password_of(&server.admin).await.ok()?;
+        let Some(verifier) = found.filter(|found| *found != former) else { return Some(id) };
+        tracing::info!(database = name, "the admin login has a new password, which becomes its server's");
+        AccessCommand::AdoptPassword { database: id, former, verifier }
+    };
+    handle.propose(Command::Access(command)).await.ok()?;
+    // The next round must see it.
+    handle.read_barrier().await.ok().map(|_| id)
+}

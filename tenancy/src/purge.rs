@@ -1,0 +1,76 @@
+//! Decides when the data of a dropped database is given up. Pure.
+
+use quorate_model::tenants::TenantBook;
+use quorate_model::{DatabaseId, DiskReport, DiskState, NodeId};
+
+/// A mistake is usually noticed within this time, in which only a disk in danger takes the data.
+const GRACE_MS: u64 = 10 * 60 * 1_000;
+
+pub fn expired(book: &TenantBook, keep_ms: u64, now_ms: u64) -> Vec<DatabaseId> {
+    let due = book.dropped.values().filter(|kept| kept.at_ms.saturating_add(keep_ms) <= now_ms);
+    due.map(|kept| kept.record.id).collect()
+}
+
+/// The oldest with a copy on `node`, if its disk is too full for new copies.
+pub fn for_room(
+    book: &TenantBook,
+    node: NodeId,
+    disk: &DiskReport,
+    limit_percent: u64,
+    now_ms: u64,
+) -> Option<DatabaseId> {
+    let oldest =
+        book.dropped.values().filter(|kept| kept.has_copy_on(node)).min_by_key(|kept| kept.number)?;
+    let is_in_danger = matches!(disk.state, DiskState::NearlyFull | DiskState::Full);
+    let is_over_limit =
+        disk.total_bytes.saturating_sub(disk.free_bytes) > disk.total_bytes / 100 * limit_percent;
+    (is_in_danger || is_over_limit && oldest.at_ms + GRACE_MS <= now_ms).then_some(oldest.record.id)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use quorate_model::{Command, NodeRecord, PartitionMap, Phase, TenantCommand};
+
+    #[test]
+    fn the_oldest_gives_way_and_at_first_only_to_a_disk_in_danger() {
+        let mut map = PartitionMap::default();
+        let mut apply = |command| map.apply(command).map(drop).unwrap();
+        (1..=3).for_each(|id| apply(Command::RegisterNode(NodeRecord::sample(NodeId(id)))));
+        apply(Command::CreateServer { name: "s".into(), admin: "a".into(), verifier: "v".into() });
+        for name in ["a", "b"] {
+            apply(Command::CreateDatabase {
+                server: "s".into(),
+                name: name.into(),
+                placement: vec![NodeId(1), NodeId(2)],
+                now_ms: 0,
+            });
+        }
+        let ids = ["b", "a"].map(|name| {
+            let id = map.database_named("s", name).unwrap().id;
+            map.databases.get_mut(&id).unwrap().phase = Phase::Stable;
+            let drop =
+                TenantCommand::Drop { server: "s".into(), name: name.into(), now_ms: 0, by: String::new() };
+            map.apply(Command::Tenant(drop)).map(|_| id).unwrap()
+        });
+        let purged = |node, free_bytes, state, now_ms| {
+            let disk = DiskReport {
+                directory: String::new(),
+                keeps: Vec::new(),
+                total_bytes: 100,
+                free_bytes,
+                state,
+            };
+            for_room(&map.tenants, NodeId(node), &disk, 80, now_ms)
+        };
+        assert_eq!(purged(1, 19, DiskState::Healthy, GRACE_MS), Some(ids[0]));
+        assert_eq!(purged(1, 2, DiskState::NearlyFull, 0), Some(ids[0]));
+        let spared = [
+            purged(1, 20, DiskState::Healthy, GRACE_MS),
+            purged(1, 19, DiskState::Healthy, 0),
+            purged(3, 0, DiskState::Full, 0),
+        ];
+        assert_eq!(spared, [None; 3]);
+    }
+}

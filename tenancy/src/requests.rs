@@ -1,0 +1,99 @@
+//! What is asked of the node of a database's primary (`Service::Tenancy`), and how it is reached.
+
+use crate::context::Tenancy;
+use crate::told::{Outcome, Told};
+use futures::StreamExt;
+use quorate_model::{Database, DatabaseId, Phase, ServerId};
+use quorate_transport::{CallError, Service, decode, encode};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a statement waits for another database.
+pub const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const AT_ONCE: usize = 8;
+
+/// Each may be repeated.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum TenancyRequest {
+    /// A look for the session that has changed something there, with the names that its admin login has mentioned.
+    Publish {
+        mentioned: Vec<String>,
+    },
+    /// A look for a change elsewhere.
+    Follow,
+    /// One warning for each of these roles that something there depends on. Its message is the role's name.
+    Dependents {
+        roles: Vec<String>,
+    },
+    /// A statement about the database itself, with that user's rights.
+    Run {
+        user: String,
+        statement: String,
+    },
+    SetOwner {
+        role: String,
+    },
+}
+
+/// Whether the database takes logins, or will again.
+pub fn is_in_service(database: &Database) -> bool {
+    !matches!(database.phase, Phase::Creating | Phase::Dropping)
+}
+
+impl Tenancy {
+    /// Follows the primary until `until`.
+    pub async fn ask(
+        &self,
+        database: DatabaseId,
+        request: &TenancyRequest,
+        until: Instant,
+    ) -> Result<Outcome, Told> {
+        let body = encode(&(database, request));
+        loop {
+            let map = self.map();
+            let record = map.databases.get(&database).filter(|record| record.phase != Phase::Dropping);
+            let record = record.ok_or_else(|| Told::new("3D000", "the database has been dropped"))?;
+            let left = until.saturating_duration_since(Instant::now());
+            let error = match record.primary_node() {
+                None => Told::unavailable(format!("database \"{}\" is {}", record.name, record.phase.name())),
+                Some(node) => match self.parts.peers.call(node, Service::Tenancy, body.clone(), left).await {
+                    Ok(reply) => match decode::<Result<Outcome, Told>>(&reply).map_err(Told::unavailable)? {
+                        Err(error) if error.is_unavailable() => error,
+                        answer => return answer,
+                    },
+                    Err(CallError::Timeout(_)) => {
+                        return Err(Told::new(
+                            "08007",
+                            format!("database \"{}\" did not answer in time", record.name),
+                        ));
+                    }
+                    Err(_) => Told::unavailable(format!("database \"{}\" cannot be reached", record.name)),
+                },
+            };
+            if Instant::now() + 2 * RETRY_PAUSE >= until {
+                return Err(error);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Asks the server's databases but one. Returns the answers with their names.
+    pub async fn ask_others(
+        &self,
+        server: ServerId,
+        but: DatabaseId,
+        request: &TenancyRequest,
+        patience: Duration,
+    ) -> Vec<(String, Result<Outcome, Told>)> {
+        let (map, until) = (self.map(), Instant::now() + patience);
+        let others = map.databases_of(server).filter(|other| other.id != but && is_in_service(other));
+        let mut others =
+            Vec::from_iter(others.map(|other| (other.primary().is_none(), other.id, other.name.clone())));
+        // Those without a primary must not use up the time of the others.
+        others.sort();
+        let ask = |(_, id, name)| async move { (name, self.ask(id, request, until).await) };
+        futures::stream::iter(others).map(ask).buffer_unordered(AT_ONCE).collect().await
+    }
+}

@@ -1,0 +1,156 @@
+//! Keeps a database's roles and its server's alike.
+//!
+//! Statements about roles run in one database, in the client's transaction. The database remembers how its roles were
+//! after the last look. What differs from that is the tenant's change, and goes to the map; what then differs from the
+//! map is another database's, and is applied.
+
+mod changes;
+mod held;
+mod steps;
+
+pub use held::{ROLE_LENDER, foreign_role, with_dependents};
+
+use crate::context::Tenancy;
+use crate::requests::TenancyRequest;
+use crate::told::{Outcome, Told};
+use changes::Baseline;
+use held::HeldRoles;
+use quorate_model::roles::RoleChange;
+use quorate_model::{Command, Database, TenantCommand};
+use quorate_partition_map::MapError;
+use quorate_proxy::{Gate, GateConnection};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use steps::{RoleStep, StepKind, WantedRole};
+use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
+
+/// A database that takes longer to tell of its dependents keeps the role, without a login.
+const DEPENDENTS_PATIENCE: Duration = Duration::from_secs(3);
+
+/// The error of the outcome is a drop that was taken back. `mentioned`: see [`Baseline::changes`].
+pub async fn follow(
+    tenancy: &Tenancy,
+    (gate, session): (&Gate, &GateConnection),
+    database: &Database,
+    admin: &str,
+    mentioned: &BTreeSet<String>,
+) -> Result<Outcome, Told> {
+    let (client, server, mut outcome) = (&session.client, database.server, Outcome::default());
+    // What the tenant commits meanwhile stays unseen, and so is left to the next look.
+    client.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+    let mut held = HeldRoles::read(client, admin).await?;
+    let stored: Option<Baseline> = held::load(client).await?;
+    let mut baseline = stored.clone().unwrap_or_else(|| Baseline::first(&held, mentioned));
+    if !gate.vouches_for(session).await {
+        return Err(Told::unavailable("the primary has moved"));
+    }
+
+    let dropped = baseline.changes(&held, mentioned).into_iter().filter(|change| change.fields.is_none());
+    let roles = Vec::from_iter(dropped.map(|change| change.name));
+    if !roles.is_empty() {
+        let question = TenancyRequest::Dependents { roles };
+        for (other, answer) in tenancy.ask_others(server, database.id, &question, DEPENDENTS_PATIENCE).await {
+            for Told { message: role, .. } in answer.unwrap_or_default().warnings {
+                outcome.warnings.extend(run(client, held.steps_to(&baseline.restoring(&role, &held))).await?);
+                held = HeldRoles::read(client, admin).await?;
+                outcome.error = Some(kept_role(&role, &other));
+            }
+        }
+    }
+
+    let roles_now = || tenancy.map().tenants.roles.get(&server).cloned().unwrap_or_default();
+    let mut changes = baseline.changes(&held, mentioned);
+    outcome.warnings.extend(changes::withhold_excess(&mut changes, &roles_now()).into_iter().map(|role| {
+        Told::new(
+            "01000",
+            format!("the settings or the password of role \"{role}\" are too long for its server"),
+        )
+        .detail(format!(
+            "Settings may take {} bytes. The server keeps what it had.",
+            changes::MAX_SETTING_BYTES
+        ))
+    }));
+    let mut unpublished = Vec::<RoleChange>::new();
+    if !changes.is_empty() {
+        let command = TenantCommand::ChangeRoles { server, changes: changes.clone() };
+        match tenancy.parts.map.propose(Command::Tenant(command)).await {
+            Ok(quorate_model::CommandResult::Version(version)) => baseline.version = version,
+            Err(refusal @ (MapError::Refused(_) | MapError::TooLarge(_))) => {
+                outcome.warnings.push(Told::new(
+                    "01000",
+                    format!("the change of roles stays in this database: {refusal}"),
+                ));
+                unpublished = changes;
+            }
+            other => {
+                return Err(other
+                    .err()
+                    .map_or_else(|| Told::unavailable("the map's answer is unknown"), Told::unavailable));
+            }
+        }
+    }
+    if roles_now().version < baseline.version {
+        tenancy.current_map().await?;
+    }
+    let roles = roles_now();
+    let wanted: Vec<WantedRole> = baseline.wanted(&held, &roles, &unpublished);
+    let steps = held.steps_to(&wanted);
+    if !steps.is_empty() {
+        outcome.warnings.extend(run(client, steps).await?);
+        held = HeldRoles::read(client, admin).await?;
+    }
+    baseline.remember(&held, &wanted, roles.version, &unpublished, mentioned);
+    if stored.as_ref() != Some(&baseline) {
+        held::store(client, &baseline, stored.is_none()).await?;
+    }
+    client.batch_execute("COMMIT").await?;
+    Ok(outcome)
+}
+
+fn kept_role(role: &str, database: &str) -> Told {
+    Told::new("2BP01", format!("role \"{role}\" cannot be dropped because some objects depend on it"))
+        .detail(format!(
+            "They are in database {database}. The role is back; all else that the transaction did stays."
+        ))
+        .hint("Run REASSIGN OWNED and DROP OWNED there first, after GRANT of the role to yourself.")
+}
+
+/// Returns a warning for each step that PostgreSQL refuses. The others must not wait for it.
+async fn run(client: &Client, steps: Vec<RoleStep>) -> Result<Vec<Told>, Told> {
+    let attempt =
+        async |sql: &str| match client.batch_execute(&format!("SAVEPOINT step; {sql}; RELEASE step")).await {
+            Ok(()) => Ok(None),
+            // The tenant's transaction is changing the role.
+            Err(error)
+                if [Some(&SqlState::LOCK_NOT_AVAILABLE), Some(&SqlState::INTERNAL_ERROR)]
+                    .contains(&error.code()) =>
+            {
+                Err(Told::unavailable("a transaction there is changing roles"))
+            }
+            Err(error) => {
+                client.batch_execute("ROLLBACK TO step; RELEASE step").await?;
+                Ok(Some(Told::from(error).message))
+            }
+        };
+    // Names that belong to another role, or to none.
+    let (mut warnings, mut unbound) = (Vec::new(), BTreeSet::new());
+    for RoleStep { kind, role, group, sql, instead } in steps {
+        if group.iter().chain([&role]).any(|name| unbound.contains(name)) {
+            continue;
+        }
+        let Some(why) = attempt(&sql).await? else { continue };
+        unbound.extend(matches!(kind, StepKind::Rename | StepKind::Create).then(|| role.clone()));
+        let is_replaced = match instead {
+            Some(instead) => attempt(&instead).await?.is_none(),
+            None => false,
+        };
+        if !(is_replaced && kind == StepKind::Grant) {
+            warnings.push(Told::new("01000", format!("role \"{role}\" is not as at the server: {why}")));
+        }
+    }
+    Ok(warnings)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! The roles that an instance has.
+
+use crate::told::Told;
+use postgres_protocol::escape::escape_literal;
+use quorate_model::roles::{MEMBER_OF, RoleFields};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+use tokio_postgres::Client;
+
+/// The owner of the function that runs statements about roles on PostgreSQL 15. No login has such a name.
+pub const ROLE_LENDER: &str = "quorate roles";
+/// The fields that every role has. The admin login's stay in their database; its password has its own way.
+pub const ATTRIBUTES: [&str; 7] = ["login", "inherit", "createrole", "limit", "password", "until", "comment"];
+/// With a setting's name behind it, the field that holds `=` and the value.
+pub const SETTING: &str = "set.";
+
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct HeldRole {
+    pub oid: u32,
+    pub name: String,
+    /// See [`foreign_role`].
+    pub is_foreign: bool,
+    /// None is empty. A membership has letters: `m`, `a` for ADMIN, `i` or `n` for INHERIT or not, `x` for no SET.
+    pub fields: RoleFields,
+    /// Of its memberships: the role and who has granted it.
+    pub grants: Vec<(String, String)>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct HeldRoles {
+    pub all: Vec<HeldRole>,
+    pub admin: String,
+    /// From PostgreSQL 16 on, a membership has options and belongs to its grantor.
+    pub has_grantors: bool,
+}
+
+/// An SQL condition: the role `r` is PostgreSQL's, the daemon's, or one to which an operator has given more than a
+/// tenant may have. No tenant changes it, and it stays in its database.
+pub fn foreign_role(admin: &str) -> String {
+    let admin = escape_literal(admin);
+    format!(
+        "(r.rolname <> {admin} AND (r.rolname ~ '^pg_' OR r.rolname IN ('quorate_rewind', '{ROLE_LENDER}') \
+         OR EXISTS (SELECT FROM pg_roles strong WHERE strong.rolname <> {admin} \
+            AND CASE WHEN strong.rolsuper OR strong.rolreplication OR strong.rolbypassrls OR strong.rolcreatedb \
+                OR strong.rolcreaterole AND current_setting('server_version_num')::int < 160000 \
+                OR strong.rolname IN ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files') \
+            THEN pg_has_role(r.oid, strong.oid, 'MEMBER') END)))"
+    )
+}
+
+impl HeldRoles {
+    pub async fn read(client: &Client, admin: &str) -> Result<HeldRoles, Told> {
+        let sql = include_str!("held.sql").replace("{foreign}", &foreign_role(admin));
+        let row = client.query_one(&sql, &[&admin]).await?;
+        let mut all: Vec<HeldRole> = serde_json::from_str(row.try_get(0)?)?;
+        let foreign = all.iter().filter(|role| role.is_foreign);
+        let foreign = BTreeSet::from_iter(foreign.map(|role| format!("{MEMBER_OF}{}", role.name)));
+        for HeldRole { name, fields, .. } in &mut all {
+            fields.0.retain(|field, _| {
+                !foreign.contains(field) && (name != admin || !ATTRIBUTES.contains(&field.as_str()))
+            });
+        }
+        Ok(HeldRoles { all, admin: admin.to_owned(), has_grantors: row.try_get(1)? })
+    }
+
+    pub fn with_oid(&self, oid: u32) -> Option<&HeldRole> {
+        self.all.iter().find(|role| role.oid == oid)
+    }
+
+    pub fn named(&self, name: &str) -> Option<&HeldRole> {
+        self.all.iter().find(|role| role.name == name)
+    }
+}
+
+/// Those of `roles` that own something or have privileges.
+pub async fn with_dependents(client: &Client, roles: &[String]) -> Result<Vec<String>, Told> {
+    const SQL: &str = "SELECT ARRAY(SELECT rolname::text FROM pg_roles r WHERE rolname = ANY ($1::text[]) AND EXISTS ( \
+        SELECT FROM pg_shdepend WHERE (refclassid, refobjid) = ('pg_authid'::regclass, r.oid) \
+        AND classid <> 'pg_auth_members'::regclass))";
+    Ok(client.query_one(SQL, &[&roles]).await?.try_get(0)?)
+}
+
+/// From the one row of `quorate.roles`, which is replicated with the roles themselves.
+pub async fn load<T: DeserializeOwned>(client: &Client) -> Result<Option<T>, Told> {
+    if !client
+        .query_one("SELECT to_regclass('quorate.roles') IS NOT NULL", &[])
+        .await?
+        .try_get::<_, bool>(0)?
+    {
+        return Ok(None);
+    }
+    let row = client.query_one("SELECT state FROM quorate.roles", &[]).await?;
+    Ok(Some(serde_json::from_str(row.try_get(0)?)?))
+}
+
+pub async fn store(client: &Client, state: &impl serde::Serialize, is_first: bool) -> Result<(), Told> {
+    if is_first {
+        client.batch_execute("CREATE TABLE quorate.roles AS SELECT '' AS state").await?;
+    }
+    client.execute("UPDATE quorate.roles SET state = $1", &[&serde_json::to_string(state)?]).await?;
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Answers a [`TenancyRequest`] at the node of the primary.
+
+use crate::context::Tenancy;
+use crate::look::{LookReason, connect, look};
+use crate::requests::{PATIENCE, TenancyRequest};
+use crate::roles;
+use crate::told::{Outcome, Told};
+use bytes::Bytes;
+use postgres_protocol::escape::escape_identifier;
+use quorate_model::map::RESERVED_LOGINS;
+use quorate_model::{DatabaseId, NodeId};
+use quorate_proxy::sql::server::{RewriteContext, rewrite};
+use quorate_transport::{Handler, RpcError, decode, encode};
+use std::sync::Arc;
+
+pub struct TenancyService(pub Arc<Tenancy>);
+
+#[async_trait::async_trait]
+impl Handler for TenancyService {
+    async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
+        let (database, request) = decode(&body)?;
+        let answer = tokio::time::timeout(2 * PATIENCE, answer(&self.0, database, request)).await;
+        Ok(encode(&answer.unwrap_or_else(|_| Err(Told::unavailable("the database does not answer")))))
+    }
+}
+
+async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> Result<Outcome, Told> {
+    let (user, statement) = match request {
+        TenancyRequest::Publish { mentioned } => {
+            return look(tenancy, id, LookReason::Session(mentioned)).await;
+        }
+        TenancyRequest::Follow => return look(tenancy, id, LookReason::Elsewhere).await,
+        TenancyRequest::Dependents { roles } => {
+            let (_, session) = connect(tenancy, id, None, None).await?;
+            let found = roles::with_dependents(&session.client, &roles).await?;
+            return Ok(Outcome {
+                warnings: found.into_iter().map(|role| Told::new("2BP01", role)).collect(),
+                error: None,
+            });
+        }
+        TenancyRequest::Run { user, statement } => (Some(user), statement),
+        TenancyRequest::SetOwner { role } => (None, role),
+    };
+    // A node gets no more than its clients could.
+    let role = user.as_ref().unwrap_or(&statement);
+    if RESERVED_LOGINS.contains(&role.as_str()) || role.contains('\0') {
+        return Err(Told::new("42939", format!("role name \"{role}\" is reserved")));
+    }
+    let map = tenancy.current_map().await?;
+    let database = map.databases.get(&id).ok_or_else(|| Told::unavailable("the database is unknown here"))?;
+    let name = &database.name;
+    let (session, statement) = match &user {
+        Some(user) => {
+            let statement = as_sent_there(statement, name, user, map.lends_roles(database, user));
+            (connect(tenancy, id, Some(name), Some(user)).await?.1, statement)
+        }
+        None => {
+            let (name, role) = (escape_identifier(name), escape_identifier(&statement));
+            (connect(tenancy, id, None, None).await?.1, format!("ALTER DATABASE {name} OWNER TO {role}"))
+        }
+    };
+    // The extended protocol takes only one statement.
+    session.client.execute_typed(&statement, &[]).await?;
+    if session.was_cut_short() {
+        return Err(Told::unavailable("the commit did not reach a second copy"));
+    }
+    Ok(Outcome { warnings: session.take_warnings().iter().map(Told::from).collect(), error: None })
+}
+
+/// What the proxy would have made of the statement in a session of that database.
+fn as_sent_there(statement: String, database: &str, user: &str, lends_roles: bool) -> String {
+    let context = RewriteContext { database, user, lends_roles, mark: 0, node_without: &|_| None };
+    let other = rewrite(statement.as_bytes(), &context).text;
+    other.and_then(|text| String::from_utf8(text).ok()).unwrap_or(statement)
+}
