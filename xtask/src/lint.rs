@@ -1,6 +1,6 @@
 //! The lints that CI runs. Warnings are errors.
 
-use crate::workspace::{cargo, command, script};
+use crate::workspace::{cargo, cargo_of_archive, command, script};
 use std::process::Command;
 
 pub fn commands() -> Vec<(&'static str, Command)> {
@@ -16,6 +16,10 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("dependencies", script("deny", &[])),
     ];
     // Workspaces of their own.
+    let mut clippy_of_archive = cargo_of_archive("clippy --all-targets");
+    clippy_of_archive.args(["--", "-D", "warnings"]);
+    commands.push(("formatting of the archive", cargo("fmt --check --manifest-path archive/Cargo.toml")));
+    commands.push(("clippy of the archive", clippy_of_archive));
     for (formatting, clippy, directory) in [
         ("formatting of fuzz targets", "clippy of fuzz targets", "proxy/fuzz"),
         ("formatting of drivers", "clippy of drivers", "integration/drivers/rust"),

@@ -29,6 +29,7 @@ pub fn run(selection: &[&str]) -> anyhow::Result<()> {
         Some("cluster" | "integration") => {
             in_order(cluster(&prepare(&SETUP_FOR_CLUSTERS)?, name.unwrap_or_default())?)
         }
+        Some("archive") => setup(&["--drivers", "--majors"]).map(|()| in_order([archive(name)]))?,
         Some("model") => prepare(&["--build-only"]).map(|_| in_order([model(name)]))?,
         Some("sim" | "simulation") => prepare(&["--build-only"]).map(|_| in_order([sim(name)]))?,
         Some("fuzz") => setup(&["--build-only", "--fuzz"]).map(|()| in_order([fuzz(name)]))?,
@@ -70,6 +71,7 @@ fn everything() -> anyhow::Result<Vec<JobResult>> {
         Job::step("build of the Rust drivers", drivers),
         Job::step("build of the previous release", script("previous-release", &["--if-possible"])),
         model(None),
+        Job::step("build of the archive's tests", workspace::cargo_of_archive("test --no-run")),
         fuzz(None),
         sim(None),
     ];
@@ -78,6 +80,8 @@ fn everything() -> anyhow::Result<Vec<JobResult>> {
         let idle = scope.spawn(|| in_order(idle.into_iter().map(Job::when_idle)));
         let mut results = in_pairs(units);
         results.extend(in_order(clusters));
+        // It has deadlines too, and waits for its build if need be.
+        results.push(archive(None).run());
         results.extend(idle.join().map_err(|_| anyhow!("the runner panicked"))?);
         Ok(results)
     })
@@ -125,6 +129,12 @@ fn cluster(binaries: &[TestBinary], filter: &str) -> anyhow::Result<Vec<Job>> {
         Job::tests(format!("cluster {module}"), command)
     };
     Ok(modules.into_iter().map(job).collect())
+}
+
+fn archive(only: Option<&str>) -> Job {
+    let mut command = workspace::cargo_of_archive("test --no-fail-fast");
+    command.args(only);
+    Job::tests("archive", command)
 }
 
 fn model(only: Option<&str>) -> Job {

@@ -1,0 +1,167 @@
+//! Takes a base backup from a standby. It is complete by itself, and stores only the blocks that the last one lacks.
+
+mod checksum;
+mod files;
+pub mod manifest;
+mod packer;
+mod reader;
+
+use crate::branch::Branch;
+use crate::catalogue::Catalogue;
+use crate::error::{ArchiveError, ArchiveResult, blocking};
+use crate::names::{BaseId, ObjectName, moment};
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
+use manifest::BaseManifest;
+use packer::{FullPack, Packer};
+use quorate_model::{Lsn, Timeline};
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio_postgres::Client;
+
+/// Retention relies on it: see [`crate::retention::GRACE`].
+pub const BACKUP_LIMIT: Duration = Duration::from_secs(24 * 3600);
+const UPLOADS_AT_ONCE: usize = 2;
+
+pub struct BaseSource {
+    /// A superuser's, at the standby. Dropping it ends the backup there, whatever has happened.
+    pub session: Client,
+    pub data: PathBuf,
+    /// False after a restore has found a damaged pack, which the new backup would inherit.
+    pub shares_blocks: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BaseProgress {
+    pub total_bytes: u64,
+    pub read_bytes: u64,
+    /// What the store has received, compressed.
+    pub stored_bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct TakenBase {
+    /// It can be restored once the log up to its end is archived.
+    pub id: BaseId,
+    /// Links, and files with names that PostgreSQL does not give.
+    pub left_out: Vec<String>,
+}
+
+/// It may be cancelled. Retention deletes the packs of a backup that did not end.
+pub async fn take(
+    branch: &Branch,
+    source: BaseSource,
+    progress: &watch::Sender<BaseProgress>,
+) -> ArchiveResult<TakenBase> {
+    let taken = tokio::time::timeout(BACKUP_LIMIT, take_in_time(branch, source, progress)).await;
+    taken.unwrap_or_else(|_| Err(ArchiveError::Source("the backup took longer than a day".to_owned())))
+}
+
+async fn take_in_time(
+    branch: &Branch,
+    source: BaseSource,
+    progress: &watch::Sender<BaseProgress>,
+) -> ArchiveResult<TakenBase> {
+    let BaseSource { session, data, shares_blocks } = source;
+    let has_checksums = check_standby(branch, &session).await?;
+    let former = if shares_blocks { last_manifest(branch, &branch.catalogue().await?).await? } else { None };
+    let start =
+        parsed(session.query_one("SELECT pg_backup_start('quorate', true)::text", &[]).await?.get(0))?;
+
+    progress.send_replace(BaseProgress::default());
+    let (full, waiting) = mpsc::channel(1);
+    let (mut packer, reading) = (Packer::new(former.as_ref(), full), progress.clone());
+    drop(former);
+    let read = async {
+        let copy = move || {
+            reader::copy(&data, has_checksums, &mut packer, &reading).map(|left_out| (packer, left_out))
+        };
+        let (mut packer, left_out) = blocking(copy).await?;
+        let (id, label) = stop(&session, start).await?;
+        let finish = move || packer.add_file("backup_label", label.as_bytes()).and_then(|()| packer.finish());
+        Ok((id, left_out, blocking(finish).await?))
+    };
+    // The uploads first, because their failure makes the reader give up too.
+    let ((), (id, left_out, manifest)) = tokio::try_join!(biased; upload(branch, waiting, progress), read)?;
+
+    let catalogue = branch.catalogue().await?;
+    if let Some(lost) =
+        manifest.packs.keys().map(|pack| ObjectName::Pack(*pack)).find(|pack| !catalogue.has(pack))
+    {
+        return Err(ArchiveError::Missing(branch.path(&lost)));
+    }
+    store(branch, ObjectName::Base(id), blocking(move || manifest.text()).await.into(), progress).await?;
+    Ok(TakenBase { id, left_out })
+}
+
+fn upload<'a>(
+    branch: &'a Branch,
+    mut packs: mpsc::Receiver<FullPack>,
+    progress: &'a watch::Sender<BaseProgress>,
+) -> BoxFuture<'a, ArchiveResult<()>> {
+    let packs = futures::stream::poll_fn(move |context| packs.poll_recv(context));
+    let uploads = packs.map(|pack| store(branch, ObjectName::Pack(pack.id), pack.bytes, progress));
+    Box::pin(uploads.buffer_unordered(UPLOADS_AT_ONCE).try_collect())
+}
+
+async fn store(
+    branch: &Branch,
+    name: ObjectName,
+    bytes: Vec<u8>,
+    progress: &watch::Sender<BaseProgress>,
+) -> ArchiveResult<()> {
+    let stored = branch.ensure(&name, bytes.len(), bytes.into()).await?;
+    progress.send_modify(|progress| progress.stored_bytes += stored);
+    Ok(())
+}
+
+/// Returns whether its pages have checksums.
+async fn check_standby(branch: &Branch, session: &Client) -> ArchiveResult<bool> {
+    const FACTS: &str = "SELECT pg_is_in_recovery(), system_identifier, current_setting('data_checksums') = 'on', \
+        set_config('statement_timeout', '0', false), set_config('idle_session_timeout', '0', false) FROM pg_control_system()";
+    let row = session.query_one(FACTS, &[]).await?;
+    if !row.get::<_, bool>(0) {
+        return Err(ArchiveError::Source("it is a primary; take the backup from a standby".to_owned()));
+    }
+    if row.get::<_, i64>(1) as u64 != branch.facts.system {
+        return Err(ArchiveError::Diverged("the instance is of another database".to_owned()));
+    }
+    Ok(row.get(2))
+}
+
+/// Without the packs that the store has lost.
+async fn last_manifest(branch: &Branch, catalogue: &Catalogue) -> ArchiveResult<Option<BaseManifest>> {
+    let Some((base, _)) = catalogue.bases().next_back() else { return Ok(None) };
+    match BaseManifest::load(branch, base).await {
+        Ok(mut manifest) => {
+            manifest.packs.retain(|pack, _| catalogue.has(&ObjectName::Pack(*pack)));
+            Ok(Some(manifest))
+        }
+        Err(error) if error.is_unreadable() => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Also returns the backup's label. PostgreSQL refuses if the standby has been promoted meanwhile.
+async fn stop(session: &Client, start: Lsn) -> ArchiveResult<(BaseId, String)> {
+    // The time is read after the position, so that it is later than every commit before that.
+    const END: &str = "SELECT pg_last_wal_replay_lsn()::text, \
+        (extract(epoch FROM greatest(clock_timestamp(), pg_last_xact_replay_timestamp())) * 1000000)::int8, pg_is_in_recovery()";
+    let stopped = session.query_one("SELECT lsn::text, labelfile FROM pg_backup_stop(false)", &[]).await?;
+    let (replayed, label) = (session.query_one(END, &[]).await?, stopped.get::<_, String>(1));
+    if !replayed.get::<_, bool>(2) {
+        return Err(ArchiveError::Source("it was promoted during the backup".to_owned()));
+    }
+    let timeline = label.lines().find_map(|line| line.strip_prefix("START TIMELINE: ")).unwrap_or_default();
+    let end = parsed::<Lsn>(stopped.get(0))?.max(parsed(replayed.get(0))?);
+    Ok((
+        BaseId { end, start, timeline: Timeline(parsed(timeline)?), finished: moment(replayed.get(1)) },
+        label,
+    ))
+}
+
+fn parsed<T: std::str::FromStr>(text: &str) -> ArchiveResult<T> {
+    text.parse()
+        .map_err(|_| ArchiveError::Source(format!("it answered {text:?} for a position or a timeline")))
+}

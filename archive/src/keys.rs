@@ -1,0 +1,87 @@
+//! A database's `age` keys. Its objects are encrypted to the newest alone, so destroying the keys destroys the archive.
+#![expect(
+    deprecated,
+    reason = "the age of Debian 12 opens no post-quantum keys, and restores must need no other"
+)]
+
+use crate::error::{ArchiveError, ArchiveResult};
+use age::secrecy::ExposeSecret;
+use age::x25519::{Identity, Recipient};
+use std::io::{Read, Write};
+
+/// Oldest first, and never empty. It has no `Debug`, so that it cannot be logged.
+#[derive(Clone)]
+pub struct Keyring(Vec<Identity>);
+
+impl Keyring {
+    pub fn generate() -> Keyring {
+        Keyring(vec![Identity::generate()])
+    }
+
+    /// New objects take a new key, and old ones stay readable. Save the result before it is used.
+    pub fn rotated(&self) -> Keyring {
+        Keyring(self.0.iter().cloned().chain([Identity::generate()]).collect())
+    }
+
+    /// Reads what `age-keygen` writes.
+    pub fn parse(text: &str) -> ArchiveResult<Keyring> {
+        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let keys =
+            lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| line.parse().ok());
+        let keys = keys.collect::<Option<Vec<Identity>>>().filter(|keys| !keys.is_empty());
+        keys.map(Keyring)
+            .ok_or(ArchiveError::BadKey("expected lines that begin with AGE-SECRET-KEY-1".to_owned()))
+    }
+
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The newest key's public half, as `age1…`.
+    pub fn recipient(&self) -> String {
+        self.newest().to_string()
+    }
+
+    fn newest(&self) -> Recipient {
+        self.0[self.0.len() - 1].to_public()
+    }
+
+    /// These keys in a file that each of `recipients` can open.
+    pub(crate) fn wrap(&self, recipients: &[String]) -> ArchiveResult<Vec<u8>> {
+        // The text may be a secret key, given by mistake.
+        let not_public =
+            |_| ArchiveError::BadKey("a recipient is a public key, which begins with age1".to_owned());
+        let recipients = recipients.iter().map(|text| text.trim().parse::<Recipient>().map_err(not_public));
+        let text =
+            String::from_iter(self.0.iter().map(|key| format!("{}\n", key.to_string().expose_secret())));
+        encrypt(&recipients.collect::<ArchiveResult<Vec<_>>>()?, text.as_bytes())
+    }
+
+    pub(crate) fn encrypt(&self, plain: &[u8]) -> ArchiveResult<Vec<u8>> {
+        encrypt(&[self.newest()], plain)
+    }
+
+    pub(crate) fn decrypt(&self, object: &str, sealed: &[u8]) -> ArchiveResult<Vec<u8>> {
+        let keys = self.0.iter().map(|key| key as &dyn age::Identity);
+        let mut reader = match age::Decryptor::new_buffered(sealed).and_then(|file| file.decrypt(keys)) {
+            Err(age::DecryptError::NoMatchingKeys) => return Err(ArchiveError::NoKey(object.to_owned())),
+            opened => opened.map_err(|error| ArchiveError::damaged(object, error))?,
+        };
+        let mut plain = Vec::with_capacity(sealed.len());
+        reader.read_to_end(&mut plain).map_err(|error| ArchiveError::damaged(object, error))?;
+        Ok(plain)
+    }
+}
+
+fn encrypt(recipients: &[Recipient], plain: &[u8]) -> ArchiveResult<Vec<u8>> {
+    let recipients = recipients.iter().map(|recipient| recipient as &dyn age::Recipient);
+    let encryptor =
+        age::Encryptor::with_recipients(recipients).map_err(|e| ArchiveError::BadKey(e.to_string()))?;
+    let write = || {
+        let mut writer =
+            encryptor.wrap_output(Vec::with_capacity(plain.len() + plain.len() / 1024 + 1024))?;
+        writer.write_all(plain)?;
+        writer.finish()
+    };
+    write().map_err(|error| ArchiveError::BadKey(error.to_string()))
+}

@@ -1,0 +1,73 @@
+//! Restores a database as an ordinary standby whose upstream is the archive, and whose log ends at the exact record.
+
+mod files;
+mod log_reader;
+mod stop;
+mod upstream;
+mod wire;
+
+use crate::base::manifest::BaseManifest;
+use crate::branch::Branch;
+use crate::catalogue::Catalogue;
+use crate::error::{ArchiveError, ArchiveResult};
+use crate::names::BaseId;
+use crate::planner::RestorePlan;
+use crate::timelines::Timelines;
+use quorate_model::Lsn;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::net::UnixListener;
+use tokio::sync::watch;
+use upstream::ArchiveUpstream;
+
+pub use files::RestoreProgress;
+
+pub struct Restore {
+    branch: Branch,
+    catalogue: Arc<Catalogue>,
+    plan: RestorePlan,
+    timelines: Timelines,
+    /// The standby is ready for its promotion when it has replayed this far.
+    pub end: Lsn,
+}
+
+impl Restore {
+    /// Finds where the log ends, which takes a segment or two of it.
+    pub async fn prepare(branch: Branch, catalogue: Catalogue, plan: RestorePlan) -> ArchiveResult<Restore> {
+        let catalogue = Arc::new(catalogue);
+        let end = stop::find(&branch, &catalogue, &plan).await?;
+        Ok(Restore { timelines: catalogue.timelines.until(end), branch, catalogue, plan, end })
+    }
+
+    /// Fills an empty directory that only the caller can write. The caller then flushes it, gives it to the instance's
+    /// user and writes its configuration. Returns the base that was used: an older one, if the plan's is damaged.
+    pub async fn lay_out(
+        &self,
+        data: &Path,
+        progress: &watch::Sender<RestoreProgress>,
+    ) -> ArchiveResult<BaseId> {
+        files::check_empty(data).await?;
+        let (mut base, mut older) = (self.plan.base, self.plan.older_bases.iter());
+        loop {
+            let attempt = async {
+                let manifest = BaseManifest::load(&self.branch, base).await?;
+                files::write(&self.branch, manifest, &self.timelines, data, progress).await
+            };
+            let error = match attempt.await {
+                Ok(()) => return Ok(base),
+                Err(error) => error,
+            };
+            files::clear(data).await?;
+            let Some(next) = older.next().filter(|_| error.is_unreadable()) else { return Err(error) };
+            tracing::warn!(%error, "restoring from an older base backup");
+            base = *next;
+        }
+    }
+
+    /// Is the standby's primary until it is dropped, or the archive fails. After that it can be called again.
+    /// It asks for no password, so only the instance may be able to reach the socket.
+    pub async fn serve(&self, listener: &UnixListener) -> ArchiveError {
+        let Restore { branch, catalogue, timelines, end, .. } = self;
+        ArchiveUpstream { branch, catalogue, timelines, end: *end }.serve(listener).await
+    }
+}

@@ -1,0 +1,157 @@
+//! Whatever the store does, the archiver says so, and the archive heals.
+
+use crate::instance::majors;
+use crate::s3::{S3Server, StoreFault};
+use crate::scene::{BRANCH, FOLDER, Scene, archiver_at, store_at};
+use quorate_archive::archive::Archive;
+use quorate_archive::branch::BranchFacts;
+use quorate_archive::error::ArchiveError;
+use quorate_archive::keys::Keyring;
+use quorate_archive::names::ObjectName;
+use quorate_archive::planner::{PlanRefusal, RestoreTarget};
+use quorate_archive::schedule::{BaseReason, base_due};
+use std::time::Duration;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_fails_lies_hangs_or_wants_new_credentials_loses_nothing() {
+    let server = S3Server::start().await;
+    let mut scene = Scene::begin(&majors()[0], &server.address(), None).await;
+    scene.base().await;
+    for fault in [
+        StoreFault::Unavailable,
+        StoreFault::Lies,
+        StoreFault::Cuts,
+        StoreFault::LosesAnswers,
+        StoreFault::RefusesConditions,
+    ] {
+        scene.commit().await;
+        scene.write_segments(1).await;
+        server.inject(fault);
+        let failed = scene.archive().await;
+        assert!(matches!(failed, Err(ArchiveError::Store { .. })), "{fault:?}: {failed:?}");
+        if fault == StoreFault::Lies {
+            assert!(scene.try_base(true).await.is_err());
+        }
+        server.heal();
+        if fault == StoreFault::Cuts {
+            scene.archiver.recheck();
+        }
+        assert_eq!(scene.archive().await.unwrap().gap, None);
+    }
+
+    scene.write_segments(1).await;
+    server.inject(StoreFault::Races);
+    scene.archive().await.unwrap();
+    server.heal();
+
+    let in_between = scene.commit().await;
+    server.inject(StoreFault::Hangs);
+    tokio::select! {
+        round = scene.archive() => panic!("{round:?}"),
+        () = async { while server.faulty_answers() == 0 { tokio::time::sleep(Duration::from_millis(5)).await } } => server.heal(),
+    }
+    server.demand("second-secret");
+    let refusal = scene.archive().await.unwrap_err().to_string();
+    assert!(refusal.contains("403") && !refusal.contains("first-secret"), "{refusal}");
+    server.give_client("second-secret");
+    scene.archive().await.unwrap();
+
+    server.inject(StoreFault::RefusesConditions);
+    let plain = Archive::new(store_at(&format!("{}&conditional=no", server.address())), FOLDER.to_owned());
+    scene.archiver = archiver_at(&scene.standby, &plain.open(BRANCH, None).await.unwrap()).await;
+    let last = scene.commit().await;
+    scene.archive().await.unwrap();
+    scene.check_time(in_between).await;
+    scene.check(RestoreTarget::Latest, last).await;
+
+    let other = BranchFacts { system: 1, ..scene.branch.facts };
+    assert!(matches!(plain.begin(BRANCH, other, None).await, Err(ArchiveError::Diverged(_))));
+    assert!(matches!(
+        plain.begin("b1-1", other, Some(Keyring::generate())).await,
+        Err(ArchiveError::BadKey(_))
+    ));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_log_is_sent_again_or_named_as_a_gap_until_the_next_base() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut scene = Scene::begin(&majors()[0], folder.path().to_str().unwrap(), None).await;
+    scene.base().await;
+    scene.write_segments(3).await;
+    let before = scene.commit().await;
+    scene.archive().await.unwrap();
+    let lost = scene.names().await.into_iter().rfind(|name| matches!(name, ObjectName::Segment(_))).unwrap();
+    let file = folder.path().join(scene.branch.path(&lost));
+    std::fs::write(&file, "cut").unwrap();
+    let damaged = scene.restore(&RestoreTarget::Latest).await.map(drop).unwrap_err();
+    assert!(matches!(&damaged, ArchiveError::Damaged { object, .. } if file.ends_with(object)), "{damaged}");
+    std::fs::remove_file(&file).unwrap();
+    assert!(matches!(scene.plan(&RestoreTarget::Latest).await, Err(PlanRefusal::GapBeforeLatest(_))));
+    scene.archiver.recheck();
+    assert_eq!(scene.archive().await.unwrap().gap, None);
+    assert!(file.exists());
+
+    // The standby gives up log that was not archived.
+    let within = scene.commit().await;
+    scene.write_segments(3).await;
+    scene.standby.value("ALTER SYSTEM SET wal_keep_size = 0").await;
+    scene.standby.value("SELECT pg_reload_conf()").await;
+    crate::instance::until("it has", async || {
+        scene.checkpoint().await;
+        let name = scene.branch.path(&lost);
+        (!scene.standby.data().join("pg_wal").join(&name[name.len() - 28..name.len() - 4]).exists())
+            .then_some(())
+    })
+    .await;
+    scene.commit().await;
+    assert!(matches!(scene.archive().await, Err(ArchiveError::File { .. })));
+    let gap = scene.archive().await.unwrap().gap.unwrap();
+    let catalogue = scene.branch.catalogue().await.unwrap();
+    assert_eq!(
+        (catalogue.gaps(), base_due(&catalogue, within, u64::MAX)),
+        (vec![gap.clone()], Some(BaseReason::NoBase))
+    );
+    assert_eq!(scene.plan(&RestoreTarget::Latest).await, Err(PlanRefusal::GapBeforeLatest(gap.start)));
+    let base = scene.base().await;
+    let refusal = scene.plan(&RestoreTarget::Time(within)).await;
+    assert!(
+        matches!(refusal, Err(PlanRefusal::Time { before: Some(last), after }) if last >= before && after == Some(base.finished)),
+        "{refusal:?}"
+    );
+    scene.check_time(before).await;
+    scene.check(RestoreTarget::Latest, base.finished).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pieces_of_a_slow_segment_are_merged_and_go_with_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut scene = Scene::begin(&majors()[0], folder.path().to_str().unwrap(), None).await;
+    scene.base().await;
+    let pieces = async |scene: &Scene| {
+        scene.names().await.iter().filter(|name| matches!(name, ObjectName::Piece { .. })).count()
+    };
+    let mut counts = Vec::new();
+    for _ in 0..66 {
+        scene.commit().await;
+        scene.archive().await.unwrap();
+        counts.push(pieces(&scene).await);
+    }
+    assert!(counts.iter().max() == Some(&64) && counts[65] < 9, "{counts:?}");
+
+    // A restore that was planned with the pieces finds the segment.
+    let catalogue = scene.branch.catalogue().await.unwrap();
+    let plan = scene.plan(&RestoreTarget::Latest).await.unwrap();
+    scene.primary.value("SELECT pg_switch_wal()").await;
+    scene.archive().await.unwrap();
+    let end = plan.log.end;
+    assert!(
+        catalogue
+            .log
+            .last()
+            .is_some_and(|last| !folder.path().join(scene.branch.path(&last.object.name)).exists())
+    );
+    assert_eq!(
+        quorate_archive::restore::Restore::prepare(scene.branch.clone(), catalogue, plan).await.unwrap().end,
+        end
+    );
+}
