@@ -15,7 +15,7 @@ fn verdict(outcome: &SearchResult) -> String {
     match &outcome.broken {
         Some(broken) => format!("{} BROKEN", broken.invariant()),
         None if outcome.complete => "all hold".to_owned(),
-        None => "incomplete: time limit reached".to_owned(),
+        None => "incomplete: limit reached".to_owned(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Runs a model to completion or to a time limit.
+//! Runs a model to completion or to a limit.
 
 use stateright::{Checker, HasDiscoveries, Model};
 use std::fmt::Debug;
@@ -8,8 +8,15 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug)]
 pub struct SearchLimits {
     pub threads: usize,
-    /// A run that takes longer ends incomplete.
-    pub time: Duration,
+    pub end: SearchEnd,
+}
+
+/// Where a search gives up, and ends incomplete.
+#[derive(Clone, Copy, Debug)]
+pub enum SearchEnd {
+    /// Visited states, including repeats. The verdict does not depend on how busy the machine is.
+    States(usize),
+    Time(Duration),
 }
 
 /// A violated property and the shortest path found to it.
@@ -38,7 +45,7 @@ pub struct SearchResult {
     pub broken: Option<Counterexample>,
 }
 
-/// Searches breadth first until a property is violated, no state is left, or the time limit passes.
+/// Searches breadth first until a property is violated, no state is left, or the limit is reached.
 pub fn run<M>(model: M, limits: SearchLimits) -> SearchResult
 where
     M: Model + Send + Sync + 'static,
@@ -46,14 +53,17 @@ where
     M::Action: Debug + Clone + PartialEq + Send + Sync,
 {
     let began = Instant::now();
-    let checker = model
-        .checker()
-        .threads(limits.threads)
-        .finish_when(HasDiscoveries::AnyFailures)
-        .timeout(limits.time)
-        .spawn_bfs()
-        .join();
+    let builder = model.checker().threads(limits.threads).finish_when(HasDiscoveries::AnyFailures);
+    let builder = match limits.end {
+        SearchEnd::States(states) => builder.target_state_count(states),
+        SearchEnd::Time(time) => builder.timeout(time),
+    };
+    let checker = builder.spawn_bfs().join();
     let seconds = began.elapsed();
+    let within_limit = match limits.end {
+        SearchEnd::States(states) => checker.state_count() < states,
+        SearchEnd::Time(time) => seconds < time,
+    };
     let broken =
         checker.discoveries().into_iter().min_by_key(|(property, _)| *property).map(|(property, path)| {
             Counterexample {
@@ -66,7 +76,47 @@ where
         unique: checker.unique_state_count(),
         depth: checker.max_depth(),
         seconds: seconds.as_secs_f64(),
-        complete: broken.is_none() && seconds < limits.time,
+        complete: broken.is_none() && within_limit,
         broken,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use stateright::Property;
+
+    /// Counts up to its number.
+    struct Counter(u32);
+
+    impl Model for Counter {
+        type State = u32;
+        type Action = ();
+
+        fn init_states(&self) -> Vec<u32> {
+            vec![0]
+        }
+
+        fn actions(&self, _: &u32, actions: &mut Vec<()>) {
+            actions.push(());
+        }
+
+        fn next_state(&self, state: &u32, (): ()) -> Option<u32> {
+            (*state < self.0).then_some(state + 1)
+        }
+
+        fn properties(&self) -> Vec<Property<Self>> {
+            vec![Property::always("anything", |_, _| true)]
+        }
+    }
+
+    #[test]
+    fn a_search_is_complete_only_if_it_ends_before_its_limit_of_states() {
+        for threads in [1, 2] {
+            let limits = SearchLimits { threads, end: SearchEnd::States(2_000) };
+            assert!(run(Counter(1_900), limits).complete);
+            let endless = run(Counter(u32::MAX), limits);
+            assert!(!endless.complete && endless.broken.is_none(), "{endless:?}");
+        }
     }
 }

@@ -4,7 +4,7 @@ use crate::decisions::{self, Decisions};
 use crate::leases::{self, LeasesModel, rules};
 use crate::prologue;
 use crate::property;
-use crate::run::{SearchLimits, SearchResult, run};
+use crate::run::{SearchEnd, SearchLimits, SearchResult, run};
 use crate::writes::{ModelFault, TRANSIENT_FAULTS, WriteAction, WriteBounds, WritesModel, invariants};
 use quorate_model::ReplicaId;
 use std::collections::BTreeSet;
@@ -15,6 +15,10 @@ use std::time::Duration;
 const HEAL_ONE_IN: u64 = 509;
 /// The same for the small model whose main question is recovery.
 const HEAL_LAST_COPY_ONE_IN: u64 = 5;
+
+/// For the small models and the mutants: four times the largest. The tests give them only spare processor time, so a
+/// clock cannot judge them.
+const TESTED_END: SearchEnd = SearchEnd::States(20_000_000);
 
 const LEASES: &str = "leases";
 const LAST_COPY: &str = "the last copy";
@@ -31,13 +35,13 @@ pub enum BoundSize {
 }
 
 impl BoundSize {
-    /// The time limit of one model.
-    fn time(self) -> Duration {
-        Duration::from_secs(match self {
-            BoundSize::Small => 400,
-            BoundSize::Medium => 1_200,
-            BoundSize::Large => 36_000,
-        })
+    /// The limit of one model.
+    fn end(self) -> SearchEnd {
+        match self {
+            BoundSize::Small => TESTED_END,
+            BoundSize::Medium => SearchEnd::Time(Duration::from_secs(1_200)),
+            BoundSize::Large => SearchEnd::Time(Duration::from_secs(36_000)),
+        }
     }
 }
 
@@ -295,7 +299,7 @@ pub fn checks(
     wanted: impl Fn(&str) -> bool,
     mut ended: impl FnMut(&ModelResult),
 ) -> Vec<ModelResult> {
-    let limits = SearchLimits { threads, time: size.time() };
+    let limits = SearchLimits { threads, end: size.end() };
     let mut checks = Vec::new();
     for (name, bounds, prologue) in of_writes(size).into_iter().filter(|(name, ..)| wanted(name)) {
         let bound = describe_bounds(&bounds);
@@ -380,7 +384,7 @@ fn model_for_mutant(mutant: Decisions) -> WritesModel {
 
 /// Runs each wanted mutant until it violates an invariant. A single thread finds a shortest counterexample.
 pub fn check_mutants(wanted: impl Fn(&str) -> bool) -> Vec<MutantResult> {
-    let limits = SearchLimits { threads: 1, time: MUTANT_TIME_LIMIT };
+    let limits = SearchLimits { threads: 1, end: TESTED_END };
     let of_writes = decisions::MUTANTS.iter().filter(|mutant| wanted(mutant.name)).map(|mutant| {
         let model = model_for_mutant(*mutant);
         let prologue_steps = model.prologue.len();
@@ -394,6 +398,3 @@ pub fn check_mutants(wanted: impl Fn(&str) -> bool) -> Vec<MutantResult> {
     });
     of_writes.chain(of_leases).collect()
 }
-
-/// A mutant that is not caught within this time has survived.
-const MUTANT_TIME_LIMIT: Duration = Duration::from_secs(120);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::process::{Child, Command, ExitCode, Output, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A world that takes longer counts as hung.
+/// A world that takes longer counts as hung. Time spent waiting for a processor does not count.
 const WORLD_LIMIT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(10);
 /// No further seed starts after this many failures.
@@ -152,7 +152,7 @@ fn play(seed: u64, options: &SimArgs) -> std::io::Result<Output> {
             if let Some(status) = child.try_wait()? {
                 break status;
             }
-            if Instant::now() > until {
+            if Instant::now() > until && Instant::now() > until + starved(child.id()) {
                 child.kill()?;
             }
             std::thread::sleep(POLL);
@@ -160,6 +160,16 @@ fn play(seed: u64, options: &SimArgs) -> std::io::Result<Output> {
         let text = |handle: std::thread::ScopedJoinHandle<'_, Vec<u8>>| handle.join().unwrap_or_default();
         Ok(Output { status, stdout: text(stdout), stderr: text(stderr) })
     })
+}
+
+/// The longest that a thread of the process has waited for a processor, in sum: the second field of its `schedstat`.
+fn starved(pid: u32) -> Duration {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let waits = threads.filter_map(|thread| {
+        let counters = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        counters.split(' ').nth(1)?.parse().ok()
+    });
+    Duration::from_nanos(waits.max().unwrap_or(0))
 }
 
 fn read(pipe: Option<impl std::io::Read>) -> Vec<u8> {
