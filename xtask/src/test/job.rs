@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 /// A job that hangs is killed, so that the others still report.
 const JOB_LIMIT: Duration = Duration::from_secs(45 * 60);
+/// Lines that are shown as soon as a job has failed.
+const FIRST_LOOK: usize = 15;
 const POLL: Duration = Duration::from_millis(50);
 
 pub struct Job {
@@ -74,6 +76,11 @@ impl Job {
             counts.passed,
             counts.passed + counts.failed
         );
+        if counts.failed > 0 {
+            // The whole output comes with the report, which a run that is cut off never prints.
+            let lines: Vec<&str> = output.lines().collect();
+            println!("{}", lines[lines.len().saturating_sub(FIRST_LOOK)..].join("\n"));
+        }
         JobResult { name: self.name, counts, seconds, output }
     }
 
