@@ -83,6 +83,21 @@ impl PartitionMap {
         }
     }
 
+    /// The database may have lost the change of its password. The former one must not pass for a newer one.
+    pub(super) fn distrust_password(&mut self, id: DatabaseId) {
+        if self.database_fact(id, HAS_KNOWN_PASSWORD).is_none() {
+            return;
+        }
+        let lost = || FormerPassword { verifier: Verifier(String::new()), is_due: true };
+        if !self.access.passwords.entry(id).or_insert_with(lost).is_due
+            && let Some(mut facts) = self.database_facts.get(&id).cloned()
+        {
+            // It has kept its own since release 0.6. Whatever it has now stays its own.
+            facts.remove(HAS_KNOWN_PASSWORD);
+            self.database_facts.insert(id, facts);
+        }
+    }
+
     fn is_new(&self, database: DatabaseId) -> bool {
         self.database_fact(database, IS_NEW).is_some()
     }
@@ -181,6 +196,46 @@ mod tests {
         map.apply_access(AccessCommand::AdoptPassword { database: a, former, verifier }).unwrap();
         assert_eq!(map.server_named("s").unwrap().verifier, "second");
         assert_eq!(ids.map(|id| map.is_password_due(id)), [false, false, true]);
+    }
+
+    fn recover_by_force(map: &mut PartitionMap, id: DatabaseId) {
+        let (coordinator, survivor) = (NodeId(1), map.databases[&id].current.primary);
+        for change in [
+            DatabaseChange::Elect { coordinator },
+            DatabaseChange::LoseQuorum { coordinator, missing: Default::default() },
+            DatabaseChange::Recover { coordinator, survivor, quarantined: Default::default() },
+        ] {
+            assert!(!map.is_password_due(id), "a failover loses nothing");
+            map.reconfigure(id, map.databases[&id].version, change).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_forced_recovery_brings_no_former_password_back() {
+        let (mut map, [a, b, _]) = cluster();
+        recover_by_force(&mut map, a);
+        let found = AccessCommand::AdoptPassword {
+            database: a,
+            former: verifier("first"),
+            verifier: verifier("leaked"),
+        };
+        assert!(map.apply_access(found).is_err());
+        assert_eq!([a, b].map(|id| map.is_password_due(id)), [true, false]);
+    }
+
+    #[test]
+    fn a_forced_recovery_neither_replaces_nor_spreads_a_password_from_before_0_7() {
+        let (mut map, [a, b, _]) = cluster();
+        let adopt = |database, new| AccessCommand::AdoptPassword {
+            database,
+            former: verifier("first"),
+            verifier: verifier(new),
+        };
+        map.database_facts.remove(&a);
+        map.apply_access(adopt(a, "of a")).unwrap();
+        recover_by_force(&mut map, b);
+        map.apply_access(adopt(b, "older")).unwrap();
+        assert_eq!([a, b].map(|id| map.is_password_due(id)), [false, false]);
     }
 
     #[test]

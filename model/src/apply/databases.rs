@@ -131,6 +131,9 @@ impl PartitionMap {
         }
         next.version = version + 1;
         next.check().map_err(|broken| CommandError::Unsafe(broken.to_owned()))?;
+        if next.epoch.data_loss > self.database(id)?.epoch.data_loss {
+            self.distrust_password(id);
+        }
         self.databases.insert(id, next);
         Ok(applied)
     }
