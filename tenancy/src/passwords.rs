@@ -6,7 +6,8 @@
 use crate::context::Tenancy;
 use futures::StreamExt;
 use quorate_model::access::Verifier;
-use quorate_model::{AccessCommand, Command, DatabaseId, Release};
+use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
+use quorate_model::{AccessCommand, Command, DatabaseId, Facts, Release};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +63,14 @@ pub async fn run(tenancy: Arc<Tenancy>) {
 async fn follow_in_turn(tenancy: &Tenancy, id: DatabaseId) -> Option<DatabaseId> {
     let state = tenancy.look_state(id);
     let _turn = state.try_lock().ok()?;
-    follow(tenancy, id).await
+    follow(tenancy, id).await?;
+    // From here on a change is for all databases. A whole look would say so too, but may fail for long.
+    let map = tenancy.map();
+    if [HAS_KNOWN_PASSWORD, IS_NEW].iter().all(|name| map.database_fact(id, name).is_none()) {
+        let facts = Facts::from([(HAS_KNOWN_PASSWORD.to_owned(), "yes".to_owned())]);
+        tenancy.propose(Command::SetDatabaseFacts { database: id, facts }).await.ok()?;
+    }
+    Some(id)
 }
 
 /// The caller holds the database's lock. What fails is tried again in a later round.
