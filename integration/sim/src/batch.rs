@@ -148,11 +148,14 @@ fn play(seed: u64, options: &SimArgs) -> std::io::Result<Output> {
         let stdout = scope.spawn(|| read(pipes.0));
         let stderr = scope.spawn(|| read(pipes.1));
         let until = Instant::now() + WORLD_LIMIT;
+        let mut waited = Duration::ZERO;
         let status = loop {
             if let Some(status) = child.try_wait()? {
                 break status;
             }
-            if Instant::now() > until && Instant::now() > until + starved(child.id()) {
+            // A thread that ends takes its count along.
+            waited = waited.max(starved(child.id()));
+            if Instant::now() > until + waited {
                 child.kill()?;
             }
             std::thread::sleep(POLL);
