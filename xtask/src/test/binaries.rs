@@ -33,10 +33,13 @@ impl TestBinary {
     }
 }
 
-/// Always the whole workspace: Cargo unifies features over the selection, so a smaller one would compile dependencies
-/// a second time.
-pub fn build() -> anyhow::Result<Vec<TestBinary>> {
-    let mut build = cargo("build --workspace --lib --bins --tests --message-format=json-render-diagnostics");
+// Always the whole workspace, and at least one test: Cargo unifies features over the selection, so a smaller one would
+// compile dependencies a second time.
+pub const BUILD_ALL: &str = "build --workspace --lib --bins --tests";
+pub const BUILD_FOR_CLUSTERS: &str = "build --workspace --bins --test promises";
+
+pub fn build(line: &str) -> anyhow::Result<Vec<TestBinary>> {
+    let mut build = cargo(&format!("{line} --message-format=json-render-diagnostics"));
     let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
     ensure!(output.status.success(), "the build failed");
     let mut binaries: Vec<TestBinary> =

@@ -34,6 +34,18 @@ pub struct JobResult {
     pub output: String,
 }
 
+impl JobResult {
+    /// Counts as a failure.
+    pub fn not_run(name: &str, why: &anyhow::Error) -> JobResult {
+        JobResult {
+            name: name.to_owned(),
+            counts: count(None, false),
+            seconds: 0,
+            output: format!("{why:#}"),
+        }
+    }
+}
+
 pub fn log_directory() -> PathBuf {
     target().join("test-logs")
 }

@@ -1,8 +1,8 @@
 //! The test runner.
 //!
 //! Cluster tests run one at a time, because two clusters on a small machine miss each other's deadlines. They mostly
-//! wait, so work without deadlines (lints, model, fuzzing, simulation) runs beside them at idle priority. Every job runs,
-//! also after a failure.
+//! wait, so work without deadlines (other builds, lints, model, fuzzing, simulation) runs beside them at idle priority.
+//! Every job runs, also after a failure.
 
 mod binaries;
 mod job;
@@ -10,7 +10,7 @@ mod job;
 use crate::lint;
 use crate::workspace::{self, cargo, command, script, target};
 use anyhow::{anyhow, bail, ensure};
-use binaries::TestBinary;
+use binaries::{BUILD_ALL, BUILD_FOR_CLUSTERS, TestBinary};
 use job::{Job, JobResult};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -26,9 +26,10 @@ pub fn run(selection: &[&str]) -> anyhow::Result<()> {
     let results = match selection.first().copied() {
         None | Some("all") => everything()?,
         Some("unit") => in_pairs(unit(&prepare(&[])?, name.unwrap_or_default())?),
-        Some("cluster" | "integration") => {
-            in_order(cluster(&prepare(&SETUP_FOR_CLUSTERS)?, name.unwrap_or_default())?)
-        }
+        Some("cluster" | "integration") => in_order(cluster(
+            &prepare_with(BUILD_FOR_CLUSTERS, &SETUP_FOR_CLUSTERS)?,
+            name.unwrap_or_default(),
+        )?),
         Some("archive") => setup(&["--drivers", "--majors"]).map(|()| in_order([archive(name)]))?,
         Some("model") => prepare(&["--build-only"]).map(|_| in_order([model(name)]))?,
         Some("sim" | "simulation") => prepare(&["--build-only"]).map(|_| in_order([sim(name)]))?,
@@ -61,8 +62,8 @@ pub fn regenerate_docs() -> anyhow::Result<()> {
 }
 
 fn everything() -> anyhow::Result<Vec<JobResult>> {
-    let binaries = prepare(&[&SETUP_FOR_CLUSTERS[..], &["--fuzz"]].concat())?;
-    let (units, clusters) = (unit(&binaries, "")?, cluster(&binaries, "")?);
+    let flags = [&SETUP_FOR_CLUSTERS[..], &["--fuzz"]].concat();
+    let clusters = cluster(&prepare_with(BUILD_FOR_CLUSTERS, &flags)?, "")?;
     // Two cluster tests need these programs, and would otherwise wait for their builds.
     let mut drivers =
         cargo("build --locked --manifest-path integration/drivers/rust/Cargo.toml --target-dir");
@@ -70,6 +71,7 @@ fn everything() -> anyhow::Result<Vec<JobResult>> {
     let mut idle = vec![
         Job::step("build of the Rust drivers", drivers),
         Job::step("build of the previous release", script("previous-release", &["--if-possible"])),
+        Job::step("build of the unit tests", cargo(BUILD_ALL)),
         model(None),
         Job::step("build of the archive's tests", workspace::cargo_of_archive("test --no-run")),
         fuzz(None),
@@ -78,10 +80,13 @@ fn everything() -> anyhow::Result<Vec<JobResult>> {
     idle.extend(lints());
     std::thread::scope(|scope| {
         let idle = scope.spawn(|| in_order(idle.into_iter().map(Job::when_idle)));
-        let mut results = in_pairs(units);
-        results.extend(in_order(clusters));
-        // It has deadlines too, and waits for its build if need be.
+        let mut results = in_order(clusters);
+        // These have deadlines too, and wait for their builds if need be.
         results.push(archive(None).run());
+        match binaries::build(BUILD_ALL).and_then(|binaries| unit(&binaries, "")) {
+            Ok(units) => results.extend(in_pairs(units)),
+            Err(error) => results.push(JobResult::not_run("unit tests", &error)),
+        }
         results.extend(idle.join().map_err(|_| anyhow!("the runner panicked"))?);
         Ok(results)
     })
@@ -91,11 +96,15 @@ fn setup(flags: &[&str]) -> anyhow::Result<()> {
     workspace::run(script("setup", flags))
 }
 
-/// Builds, and meanwhile installs what `flags` name.
 fn prepare(flags: &[&str]) -> anyhow::Result<Vec<TestBinary>> {
+    prepare_with(BUILD_ALL, flags)
+}
+
+/// Builds, and meanwhile installs what `flags` name.
+fn prepare_with(build: &str, flags: &[&str]) -> anyhow::Result<Vec<TestBinary>> {
     let began = Instant::now();
     let mut installing = script("setup", flags).spawn()?;
-    let binaries = binaries::build();
+    let binaries = binaries::build(build);
     ensure!(installing.wait()?.success(), "scripts/setup failed");
     println!("setup and build took {} s", began.elapsed().as_secs());
     binaries
