@@ -28,7 +28,7 @@ SEEDS ?= 100
 FROM ?= 1
 
 .PHONY: help setup build demo test test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
-.PHONY: up down chaos bench-throttle
+.PHONY: up down chaos bench-throttle bench-backup restores
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -101,6 +101,11 @@ faults: ## N random faults against a real cluster, with a ledger of what clients
 	$(CARGO) build --workspace --bins
 	$(CARGO_TARGET_DIR)/debug/faults $(if $(N),--count $(N)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
+restores: ## failovers, switchovers and moves under load, then N restores to random seconds, compared with the ledger (MINUTES=10 N=50 SEED=1)
+	@scripts/setup --no-python --backups
+	QUORATE_RESTORES_MINUTES=$(or $(MINUTES),10) QUORATE_RESTORES_COUNT=$(or $(N),50) QUORATE_RESTORES_SEED=$(or $(SEED),1) \
+		$(CARGO) test --workspace --test promises -- --nocapture backups::churn
+
 chaos: ## N random faults against the containers of docker/, with the same ledger (N=22 or MINUTES=30, SEED=7; RECORD=1: to docs/benchmarks.md)
 	@scripts/setup --build-only --containers
 	$(CARGO) build --workspace --bin chaos $(if $(QUORATE_BIN),,--bin quorate)
@@ -144,4 +149,10 @@ bench-throttle: ## a report: quiet tenants beside a noisy one, with and without 
 	$(CARGO) build --release --workspace --bin quorate --bin bench-throttle --example turn_cost
 	$(CARGO_TARGET_DIR)/release/examples/turn_cost
 	$(CARGO_TARGET_DIR)/release/bench-throttle $(if $(T),--seconds $(T),--document integration/benchmarks/throttle.md) $(ARGS)
+	$(if $(T),,$(CARGO) xtask docs)
+
+bench-backup: ## a report: what backups cost, lose and take, beside pgBackRest, to docs/benchmarks.md (T=3: seconds a run, only shown)
+	@scripts/setup --no-python --backups
+	$(CARGO) build --release --workspace --bin quorate --bin bench-backup
+	$(CARGO_TARGET_DIR)/release/bench-backup $(if $(T),--seconds $(T),--document integration/benchmarks/backup.md) $(ARGS)
 	$(if $(T),,$(CARGO) xtask docs)

@@ -97,9 +97,20 @@ impl Branch {
         format!("{}/{}{ending}", self.folder, name.path(self.facts.segments))
     }
 
+    /// Only beside the branch's first file.
+    async fn create(&self, path: &str, content: Bytes) -> ArchiveResult<bool> {
+        let facts = format!("{}/{FACTS}", self.folder);
+        let check = async || {
+            self.store.lacking(&facts).await?.map_or(Ok(()), |_| Err(ArchiveError::Missing(facts.clone())))
+        };
+        check().await?;
+        let is_new = self.store.create(path, content).await?;
+        check().await.map(|()| is_new)
+    }
+
     /// Stores a name that has no content.
     pub(crate) async fn mark(&self, name: &ObjectName) -> ArchiveResult<()> {
-        self.store.create(&self.path(name), Bytes::new()).await.map(drop)
+        self.create(&self.path(name), Bytes::new()).await.map(drop)
     }
 
     /// Stores an object, and returns how many bytes that took. If another writer was first, the first `compared` bytes
@@ -114,7 +125,7 @@ impl Branch {
         let stored = Bytes::from(blocking(move || codec::encode(&path, &plain, keys.as_deref())).await?);
         let (object, bytes) = (self.path(name), stored.len() as u64);
         for _ in 0..2 {
-            if self.store.create(&object, stored.clone()).await? {
+            if self.create(&object, stored.clone()).await? {
                 return Ok(bytes);
             }
             match self.get(name).await {

@@ -91,6 +91,13 @@ impl Catalogue {
         })
     }
 
+    /// The last base from which the newest log can be replayed. One whose own log is still on its way counts.
+    pub fn usable_base(&self) -> Option<BaseId> {
+        let run = self.runs.last()?;
+        let is_usable = |base: &BaseId| segment_start(self.segments, base.start) >= run.range.start;
+        self.bases().map(|(base, _)| base).rfind(is_usable)
+    }
+
     /// The log that is missing between runs.
     pub fn gaps(&self) -> Vec<Range<Lsn>> {
         self.runs.windows(2).map(|pair| pair[0].range.end..pair[1].range.start).collect()

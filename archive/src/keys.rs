@@ -7,6 +7,7 @@
 use crate::error::{ArchiveError, ArchiveResult};
 use age::secrecy::ExposeSecret;
 use age::x25519::{Identity, Recipient};
+use sha2::{Digest, Sha256};
 use std::io::{Read, Write};
 
 /// Oldest first, and never empty. It has no `Debug`, so that it cannot be logged.
@@ -16,6 +17,14 @@ pub struct Keyring(Vec<Identity>);
 impl Keyring {
     pub fn generate() -> Keyring {
         Keyring(vec![Identity::generate()])
+    }
+
+    /// The same key at every node that has the secret.
+    pub fn derived_from(secret: &[u8; 32]) -> ArchiveResult<Keyring> {
+        let key = Sha256::new().chain_update("quorate archive key").chain_update(secret).finalize();
+        let text =
+            bech32::encode_upper::<bech32::Bech32>(bech32::Hrp::parse_unchecked("age-secret-key-"), &key);
+        Keyring::parse(&text.map_err(|error| ArchiveError::BadKey(error.to_string()))?)
     }
 
     /// New objects take a new key, and old ones stay readable. Save the result before it is used.
@@ -46,15 +55,20 @@ impl Keyring {
         self.0[self.0.len() - 1].to_public()
     }
 
+    /// What [`Keyring::parse`] reads.
+    pub fn secret_text(&self) -> String {
+        self.0.iter().map(|key| format!("{}\n", key.to_string().expose_secret())).collect()
+    }
+
     /// These keys in a file that each of `recipients` can open.
-    pub(crate) fn wrap(&self, recipients: &[String]) -> ArchiveResult<Vec<u8>> {
-        // The text may be a secret key, given by mistake.
-        let not_public =
-            |_| ArchiveError::BadKey("a recipient is a public key, which begins with age1".to_owned());
-        let recipients = recipients.iter().map(|text| text.trim().parse::<Recipient>().map_err(not_public));
-        let text =
-            String::from_iter(self.0.iter().map(|key| format!("{}\n", key.to_string().expose_secret())));
-        encrypt(&recipients.collect::<ArchiveResult<Vec<_>>>()?, text.as_bytes())
+    pub fn wrap(&self, recipients: &[String]) -> ArchiveResult<Vec<u8>> {
+        let recipients = recipients.iter().map(|text| parse_recipient(text));
+        encrypt(&recipients.collect::<ArchiveResult<Vec<_>>>()?, self.secret_text().as_bytes())
+    }
+
+    /// The keys in a file of [`Keyring::wrap`]. `object` names it in errors.
+    pub fn open(&self, object: &str, wrapped: &[u8]) -> ArchiveResult<Keyring> {
+        Keyring::parse(&String::from_utf8_lossy(&self.decrypt(object, wrapped)?))
     }
 
     pub(crate) fn encrypt(&self, plain: &[u8]) -> ArchiveResult<Vec<u8>> {
@@ -71,6 +85,17 @@ impl Keyring {
         reader.read_to_end(&mut plain).map_err(|error| ArchiveError::damaged(object, error))?;
         Ok(plain)
     }
+}
+
+/// The error does not repeat the text, which may be a secret key given by mistake.
+fn parse_recipient(text: &str) -> ArchiveResult<Recipient> {
+    let refusal = "a recovery key is given by its whole public half: age1 and 58 more characters; age-keygen -y shows it";
+    text.trim().parse().map_err(|_| ArchiveError::BadKey(refusal.to_owned()))
+}
+
+/// A public key as `age-keygen -y` writes it.
+pub fn public_key(text: &str) -> ArchiveResult<String> {
+    parse_recipient(text).map(|recipient| recipient.to_string())
 }
 
 fn encrypt(recipients: &[Recipient], plain: &[u8]) -> ArchiveResult<Vec<u8>> {

@@ -2,6 +2,7 @@
 //!
 //! The caller decides which standby is archived and when. Nothing here knows the map.
 
+pub mod about;
 pub mod archive;
 pub mod base;
 pub mod branch;
@@ -17,6 +18,5 @@ pub mod restore;
 pub mod retention;
 #[cfg(test)]
 mod samples;
-pub mod schedule;
 pub mod store;
 pub mod timelines;

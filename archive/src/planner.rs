@@ -37,7 +37,7 @@ pub struct RestorePlan {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanRefusal {
-    #[error("the archive holds no base backup with its log yet")]
+    #[error("the archive holds no base backup with its log")]
     NoBase,
     #[error("that time cannot be restored; {}", nearest(before, after))]
     Time { before: Option<Moment>, after: Option<Moment> },

@@ -8,9 +8,6 @@ use quorate_model::Lsn;
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
-/// Twice [`crate::base::BACKUP_LIMIT`].
-pub const GRACE: TimeDelta = TimeDelta::hours(48);
-
 /// `None` for a base whose manifest cannot be read.
 pub type PacksOfBases = BTreeMap<BaseId, Option<BTreeSet<Uuid>>>;
 

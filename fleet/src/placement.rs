@@ -31,6 +31,8 @@ pub struct SpecialNeeds {
     pub needs: Vec<String>,
     /// It begins as a copy of this one, on the node of its primary.
     pub template: Option<DatabaseId>,
+    /// It is restored from data of this major and size.
+    pub restored: Option<(u32, u64)>,
 }
 
 /// Too few nodes are usable.
@@ -117,12 +119,12 @@ impl Layout<'_> {
     fn fill(
         &self,
         new: &NewDatabase,
-        template: Option<&DatabaseEntry>,
+        (template, restored_bytes): (Option<&DatabaseEntry>, u64),
         rank: impl Fn(usize) -> Option<u32>,
     ) -> Result<DatabaseEntry, PlacementError> {
         let promises = [true, false].map(|is_primary| Promised::default().plus(&new.objective, is_primary));
         let millicores = promises[0].millicores;
-        let bytes = EMPTY_BYTES + template.map_or(0, |template| template.bytes);
+        let bytes = EMPTY_BYTES + template.map_or(restored_bytes, |template| template.bytes);
         let mut entry = DatabaseEntry { bytes, millicores, promises, ..DatabaseEntry::default() };
         while entry.nodes.len() < new.copies {
             let only =
@@ -147,14 +149,14 @@ impl Layout<'_> {
 
     /// The nodes for a new database, the primary's first, whatever PostgreSQL they have.
     pub fn place_anywhere(&self, new: &NewDatabase) -> Result<Vec<NodeId>, PlacementError> {
-        self.fill(new, None, |_| Some(0)).map(|entry| self.ids(&entry.nodes))
+        self.fill(new, (None, 0), |_| Some(0)).map(|entry| self.ids(&entry.nodes))
     }
 
     /// Chooses and books the nodes of a new database without an objective.
     pub fn place_new(&mut self, copies: usize) -> Option<Vec<NodeId>> {
         let new = NewDatabase { copies, objective: Objective::default(), strictness: Strictness::All };
         let id = DatabaseId(self.databases.last().map_or(0, |last| last.id.0) + 1);
-        let entry = DatabaseEntry { id, ..self.fill(&new, None, |_| Some(0)).ok()? };
+        let entry = DatabaseEntry { id, ..self.fill(&new, (None, 0), |_| Some(0)).ok()? };
         for (position, node) in entry.nodes.iter().enumerate() {
             add(&mut self.scales.loads[*node], entry.load(position == 0), 1);
             self.nodes[*node].used_bytes += entry.bytes;
@@ -177,7 +179,8 @@ impl Layout<'_> {
         };
         let offered = |node: usize| {
             let id = self.nodes[node].id;
-            let mut majors = match special.template.map(|template| self.map.database_major(template)) {
+            let of_template = special.template.map(|template| self.map.database_major(template));
+            let mut majors = match of_template.or(special.restored.map(|(major, _)| Some(major))) {
                 Some(major) => Vec::from_iter(
                     major.filter(|m| self.map.installed_majors(id).is_some_and(|all| all.contains(m))),
                 ),
@@ -187,7 +190,7 @@ impl Layout<'_> {
             majors
         };
         let offers: Vec<Vec<u32>> = (0..self.nodes.len()).map(offered).collect();
-        let mut choices = Vec::new();
+        let (mut choices, restored_bytes) = (Vec::new(), special.restored.map_or(0, |(_, bytes)| bytes));
         for major in TESTED_MAJORS {
             let is_able = |node: usize| self.nodes[node].is_open() && offers[node].contains(&major);
             let able = || (0..self.nodes.len()).filter(|node| is_able(*node));
@@ -196,8 +199,9 @@ impl Layout<'_> {
                 self.nodes.iter().map(|node| self.map.node_collations(node.id, major)).collect();
             for collations in able().map(|node| libraries[node]).collect::<BTreeSet<_>>() {
                 let differs = |node: usize| libraries[node] != collations;
-                let Ok(entry) = self.fill(new, template, |node| is_able(node).then(|| differs(node).into()))
-                else {
+                let Ok(entry) = self.fill(new, (template, restored_bytes), |node| {
+                    is_able(node).then(|| differs(node).into())
+                }) else {
                     continue;
                 };
                 let sum = |of: &dyn Fn(usize) -> i64| entry.nodes.iter().map(|node| of(*node)).sum::<i64>();

@@ -160,9 +160,14 @@ impl AdminClient {
 
     /// Runs a statement and returns its rows.
     pub async fn rows(&self, order: &str) -> anyhow::Result<Vec<AdminRow>> {
-        let answer = tokio::time::timeout(REPORT_LIMIT, self.session.client.simple_query(order))
+        self.rows_within(order, REPORT_LIMIT).await
+    }
+
+    /// For a statement that waits for work to end.
+    pub async fn rows_within(&self, order: &str, limit: Duration) -> anyhow::Result<Vec<AdminRow>> {
+        let answer = tokio::time::timeout(limit, self.session.client.simple_query(order))
             .await
-            .with_context(|| format!("{order}: no answer within {REPORT_LIMIT:?}"))?
+            .with_context(|| format!("{order}: no answer within {limit:?}"))?
             .map_err(|error| anyhow::anyhow!("{order}: {}", error_text(&error)))?;
         let rows = answer.iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => Some(AdminRow(
@@ -257,7 +262,7 @@ impl AdminClient {
 
     /// Starts an operation and waits for it to succeed.
     pub async fn run_operation(&self, order: &str, limit: Duration) -> anyhow::Result<()> {
-        let rows = self.rows(order).await?;
+        let rows = self.rows_within(order, limit).await?;
         let operation = match rows.first() {
             Some(row) => row.text("operation").or_else(|_| row.text("id"))?,
             None => self.named_in_notices().with_context(|| format!("{order} named no operation"))?,

@@ -42,6 +42,8 @@ pub struct ClusterOptions {
     pub pg_bin: Option<PathBuf>,
     /// Overrides the time that the test's steps may take.
     pub limit: Option<Duration>,
+    /// Lets the demo set up its archive.
+    pub archive: bool,
 }
 
 impl Default for ClusterOptions {
@@ -55,6 +57,7 @@ impl Default for ClusterOptions {
             disks: false,
             pg_bin: None,
             limit: None,
+            archive: false,
         }
     }
 }
@@ -204,6 +207,8 @@ impl Cluster {
         command.args(["demo", "--nodes", &self.options.nodes.to_string()]);
         command.args(["--base-port", &self.base_port.to_string()]);
         command.arg("--dir").arg(directory);
+        // Earlier releases know no such flag.
+        command.env("QUORATE_DEMO_NO_ARCHIVE", if self.options.archive { "no" } else { "yes" });
         command.envs(self.options.pg_bin.iter().map(|bin| ("QUORATE_PG_BIN", bin)));
         Ok(command)
     }

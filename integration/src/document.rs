@@ -62,7 +62,7 @@ mod tests {
         let path = binaries::sources().join("../docs/benchmarks.md");
         let current = std::fs::read_to_string(&path).context("reading docs/benchmarks.md")?;
         let mut expected = current.clone();
-        for name in ["failover", "chaos", "throttle", "fleet", "ring", "proxy"] {
+        for name in ["failover", "chaos", "throttle", "backup", "fleet", "ring", "proxy"] {
             let file = format!("benchmarks/{name}.md");
             let results = std::fs::read_to_string(binaries::sources().join(&file)).context(file)?;
             expected = with_section(&expected, name, &results)

@@ -5,6 +5,7 @@
 //! files.
 
 pub mod admin;
+pub mod backups;
 pub mod binaries;
 pub mod chaos;
 pub mod cluster;

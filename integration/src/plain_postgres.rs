@@ -52,15 +52,40 @@ impl PlainCluster {
         PlainCluster::alone_in(Path::new("/tmp"), settings)
     }
 
+    /// Restores a folder of an encrypted archive by the script that lies in it, as its README says.
+    pub fn by_script(store: &Path, folder: &str, key: &Path) -> anyhow::Result<PlainCluster> {
+        let cluster = PlainCluster::empty_in(Path::new("/tmp"))?;
+        let [copy, own_key] = ["store", "key"].map(|name| cluster.directory.join(name));
+        run(Command::new("cp").arg("-R").arg(store).arg(&copy))?;
+        std::fs::copy(key, &own_key)?;
+        if binaries::is_root() {
+            run(Command::new("chown").args(["-R", ACCOUNT]).arg(&cluster.directory))?;
+        }
+        let folder = copy.join("databases").join(folder);
+        let branch = std::fs::read_dir(&folder)?.flatten().find(|entry| entry.path().join("facts").exists());
+        let bin = server_program("initdb")?.canonicalize()?.with_file_name("");
+        let mut script = as_account(Path::new("sh"));
+        script.env_clear().env("PATH", format!("{}:/usr/bin:/bin", bin.display()));
+        script.args(["-c", "cd \"$0\" && sh restore.sh -k \"$@\""]).args([folder, own_key]);
+        run(script.arg(branch.context("a branch")?.file_name()).arg(cluster.data("p")))?;
+        let place =
+            format!("port = {}\nunix_socket_directories = '{}'\n", cluster.port, cluster.directory.display());
+        cluster.append(&cluster.data("p").join("postgresql.conf"), &place)?;
+        cluster.start_instance("p").map(|()| cluster)
+    }
+
     fn alone_in(parent: &Path, settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
+        let cluster = PlainCluster::empty_in(parent)?;
+        cluster.make_primary(settings).map(|()| cluster)
+    }
+
+    fn empty_in(parent: &Path) -> anyhow::Result<PlainCluster> {
         let directory = tempfile::Builder::new().prefix("qp-").tempdir_in(parent)?.keep();
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
         if binaries::is_root() {
             run(Command::new("chown").arg(ACCOUNT).arg(&directory))?;
         }
-        let cluster = PlainCluster { directory, port: ports::free_one()? };
-        cluster.make_primary(settings)?;
-        Ok(cluster)
+        Ok(PlainCluster { directory, port: ports::free_one()? })
     }
 
     /// The benchmark's database by the primary's TCP port.
@@ -77,7 +102,8 @@ impl PlainCluster {
         &self.directory
     }
 
-    fn data(&self, name: &str) -> PathBuf {
+    /// The primary's name is `p`.
+    pub fn data(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
@@ -145,7 +171,7 @@ impl PlainCluster {
         self.start_instance(name)
     }
 
-    fn start_instance(&self, name: &str) -> anyhow::Result<()> {
+    pub fn start_instance(&self, name: &str) -> anyhow::Result<()> {
         let data = self.data(name);
         let log = self.directory.join(format!("{name}.log"));
         let limit = START_LIMIT.as_secs().to_string();
@@ -187,16 +213,19 @@ impl PlainCluster {
         Ok(())
     }
 
-    /// A command that runs as `postgres` if the test runs as root.
     fn as_account(&self, program: &str) -> anyhow::Result<Command> {
-        let path = server_program(program)?;
-        if !binaries::is_root() {
-            return Ok(Command::new(path));
-        }
-        let mut command = Command::new("setpriv");
-        command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--init-groups"]).arg(path);
-        Ok(command)
+        Ok(as_account(&server_program(program)?))
     }
+}
+
+/// A command that runs as `postgres` if the test runs as root.
+pub fn as_account(program: &Path) -> Command {
+    if !binaries::is_root() {
+        return Command::new(program);
+    }
+    let mut command = Command::new("setpriv");
+    command.args(["--reuid", ACCOUNT, "--regid", ACCOUNT, "--init-groups"]).arg(program);
+    command
 }
 
 /// initdb and pg_ctl lie beside the server, which on Debian is not on PATH.
@@ -212,7 +241,8 @@ impl Drop for PlainCluster {
     }
 }
 
-fn run(command: &mut Command) -> anyhow::Result<String> {
+/// Returns its output.
+pub fn run(command: &mut Command) -> anyhow::Result<String> {
     // The programs warn about a working directory that they cannot enter.
     command.current_dir("/").stdin(Stdio::null());
     // Output goes to files, because the server that pg_ctl starts would keep a pipe open.

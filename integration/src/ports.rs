@@ -1,24 +1,31 @@
 //! Choosing ports for a cluster: `base+i` for clients, and the same +100, +200, +300 for the other three.
 
 use anyhow::bail;
+use parking_lot::Mutex;
 use rand::Rng;
+use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, UdpSocket};
 
 /// Below the range from which the kernel takes ports for outgoing connections, so that a free port stays free.
 const LOWEST: u16 = 10_000;
 const HIGHEST: u16 = 32_000;
 const TRIES: u32 = 200;
+const REMEMBERED: usize = 256;
 
 /// What `quorate demo --base-port` adds for its kinds of port.
 pub const OFFSETS: [u16; 4] = [0, 100, 200, 300];
 
 /// A base port from which every port of a cluster of `nodes` is free now, on TCP and UDP.
 pub fn free_base(nodes: u16) -> anyhow::Result<u16> {
-    let mut random = rand::rng();
+    // A cluster beside this one may not listen yet, or have a node that is down.
+    static RECENT: Mutex<VecDeque<u16>> = Mutex::new(VecDeque::new());
+    let (mut random, mut recent) = (rand::rng(), RECENT.lock());
     for _ in 0..TRIES {
         let base = random.random_range(LOWEST..HIGHEST - 400 - nodes);
-        let mut all = OFFSETS.iter().flat_map(|offset| (0..nodes).map(move |node| base + offset + node));
-        if all.all(is_free) {
+        let all = OFFSETS.iter().flat_map(|offset| (0..nodes).map(move |node| base + offset + node));
+        if all.clone().all(|port| !recent.contains(&port) && is_free(port)) {
+            all.for_each(|port| recent.push_front(port));
+            recent.truncate(REMEMBERED);
             return Ok(base);
         }
     }

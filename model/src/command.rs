@@ -2,6 +2,7 @@
 
 use crate::access::AccessCommand;
 use crate::availability::AvailabilityCommand;
+use crate::backups::BackupCommand;
 use crate::roster::{Applicant, Fingerprint, TokenRecord};
 use crate::{
     ClusterId, Configuration, DatabaseId, DatabaseOption, Event, Facts, FleetCommand, HistoryEntry, NodeId,
@@ -172,6 +173,8 @@ pub enum Command {
     /// Since 0.7, like the command below.
     Access(AccessCommand),
     Tenant(TenantCommand),
+    /// Since 0.8.
+    Backup(BackupCommand),
 }
 
 /// A change of one database's record, compare-and-set on its version.
@@ -226,6 +229,11 @@ pub enum DatabaseChange {
     },
     /// Removes the record of a database in Dropping, once every reachable node has deleted its data.
     Remove,
+    /// In Creating, a new replica on `node` takes the place of one whose node is lost. Since 0.8.
+    Relocate {
+        replica: ReplicaId,
+        node: NodeId,
+    },
 }
 
 /// What a command did.

@@ -43,11 +43,22 @@ pub enum EventKind {
     /// A database reached a limit, or a node restricts it. Since 0.5, like the next.
     Throttled,
     Unthrottled,
+    /// Its log does not reach its archive. Since 0.8, like those below.
+    ArchiveFailing,
+    ArchiveResumed,
+    ArchiveGap,
+    /// A base backup failed, or the restore that was to prove one.
+    BackupFailed,
 }
 
 impl EventKind {
     pub fn is_throttling(self) -> bool {
         matches!(self, EventKind::Throttled | EventKind::Unthrottled)
+    }
+
+    pub fn is_of_archive(self) -> bool {
+        use EventKind::*;
+        matches!(self, ArchiveFailing | ArchiveResumed | ArchiveGap | BackupFailed)
     }
 
     pub fn name(self) -> &'static str {
@@ -67,6 +78,10 @@ impl EventKind {
             EventKind::CollationsDiffer => "collations differ",
             EventKind::Throttled => "throttled",
             EventKind::Unthrottled => "unthrottled",
+            EventKind::ArchiveFailing => "archive failing",
+            EventKind::ArchiveResumed => "archive resumed",
+            EventKind::ArchiveGap => "archive gap",
+            EventKind::BackupFailed => "backup failed",
         }
     }
 }

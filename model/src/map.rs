@@ -3,6 +3,7 @@
 
 use crate::access::AccessBook;
 use crate::availability::Availability;
+use crate::backups::BackupBook;
 use crate::shared::{ChunkedMap, CopyOnWrite};
 use crate::tenants::TenantBook;
 use crate::{
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, VecDeque};
 pub const MAX_EVENTS: usize = 512;
 /// Those among them that tell of throttling, so that no tenant can push the failovers out.
 pub const MAX_THROTTLING_EVENTS: usize = 128;
+/// Those that tell of archives, so that a store's outage cannot either.
+pub const MAX_ARCHIVE_EVENTS: usize = 128;
 /// Operations kept after they ended, newest last.
 pub const MAX_ENDED_OPERATIONS: usize = 256;
 /// Databases one map holds.
@@ -70,6 +73,9 @@ pub struct PartitionMap {
     pub access: CopyOnWrite<AccessBook>,
     #[serde(skip)]
     pub tenants: TenantBook,
+    /// Since 0.8, likewise.
+    #[serde(skip)]
+    pub backups: BackupBook,
 }
 
 impl PartitionMap {

@@ -56,6 +56,8 @@ pub enum OperationKind {
     ForceRecover {
         candidate: Option<NodeId>,
     },
+    /// A creation from an archive, by a [`crate::backups::RestoreOrder`]. Since 0.8.
+    RestoreDatabase,
 }
 
 /// The progress of an operation.
@@ -86,6 +88,11 @@ pub enum OperationStep {
     Recovering { survivor: ReplicaId },
     /// The rollback of move.
     RollingBack { replica: ReplicaId },
+    /// restore: what the first primary's node is doing, in words.
+    Restoring(String),
+    /// restore in place: the result has the name, and the former database is being closed. It can no longer be
+    /// cancelled.
+    Replacing { former: DatabaseId },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -114,6 +121,9 @@ impl Operation {
                 Err("the new copy counts already; the move ends in a moment")
             }
             (_, _, OperationStep::Recovering { .. }) => Err("the loss is recorded already"),
+            (_, _, OperationStep::Replacing { .. }) => Err(
+                "the result has taken the name already; UNDO RESTORE DATABASE brings the former data back",
+            ),
             _ => Ok(()),
         }
     }
@@ -135,6 +145,7 @@ impl OperationKind {
             OperationKind::Switchover { .. } => "switchover",
             OperationKind::MoveReplica { .. } => "move replica",
             OperationKind::ForceRecover { .. } => "force recover",
+            OperationKind::RestoreDatabase => "restore database",
         }
     }
 
@@ -146,6 +157,7 @@ impl OperationKind {
             OperationKind::Switchover { .. } => "switchover",
             OperationKind::MoveReplica { .. } => "move",
             OperationKind::ForceRecover { .. } => "recover",
+            OperationKind::RestoreDatabase => "restore",
         }
     }
 
@@ -159,7 +171,13 @@ impl OperationKind {
             OperationKind::Switchover { .. } => 5 * MINUTE,
             OperationKind::MoveReplica { .. } => 24 * 60 * MINUTE,
             OperationKind::ForceRecover { .. } => 15 * MINUTE,
+            OperationKind::RestoreDatabase => 48 * 60 * MINUTE,
         }
+    }
+
+    /// Its rollback drops the database.
+    pub fn is_creation(&self) -> bool {
+        matches!(self, OperationKind::CreateDatabase | OperationKind::RestoreDatabase)
     }
 }
 
@@ -179,6 +197,8 @@ impl OperationStep {
             OperationStep::Asking => "asking",
             OperationStep::Recovering { .. } => "recovering",
             OperationStep::RollingBack { .. } => "taking_back",
+            OperationStep::Restoring(_) => "restoring",
+            OperationStep::Replacing { .. } => "replacing",
         }
     }
 }
@@ -198,6 +218,8 @@ impl fmt::Display for OperationStep {
             OperationStep::Asking => f.write_str("asking who answers"),
             OperationStep::Recovering { survivor } => write!(f, "recovering with {survivor}"),
             OperationStep::RollingBack { replica } => write!(f, "taking back {replica}"),
+            OperationStep::Restoring(text) => f.write_str(text),
+            OperationStep::Replacing { .. } => f.write_str("ending the sessions on the former data"),
         }
     }
 }

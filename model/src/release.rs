@@ -28,6 +28,9 @@ impl Release {
     /// create databases.
     pub const V0_7: Release = Release { major: 0, minor: 7 };
 
+    /// The map holds archives and restores.
+    pub const V0_8: Release = Release { major: 0, minor: 8 };
+
     /// Parses a version such as `0.2.1`. An invalid version counts as the oldest.
     pub fn of(version: &str) -> Release {
         let mut parts = version.split('.').map(|part| part.parse().unwrap_or(0));

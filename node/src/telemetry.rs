@@ -14,7 +14,7 @@ const FILTER_VARIABLE: &str = "QUORATE_LOG";
 /// State changes are logged at INFO; libraries log only problems. openraft would log every request to a node that is
 /// down; what stops it is logged by the map itself.
 const DEFAULT_FILTER: &str =
-    "info,openraft=off,foca=warn,rustls=warn,pgwire=warn,hyper=warn,tokio_postgres=warn";
+    "info,openraft=off,foca=warn,rustls=warn,pgwire=warn,hyper=warn,object_store=warn,tokio_postgres=warn";
 
 /// Histograms grow until they are drained.
 const UPKEEP: Duration = Duration::from_secs(5);

@@ -98,3 +98,21 @@ tests:
     promql_expr_test:
       - { expr: 'count(ALERTS{alertname="QuorateNoNodeServes",alertstate="firing"})', eval_time: 29m }
       - { expr: 'count(ALERTS{alertname="QuorateNoNodeServes",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_archive_lag_seconds{job="q"}', values: 1x30 60+60x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateArchiveBehind",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateArchiveBehind",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_archive_gaps_total{job="q"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateArchiveGap",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateArchiveGap",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'quorate_archive_failures_total{job="q",work="proof"}', values: 0x30 1x30 }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateBackupsFail",alertstate="firing"})', eval_time: 29m }
+      - { expr: 'count(ALERTS{alertname="QuorateBackupsFail",alertstate="firing"})', eval_time: 60m, exp_samples: [{ value: 1 }] }

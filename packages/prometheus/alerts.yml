@@ -101,3 +101,22 @@ groups:
         annotations:
           summary: "{{ $labels.server }}.{{ $labels.database }} has transaction ids older than a billion"
           action: "End old transactions, and VACUUM FREEZE"
+      - alert: QuorateArchiveBehind
+        expr: max by (job) (quorate_archive_lag_seconds) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Commits of more than 5 minutes are not archived"
+          action: "SHOW BACKUPS"
+      - alert: QuorateArchiveGap
+        expr: sum by (job) (increase(quorate_archive_gaps_total[6h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "An archive has lost log: some times cannot be restored"
+          action: "SHOW BACKUPS"
+      - alert: QuorateBackupsFail
+        expr: sum by (job, work) (increase(quorate_archive_failures_total{work!="log"}[2h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "An archive's {{ $labels.work }} has failed"
+          action: "SHOW BACKUPS"

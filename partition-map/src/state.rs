@@ -2,6 +2,7 @@
 
 use crate::types::{LogId, MapProposal, Membership, ProposalId, ProposalResult};
 use quorate_model::access::AccessBook;
+use quorate_model::backups::BackupBook;
 use quorate_model::tenants::TenantBook;
 use quorate_model::{ClusterId, Fleet, Objectives, PartitionMap, Roster};
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,8 @@ const FORMAT_WITH_OBJECTIVES: u8 = 6;
 const FORMAT_WITH_FLEET: u8 = 7;
 /// The same, then what release 0.7 adds, likewise.
 const FORMAT_WITH_ACCESS: u8 = 8;
+/// The same, then what release 0.8 adds, likewise.
+const FORMAT_WITH_BACKUPS: u8 = 9;
 
 /// Results of recent proposals. A repeated proposal gets its first result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +71,12 @@ impl MapState {
         let map = &self.map;
         let beside = (map.cluster, &map.cluster_settings, &map.node_facts, &map.database_facts);
         let all = (self, beside, &map.roster, &map.objectives, &map.fleet, &map.availability);
+        if map.backups != BackupBook::default() {
+            return postcard::to_extend(
+                &(all, &map.access, &map.tenants, &map.backups),
+                vec![FORMAT_WITH_BACKUPS],
+            );
+        }
         if *map.access != AccessBook::default() || map.tenants != TenantBook::default() {
             return postcard::to_extend(&(all, &map.access, &map.tenants), vec![FORMAT_WITH_ACCESS]);
         }
@@ -101,7 +110,7 @@ impl MapState {
                 Arc::make_mut(&mut state.map).cluster = Some(cluster);
                 Ok(state)
             }
-            Some((&format @ (FORMAT_WITH_FACTS..=FORMAT_WITH_ACCESS), rest)) => {
+            Some((&format @ (FORMAT_WITH_FACTS..=FORMAT_WITH_BACKUPS), rest)) => {
                 let ((mut state, beside), rest): ((MapState, _), _) =
                     postcard::take_from_bytes(rest).map_err(|e| e.to_string())?;
                 let map = Arc::make_mut(&mut state.map);
@@ -115,11 +124,21 @@ impl MapState {
                 } else if format == FORMAT_WITH_ACCESS {
                     (map.roster, map.objectives, map.fleet, map.availability, map.access, map.tenants) =
                         postcard::from_bytes(rest).map_err(|e| e.to_string())?;
+                } else if format == FORMAT_WITH_BACKUPS {
+                    (
+                        map.roster,
+                        map.objectives,
+                        map.fleet,
+                        map.availability,
+                        map.access,
+                        map.tenants,
+                        map.backups,
+                    ) = postcard::from_bytes(rest).map_err(|e| e.to_string())?;
                 }
                 (map.cluster, map.cluster_settings, map.node_facts, map.database_facts) = beside;
                 Ok(state)
             }
-            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_ACCESS}")),
+            Some((other, _)) => Err(format!("a snapshot of format {other}, not {FORMAT_WITH_BACKUPS}")),
             None => Err("an empty snapshot".to_owned()),
         }
     }
@@ -204,7 +223,11 @@ mod tests {
             .tls
             .insert(quorate_model::ServerId(1), quorate_model::TlsRule::Bound);
         assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
-        assert!(MapState::decode(&[9, 0]).is_err());
+        // Release 0.7 reads it as long as nothing is archived.
+        assert_eq!(state.encode().unwrap()[0], 8);
+        Arc::make_mut(&mut state.map).backups.servers.insert(quorate_model::ServerId(1), facts("archive"));
+        assert_eq!(MapState::decode(&state.encode().unwrap()).unwrap(), state);
+        assert!(MapState::decode(&[10, 0]).is_err());
         assert!(MapState::decode(&[]).is_err());
     }
 }

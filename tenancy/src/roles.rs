@@ -15,7 +15,9 @@ use crate::requests::TenancyRequest;
 use crate::told::{Outcome, Told};
 use changes::Baseline;
 use held::HeldRoles;
+use quorate_model::backups::RESTORED_FROM;
 use quorate_model::roles::RoleChange;
+use quorate_model::tenants::IS_NEW;
 use quorate_model::{Command, Database, TenantCommand};
 use quorate_partition_map::MapError;
 use quorate_proxy::{Gate, GateConnection};
@@ -46,7 +48,12 @@ pub async fn follow(
         return Err(Told::unavailable("the primary has moved"));
     }
 
-    let dropped = baseline.changes(&held, mentioned).into_iter().filter(|change| change.fields.is_none());
+    // A restore may end between a change and its look. That change is old, and must not become the server's again.
+    let has_fact = |name| tenancy.map().database_fact(database.id, name).is_some();
+    let is_just_restored = has_fact(IS_NEW) && has_fact(RESTORED_FROM);
+    let changes_in =
+        |held: &HeldRoles| if is_just_restored { Vec::new() } else { baseline.changes(held, mentioned) };
+    let dropped = changes_in(&held).into_iter().filter(|change| change.fields.is_none());
     let roles = Vec::from_iter(dropped.map(|change| change.name));
     if !roles.is_empty() {
         let question = TenancyRequest::Dependents { roles };
@@ -60,7 +67,7 @@ pub async fn follow(
     }
 
     let roles_now = || tenancy.map().tenants.roles.get(&server).cloned().unwrap_or_default();
-    let mut changes = baseline.changes(&held, mentioned);
+    let mut changes = changes_in(&held);
     outcome.warnings.extend(changes::withhold_excess(&mut changes, &roles_now()).into_iter().map(|role| {
         Told::new(
             "01000",

@@ -22,10 +22,12 @@ pub enum Service {
     Availability = 7,
     /// What a tenant's statement asks of the primary of another database. Since 0.7.
     Tenancy = 8,
+    /// Between the replicas of a database about its archive, and from statements about backups. Since 0.8.
+    Backups = 9,
 }
 
 impl Service {
-    pub(crate) const ALL: [Service; 8] = [
+    pub(crate) const ALL: [Service; 9] = [
         Service::Raft,
         Service::Map,
         Service::Agent,
@@ -34,6 +36,7 @@ impl Service {
         Service::Throttle,
         Service::Availability,
         Service::Tenancy,
+        Service::Backups,
     ];
 
     pub(crate) fn from_wire(number: u8) -> Option<Self> {

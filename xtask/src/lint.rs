@@ -1,10 +1,12 @@
 //! The lints that CI runs. Warnings are errors.
 
-use crate::workspace::{cargo, cargo_of_archive, command, script};
+use crate::workspace::{cargo, command, script};
 use std::process::Command;
 
 pub fn commands() -> Vec<(&'static str, Command)> {
-    let mut rustdoc = cargo("doc --workspace --no-deps --document-private-items --keep-going");
+    // With the examples, the dependencies have the features that they have for clippy, and are not checked again.
+    let mut rustdoc =
+        cargo("doc --workspace --lib --bins --examples --no-deps --document-private-items --keep-going");
     // The documentation is for contributors, so public items may link to private ones.
     rustdoc.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
     let mut commands = vec![
@@ -16,10 +18,6 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("dependencies", script("deny", &[])),
     ];
     // Workspaces of their own.
-    let mut clippy_of_archive = cargo_of_archive("clippy --all-targets");
-    clippy_of_archive.args(["--", "-D", "warnings"]);
-    commands.push(("formatting of the archive", cargo("fmt --check --manifest-path archive/Cargo.toml")));
-    commands.push(("clippy of the archive", clippy_of_archive));
     for (formatting, clippy, directory) in [
         ("formatting of fuzz targets", "clippy of fuzz targets", "proxy/fuzz"),
         ("formatting of drivers", "clippy of drivers", "integration/drivers/rust"),

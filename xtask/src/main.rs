@@ -14,7 +14,6 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test NAME            the unit and cluster tests whose names contain NAME
   test unit [NAME]     tests of the crates
   test cluster [NAME]  tests against real clusters, one at a time
-  test archive [NAME]  tests of the crate archive
   test model [NAME]    the model checker: all, or one model or mutant
   test sim [SEED]      simulated clusters: fresh seeds, or one seed
   test fuzz [TARGET]   fuzzing: all targets, or one

@@ -34,13 +34,6 @@ pub fn cargo(line: &str) -> Command {
     command(program, &line.split_whitespace().collect::<Vec<_>>())
 }
 
-/// For the crate `archive`, which is a workspace of its own.
-pub fn cargo_of_archive(line: &str) -> Command {
-    let mut command = cargo(&format!("{line} --locked --manifest-path archive/Cargo.toml --target-dir"));
-    command.arg(target().join("archive"));
-    command
-}
-
 pub fn script(name: &str, arguments: &[&str]) -> Command {
     command(root().join("scripts").join(name), arguments)
 }

@@ -20,8 +20,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_postgres::Client;
 
-/// Retention relies on it: see [`crate::retention::GRACE`].
+/// Half of retention's usual grace.
 pub const BACKUP_LIMIT: Duration = Duration::from_secs(24 * 3600);
+const SETTLE_LIMIT: Duration = Duration::from_secs(120);
 const UPLOADS_AT_ONCE: usize = 2;
 
 pub struct BaseSource {
@@ -30,6 +31,8 @@ pub struct BaseSource {
     pub data: PathBuf,
     /// False after a restore has found a damaged pack, which the new backup would inherit.
     pub shares_blocks: bool,
+    /// How far every later primary will hold the standby's log. A backup may hold nothing that a failover takes back.
+    pub settled: watch::Receiver<Lsn>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,7 +66,7 @@ async fn take_in_time(
     source: BaseSource,
     progress: &watch::Sender<BaseProgress>,
 ) -> ArchiveResult<TakenBase> {
-    let BaseSource { session, data, shares_blocks } = source;
+    let BaseSource { session, data, shares_blocks, mut settled } = source;
     let has_checksums = check_standby(branch, &session).await?;
     let former = if shares_blocks { last_manifest(branch, &branch.catalogue().await?).await? } else { None };
     let start =
@@ -85,6 +88,12 @@ async fn take_in_time(
     // The uploads first, because their failure makes the reader give up too.
     let ((), (id, left_out, manifest)) = tokio::try_join!(biased; upload(branch, waiting, progress), read)?;
 
+    let is_settled = tokio::time::timeout(SETTLE_LIMIT, settled.wait_for(|settled| *settled >= id.end)).await;
+    if !is_settled.is_ok_and(|found| found.is_ok()) {
+        return Err(ArchiveError::Source("no quorum has confirmed its log".to_owned()));
+    }
+    // After a rewind the same positions would be of another log, but the session would have ended.
+    check_standby(branch, &session).await?;
     let catalogue = branch.catalogue().await?;
     if let Some(lost) =
         manifest.packs.keys().map(|pack| ObjectName::Pack(*pack)).find(|pack| !catalogue.has(pack))

@@ -9,6 +9,7 @@ use crate::branch::Branch;
 use crate::catalogue::Catalogue;
 use crate::error::{ArchiveError, ArchiveResult, blocking};
 use crate::names::{Moment, NO_COMMIT, ObjectName, SegmentId, segment_bytes, segment_end, segment_start};
+use crate::timelines::Timelines;
 use bytes::Bytes;
 use chrono::TimeDelta;
 use quorate_model::{Lsn, Timeline};
@@ -49,6 +50,8 @@ pub struct Archiver {
     first: Lsn,
     quiet_every: TimeDelta,
     work: Option<ArchiverWork>,
+    /// The store has all log before this segment.
+    stored_until: Option<Lsn>,
 }
 
 /// Holds for as long as the standby stays on its timeline.
@@ -73,12 +76,18 @@ impl Archiver {
     /// An empty branch begins with the segment of `first`, which is the redo point of the standby's last restartpoint,
     /// because a base backup begins there. While nothing is committed, that is noted every `quiet_every`.
     pub fn new(branch: Branch, data: &Path, first: Lsn, quiet_every: TimeDelta) -> Archiver {
-        Archiver { branch, pg_wal: data.join("pg_wal"), first, quiet_every, work: None }
+        Archiver { branch, pg_wal: data.join("pg_wal"), first, quiet_every, work: None, stored_until: None }
     }
 
     /// The next round lists the store again, and sends what it has lost if the standby still has that.
     pub fn recheck(&mut self) {
-        self.work = None;
+        (self.work, self.stored_until) = (None, None);
+    }
+
+    /// Goes on from another archiver's [`ArchivedLog::keep_from`] without a listing, which takes minutes in a large
+    /// archive. The other's pieces of that segment are left to retention.
+    pub fn take_over(&mut self, keep_from: Lsn) {
+        (self.work, self.stored_until) = (None, Some(keep_from));
     }
 
     /// One round. It may be cancelled, and repeated after any error.
@@ -86,7 +95,10 @@ impl Archiver {
         let mut work =
             match self.work.take().filter(|work| work.local.timelines.current() == flushed.timeline) {
                 Some(work) => work,
-                None => self.resume(flushed).await?,
+                None => match self.continued(flushed).await? {
+                    Some(work) => work,
+                    None => self.resume(flushed).await?,
+                },
             };
         let end = flushed.end.min(work.limit);
         let mut is_caught_up = false;
@@ -102,6 +114,7 @@ impl Archiver {
             }
             break;
         }
+        self.stored_until = Some(work.start);
         let work = self.work.insert(work);
         let is_due = |at: &Moment| *at - work.complete_at >= self.quiet_every;
         if let Some(at) =
@@ -112,13 +125,52 @@ impl Archiver {
         Ok(ArchivedLog { keep_from: work.start, is_caught_up, gap: work.gap.take() })
     }
 
-    async fn resume(&self, flushed: FlushedLog) -> ArchiveResult<ArchiverWork> {
+    /// With the start of its oldest segment.
+    async fn local_log(&self, flushed: FlushedLog) -> ArchiveResult<(Lsn, LocalLog)> {
         let (directory, segments) = (self.pg_wal.clone(), self.branch.facts.segments);
-        let catalogue = self.branch.catalogue().await?;
         let open = move || {
             LocalLog::open(directory, segments, flushed.timeline).map(|log| (log.oldest(flushed.end), log))
         };
-        let (oldest, local) = blocking(open).await?;
+        blocking(open).await
+    }
+
+    /// `None` if only a listing can tell where to begin.
+    async fn continued(&self, flushed: FlushedLog) -> ArchiveResult<Option<ArchiverWork>> {
+        let Some(start) = self.stored_until else { return Ok(None) };
+        let (oldest, local) = self.local_log(flushed).await?;
+        if start < oldest {
+            return Ok(None);
+        }
+        if flushed.timeline > Timelines::FIRST.current() {
+            self.store_history(&local.timelines).await?;
+        }
+        Ok(Some(self.work_from(local, start, BTreeSet::new())))
+    }
+
+    fn work_from(&self, local: LocalLog, start: Lsn, stored: BTreeSet<ObjectName>) -> ArchiverWork {
+        let (walker, local) = (RecordWalker::new(self.branch.facts, start), Arc::new(local));
+        let (latest, points, limit) = (BTreeMap::new(), Vec::new(), Lsn(u64::MAX));
+        ArchiverWork {
+            local,
+            limit,
+            start,
+            walker,
+            latest,
+            points,
+            stored,
+            complete_at: NO_COMMIT,
+            gap: None,
+        }
+    }
+
+    async fn store_history(&self, timelines: &Timelines) -> ArchiveResult<()> {
+        let file = Bytes::from(timelines.file(timelines.current()));
+        self.branch.ensure(&ObjectName::History(timelines.current()), file.len(), file).await.map(drop)
+    }
+
+    async fn resume(&self, flushed: FlushedLog) -> ArchiveResult<ArchiverWork> {
+        let (catalogue, segments) = (self.branch.catalogue().await?, self.branch.facts.segments);
+        let (oldest, local) = self.local_log(flushed).await?;
         let limit = self.share_history(&catalogue, &local).await?;
         let mut stored = BTreeSet::from_iter(catalogue.objects.iter().map(|object| object.name));
         let first = catalogue.runs.first().map_or(self.first, |run| run.range.start);
@@ -134,9 +186,7 @@ impl Archiver {
             start = segment_end(segments, start);
         }
         stored.retain(|name| is_from(name, start));
-        let (walker, local) = (RecordWalker::new(self.branch.facts, start), Arc::new(local));
-        let (latest, points) = Default::default();
-        Ok(ArchiverWork { local, limit, start, walker, latest, points, stored, complete_at: NO_COMMIT, gap })
+        Ok(ArchiverWork { limit, gap, ..self.work_from(local, start, stored) })
     }
 
     /// Stores the standby's history before any log that needs it. Returns how far its timeline is in the archive's.
@@ -152,8 +202,7 @@ impl Archiver {
         }
         // The newest holds all the others.
         if ours.current() > theirs.current() {
-            let file = Bytes::from(ours.file(ours.current()));
-            self.branch.ensure(&ObjectName::History(ours.current()), file.len(), file).await?;
+            self.store_history(ours).await?;
         }
         Ok(theirs.end_of(ours.current()).unwrap_or(Lsn(u64::MAX)))
     }

@@ -10,7 +10,7 @@ use crate::base::manifest::BaseManifest;
 use crate::branch::Branch;
 use crate::catalogue::Catalogue;
 use crate::error::{ArchiveError, ArchiveResult};
-use crate::names::BaseId;
+use crate::names::{BaseId, ObjectName};
 use crate::planner::RestorePlan;
 use crate::timelines::Timelines;
 use quorate_model::Lsn;
@@ -29,6 +29,8 @@ pub struct Restore {
     timelines: Timelines,
     /// The standby is ready for its promotion when it has replayed this far.
     pub end: Lsn,
+    /// What the standby has last reported.
+    pub replayed: watch::Sender<Lsn>,
 }
 
 impl Restore {
@@ -36,7 +38,27 @@ impl Restore {
     pub async fn prepare(branch: Branch, catalogue: Catalogue, plan: RestorePlan) -> ArchiveResult<Restore> {
         let catalogue = Arc::new(catalogue);
         let end = stop::find(&branch, &catalogue, &plan).await?;
-        Ok(Restore { timelines: catalogue.timelines.until(end), branch, catalogue, plan, end })
+        let (timelines, replayed) = (catalogue.timelines.until(end), watch::Sender::default());
+        Ok(Restore { timelines, branch, catalogue, plan, end, replayed })
+    }
+
+    pub fn plan(&self) -> &RestorePlan {
+        &self.plan
+    }
+
+    /// The size of the base backup's files, and what its packs take in the store. A damaged base is passed over.
+    pub async fn base_bytes(&self) -> ArchiveResult<(u64, u64)> {
+        let mut loaded = BaseManifest::load(&self.branch, self.plan.base).await;
+        for older in &self.plan.older_bases {
+            if loaded.as_ref().is_err_and(ArchiveError::is_unreadable) {
+                loaded = BaseManifest::load(&self.branch, *older).await;
+            }
+        }
+        let manifest = loaded?;
+        let is_used =
+            |name: &ObjectName| matches!(name, ObjectName::Pack(id) if manifest.packs.contains_key(id));
+        let packs = self.catalogue.objects.iter().filter(|object| is_used(&object.name));
+        Ok((manifest.bytes(), packs.map(|object| object.bytes).sum()))
     }
 
     /// Fills an empty directory that only the caller can write. The caller then flushes it, gives it to the instance's
@@ -67,7 +89,7 @@ impl Restore {
     /// Is the standby's primary until it is dropped, or the archive fails. After that it can be called again.
     /// It asks for no password, so only the instance may be able to reach the socket.
     pub async fn serve(&self, listener: &UnixListener) -> ArchiveError {
-        let Restore { branch, catalogue, timelines, end, .. } = self;
-        ArchiveUpstream { branch, catalogue, timelines, end: *end }.serve(listener).await
+        let Restore { branch, catalogue, timelines, end, replayed, .. } = self;
+        ArchiveUpstream { branch, catalogue, timelines, end: *end, replayed }.serve(listener).await
     }
 }

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// As a walsender's.
 const CHUNK_BYTES: usize = 128 << 10;
-/// Keeps the standby from giving up while the store is slow.
-const KEEPALIVE_EVERY: Duration = Duration::from_millis(500);
+/// Keeps the standby from giving up while the store is slow, and asks how far it has replayed.
+const KEEPALIVE_EVERY: Duration = Duration::from_millis(50);
 
 pub struct ArchiveUpstream<'a> {
     pub branch: &'a Branch,
@@ -27,6 +27,7 @@ pub struct ArchiveUpstream<'a> {
     /// Of the log up to `end`.
     pub timelines: &'a Timelines,
     pub end: Lsn,
+    pub replayed: &'a watch::Sender<Lsn>,
 }
 
 enum Interruption {
@@ -135,7 +136,14 @@ impl ArchiveUpstream<'_> {
         let is_ended_by_standby = loop {
             let message = tokio::select! {
                 biased;
-                received = standby.receive(false) => if received?.0 == b'c' { break true } else { continue },
+                received = standby.receive(false) => {
+                    let (kind, body) = received?;
+                    if kind == b'c' { break true }
+                    if let Some(replayed) = wire::replayed(&body) {
+                        self.replayed.send_replace(replayed);
+                    }
+                    continue;
+                }
                 read = &mut reading, if !is_read => {
                     is_read = read.map(|()| true).map_err(Interruption::Archive)?;
                     continue;

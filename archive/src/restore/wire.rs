@@ -86,8 +86,14 @@ pub fn log_data(at: Lsn, end: Lsn, bytes: &[u8]) -> Vec<u8> {
     message(b'd', &[b"w", &at.0.to_be_bytes(), &end.0.to_be_bytes(), &[0; 8], bytes])
 }
 
+/// It asks for a report.
 pub fn keepalive(end: Lsn) -> Vec<u8> {
-    message(b'd', &[b"k", &end.0.to_be_bytes(), &[0; 9]])
+    message(b'd', &[b"k", &end.0.to_be_bytes(), &[0; 8], &[1]])
+}
+
+/// From a standby's report, which has the positions written, flushed and replayed.
+pub fn replayed(copy_data: &[u8]) -> Option<Lsn> {
+    Some(Lsn(copy_data.strip_prefix(b"r")?.get(16..24)?.get_u64()))
 }
 
 #[cfg(test)]

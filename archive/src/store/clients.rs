@@ -33,7 +33,9 @@ fn client(
     let options = ClientOptions::new().with_timeout(REQUEST_LIMIT).with_allow_http(is_plain);
     let retry = RetryConfig { max_retries: RETRIES, retry_timeout: REQUEST_LIMIT, ..RetryConfig::default() };
     Ok(match &address.kind {
-        StoreKind::Directory(path) => Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)),
+        StoreKind::Directory(path) => {
+            Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true).with_automatic_cleanup(true))
+        }
         StoreKind::S3 => {
             // Some services that speak S3 refuse its deletion of many objects at once.
             let mut builder =

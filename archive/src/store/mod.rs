@@ -6,7 +6,7 @@ mod credentials;
 
 use crate::error::{ArchiveError, ArchiveResult, blocking};
 use crate::names::Moment;
-use address::StoreAddress;
+use address::{StoreAddress, StoreKind};
 use bytes::Bytes;
 use credentials::StoreCredentials;
 use futures::{StreamExt, TryStreamExt};
@@ -16,9 +16,14 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use uuid::Uuid;
 
 /// For a directory on a file server that hangs, and for a listing of millions. Requests have shorter limits.
 const CALL_LIMIT: Duration = Duration::from_secs(900);
+const REREAD_PAUSE: Duration = Duration::from_secs(1);
+const PROBES: &str = "probes";
+/// The folder of all archives. In a directory, its presence tells the share from an empty mount point.
+pub(crate) const DATABASES: &str = "databases";
 /// Above the largest content, stored without any gain.
 const OBJECT_LIMIT_BYTES: u64 = 2 * crate::codec::CONTENT_LIMIT_BYTES as u64;
 
@@ -35,17 +40,88 @@ pub struct ArchiveStore {
     address: StoreAddress,
     environment: Arc<BTreeMap<String, String>>,
     connection: Mutex<Option<Connection>>,
+    /// For how long a read that fails is repeated.
+    patience: Duration,
+    /// Why the last read is being repeated.
+    trouble: Mutex<Option<String>>,
+    is_marked: bool,
 }
 
 impl ArchiveStore {
     /// `environment` is where credentials are looked for, unless the address names a file.
     pub fn new(address: StoreAddress, environment: BTreeMap<String, String>) -> ArchiveStore {
-        ArchiveStore { address, environment: Arc::new(environment), connection: Mutex::new(None) }
+        let (connection, patience, trouble) = Default::default();
+        let environment = Arc::new(environment);
+        ArchiveStore { address, environment, connection, patience, trouble, is_marked: false }
+    }
+
+    /// For one that has had [`ArchiveStore::mark`]: without the mark, every call fails.
+    pub fn marked(self) -> ArchiveStore {
+        ArchiveStore { is_marked: true, ..self }
+    }
+
+    /// Keeps the folder of all archives in a directory, which would vanish with its last file.
+    pub async fn mark(&self) -> ArchiveResult<()> {
+        if matches!(self.address.kind, StoreKind::Directory(_)) {
+            self.create(&format!("{DATABASES}/mounted"), Bytes::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// For long work that would have to begin again.
+    pub fn with_patience(self, patience: Duration) -> ArchiveStore {
+        ArchiveStore { patience, ..self }
+    }
+
+    pub fn trouble(&self) -> Option<String> {
+        self.trouble.lock().clone()
+    }
+
+    async fn patiently<T, F: Future<Output = ArchiveResult<T>>>(
+        &self,
+        read: impl Fn() -> F,
+    ) -> ArchiveResult<T> {
+        let began = tokio::time::Instant::now();
+        loop {
+            let result = read().await;
+            let trouble =
+                result.as_ref().err().filter(|error| !error.is_loss() && began.elapsed() < self.patience);
+            *self.trouble.lock() = trouble.map(ArchiveError::to_string);
+            if trouble.is_none() {
+                return result;
+            }
+            tokio::time::sleep(REREAD_PAUSE).await;
+        }
+    }
+
+    /// In a directory, only an operator may say that a folder is gone for good.
+    pub(crate) async fn check_mounted(&self, folder: &str) -> ArchiveResult<()> {
+        let Some(place) = self.lacking(folder).await? else { return Ok(()) };
+        let anew = if folder == DATABASES { "SET archive again" } else { "create that folder" };
+        Err(ArchiveError::Address(format!("{place} is gone. Mount its disk; or, to begin anew, {anew}")))
+    }
+
+    /// The place of `path`, if the store is a directory and lacks it. A put would make any folder on its way, and so
+    /// write below the mount point of a share that is gone.
+    pub(crate) async fn lacking(&self, path: &str) -> ArchiveResult<Option<String>> {
+        let StoreKind::Directory(root) = &self.address.kind else { return Ok(None) };
+        let place = root.join(path);
+        let look =
+            blocking(
+                move || Ok(matches!(place.try_exists(), Ok(false)).then(|| place.display().to_string())),
+            );
+        let silent = || ArchiveError::Store { object: path.to_owned(), why: "no answer in time".to_owned() };
+        tokio::time::timeout(CALL_LIMIT, look).await.map_err(|_| silent())?
     }
 
     /// Reads the credentials each time, so that a renewed file needs no restart.
     async fn connect(&self) -> ArchiveResult<Connection> {
         let (address, environment) = (self.address.clone(), self.environment.clone());
+        if self.is_marked {
+            self.check_mounted(DATABASES).await?;
+        } else if let Some(root) = self.lacking("").await? {
+            return Err(ArchiveError::Address(format!("the directory {root} does not exist")));
+        }
         let former = self.connection.lock().clone();
         let connection = blocking(move || match (StoreCredentials::read(&address, &environment), former) {
             (Ok(found), Some(former)) if found == former.0 => Ok(former),
@@ -115,7 +191,9 @@ impl ArchiveStore {
             found if found.meta.size > OBJECT_LIMIT_BYTES => Ok(None),
             found => found.bytes().await.map(Some),
         };
-        self.call(path, get).await?.ok_or_else(|| ArchiveError::damaged(path, "it is larger than any object"))
+        self.patiently(|| self.call(path, get))
+            .await?
+            .ok_or_else(|| ArchiveError::damaged(path, "it is larger than any object"))
     }
 
     /// Everything below a folder, in no order.
@@ -129,7 +207,7 @@ impl ArchiveStore {
             });
             files.try_collect().await
         };
-        self.call(folder, list).await
+        self.patiently(|| self.call(folder, list)).await
     }
 
     /// The names of the folders right below one, sorted.
@@ -155,9 +233,34 @@ impl ArchiveStore {
         futures::stream::iter(paths).map(delete).buffer_unordered(AT_ONCE).try_collect().await
     }
 
+    pub(crate) async fn empty(&self, folder: &str) -> ArchiveResult<()> {
+        let files = self.list(folder).await?;
+        self.delete(files.iter().map(|file| format!("{folder}/{}", file.path)).collect()).await?;
+        match self.list(folder).await?.is_empty() {
+            true => Ok(()),
+            false => Err(ArchiveError::Store {
+                object: folder.to_owned(),
+                why: "objects are still there".to_owned(),
+            }),
+        }
+    }
+
+    /// Leaves an object by which other nodes can tell that they reach the same store.
+    pub async fn leave_probe(&self, probe: Uuid) -> ArchiveResult<()> {
+        self.create(&format!("{PROBES}/{probe}"), Bytes::new()).await.map(drop)
+    }
+
+    pub async fn find_probe(&self, probe: Uuid) -> ArchiveResult<()> {
+        self.get(&format!("{PROBES}/{probe}")).await.map(drop)
+    }
+
+    pub async fn remove_probe(&self, probe: Uuid) -> ArchiveResult<()> {
+        self.delete(vec![format!("{PROBES}/{probe}")]).await
+    }
+
     /// The store's clock, as it dates an object in this folder.
     pub(crate) async fn time(&self, folder: &str) -> ArchiveResult<Moment> {
-        let path = format!("{folder}/clock-{}", uuid::Uuid::new_v4());
+        let path = format!("{folder}/clock-{}", Uuid::new_v4());
         self.create(&path, Bytes::new()).await?;
         let found = self
             .call(&path, async |client: Arc<dyn ObjectStore>, place: Path| client.head(&place).await)

@@ -57,6 +57,7 @@ async fn a_backup_shares_blocks_finds_a_bad_page_and_gives_way_to_an_older_one()
         session: scene.primary.session().await,
         data: scene.primary.data(),
         shares_blocks: true,
+        settled: tokio::sync::watch::channel(quorate_model::Lsn(0)).1,
     };
     let refused = base::take(&scene.branch, source, &tokio::sync::watch::Sender::default()).await;
     assert!(refused.is_err_and(|error| error.to_string().contains("it is a primary")));

@@ -100,7 +100,7 @@ async fn any_moment_is_restored_across_failovers_on_every_major() {
 
         // With nothing but the store and the recovery key.
         let store = store_at(&server.address());
-        assert_eq!(Archive::folders(&store).await.unwrap(), [FOLDER]);
+        assert_eq!(Archive::folders(&store, None).await.unwrap(), [FOLDER]);
         let archive = Archive::new(store, FOLDER.to_owned());
         assert_eq!(archive.branches().await.unwrap(), [BRANCH]);
         assert!(matches!(archive.load_keys(&Keyring::generate()).await, Err(ArchiveError::NoKey(_))));

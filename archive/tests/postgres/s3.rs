@@ -1,5 +1,7 @@
 //! An S3 server on the loopback address, which misbehaves on request.
 
+#![allow(dead_code, reason = "the cluster tests share this file, and use other parts of it")]
+
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response};
 use parking_lot::Mutex;
@@ -22,6 +24,8 @@ pub enum StoreFault {
     /// Another put of the same content comes right after, and wins.
     Races,
     Hangs,
+    /// It answers each request after a second.
+    Slow,
     RefusesConditions,
 }
 
@@ -84,6 +88,11 @@ impl S3Server {
         )
     }
 
+    /// Where the objects of [`S3Server::address`] lie.
+    pub fn files(&self) -> PathBuf {
+        self.home.path().join("root/bucket/eu/backups")
+    }
+
     pub fn give_client(&self, secret: &str) {
         std::fs::write(
             self.credentials(),
@@ -118,7 +127,7 @@ async fn answer(
     let (service, fault) = {
         let mut behaviour = behaviour.lock();
         let fault = behaviour.fault.filter(|fault| match fault {
-            StoreFault::Unavailable | StoreFault::Hangs => true,
+            StoreFault::Unavailable | StoreFault::Hangs | StoreFault::Slow => true,
             StoreFault::Lies | StoreFault::LosesAnswers | StoreFault::Cuts | StoreFault::Races => {
                 request.method() == Method::PUT
             }
@@ -137,6 +146,10 @@ async fn answer(
         Some(StoreFault::Cuts) => return served.await.inspect(|_| std::fs::write(file, "").unwrap()),
         Some(StoreFault::Races) => return served.await.inspect(|_| pack_differently(&file)),
         Some(StoreFault::Hangs) => std::future::pending().await,
+        Some(StoreFault::Slow) => {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            return served.await;
+        }
         Some(StoreFault::RefusesConditions) => 501,
     };
     Ok(Response::builder().status(status).header("etag", "\"0\"").body(s3s::Body::empty()).unwrap())

@@ -101,8 +101,8 @@ impl Scene {
     }
 
     pub async fn try_base(&self, shares_blocks: bool) -> ArchiveResult<(TakenBase, BaseProgress)> {
-        let source =
-            BaseSource { session: self.standby.session().await, data: self.standby.data(), shares_blocks };
+        let (session, settled) = (self.standby.session().await, watch::channel(Lsn(u64::MAX)).1);
+        let source = BaseSource { session, data: self.standby.data(), shares_blocks, settled };
         let (branch, progress) = (self.branch.clone(), watch::Sender::default());
         // As a task, which is how a daemon runs it.
         let taking = tokio::spawn(async move {

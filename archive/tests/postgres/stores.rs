@@ -9,7 +9,6 @@ use quorate_archive::error::ArchiveError;
 use quorate_archive::keys::Keyring;
 use quorate_archive::names::ObjectName;
 use quorate_archive::planner::{PlanRefusal, RestoreTarget};
-use quorate_archive::schedule::{BaseReason, base_due};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,10 +106,7 @@ async fn lost_log_is_sent_again_or_named_as_a_gap_until_the_next_base() {
     assert!(matches!(scene.archive().await, Err(ArchiveError::File { .. })));
     let gap = scene.archive().await.unwrap().gap.unwrap();
     let catalogue = scene.branch.catalogue().await.unwrap();
-    assert_eq!(
-        (catalogue.gaps(), base_due(&catalogue, within, u64::MAX)),
-        (vec![gap.clone()], Some(BaseReason::NoBase))
-    );
+    assert_eq!((catalogue.gaps(), catalogue.usable_base()), (vec![gap.clone()], None));
     assert_eq!(scene.plan(&RestoreTarget::Latest).await, Err(PlanRefusal::GapBeforeLatest(gap.start)));
     let base = scene.base().await;
     let refusal = scene.plan(&RestoreTarget::Time(within)).await;

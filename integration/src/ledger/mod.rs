@@ -5,12 +5,14 @@
 //! rows that vanish after being read.
 
 pub mod check;
+pub mod history;
 mod reader;
 pub mod record;
 pub mod shared;
 mod writer;
 
 pub use check::{LedgerRow, LedgerVerdict};
+pub use history::LedgerHistory;
 pub use record::{ClientRecord, ReaderRecord, WriteAttempt, WriteOutcome};
 pub use shared::LedgerShared;
 pub use writer::{ANSWER_LIMIT, Style};
@@ -117,6 +119,11 @@ impl Ledger {
 
     /// Stops the clients and compares their records with the table, read through `port`.
     pub async fn end(self, port: &Endpoint) -> anyhow::Result<LedgerVerdict> {
+        Ok(self.end_with_history(port).await?.0)
+    }
+
+    /// Like [`Ledger::end`]. The history checks restored copies.
+    pub async fn end_with_history(self, port: &Endpoint) -> anyhow::Result<(LedgerVerdict, LedgerHistory)> {
         let ended = self.shared.now();
         self.shared.finish();
         let mut clients = Vec::new();
@@ -128,7 +135,7 @@ impl Ledger {
             readers.push(reader.await.context("a reader panicked")?);
         }
         let present = wait::until("the ledger's rows", HEAL_LIMIT, async || Ok(present(port).await)).await?;
-        Ok(check::check(&clients, &readers, &present, ended))
+        Ok((check::check(&clients, &readers, &present, ended), LedgerHistory::new(&clients, &present)))
     }
 }
 

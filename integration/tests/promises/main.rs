@@ -1,7 +1,7 @@
 //! Cluster tests, one module per promise. Each test starts its own cluster.
 //!
-//! They form one binary to save link time, and run one at a time because concurrent clusters would miss their
-//! deadlines.
+//! They form one binary to save link time, and nearly all run one at a time because concurrent clusters would miss
+//! their deadlines.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,6 +9,7 @@ mod admin;
 mod alter_cluster;
 mod applications;
 mod availability;
+mod backups;
 mod certificates;
 mod cold_start;
 mod commit;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// Each format version starts, checks and stops four nodes with nine instances.
-const LIMIT: Duration = Duration::from_secs(300);
+const LIMIT: Duration = Duration::from_secs(360);
 /// The archives hold data of this major, which no other can open.
 const MADE_BY: &str = "(PostgreSQL) 15.";
 

@@ -6,8 +6,8 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::upgrade::{self, UPGRADE_LIMIT, UpgradeHook, VERSION};
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, binaries, cluster_settings, copies, driver,
-    operations, process, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, backups, binaries, cluster_settings, copies,
+    driver, operations, process, wait, with_cluster,
 };
 use rustix::process::Signal;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const GAP_LIMIT: Duration = Duration::from_secs(20);
 /// Proposes a command that the previous release cannot read.
-const NEW_STATEMENT: &str = "ALTER SERVER demo SET max_databases = 5";
+const NEW_STATEMENT: &str = "ALTER CLUSTER SET archive_keep = '3 days'";
 
 #[test]
 fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back() {
@@ -25,7 +25,6 @@ fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back()
         let ledger = begin_load(cluster).await?;
         let former = column(cluster, "SHOW NODES", "version").await?.remove(0);
         ensure!(former != VERSION, "the previous release is {former}");
-        let own = with_a_password_of_its_own(cluster).await?;
 
         let mut calls = Vec::new();
         let stopped = upgrade::with_hooks(cluster, Duration::ZERO, async |cluster, hook, node| {
@@ -65,19 +64,10 @@ fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back()
         ensure!(resumed.contains("(1 of 1): n4"), "more than the last node was taken");
         expect(cluster, "SHOW NODES", "version", &[VERSION; 4]).await?;
         cluster.admin().await?.rows(NEW_STATEMENT).await?;
-        // A database of the previous release gets what roles need.
-        let app = cluster.nodes()[0].app();
-        wait::until("the admin login creates a role", HEAL_LIMIT, async || {
-            Ok(app.session().await?.run("CREATE ROLE reader").await)
-        })
-        .await?;
-        // The password that was changed in one database is the server's, and the other database keeps its own.
-        wait::until("a new database takes the changed password", HEAL_LIMIT, async || {
-            Ok(own.with_database("postgres").session().await.map(drop))
-        })
-        .await?;
-        own.session().await?;
-        app.session().await?;
+        // A database of the previous release is archived without a restart.
+        let (admin, store) = (cluster.admin().await?, tempfile::tempdir()?);
+        admin.rows(&format!("ALTER CLUSTER SET archive = '{}'", store.path().display())).await?;
+        backups::wait_state(&admin, DEMO_DATABASE, "ok").await?;
         cluster.admin().await?.rows("CREATE TIER t").await?;
         wait::until("the database's major is recorded", HEAL_LIMIT, async || {
             let row = cluster.admin().await?.rows("SHOW DATABASES").await?.remove(0);
@@ -151,13 +141,6 @@ fn nodes_restart_on_an_order_and_go_back_from_a_program_that_does_not_work() {
         ensure!(programs(cluster)? == [new; 3], "a node went back too far");
         end_load(cluster, ledger).await
     });
-}
-
-async fn with_a_password_of_its_own(cluster: &Cluster) -> anyhow::Result<Endpoint> {
-    cluster.admin().await?.run_operation("CREATE DATABASE demo.other", operations::OPERATION_LIMIT).await?;
-    let other = cluster.nodes()[0].app().with_database("other");
-    other.session().await?.run("ALTER ROLE demo PASSWORD 'own'").await?;
-    Ok(Endpoint { password: "own".to_owned(), ..other })
 }
 
 /// Replaces the program, as a package does, by one that tells its version and otherwise runs `script`.

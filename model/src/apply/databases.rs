@@ -126,6 +126,8 @@ impl PartitionMap {
             let replica = ReplicaId(self.next_id());
             next.replicas.insert(replica, Replica { node, state: ReplicaState::Up });
             applied = CommandResult::Replica(replica);
+        } else if let DatabaseChange::Relocate { replica, node } = change {
+            self.relocate(&mut next, replica, node)?;
         } else {
             next.change(change)?;
         }

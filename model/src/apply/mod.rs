@@ -1,6 +1,7 @@
 //! The only code that changes the partition map. It is deterministic, so all Raft replicas compute the same map.
 
 mod access;
+mod archives;
 mod availability;
 mod databases;
 mod facts;
@@ -9,6 +10,7 @@ mod names;
 mod nodes;
 mod objectives;
 mod operations;
+mod restores;
 mod roles;
 mod servers;
 mod tenants;
@@ -16,10 +18,10 @@ mod transition;
 
 pub use names::{check_database_name, check_node_name};
 
-use crate::map::{MAX_EVENTS, MAX_THROTTLING_EVENTS};
+use crate::map::{MAX_ARCHIVE_EVENTS, MAX_EVENTS, MAX_THROTTLING_EVENTS};
 use crate::{
-    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Epoch, Event, Facts,
-    PartitionMap,
+    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind,
+    Facts, PartitionMap,
 };
 
 impl PartitionMap {
@@ -34,7 +36,7 @@ impl PartitionMap {
                 let create = |map: &mut Self| map.create_database(&server, name, &placement, now_ms);
                 self.create_promising(&server, &Facts::new(), create)
             }
-            Command::DropDatabase { server, name, now_ms } => self.drop_database(&server, &name, now_ms),
+            Command::DropDatabase { server, name, now_ms } => self.purge_database(&server, &name, now_ms),
             Command::BeginSwitchover { database, to, now_ms } => self.begin_switchover(database, to, now_ms),
             Command::BeginMove { database, from, to, now_ms } => self.begin_move(database, from, to, now_ms),
             Command::BeginForceRecover { database, candidate, now_ms } => {
@@ -100,6 +102,7 @@ impl PartitionMap {
             Command::Availability(command) => Ok(self.apply_availability(command)),
             Command::Access(command) => self.apply_access(command),
             Command::Tenant(command) => self.apply_tenant(command),
+            Command::Backup(command) => self.apply_backup(command),
             Command::WithEvent { command, mut event } => {
                 let applied = self.apply(*command)?;
                 event.epoch = self.databases.get(&event.database).map_or(Epoch::default(), |d| d.epoch);
@@ -114,12 +117,17 @@ impl PartitionMap {
         self.last_event += 1;
         event.id = self.last_event;
         self.events.push_back(event);
-        let throttling = self.events.iter().enumerate().filter(|(_, event)| event.kind.is_throttling());
-        if let Some((oldest, _)) = throttling.rev().nth(MAX_THROTTLING_EVENTS) {
-            self.events.remove(oldest);
-        }
+        self.keep_events(EventKind::is_throttling, MAX_THROTTLING_EVENTS);
+        self.keep_events(EventKind::is_of_archive, MAX_ARCHIVE_EVENTS);
         while self.events.len() > MAX_EVENTS {
             self.events.pop_front();
+        }
+    }
+
+    fn keep_events(&mut self, is_meant: fn(EventKind) -> bool, most: usize) {
+        let meant = self.events.iter().enumerate().filter(|(_, event)| is_meant(event.kind));
+        if let Some((oldest, _)) = meant.rev().nth(most) {
+            self.events.remove(oldest);
         }
     }
 

@@ -3,9 +3,9 @@
 use crate::map::MAX_ENDED_OPERATIONS;
 use crate::operation::{MAX_KEY, may_force_recover};
 use crate::{
-    Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId, Operation,
-    OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase, Release, Replica,
-    ReplicaId, ReplicaState, TenantCommand,
+    BackupCommand, Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId,
+    Operation, OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase, Release,
+    Replica, ReplicaId, ReplicaState, TenantCommand,
 };
 
 impl PartitionMap {
@@ -33,7 +33,7 @@ impl PartitionMap {
         Ok(applied)
     }
 
-    fn running(&mut self, id: OperationId) -> Result<&mut Operation, CommandError> {
+    pub(super) fn running(&mut self, id: OperationId) -> Result<&mut Operation, CommandError> {
         let operation = self.operations.get_mut(&id).ok_or(CommandError::NoSuchOperation(id))?;
         if operation.state.is_over() {
             return Err(CommandError::WrongPhase(format!("operation {id} has already ended")));
@@ -81,6 +81,11 @@ impl PartitionMap {
         // Only a forced recovery that is not cancelled may give up data (safety:loss-by-order-only).
         let is_recovery = matches!(operation.kind, OperationKind::ForceRecover { .. })
             && operation.state == OperationState::Running;
+        let opens_restore = operation.kind == OperationKind::RestoreDatabase
+            && matches!(change, Some((_, DatabaseChange::Stabilize { .. })));
+        if opens_restore {
+            self.check_replaceable(database)?;
+        }
         if matches!(change, Some((_, DatabaseChange::Recover { .. }))) && !is_recovery {
             return Err(CommandError::Unsafe(format!("operation {id} is not a running forced recovery")));
         }
@@ -91,6 +96,9 @@ impl PartitionMap {
         let operation = self.operation_in_attempt(id, attempt)?;
         operation.step = step;
         operation.updated_ms = now_ms;
+        if opens_restore {
+            self.finish_restore(id, database, now_ms)?;
+        }
         Ok(applied)
     }
 
@@ -110,7 +118,7 @@ impl PartitionMap {
             .map_err(|reason| CommandError::NotCancellable { operation: id, reason: reason.to_owned() })?;
         operation.state = OperationState::Cancelling { because };
         operation.updated_ms = now_ms;
-        let (database, creating) = (operation.database, operation.kind == OperationKind::CreateDatabase);
+        let (database, creating) = (operation.database, operation.kind.is_creation());
         if let Some(record) = self.databases.get_mut(&database) {
             // A create is rolled back by a drop.
             if creating {
@@ -140,6 +148,7 @@ impl PartitionMap {
         }
         // A drop supersedes any other operation. The record stays until the drop ends.
         self.supersede(id, "the database is being dropped", now_ms)?;
+        self.end_archive(id, true, now_ms);
         if let Some(database) = self.databases.get_mut(&id) {
             self.availability.retire(database, now_ms);
             database.phase = Phase::Dropping;
@@ -148,10 +157,14 @@ impl PartitionMap {
         Ok(self.begin_operation(id, OperationKind::DropDatabase, target, now_ms))
     }
 
-    /// Fails the database's running operation, if it has one.
+    /// Fails the database's running operation, if it has one. A restore whose result has the name has succeeded.
     fn supersede(&mut self, id: DatabaseId, why: &str, now_ms: u64) -> Result<(), CommandError> {
         if let Some(operation) = self.database(id)?.operation {
-            self.end_operation(operation, OperationState::Failed(why.to_owned()), now_ms)?;
+            let state = match self.running(operation)?.step {
+                OperationStep::Replacing { .. } => OperationState::Done,
+                _ => OperationState::Failed(why.to_owned()),
+            };
+            self.end_operation(operation, state, now_ms)?;
         }
         Ok(())
     }
@@ -312,6 +325,9 @@ impl PartitionMap {
         operation.state = state;
         operation.updated_ms = now_ms;
         let database = operation.database;
+        if operation.kind == OperationKind::RestoreDatabase {
+            self.backups.restores.remove(&database);
+        }
         let record = self.databases.get_mut(&database).filter(|d| d.operation == Some(id));
         if let Some(record) = record {
             record.operation = None;
@@ -339,6 +355,9 @@ fn repeats(command: &Command, operation: &Operation) -> bool {
         | (Command::Tenant(TenantCommand::Drop { server, name, .. }), OperationKind::DropDatabase)
         | (Command::DropDatabase { server, name, .. }, OperationKind::DropDatabase) => {
             operation.target == format!("{server}.{name}")
+        }
+        (Command::Backup(BackupCommand::Restore(restore)), OperationKind::RestoreDatabase) => {
+            operation.target == format!("{}.{}", restore.server, restore.name)
         }
         (Command::BeginSwitchover { database, to, .. }, OperationKind::Switchover { to: asked }) => {
             operation.database == *database && to == asked

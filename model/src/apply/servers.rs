@@ -35,6 +35,7 @@ impl PartitionMap {
         self.objectives.servers.remove(&id);
         self.access.tls.remove(&id);
         self.tenants.forget_server(id);
+        self.backups.servers.remove(&id);
         self.availability.forget_server(id);
         Ok(CommandResult::Done)
     }

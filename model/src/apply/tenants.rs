@@ -86,7 +86,7 @@ impl PartitionMap {
         }
     }
 
-    fn set_aside(&mut self, server: &str, name: &str, now_ms: u64, by: String) -> Applied {
+    pub(super) fn set_aside(&mut self, server: &str, name: &str, now_ms: u64, by: String) -> Applied {
         let before = self.database_named(server, name).cloned();
         let applied = self.drop_database(server, name, now_ms)?;
         let Some(record) = before.filter(|record| record.phase != Phase::Creating) else {
@@ -106,7 +106,13 @@ impl PartitionMap {
     }
 
     /// To the replicas this is a restart of all of them: their promises and logs are as the record knew them.
-    fn undrop(&mut self, id: DatabaseId, name: String, coordinator: NodeId, now_ms: u64) -> Applied {
+    pub(super) fn undrop(
+        &mut self,
+        id: DatabaseId,
+        name: String,
+        coordinator: NodeId,
+        now_ms: u64,
+    ) -> Applied {
         let kept =
             self.tenants.dropped.remove(&id).ok_or_else(|| CommandError::NoSuchDatabase(name.clone()))?;
         if let Some(dropping) = self.databases.get(&id).and_then(|database| database.operation) {
@@ -124,7 +130,8 @@ impl PartitionMap {
         self.availability.add_database(id, now_ms);
         // Its former password must not pass for a change.
         self.access.passwords.insert(id, FormerPassword { verifier: Verifier(String::new()), is_due: true });
-        Ok(CommandResult::Done)
+        // At once, so that a drop that follows ends its archive anew.
+        self.arrange_archives(id, None, now_ms).map(|()| CommandResult::Done)
     }
 }
 

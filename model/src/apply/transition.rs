@@ -13,7 +13,9 @@ impl Database {
     pub(super) fn change(&mut self, change: DatabaseChange) -> Result<(), CommandError> {
         match change {
             // The caller handles these, because they need the whole map.
-            DatabaseChange::AllocateReplica { .. } | DatabaseChange::Remove => {
+            DatabaseChange::AllocateReplica { .. }
+            | DatabaseChange::Relocate { .. }
+            | DatabaseChange::Remove => {
                 return Err(wrong_phase(self, "be changed in this way"));
             }
             DatabaseChange::DropReplica { replica } => {

@@ -50,6 +50,9 @@ pub trait AdminContext: Send + Sync + 'static {
     async fn reconnect(&self, database: DatabaseId) -> Vec<NodeId>;
     /// `None` until this node serves clients.
     fn session_control(&self) -> Option<quorate_proxy::SessionControl>;
+    /// Likewise.
+    fn backups(&self) -> Option<quorate_backup::Backups>;
+
     /// Nodes that a new replica may be put on: registered, and not suspected.
     fn usable_nodes(&self) -> BTreeSet<NodeId>;
     /// "leader", "follower", "learner" or "unknown".

@@ -30,6 +30,9 @@ const ROLES: &[(&str, OperatorRole)] = &[
     ("abort", Viewer),
     ("create database", Operator),
     ("undrop", Operator),
+    ("backup", Operator),
+    ("verify", Operator),
+    ("create restore point", Operator),
     ("switchover", Operator),
     ("move", Operator),
     ("rebalance", Operator),
@@ -65,6 +68,8 @@ impl Permission {
         let role = match words[..] {
             // The word before them is not SERVER or NODE, or the statement would not have been parsed.
             ["rebalance", .., "dry", "run"] => Viewer,
+            // The node would take its credentials to any address.
+            _ if words.windows(2).any(|pair| pair == ["from", "archive"]) => Admin,
             _ => listed.map_or(Admin, |(_, role)| *role),
         };
         // An upgrade repeats these every few seconds.
@@ -107,6 +112,9 @@ pub fn recorded_text(lexemes: &[Lexeme]) -> String {
                 "…".to_owned()
             }
             AdminToken::Text(_) if is_word(at.wrapping_sub(1), "password") => "'…'".to_owned(),
+            AdminToken::Text(text) if text.to_ascii_uppercase().contains("AGE-SECRET-KEY-") => {
+                "'…'".to_owned()
+            }
             AdminToken::Text(text) => quote::text(text),
             AdminToken::Quoted(name) => quote::name(name),
             _ => lexeme.raw.clone(),
@@ -132,6 +140,8 @@ mod tests {
         for (statement, role, is_order) in [
             ("SHOW SESSIONS OF s", Viewer, false),
             ("SHOW TOKENS", Admin, false),
+            ("EXPLAIN RESTORE s.d", Viewer, false),
+            ("SHOW RESTORE POINTS FROM ARCHIVE '/a'", Admin, false),
             ("REBALANCE NODE n1 DRY RUN", Viewer, false),
             ("REBALANCE SERVER run", Operator, true),
             ("UPGRADE NODE report KEEP", Operator, true),
@@ -150,6 +160,7 @@ mod tests {
     fn a_record_has_no_secret_and_one_line() {
         let text = |statement| recorded_text(&lex(statement).unwrap());
         assert_eq!(text("alter server s Password /* was 'old' */\n 'new'"), "alter server s Password '…'");
+        assert_eq!(text("RECOVERY KEY '# made today\nAGE-SECRET-KEY-1X'"), "RECOVERY KEY '…'");
         assert_eq!(text("GRANT SUPERUSER ON s.d REASON 'a\nb'"), "GRANT SUPERUSER ON s.d REASON 'a b'");
         assert_eq!(
             [text("DROP TOKEN t5f03a1c9"), text("DROP TOKEN \"a-long-secret\"")],

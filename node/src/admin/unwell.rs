@@ -5,6 +5,7 @@ use super::timestamp::iso8601;
 use crate::governor::exchange::ThrottleReport;
 use crate::inspection::NodePauses;
 use quorate_fleet::{Layout, follows};
+use quorate_model::backups::ArchiveRecord;
 use quorate_model::{
     Database, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase, ReplicaId,
     ReplicaReport, ReplicaState,
@@ -42,6 +43,26 @@ pub struct Complaint {
 
 fn complaint(severity: Severity, state: &'static str, detail: impl Into<String>) -> Complaint {
     Complaint { severity, state, detail: detail.into() }
+}
+
+/// What the map knows to be wrong with the archive that a database writes: a state of `SHOW BACKUPS`, and why.
+pub fn of_archive(database: &Database, record: &ArchiveRecord) -> Option<(&'static str, String)> {
+    let contents = record.contents_of(database);
+    let open_gap =
+        contents.filter(|contents| contents.base.is_none()).and_then(|contents| contents.gaps.last());
+    let failed_base =
+        record.base_errand.error.as_ref().map(|error| format!("its last base backup failed {error}"));
+    if record.is_failing {
+        Some(("failing", "its log does not reach its archive".to_owned()))
+    } else if let Some(gap) = open_gap {
+        let why = failed_base.unwrap_or("a base backup is due".to_owned());
+        Some(("gap", format!("its archive lacks the log from {} to {}, and {why}", gap.from, gap.to)))
+    } else if let Some(why) = failed_base {
+        Some(("failing", why))
+    } else {
+        let why = record.proof.as_ref()?.failure.as_ref()?;
+        Some(("damaged", format!("its backup failed its last proof: {why}")))
+    }
 }
 
 /// The cluster as one node has just seen it.
@@ -145,6 +166,11 @@ impl ClusterSurvey<'_> {
         if self.working_copies(database) < database.copies as usize {
             return Some(complaint(Severity::Degraded, "open", self.missing_copies(database)));
         }
+        if let Some((_, detail)) =
+            self.map.backups.written(database.id).and_then(|record| of_archive(database, record))
+        {
+            return Some(complaint(Severity::Degraded, "open", format!("{detail}; see SHOW BACKUPS")));
+        }
         doing.map(|doing| complaint(Severity::Note, "open", doing))
     }
 
@@ -157,6 +183,9 @@ impl ClusterSurvey<'_> {
         let silent = explanation.rows.iter().filter(|row| row.position.is_none());
         let silent = Vec::from_iter(silent.map(|row| self.map.name_of(row.node)));
         match database.phase {
+            Phase::QuorumLost { .. } if silent.is_empty() => {
+                format!("a forced recovery: quorate explain {name}")
+            }
             Phase::QuorumLost { .. } => format!("{}: quorate explain {name}", silent.join(" or ")),
             _ => format!("its failover: quorate explain {name}"),
         }

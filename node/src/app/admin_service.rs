@@ -12,6 +12,7 @@ use crate::inspection::{Inspected, Inspection};
 use crate::restart::order::{ProgramStatus, RestartOrder};
 use crate::token::{JoinToken, MAX_ADDRESSES};
 use futures::future::BoxFuture;
+use quorate_backup::Backups;
 use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::{Gates, PoolRow, SessionControl};
@@ -50,6 +51,7 @@ pub struct ServingParts {
     pub pools: PoolReporter,
     pub reconnect: Reconnecter,
     pub sessions: SessionControl,
+    pub backups: Backups,
 }
 
 /// Replaces a database's server connections on all nodes, and returns the nodes that did not answer.
@@ -170,6 +172,10 @@ impl AdminContext for AdminService {
 
     fn session_control(&self) -> Option<SessionControl> {
         self.serving.get().map(|parts| parts.sessions.clone())
+    }
+
+    fn backups(&self) -> Option<Backups> {
+        self.serving.get().map(|parts| parts.backups.clone())
     }
 
     fn usable_nodes(&self) -> BTreeSet<NodeId> {

@@ -33,6 +33,7 @@ use crate::directory::stored::StoredMembers;
 use crate::enrolment::link::EnrolmentLink;
 use crate::enrolment::service::EnrolmentService;
 use crate::governor::{self, Condition, GovernorParts};
+use quorate_backup::BackupParts;
 use quorate_clock::unix_ms;
 use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord, PartitionMap};
 use quorate_partition_map::{MapConfig, MapHandle};
@@ -215,6 +216,18 @@ impl App {
             host: PostgresHost::new(host_config, peers.clone()),
         };
         let agent = control::start(platform, stop.clone()).await?;
+        let environment = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        let backed_up = BackupParts {
+            map: map.clone(),
+            peers: peers.clone(),
+            agent: agent.clone(),
+            disks: plan.disks.clone(),
+            replicas_dir: plan.data_dir.join("replicas"),
+            cluster_key: plan.cluster_key,
+            environment: environment.collect(),
+        };
+        let backups = quorate_backup::start(backed_up, &stop)?;
         let measurement = Measurement::resume(node, &map.last_known(), &plan.data_dir);
         measurement.start(map.clone(), peers.clone(), agent.clone(), gates.clone(), &stop);
         let governed = GovernorParts {
@@ -268,6 +281,7 @@ impl App {
             pools,
             reconnect,
             sessions: proxy.session_control(),
+            backups,
         });
         Ok(proxy)
     }

@@ -48,7 +48,7 @@ impl Placer for NodePlacer {
         let name = DatabaseName { server: server.to_owned(), database: name.to_owned() };
         let statement = CreateDatabase { name, objective: Facts::new(), key: None };
         let (session, map) = (StatementContext::of_daemon(self.0.clone(), "tenant"), self.0.map.last_known());
-        match statement.place(&session, &map, &SpecialNeeds { needs, template }).await {
+        match statement.place(&session, &map, &SpecialNeeds { needs, template, restored: None }).await {
             Ok((nodes, facts)) => Ok((nodes, facts.unwrap_or_default())),
             Err(error) => Err(Told { hint: error.hint, ..Told::new(error.code, error.message) }),
         }
@@ -68,6 +68,8 @@ async fn purge_dropped(service: Arc<AdminService>, disks: Arc<DiskMonitor>) {
         let for_room = replica_disk(&reports)
             .and_then(|disk| purge::for_room(&map.tenants, service.node, disk, limit, unix_ms()));
         due.extend(for_room);
+        // Its data may be all that has the end of its log.
+        due.retain(|id| map.backups.of(*id).all(|archive| archive.finish_wait_ms(unix_ms()) == 0));
         if due.is_empty()
             || service.map.propose(Command::Tenant(TenantCommand::Purge(due.clone()))).await.is_err()
         {

@@ -33,6 +33,9 @@ pub struct DemoArgs {
     /// Delete what an earlier demo left in the directory.
     #[arg(long)]
     fresh: bool,
+    /// Do not set up the archive, which otherwise is the folder `archive` of the directory.
+    #[arg(long, env = "QUORATE_DEMO_NO_ARCHIVE", value_parser = clap::builder::FalseyValueParser::new())]
+    no_archive: bool,
 }
 
 pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
@@ -60,6 +63,11 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
         nodes.wait_ready(&layout).await?;
         progress("all nodes are ready");
         setup::bring_up(&layout, &progress).await?;
+        if !options.no_archive
+            && let Err(error) = setup::archive(&layout, &progress).await
+        {
+            progress(&format!("the demo has no backups: {error:#}"));
+        }
         nodes.write_json(&layout)?;
         Ok(true)
     };

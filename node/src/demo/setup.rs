@@ -2,12 +2,18 @@
 
 use super::layout::DemoLayout;
 use super::nodes::DemoNodes;
+use crate::admin::language::quote;
 use anyhow::Context;
 use comfy_table::{Table, presets};
-use std::time::Duration;
+use quorate_archive::keys::Keyring;
+use std::fs::{DirBuilder, File};
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::time::{Duration, Instant};
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 const PAUSE: Duration = Duration::from_millis(200);
+const FIRST_BACKUP_WAIT: Duration = Duration::from_secs(15);
 
 async fn connect(url: &str) -> anyhow::Result<Client> {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
@@ -74,6 +80,38 @@ pub async fn bring_up(layout: &DemoLayout, progress: &impl Fn(&str)) -> anyhow::
         Err(error) => return Err(error),
     };
     rows(&client, "SELECT 1").await?;
+    Ok(())
+}
+
+/// Sets up an encrypted archive, unless that was done before. What an operator has made of it since stays.
+pub async fn archive(layout: &DemoLayout, progress: &impl Fn(&str)) -> anyhow::Result<()> {
+    let (folder, key_file) = (layout.directory.join("archive"), layout.directory.join("recovery.key"));
+    let (admin, done) = (connect(&layout.admin_url()).await?, folder.join("set-up"));
+    let is_set =
+        |row: &SimpleQueryRow| row.get("setting") == Some("archive") && row.get("value") != Some("none");
+    if done.exists() || rows(&admin, "SHOW ARCHIVE").await?.iter().any(is_set) {
+        return Ok(());
+    }
+    progress(&format!("archiving to {}, with the recovery key {}", folder.display(), key_file.display()));
+    DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+    if !key_file.exists() {
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&key_file)?;
+        file.write_all(Keyring::generate().secret_text().as_bytes()).and_then(|()| file.sync_all())?;
+    }
+    let key = Keyring::parse(&std::fs::read_to_string(&key_file)?)?.recipient();
+    let address = quote::text(folder.to_str().context("its directory's name is not UTF-8")?);
+    rows(
+        &admin,
+        &format!("ALTER CLUSTER SET archive_recovery_key = '{key}'; ALTER CLUSTER SET archive = {address}"),
+    )
+    .await?;
+    std::fs::write(done, "")?;
+    // So that the first thing that anybody writes can be restored.
+    let is_starting = |row: &SimpleQueryRow| row.get("state") == Some("starting");
+    let began = Instant::now();
+    while rows(&admin, "SHOW BACKUPS").await?.iter().any(is_starting) && began.elapsed() < FIRST_BACKUP_WAIT {
+        tokio::time::sleep(PAUSE).await;
+    }
     Ok(())
 }
 

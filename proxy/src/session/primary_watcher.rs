@@ -109,8 +109,9 @@ impl<'a> PrimaryWatcher<'a> {
                     return Ok(Primary::new(node, replica, epoch));
                 }
                 PrimaryLocation::Gone => {
-                    return Err(ErrorReply::fatal("3D000", "the database was dropped")
-                        .hint("Connect to another database."));
+                    return Err(ErrorReply::fatal("3D000", "the database was dropped").hint(
+                        "If it was restored in place, connect again. Else connect to another database.",
+                    ));
                 }
                 PrimaryLocation::Nowhere(_) => {}
             }

@@ -65,7 +65,7 @@ fn is_being_built(map: &PartitionMap, database: DatabaseId, replica: ReplicaId) 
     let Some(operation) = database.operation.and_then(|id| map.operations.get(&id)) else { return false };
     match operation.kind {
         // A secondary cannot be copied before the primary exists.
-        OperationKind::CreateDatabase => {
+        OperationKind::CreateDatabase | OperationKind::RestoreDatabase => {
             database.phase == Phase::Creating
                 && (replica == database.current.primary
                     || matches!(operation.step, OperationStep::Copying { .. }))

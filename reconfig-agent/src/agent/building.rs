@@ -6,8 +6,9 @@ use super::host::HostError;
 use super::reconciler::ReconcileResult;
 use super::replica::LocalReplica;
 use crate::decide::OrderError;
-use crate::instance::{Bootstrap, InstanceError, PostmasterState};
+use crate::instance::{ArchivedCopy, Bootstrap, InstanceError, PostmasterState, RestoreSource};
 use crate::tunnel::Route;
+use quorate_model::backups::RestoreOrder;
 use quorate_model::tenants::{BY_TENANT, REFUSED_BY_POSTGRES, TEMPLATE};
 use quorate_model::{Database, DatabaseId, PartitionMap, Phase, ReplicaId, RunState};
 use std::sync::Arc;
@@ -15,6 +16,16 @@ use std::sync::atomic::Ordering;
 
 /// A learner is rebuilt after this many consecutive failed base backups or starts.
 const MAX_FAILED_STARTS: u32 = 5;
+
+/// Finds the data for the first primary of a restored database.
+pub trait Restorer: Send + Sync + 'static {
+    fn copy_for(
+        &self,
+        database: DatabaseId,
+        primary: ReplicaId,
+        order: RestoreOrder,
+    ) -> Arc<dyn ArchivedCopy>;
+}
 
 impl Agent {
     /// Starts the instance. Recovery can take hours, so this gives way (`None`) when the daemon stops or the map gives the
@@ -145,6 +156,10 @@ impl Agent {
         database: &Database,
     ) -> Result<ReconcileResult, HostError> {
         let map = self.map();
+        // A restore that was cancelled just now has no order any more, and must not become an empty database.
+        if map.databases.get(&database.id).is_none_or(|now| now.phase != Phase::Creating) {
+            return Ok(ReconcileResult::Continue);
+        }
         let server = map.servers.get(&database.server).ok_or("the server of this database is gone")?;
         let term = database.epoch.term();
         replica.make_promise(term).await?;
@@ -158,8 +173,16 @@ impl Agent {
             replica.set_run(RunState::Failed("the template's primary has moved".to_owned()));
             return Ok(ReconcileResult::Continue);
         }
+        let restore = match (map.backups.restores.get(&database.id), self.0.restorer.get()) {
+            (None, _) => None,
+            (Some(_), None) => return Ok(ReconcileResult::Continue),
+            (Some(order), Some(restorer)) => Some(RestoreSource {
+                copy: restorer.copy_for(database.id, replica.id, order.clone()),
+                is_same_server: order.is_same_server,
+            }),
+        };
         let wanted = Bootstrap {
-            database_name: database.name.clone(),
+            database_name: map.lasting_name(database).to_owned(),
             login: server.admin.clone(),
             verifier: server.verifier.clone(),
             epoch: database.epoch,
@@ -168,20 +191,28 @@ impl Agent {
             options: map.creation_options(database.id),
             is_public: map.database_fact(database.id, BY_TENANT).is_some(),
             template: template.flatten(),
+            restore,
         };
         let mut watch = self.0.watch.clone();
-        let is_wanted =
-            |map: &PartitionMap| map.databases.get(&database.id).is_some_and(|d| d.phase != Phase::Dropping);
-        // A template takes as long as it is large. The next step stops what has been started.
+        let is_wanted = |map: &PartitionMap| {
+            map.databases
+                .get(&database.id)
+                .is_some_and(|d| d.phase != Phase::Dropping && d.current.primary == replica.id)
+        };
+        // A template or an archive takes as long as it is large. The next step stops what has been started.
         let made = tokio::select! {
             biased;
             made = replica.instance.bootstrap(&wanted) => made,
             _ = self.0.stop.run_until_cancelled(async { watch.wait_for(|map| !is_wanted(map)).await.is_ok() }),
-                if wanted.template.is_some() => return Ok(ReconcileResult::Continue),
+                if wanted.is_copy() => return Ok(ReconcileResult::Continue),
         };
         match made {
             Err(InstanceError::NotCreated(why)) => {
                 replica.set_run(RunState::Failed(format!("{REFUSED_BY_POSTGRES}{why}")));
+                return Ok(ReconcileResult::Continue);
+            }
+            Err(InstanceError::NotRestored(why)) => {
+                replica.set_run(RunState::Failed(why));
                 return Ok(ReconcileResult::Continue);
             }
             made => made?,

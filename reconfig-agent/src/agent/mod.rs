@@ -31,6 +31,7 @@ mod rewind;
 #[cfg(test)]
 mod tests;
 
+pub use building::Restorer;
 pub use disk::{DiskMonitor, MonitoredDirectory};
 pub use gate::GateControl;
 pub use host::ReplicaHost;
@@ -73,6 +74,7 @@ struct Inner {
     /// A reconciler has ended. The map may have taken its replica back meanwhile, or given its data up.
     replica_gone: Notify,
     coordinator: OnceLock<Coordinator>,
+    restorer: OnceLock<Arc<dyn Restorer>>,
     leader: watch::Receiver<Leader>,
     stop: CancellationToken,
     reconcilers: tokio_util::task::TaskTracker,
@@ -104,6 +106,7 @@ impl Agent {
             changed: Notify::new(),
             replica_gone: Notify::new(),
             coordinator: OnceLock::new(),
+            restorer: OnceLock::new(),
             leader,
             stop,
             reconcilers: tokio_util::task::TaskTracker::new(),
@@ -120,6 +123,11 @@ impl Agent {
         if self.0.coordinator.set(coordinator).is_ok() {
             self.0.peers.register(Service::Agent, Arc::new(self.clone()));
         }
+    }
+
+    /// Restores wait for this call.
+    pub fn restore_by(&self, restorer: Arc<dyn Restorer>) {
+        self.0.restorer.get_or_init(|| restorer);
     }
 
     /// Returns when every reconciler has stopped its instance, after the agent's token was cancelled.

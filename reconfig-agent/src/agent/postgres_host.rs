@@ -9,7 +9,6 @@ use super::replica_dirs::{self, replica_of};
 use crate::instance::{Instance, InstanceLimits, OsUser, Paths, Postgres, TenantUsers, data_major};
 use crate::tunnel::{Downstream, Upstreams};
 use quorate_model::postgres::untested;
-use quorate_model::tenants::SERVER_DATABASE;
 use quorate_model::{ClusterId, DatabaseId, DiskReport, Epoch, PartitionMap, ReplicaId};
 use quorate_transport::{Peers, StreamKind};
 use std::collections::BTreeMap;
@@ -76,7 +75,8 @@ impl ReplicaHost for PostgresHost {
     fn assemble(&self, database: DatabaseId, id: ReplicaId) -> Result<ReplicaParts, HostError> {
         let config = &self.config;
         let mut paths = Paths::new(&config.replicas_dir, &config.run_dir, id)?;
-        if config.map.borrow().databases.get(&database).is_some_and(|d| d.name == SERVER_DATABASE) {
+        let map = config.map.borrow().clone();
+        if map.databases.get(&database).is_some_and(|d| map.is_server_database(d)) {
             paths = paths.of_server_database();
         }
         let user = self.user_for(database, &paths);
@@ -86,7 +86,7 @@ impl ReplicaHost for PostgresHost {
         let downstream = Downstream::start(database, id, &paths.tunnel, user.switch(), self.peers.clone())?;
         let instance =
             Instance::new(config.postgres.clone(), user.clone(), database, id, paths, config.limits.clone());
-        if let Some(major) = config.map.borrow().database_major(database) {
+        if let Some(major) = map.database_major(database) {
             instance.expect_major(major);
         }
         if let Some(warning) = data_major(&instance.paths().data).and_then(untested) {

@@ -68,11 +68,7 @@ impl Agent {
     pub async fn on_quorum(&self, database: DatabaseId, epoch: Epoch, lsn: Lsn, limit: Duration) -> bool {
         let epoch = epoch.term();
         let until = Instant::now() + limit;
-        let is_there = || {
-            let flushes = self.0.upstreams.flushes(database);
-            let flushed = |r| flushes.get(&r).map(|lsn| lsn.0);
-            self.reached_by_quorum(database, epoch, flushed) >= Some(lsn.0)
-        };
+        let is_there = || self.quorum_end(database, epoch) >= Some(lsn);
         if is_there() {
             return true;
         }
@@ -87,6 +83,17 @@ impl Agent {
             }
         }
         is_there()
+    }
+
+    /// How far a quorum has acknowledged the WAL. `None` unless this node leads that term; a lone primary has no limit.
+    pub fn quorum_end(&self, database: DatabaseId, term: Epoch) -> Option<Lsn> {
+        let flushes = self.0.upstreams.flushes(database);
+        self.reached_by_quorum(database, term, |replica| flushes.get(&replica).map(|lsn| lsn.0)).map(Lsn)
+    }
+
+    /// The replicas that are connected to the primary here.
+    pub fn followers(&self, database: DatabaseId) -> BTreeSet<ReplicaId> {
+        self.0.upstreams.followers(database)
     }
 
     /// The voters and their nodes; empty unless this node leads that term.

@@ -79,6 +79,10 @@ impl Agent {
         self.replicas().iter().filter_map(|replica| replica.instance.real().cloned()).collect()
     }
 
+    pub fn instance(&self, replica: ReplicaId) -> Option<Instance> {
+        self.replica(replica)?.instance.real().cloned()
+    }
+
     /// How far a local primary's WAL has reached any standby. Newer than a report, and costs no query.
     pub fn acknowledged(&self, database: DatabaseId) -> Option<Lsn> {
         self.0.upstreams.flushes(database).into_values().max()

@@ -4,16 +4,18 @@
 //! entry, so a successor sees both or neither. The map names everything that an operation creates, so that a
 //! later attempt or a rollback finds it.
 
+use super::allocation::possible_node;
 use super::decision::{Decision, EventDraft, advance, end_operation, order, record_step};
 use super::membership::change_voters;
 use super::order::{OrderAction, OrderKind, allowed, barrier};
 use super::ownership::{Ownership, held_for, owned_operation, ownership_of, running};
 use super::progress::TermProgress;
 use super::view::{ClusterView, ReplicaHealth};
+use quorate_model::backups::RESTORED_FROM;
 use quorate_model::operation::MAX_ATTEMPTS;
 use quorate_model::{
     Database, DatabaseChange, EventKind, HistoryEntry, InstanceRole, Lsn, NodeId, Operation, OperationKind,
-    OperationState, OperationStep, ReplicaId, RunState, Timeline,
+    OperationState, OperationStep, Phase, ReplicaId, RunState, Timeline,
 };
 
 /// The least time between two claims of one operation by one coordinator. Longer than two nodes can both
@@ -82,14 +84,24 @@ pub fn creating(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         let down_for = view.now_ms.saturating_sub(view.down.get(&node)?.since_ms);
         (down_for > CREATION_PATIENCE_MS).then(|| format!("node {} is down", view.map.name_of(node)))
     };
+    let restore = operation.filter(|operation| operation.kind == OperationKind::RestoreDatabase);
+    if let Some(lost) = database.copies().find(|replica| absence_of(*replica).is_some())
+        && let Some(decision) = restore.and_then(|operation| relocate(view, database, operation, lost))
+    {
+        return vec![decision];
+    }
     if let Some(operation) = operation
-        && let Some(because) =
-            database.copies().find_map(|replica| failure_of(view, replica).or_else(|| absence_of(replica)))
+        && let Some(because) = database
+            .copies()
+            .find_map(|replica| failure_of(view, replica).or_else(|| absence_of(replica)))
+            .or_else(|| view.map.objection_to_replacing(database.id).map(str::to_owned))
     {
         return vec![Decision::Abort { operation: operation.id, attempt: operation.attempt, because }];
     }
     let mut acts = Vec::new();
     let Some(report) = view.report(primary).filter(|r| r.is_healthy()) else {
+        // A restore's node tells its own progress.
+        let operation = operation.filter(|_| restore.is_none());
         acts.extend(record_step(operation, OperationStep::Initialising { replica: primary }));
         return acts;
     };
@@ -127,7 +139,10 @@ pub fn creating(view: &ClusterView<'_>, database: &Database, progress: &TermProg
     let change = DatabaseChange::Stabilize { lineage: Some(first) };
     let note = EventDraft::Event {
         kind: EventKind::Created,
-        reason: "create database".to_owned(),
+        reason: match view.map.database_fact(database.id, RESTORED_FROM).filter(|_| restore.is_some()) {
+            Some(source) => format!("restored from {source}"),
+            None => "create database".to_owned(),
+        },
         from: None,
         to: Some(primary),
     };
@@ -136,6 +151,27 @@ pub fn creating(view: &ClusterView<'_>, database: &Database, progress: &TermProg
         None => Decision::Propose { change, note },
     });
     acts
+}
+
+/// A restore may have run for hours, and nobody may be there to order it again. So it goes on beside a lost node.
+fn relocate(
+    view: &ClusterView<'_>,
+    database: &Database,
+    operation: &Operation,
+    lost: ReplicaId,
+) -> Option<Decision> {
+    let kept =
+        database.copies().filter(|replica| *replica != lost).filter_map(|replica| database.node_of(replica));
+    let node = possible_node(view, database, &kept.collect())?;
+    let step =
+        if lost == database.current.primary { OperationStep::Recorded } else { operation.step.clone() };
+    let note = EventDraft::Event {
+        kind: EventKind::ReplicaLost,
+        reason: format!("its node is down, so the restore goes on with {}", view.map.name_of(node)),
+        from: Some(lost),
+        to: None,
+    };
+    Some(advance(operation, step, DatabaseChange::Relocate { replica: lost, node }, note))
 }
 
 /// Dropping: the nodes delete their data without orders, then the operation ends and removes the record. A
@@ -178,7 +214,10 @@ pub fn dropping(view: &ClusterView<'_>, database: &Database) -> Vec<Decision> {
                 .map(|kept| format!(" by {}; its data is kept", kept.by));
             event(EventKind::Dropped, &format!("drop database{}", kept.unwrap_or_default()))
         }
-        _ => event(EventKind::RolledBack, operation.state.error().unwrap_or("create database was cancelled")),
+        _ => {
+            let cancelled = format!("{} was cancelled", operation.kind.name());
+            event(EventKind::RolledBack, operation.state.error().unwrap_or(&cancelled))
+        }
     };
     let state = match (&operation.kind, overdue) {
         (OperationKind::DropDatabase, Some(_)) if !left.is_empty() => {
@@ -212,6 +251,12 @@ pub fn switchover_target(view: &ClusterView<'_>, database: &Database) -> Option<
     }
 }
 
+/// Whether the database that a restore has replaced can still take commits, which the result would lack.
+fn former_may_serve(view: &ClusterView<'_>, operation: &Operation) -> bool {
+    let OperationStep::Replacing { former } = operation.step else { return false };
+    view.map.databases.get(&former).is_some_and(|former| former.phase == Phase::Dropping)
+}
+
 /// The next step of an operation on a stable database. `None` lets normal maintenance run.
 pub fn stable(
     view: &ClusterView<'_>,
@@ -223,7 +268,8 @@ pub fn stable(
         return Some(roll_back(database, operation));
     }
     match &operation.kind {
-        OperationKind::CreateDatabase => {
+        OperationKind::RestoreDatabase if former_may_serve(view, operation) => None,
+        OperationKind::CreateDatabase | OperationKind::RestoreDatabase => {
             Some(vec![end_operation(operation, OperationState::Done, EventDraft::Nothing)])
         }
         OperationKind::DropDatabase => None,

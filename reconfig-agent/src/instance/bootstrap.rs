@@ -8,6 +8,7 @@ use super::error::InstanceError;
 use super::files::{self, Durability, FileSystem, blocking};
 use super::lifecycle::StartRole;
 use super::process;
+use super::restore::{self, RestoreSource};
 use super::session::{SqlPurpose, SqlSession, quote_identifier, quote_literal, within};
 use super::settings::SUPERUSER;
 use super::{Inner, Instance, StopMode, spawn, tool};
@@ -45,6 +46,7 @@ pub struct Bootstrap {
     pub is_public: bool,
     /// The socket directory of a primary on this node, whose database this one begins as a copy of.
     pub template: Option<PathBuf>,
+    pub restore: Option<RestoreSource>,
 }
 
 impl fmt::Debug for Bootstrap {
@@ -60,6 +62,11 @@ impl fmt::Debug for Bootstrap {
 }
 
 impl Bootstrap {
+    /// Whether it begins with another database's data.
+    pub fn is_copy(&self) -> bool {
+        self.template.is_some() || self.restore.is_some()
+    }
+
     fn check(&self, maintenance_database: &str) -> Result<(), InstanceError> {
         let reserved_databases = [maintenance_database, "template0", "template1"];
         if reserved_databases.contains(&self.database_name.as_str()) {
@@ -89,13 +96,14 @@ impl Instance {
         if let Some(warning) = quorate_model::postgres::untested(self.inner.pg.version().major) {
             return Err(InstanceError::UntestedMajor(warning));
         }
-        match &wanted.template {
-            Some(sockets) => {
+        match (&wanted.restore, &wanted.template) {
+            (Some(source), _) => self.inner.replay(source.copy.as_ref(), None).await?,
+            (None, Some(sockets)) => {
                 tool::run("pg_basebackup", self.base_backup(sockets), SEED_DEADLINE, |_| ()).await?
             }
-            None => self.inner.initdb().await?,
+            (None, None) => self.inner.initdb().await?,
         }
-        if wanted.database_name == SERVER_DATABASE {
+        if wanted.database_name == SERVER_DATABASE && wanted.restore.is_none() {
             self.inner.rename_maintenance_database().await?;
         }
         *self.inner.sync_names.lock() = SENTINEL_SYNC_NAMES.to_owned();
@@ -108,7 +116,12 @@ impl Instance {
         if let Err(error) = filled.await {
             // It must not pass for a primary that is ready.
             process::stop(&self.inner, StopMode::Immediate, STOP_DEADLINE).await?;
-            return Err(error);
+            // Another attempt would fetch the same data, for as long again.
+            return Err(if wanted.restore.is_some() {
+                InstanceError::NotRestored(error.to_string())
+            } else {
+                error
+            });
         }
         self.set_sync_names(&wanted.sync_names).await?;
         self.inner.mark_complete("bootstrap", disk).await
@@ -203,14 +216,19 @@ impl Inner {
         session.rows("making the daemon's table", &own_table).await?;
         super::rewind::make_role(&session).await?;
 
-        if wanted.template.is_some() {
+        if let Some(source) = &wanted.restore {
+            restore::take_over(&session, source, &wanted.database_name, (&wanted.login, &wanted.verifier))
+                .await?;
+        } else if wanted.template.is_some() {
             take_over_copy(&session, &self.paths.sockets, wanted).await?;
         } else {
             self.create_tenant(&session, wanted).await?;
         }
-        let inside =
-            SqlSession::open_in(&wanted.database_name, &self.paths.sockets, SqlPurpose::Local).await?;
-        inside.rows("closing the view pg_settings", CLOSE_SETTINGS_VIEW).await?;
+        if wanted.restore.is_none() {
+            let inside =
+                SqlSession::open_in(&wanted.database_name, &self.paths.sockets, SqlPurpose::Local).await?;
+            inside.rows("closing the view pg_settings", CLOSE_SETTINGS_VIEW).await?;
+        }
         self.admit_roles(&session).await
     }
 

@@ -106,6 +106,11 @@ impl Inner {
         self.start_values.lock().current.unwrap_or(self.limits.capacity)
     }
 
+    /// What the next start as a primary will use.
+    pub fn requested_capacity(&self) -> Capacity {
+        self.start_values.lock().requested.unwrap_or(self.limits.capacity)
+    }
+
     /// Decides the values of the start that is being prepared.
     pub async fn choose_capacity(&self, role: StartRole) {
         if role != StartRole::Standby {

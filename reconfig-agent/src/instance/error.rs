@@ -32,6 +32,9 @@ pub enum InstanceError {
     /// Another attempt would end alike.
     #[error("{0}")]
     NotCreated(String),
+    /// Likewise.
+    #[error("{0}")]
+    NotRestored(String),
 
     #[error("the data directory is not complete: it was never bootstrapped or seeded to its end")]
     Incomplete,

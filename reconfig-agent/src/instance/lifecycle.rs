@@ -19,6 +19,8 @@ const STARVED_LIMIT_S: u32 = 300;
 /// The extension of a replica directory that is being deleted.
 pub const DROPPED_SUFFIX: &str = "dropped";
 const DESTROY_STOP_DEADLINE: Duration = Duration::from_secs(2);
+/// How long a deletion waits for those who hold the data.
+const READERS_LIMIT: Duration = Duration::from_secs(5);
 const QUICK: Duration = Duration::from_secs(5);
 
 impl Instance {
@@ -64,6 +66,7 @@ impl Instance {
     /// Ends the instance and deletes what it had. Safe to run again.
     pub async fn destroy(&self) -> Result<(), InstanceError> {
         self.stop(StopMode::Immediate, DESTROY_STOP_DEADLINE).await?;
+        let _ = tokio::time::timeout(READERS_LIMIT, self.inner.readers.write()).await;
         let _only_one = self.inner.lifecycle.lock().await;
         let paths = self.inner.paths.clone();
         blocking("deleting the replica", move || {
@@ -82,6 +85,7 @@ impl Instance {
                 files::remove_tree(&paths.sockets)?;
                 files::remove_tree(&paths.scratch())?;
             }
+            files::remove_tree(&paths.archive_sockets())?;
             files::remove_tree(&paths.tunnel)
         })
         .await

@@ -15,6 +15,7 @@
 //! The agent decides the role. This module reaches peers only through the tunnel's socket, and sees a
 //! tenant's verifier but never the password.
 
+mod archiving;
 mod base_backup;
 mod bootstrap;
 mod callers;
@@ -43,6 +44,8 @@ mod position;
 mod process;
 mod programs;
 mod promote;
+mod proof;
+mod restore;
 mod rewind;
 mod session;
 mod settings;
@@ -64,6 +67,7 @@ pub mod wal;
 mod wal_scan;
 mod without_sql;
 
+pub use archiving::LogIdentity;
 pub use base_backup::SeedProgress;
 pub use bootstrap::Bootstrap;
 pub use disk_space::DiskSpace;
@@ -76,6 +80,8 @@ pub use paths::{COMPLETE_MARK, PathError, Paths, RESTORED_MARK, SOCKET_NAME, SOC
 pub use process::PostmasterState;
 pub use programs::data_major;
 pub use promote::Promotion;
+pub use proof::{PROOF_DIRECTORY, ProvedCopy};
+pub use restore::{ArchivedCopy, RestoreSource};
 pub use settings::{DiskUse, SUPERUSER};
 pub use tenant_users::TenantUsers;
 pub use user::{OsUser, UserError};
@@ -119,6 +125,8 @@ struct Inner {
     replay_fault: Mutex<Option<&'static str>>,
     /// Held while the data directory is created, started or deleted.
     lifecycle: tokio::sync::Mutex<()>,
+    /// See [`Instance::hold_data`].
+    readers: Arc<tokio::sync::RwLock<()>>,
     process: watch::Sender<PostmasterState>,
     /// By this daemon. See [`start_turns`].
     was_started: AtomicBool,
@@ -169,6 +177,7 @@ impl Instance {
             start_values: Mutex::default(),
             replay_fault: Mutex::default(),
             lifecycle: tokio::sync::Mutex::new(()),
+            readers: Arc::default(),
             process: watch::Sender::new(PostmasterState::Down),
             was_started: AtomicBool::new(false),
             postmaster: Mutex::new(None),

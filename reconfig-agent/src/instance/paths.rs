@@ -107,6 +107,13 @@ impl Paths {
         self.sockets.with_extension("check")
     }
 
+    /// Holds the socket at which an archive is the upstream. Its path is as long as the tunnel's.
+    pub fn archive_sockets(&self) -> PathBuf {
+        let mut path = self.tunnel.to_string_lossy().into_owned();
+        path.pop();
+        (path + "a").into()
+    }
+
     /// The uid that owns the data, if there is any. Blocking.
     pub fn owner(&self) -> Option<u32> {
         Some(self.data.metadata().ok()?.uid())

@@ -339,7 +339,7 @@ async fn ends_within(inner: &Inner, postmaster: &PostmasterProcess, signal: Sign
     }
 }
 
-fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
+pub(super) fn open_log(path: &Path) -> Result<std::fs::File, InstanceError> {
     let open = || {
         let log = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
         // Earlier releases let every user read it.

@@ -25,6 +25,10 @@ impl InstancePrograms {
         InstancePrograms { postgres, data: data.to_owned(), of_data, of_database: OnceLock::new() }
     }
 
+    pub fn installations(&self) -> Arc<Postgres> {
+        self.postgres.clone()
+    }
+
     fn major(&self) -> u32 {
         let known = self.of_data.lock().or(self.of_database.get().copied());
         known.unwrap_or(self.postgres.version().major)

@@ -14,6 +14,8 @@ use tokio::sync::watch;
 pub struct StandbyStatus {
     /// Highest flush position that the standby reported.
     acknowledged: AtomicU64,
+    /// The same within the latest term. A rewind takes the other's log away.
+    of_term: Mutex<Option<(Epoch, Lsn)>>,
     /// The end of WAL that the current primary reported.
     upstream_end: AtomicU64,
     /// The end of the WAL that the current primary sent.
@@ -35,6 +37,7 @@ impl Default for StandbyStatus {
     fn default() -> Self {
         StandbyStatus {
             acknowledged: AtomicU64::new(0),
+            of_term: Mutex::new(None),
             upstream_end: AtomicU64::new(0),
             shipped: AtomicU64::new(0),
             last_heard: AtomicU64::new(0),
@@ -59,6 +62,11 @@ const REFUSALS: u32 = 3;
 impl StandbyStatus {
     pub fn acknowledged(&self) -> Lsn {
         Lsn(self.acknowledged.load(Ordering::Acquire))
+    }
+
+    /// How far the standby has flushed the log of the latest primary that it has followed, with that one's term.
+    pub fn flushed_in_term(&self) -> Option<(Epoch, Lsn)> {
+        *self.of_term.lock()
     }
 
     pub fn upstream_end(&self) -> Lsn {
@@ -210,6 +218,8 @@ impl RelayObserver for StatusWriter {
             // Recorded before it is forwarded, so the primary never knows a higher position.
             (TunnelPurpose::Stream, ReplicationEvent::Flushed { flush }) => {
                 self.status.flushed(flush);
+                let mut of_term = self.status.of_term.lock();
+                *of_term = of_term.max(Some((self.epoch.term(), flush)));
             }
             (TunnelPurpose::Copy | TunnelPurpose::Rewind, _) => {}
         }

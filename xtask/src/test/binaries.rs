@@ -1,6 +1,6 @@
 //! Builds the workspace and finds its test binaries.
 
-use crate::workspace::{cargo, command};
+use crate::workspace::{cargo, command, script};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -38,8 +38,17 @@ impl TestBinary {
 pub const BUILD_ALL: &str = "build --workspace --lib --bins --tests";
 pub const BUILD_FOR_CLUSTERS: &str = "build --workspace --bins --test promises";
 
+/// A wrapper that the contributor has set stays.
+pub fn build_command(line: &str) -> Command {
+    let mut build = cargo(line);
+    if std::env::var_os("RUSTC_WRAPPER").is_none() {
+        build.env("RUSTC_WRAPPER", script("rustc-for-tests", &[]).get_program());
+    }
+    build
+}
+
 pub fn build(line: &str) -> anyhow::Result<Vec<TestBinary>> {
-    let mut build = cargo(&format!("{line} --message-format=json-render-diagnostics"));
+    let mut build = build_command(&format!("{line} --message-format=json-render-diagnostics"));
     let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
     ensure!(output.status.success(), "the build failed");
     let mut binaries: Vec<TestBinary> =

@@ -2,9 +2,9 @@
 
 use crate::workspace::target;
 use std::fs::File;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// A job that hangs is killed, so that the others still report.
@@ -31,6 +31,8 @@ pub struct JobResult {
     pub name: String,
     pub counts: TestCounts,
     pub seconds: u64,
+    /// Of the program and of all that it has waited for.
+    pub processor_seconds: u64,
     pub output: String,
 }
 
@@ -41,6 +43,7 @@ impl JobResult {
             name: name.to_owned(),
             counts: count(None, false),
             seconds: 0,
+            processor_seconds: 0,
             output: format!("{why:#}"),
         }
     }
@@ -74,7 +77,8 @@ impl Job {
     pub fn run(mut self) -> JobResult {
         let began = Instant::now();
         let log = log_directory().join(self.name.replace([' ', ':'], "-")).with_extension("log");
-        let ended = self.wait(&log);
+        let mut processor_seconds = 0;
+        let ended = self.wait(&log, &mut processor_seconds);
         let mut output = String::from_utf8_lossy(&std::fs::read(&log).unwrap_or_default()).into_owned();
         if let Err(error) = &ended {
             output += &format!("\n{error:#}\n");
@@ -83,7 +87,7 @@ impl Job {
         let seconds = began.elapsed().as_secs();
         let verdict = if counts.failed == 0 { "ok" } else { "FAILED" };
         println!(
-            "{verdict:>6} {seconds:>4} s  {} ({} of {})",
+            "{verdict:>6} {seconds:>4} s {processor_seconds:>4} s busy  {} ({} of {})",
             self.name,
             counts.passed,
             counts.passed + counts.failed
@@ -93,16 +97,17 @@ impl Job {
             let lines: Vec<&str> = output.lines().collect();
             println!("{}", lines[lines.len().saturating_sub(FIRST_LOOK)..].join("\n"));
         }
-        JobResult { name: self.name, counts, seconds, output }
+        JobResult { name: self.name, counts, seconds, processor_seconds, output }
     }
 
-    fn wait(&mut self, log: &Path) -> anyhow::Result<()> {
+    fn wait(&mut self, log: &Path, processor_seconds: &mut u64) -> anyhow::Result<()> {
         std::fs::create_dir_all(log_directory())?;
         let log = File::create(log)?;
         let mut child = self.command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
         let began = Instant::now();
         while began.elapsed() < JOB_LIMIT {
-            if let Some(status) = child.try_wait()? {
+            if let Some((status, used)) = reap(&child)? {
+                *processor_seconds = used;
                 anyhow::ensure!(status.success(), "{status}");
                 return Ok(());
             }
@@ -111,6 +116,21 @@ impl Job {
         child.kill()?;
         child.wait()?;
         anyhow::bail!("killed after {JOB_LIMIT:?}")
+    }
+}
+
+/// Like `try_wait`, with the seconds of processor time.
+fn reap(child: &Child) -> std::io::Result<Option<(ExitStatus, u64)>> {
+    // SAFETY: `rusage` is a plain struct, and both pointers are valid for the call.
+    let (pid, status, usage) = unsafe {
+        let (mut status, mut usage) = (0, std::mem::zeroed::<libc::rusage>());
+        (libc::wait4(child.id().cast_signed(), &mut status, libc::WNOHANG, &mut usage), status, usage)
+    };
+    let seconds = (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec).cast_unsigned();
+    match pid {
+        -1 => Err(std::io::Error::last_os_error()),
+        0 => Ok(None),
+        _ => Ok(Some((ExitStatus::from_raw(status), seconds))),
     }
 }
 
@@ -132,6 +152,16 @@ fn count(output: Option<&str>, succeeded: bool) -> TestCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_program_is_reaped_with_its_status() {
+        for code in [0, 3] {
+            #[allow(clippy::zombie_processes)]
+            let child = Command::new("sh").args(["-c", &format!("exit {code}")]).spawn().unwrap();
+            let (status, _) = std::iter::repeat_with(|| reap(&child).unwrap()).flatten().next().unwrap();
+            assert_eq!(status.code(), Some(code));
+        }
+    }
 
     #[test]
     fn only_a_job_that_passed_a_test_and_exited_cleanly_is_good() {

@@ -30,7 +30,6 @@ pub fn run(selection: &[&str]) -> anyhow::Result<()> {
             &prepare_with(BUILD_FOR_CLUSTERS, &SETUP_FOR_CLUSTERS)?,
             name.unwrap_or_default(),
         )?),
-        Some("archive") => setup(&["--drivers", "--majors"]).map(|()| in_order([archive(name)]))?,
         Some("model") => prepare(&["--build-only"]).map(|_| in_order([model(name)]))?,
         Some("sim" | "simulation") => prepare(&["--build-only"]).map(|_| in_order([sim(name)]))?,
         Some("fuzz") => setup(&["--build-only", "--fuzz"]).map(|()| in_order([fuzz(name)]))?,
@@ -71,9 +70,8 @@ fn everything() -> anyhow::Result<Vec<JobResult>> {
     let mut idle = vec![
         Job::step("build of the Rust drivers", drivers),
         Job::step("build of the previous release", script("previous-release", &["--if-possible"])),
-        Job::step("build of the unit tests", cargo(BUILD_ALL)),
+        Job::step("build of the unit tests", binaries::build_command(BUILD_ALL)),
         model(None),
-        Job::step("build of the archive's tests", workspace::cargo_of_archive("test --no-run")),
         fuzz(None),
         sim(None),
     ];
@@ -82,7 +80,6 @@ fn everything() -> anyhow::Result<Vec<JobResult>> {
         let idle = scope.spawn(|| in_order(idle.into_iter().map(Job::when_idle)));
         let mut results = in_order(clusters);
         // These have deadlines too, and wait for their builds if need be.
-        results.push(archive(None).run());
         match binaries::build(BUILD_ALL).and_then(|binaries| unit(&binaries, "")) {
             Ok(units) => results.extend(in_pairs(units)),
             Err(error) => results.push(JobResult::not_run("unit tests", &error)),
@@ -133,17 +130,13 @@ fn cluster(binaries: &[TestBinary], filter: &str) -> anyhow::Result<Vec<Job>> {
         modules.retain(|module, _| module == filter);
     }
     let job = |(module, tests)| {
-        let mut command = binary.command(&["--test-threads=1", "--nocapture", "--exact"]);
+        // The tests of backups mostly wait, and have no short deadlines.
+        let threads = if module == "backups" { "--test-threads=2" } else { "--test-threads=1" };
+        let mut command = binary.command(&[threads, "--nocapture", "--exact"]);
         command.args(tests);
         Job::tests(format!("cluster {module}"), command)
     };
     Ok(modules.into_iter().map(job).collect())
-}
-
-fn archive(only: Option<&str>) -> Job {
-    let mut command = workspace::cargo_of_archive("test --no-fail-fast");
-    command.args(only);
-    Job::tests("archive", command)
 }
 
 fn model(only: Option<&str>) -> Job {
@@ -204,7 +197,7 @@ fn report(mut results: Vec<JobResult>, began: Instant) -> anyhow::Result<()> {
         job::log_directory().display()
     );
     for result in results.iter().take(10) {
-        println!("{:>6} s  {}", result.seconds, result.name);
+        println!("{:>6} s {:>4} s busy  {}", result.seconds, result.processor_seconds, result.name);
     }
     let sum = |of: fn(&JobResult) -> u32| results.iter().map(of).sum::<u32>();
     println!(

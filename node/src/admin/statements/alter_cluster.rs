@@ -1,10 +1,11 @@
 //! `ALTER CLUSTER`: the PostgreSQL settings that are equal in all instances.
 
-use super::{StatementSpec, fleet_settings, option, tls_rule};
+use super::{StatementSpec, backups, fleet_settings, option, tls_rule};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::TokenCursor;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, StatementContext};
+use quorate_model::backups::settings::ArchiveOwner;
 use quorate_model::{ClusterSetting, Release};
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "CLUSTER"],
     syntax: "ALTER CLUSTER SET max_connections = 200, or RESET max_connections",
     help: "changes a setting of SHOW CLUSTER in every database, by restarts of standbys and a switchover, \
-        or one of SHOW FLEET, or the rule `tls`; RESET returns to the value from the nodes' files, or to the default",
+        or one of SHOW FLEET or SHOW ARCHIVE, or the rule `tls`; RESET returns to the value from the nodes' files, or to the default",
     example: "ALTER CLUSTER SET max_connections = 200",
     parse: |cursor| {
         let reset = cursor.accept("RESET");
@@ -25,10 +26,14 @@ pub const SPEC: StatementSpec = StatementSpec {
         if let Some(statement) = fleet_settings::parse_change(cursor, reset)? {
             return Ok(statement);
         }
+        if let Some(statement) = backups::settings::parse_change(cursor, || ArchiveOwner::Cluster, reset)? {
+            return Ok(statement);
+        }
         let names: Vec<&str> = ClusterSetting::ALL
             .map(ClusterSetting::name)
             .into_iter()
             .chain(fleet_settings::names())
+            .chain(backups::settings::names())
             .chain(["tls"])
             .collect();
         let setting = ClusterSetting::ALL.into_iter().find(|setting| cursor.accept(setting.name()));

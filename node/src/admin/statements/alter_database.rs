@@ -2,18 +2,20 @@
 
 use super::objective::{self, SetObjective};
 use super::refresh_collation::RefreshCollation;
-use super::{StatementSpec, lookup, option};
+use super::{StatementSpec, backups, lookup, option};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::{DatabaseName, TokenCursor};
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, StatementContext};
+use quorate_model::backups::settings::ArchiveOwner;
 use quorate_model::{Command, Commits, DatabaseOption, ObjectiveOwner, OutcomeTracking, PoolMode, Reads};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "DATABASE"],
     syntax: "ALTER DATABASE s.d SET reads = 'lease' | 'confirm', or commits = 'guarded' | 'strict', \
-        or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20; \
+        or outcomes = 'tracked' | 'untracked', or pool_mode = 'session' | 'transaction', or pool_size = 20, \
+        or archive = 's3://…' | 'none'; ALTER DATABASE s.d RESET archive; \
         ALTER DATABASE s.d SET (tier = 'basic', name = value, …), or RESET (name, …), or RESET ALL; \
         ALTER DATABASE s.d REFRESH COLLATION VERSION",
     help: "changes an option of a database; reads: the primary returns results while it holds a lease, or \
@@ -21,6 +23,7 @@ pub const SPEC: StatementSpec = StatementSpec {
            commit, strict also checks the quorum's WAL positions; outcomes: whether the new primary is \
            asked about a commit whose reply was lost; pool_mode: whether new sessions have their own \
            server connection or share a pool on their node; pool_size: the connection limit of that pool; \
+           archive: like every setting of SHOW ARCHIVE, instead of its server's or the cluster's; \
            SET (…): its objective, over that of its server; \
            REFRESH COLLATION VERSION: after a REINDEX, records the collations of the primary's node as the \
            database's",
@@ -33,10 +36,17 @@ pub const SPEC: StatementSpec = StatementSpec {
             return Ok(Arc::new(RefreshCollation(name)));
         }
         let owner = ObjectiveOwner::Database { server: name.server.clone(), name: name.database.clone() };
+        let archived = || ArchiveOwner::Database { server: name.server.clone(), name: name.database.clone() };
         if cursor.accept("RESET") {
+            if let Some(statement) = backups::settings::parse_change(cursor, archived, true)? {
+                return Ok(statement);
+            }
             return Ok(Arc::new(SetObjective { owner, changes: objective::resets(cursor, true)? }));
         }
         cursor.keyword("SET")?;
+        if let Some(statement) = backups::settings::parse_change(cursor, archived, false)? {
+            return Ok(statement);
+        }
         if objective::is_next(cursor) {
             return Ok(Arc::new(SetObjective { owner, changes: objective::values(cursor, true)? }));
         }
@@ -67,7 +77,12 @@ fn read(cursor: &mut TokenCursor<'_>) -> Result<DatabaseOption, AdminError> {
         return option::named(cursor, "pool_size", "a number from 1 to 65535", named);
     }
     Err(cursor.unexpected(
-        &[&["READS", "COMMITS", "OUTCOMES", "POOL_MODE", "POOL_SIZE"][..], &objective::names(true)].concat(),
+        &[
+            &["READS", "COMMITS", "OUTCOMES", "POOL_MODE", "POOL_SIZE"][..],
+            &backups::settings::names(),
+            &objective::names(true),
+        ]
+        .concat(),
     ))
 }
 

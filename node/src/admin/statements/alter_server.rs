@@ -2,11 +2,12 @@
 
 use super::objective::{self, SetObjective};
 use super::passwords::{Password, SetServerPassword};
-use super::{StatementSpec, lookup, max_databases, option, tls_rule};
+use super::{StatementSpec, backups, lookup, max_databases, option, tls_rule};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::TokenCursor;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, StatementContext};
+use quorate_model::backups::settings::ArchiveOwner;
 use quorate_model::{AllowList, ClientAuth, Command, ObjectiveOwner, ServerOption};
 use quorate_proxy::certificate::ClientAuthorities;
 use std::sync::Arc;
@@ -15,13 +16,14 @@ pub const SPEC: StatementSpec = StatementSpec {
     words: &["ALTER", "SERVER"],
     syntax: "ALTER SERVER s SET allow = 'all' | '10.0.0.0/8, 192.0.2.7', \
         or client_auth = 'password' | 'certificate' | 'either' | 'both', or client_ca = '-----BEGIN CERTIFICATE-----…', \
-        or tls = 'optional' | 'remote' | 'required' | 'bound', or max_databases = 32; \
-        ALTER SERVER s RESET tls, or max_databases; ALTER SERVER s PASSWORD 'p'; \
+        or tls = 'optional' | 'remote' | 'required' | 'bound', or max_databases = 32, or archive = 's3://…' | 'none'; \
+        ALTER SERVER s RESET tls, or max_databases, or archive; ALTER SERVER s PASSWORD 'p'; \
         ALTER SERVER s SET (tier = 'basic', name = value, …), or RESET (name, …), or RESET ALL",
     help: "changes the access rules for new sessions; allow: the addresses that clients may connect from; \
            client_auth: whether they need the role's password or a certificate whose common name is the \
            role; client_ca: the CAs of these certificates (PEM, or '' for none); tls: who must use TLS, instead of the \
            cluster's rule; max_databases: up to how many its admin login may create more; \
+           archive: like every setting of SHOW ARCHIVE, for its databases instead of the cluster's; \
            PASSWORD: that of its admin login, in all its databases and in later ones; SET (…): the objective that \
            each of its databases inherits, with the terms of SHOW TIERS",
     example: "ALTER SERVER shop SET allow = '10.0.0.0/8'",
@@ -31,7 +33,11 @@ pub const SPEC: StatementSpec = StatementSpec {
         if cursor.accept("PASSWORD") {
             return Ok(Arc::new(SetServerPassword { server: name, password: Password::read(cursor)? }));
         }
+        let archived = || ArchiveOwner::Server(name.clone());
         if cursor.accept("RESET") {
+            if let Some(statement) = backups::settings::parse_change(cursor, archived, true)? {
+                return Ok(statement);
+            }
             if cursor.accept("TLS") {
                 return tls_rule::parse(cursor, Some(name), true);
             }
@@ -42,6 +48,9 @@ pub const SPEC: StatementSpec = StatementSpec {
         }
         if !cursor.accept("SET") {
             return Err(cursor.unexpected(&["SET", "RESET", "PASSWORD"]));
+        }
+        if let Some(statement) = backups::settings::parse_change(cursor, archived, false)? {
+            return Ok(statement);
         }
         if cursor.accept("TLS") {
             return tls_rule::parse(cursor, Some(name), false);
@@ -76,8 +85,12 @@ fn read(cursor: &mut TokenCursor<'_>) -> Result<ServerOption, AdminError> {
         });
     }
     Err(cursor.unexpected(
-        &[&["ALLOW", "CLIENT_AUTH", "CLIENT_CA", "TLS", "MAX_DATABASES"][..], &objective::names(true)]
-            .concat(),
+        &[
+            &["ALLOW", "CLIENT_AUTH", "CLIENT_CA", "TLS", "MAX_DATABASES"][..],
+            &backups::settings::names(),
+            &objective::names(true),
+        ]
+        .concat(),
     ))
 }
 

@@ -100,7 +100,8 @@ impl CreateDatabase {
         let usable = session.context.usable_nodes();
         let is_unknown =
             !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none());
-        if is_unknown && special.needs.is_empty() && special.template.is_none() {
+        if is_unknown && special.needs.is_empty() && special.template.is_none() && special.restored.is_none()
+        {
             return Ok((anywhere, None));
         }
         let placed = [promised, unpromised].iter().find_map(|new| layout.place_on_tested_major(new, special));

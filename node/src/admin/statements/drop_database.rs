@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["DROP", "DATABASE"],
     syntax: "DROP DATABASE s.d [PURGE] [KEY 'k']",
-    help: "ends the database's sessions and sets its data aside for UNDROP DATABASE; PURGE deletes it at once",
+    help: "ends the database's sessions and sets its data aside for UNDROP DATABASE; PURGE deletes it at once, and its backups",
     example: "DROP DATABASE shop.app",
     parse: |cursor| {
         Ok(Arc::new(DropDatabase {

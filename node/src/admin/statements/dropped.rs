@@ -1,17 +1,17 @@
 //! `SHOW DROPPED`, `UNDROP DATABASE` and `PURGE DATABASE`.
 
-use super::{StatementSpec, lookup};
+use super::set_aside::{wait_until_back, wait_until_set_aside};
+use super::{StatementSpec, backups, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::{DatabaseName, TokenCursor};
 use crate::admin::result::{Column, StatementResult, text};
 use crate::admin::statement::{AdminStatement, StatementContext};
 use crate::admin::timestamp::iso8601;
 use quorate_fleet::{FleetSetting, FleetSettings};
-use quorate_model::tenants::{DroppedDatabase, IS_NEW};
-use quorate_model::{Command, DatabaseId, PartitionMap, TenantCommand};
+use quorate_model::backups::REPLACED;
+use quorate_model::tenants::DroppedDatabase;
+use quorate_model::{BackupCommand, Command, DatabaseId, PartitionMap, TenantCommand};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::timeout;
 
 pub const SHOW: StatementSpec = StatementSpec {
     words: &["SHOW", "DROPPED"],
@@ -39,10 +39,16 @@ pub const UNDROP: StatementSpec = StatementSpec {
 
 pub const PURGE: StatementSpec = StatementSpec {
     words: &["PURGE", "DATABASE"],
-    syntax: "PURGE DATABASE s.d [ID d7]",
-    help: "deletes the data of all dropped databases of that name, or of the one with that id",
+    syntax: "PURGE DATABASE s.d [ID d7] [KEEP BACKUPS]",
+    help: "deletes the data and the backups of all dropped databases of that name, or of the one with that id",
     example: "PURGE DATABASE shop.app",
-    parse: |cursor| Ok(Arc::new(PurgeDatabase(DroppedChoice::read(cursor)?))),
+    parse: |cursor| {
+        let (choice, keeps_backups) = (DroppedChoice::read(cursor)?, cursor.accept("KEEP"));
+        if keeps_backups {
+            cursor.keyword("BACKUPS")?;
+        }
+        Ok(Arc::new(PurgeDatabase(choice, keeps_backups)))
+    },
 };
 
 const COLUMNS: &[Column] = &[
@@ -55,8 +61,6 @@ const COLUMNS: &[Column] = &[
     text("nodes", "The nodes that hold its data."),
 ];
 
-/// How long `UNDROP` waits for the drop to end, and then for the database.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Databases that a notice names.
 const MAX_NAMED: usize = 10;
 
@@ -147,9 +151,7 @@ impl AdminStatement for UndropDatabase {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
         let database = self.choice.find(&*session.current_map().await?)?[0];
-        let mut watch = session.context.map_watch();
-        // The map refuses it while the drop runs.
-        let _ = timeout(PATIENCE, watch.wait_for(|map| !map.databases.contains_key(&database))).await.is_ok();
+        wait_until_set_aside(session, database).await;
         let (name, coordinator, now_ms) =
             (self.name.clone(), session.context.node(), session.context.now_ms());
         let command = Command::Tenant(TenantCommand::Undrop { database, name, coordinator, now_ms });
@@ -158,24 +160,13 @@ impl AdminStatement for UndropDatabase {
             "42P04" => error.with_hint("Choose another name with AS."),
             _ => error,
         })?;
-        session.fresh_map().await;
-        let is_back = |map: &Arc<PartitionMap>| {
-            map.databases.contains_key(&database) && map.database_fact(database, IS_NEW).is_none()
-        };
-        if timeout(PATIENCE, watch.wait_for(is_back)).await.is_err() {
-            let name = format!("{}.{}", self.choice.name.server, self.name);
-            session
-                .warn(format!(
-                    "{name} is back but not open yet; EXPLAIN FAILOVER {name} tells what it waits for"
-                ))
-                .await;
-        }
+        wait_until_back(session, database, &format!("{}.{}", self.choice.name.server, self.name)).await;
         Ok(StatementResult::Done("UNDROP DATABASE"))
     }
 }
 
 #[derive(Debug)]
-struct PurgeDatabase(DroppedChoice);
+struct PurgeDatabase(DroppedChoice, bool);
 
 #[async_trait::async_trait]
 impl AdminStatement for PurgeDatabase {
@@ -184,8 +175,35 @@ impl AdminStatement for PurgeDatabase {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
-        let command = TenantCommand::Purge(self.0.find(&*session.current_map().await?)?);
-        session.propose(&format!("purge database {}", self.0.name), Command::Tenant(command)).await?;
+        let (map, what) = (session.current_map().await?, format!("purge database {}", self.0.name));
+        let mut archives = backups::of_dropped(&map, &self.0.name);
+        archives.retain(|record| self.0.id.as_ref().is_none_or(|id| *id == record.id.database.to_string()));
+        let (kept, name) = (self.0.find(&map), &self.0.name);
+        let mut unstored = Vec::new();
+        if self.1 {
+            archives.clear();
+            unstored = backups::unstored_logs(session, kept.as_deref().unwrap_or_default()).await;
+        }
+        let successor = map.database_named(&name.server, &name.database).filter(|_| self.0.id.is_none());
+        if !archives.is_empty()
+            && successor.is_some_and(|database| map.database_fact(database.id, REPLACED).is_some())
+        {
+            let message = format!("these backups hold all times of {name} before it was restored in place");
+            return Err(AdminError::new("55000", message)
+                .with_hint("Add KEEP BACKUPS to free only the nodes' disks, or an ID of SHOW BACKUPS to delete those too."));
+        }
+        if !archives.is_empty() {
+            let (archives, now_ms) =
+                (archives.iter().map(|record| record.id).collect(), session.context.now_ms());
+            session.propose(&what, Command::Backup(BackupCommand::Delete { archives, now_ms })).await?;
+            session
+                .notice("its backups are deleted too; SHOW BACKUPS lists them as purged meanwhile".to_owned())
+                .await;
+        }
+        if kept.is_ok() || archives.is_empty() {
+            session.propose(&what, Command::Tenant(TenantCommand::Purge(kept?))).await?;
+        }
+        backups::warn_of_unstored(session, unstored).await;
         Ok(StatementResult::Done("PURGE DATABASE"))
     }
 }

@@ -1,7 +1,7 @@
 //! `FORCE RECOVER DATABASE`: promotes a reachable replica when too few are left to know which commits were
 //! acknowledged. `ACCEPT DATA LOSS` is mandatory to prevent accidents.
 
-use super::{StatementSpec, lookup};
+use super::{StatementSpec, backups, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::result::{Column, StatementResult};
@@ -11,14 +11,21 @@ use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
     words: &["FORCE", "RECOVER", "DATABASE"],
-    syntax: "FORCE RECOVER DATABASE s.d ACCEPT DATA LOSS [CANDIDATE node] [KEY 'k']",
+    syntax: "FORCE RECOVER DATABASE s.d ACCEPT DATA LOSS [CANDIDATE node] [KEY 'k']; \
+        FORCE RECOVER DATABASE s.d FROM ARCHIVE ACCEPT DATA LOSS [KEY 'k']",
     help: "reopens a database that has lost its quorum; unreachable replicas are quarantined, and commits \
-           that only they hold are lost",
+           that only they hold are lost; FROM ARCHIVE needs no replica, and restores the latest in place",
     example: "FORCE RECOVER DATABASE shop.app ACCEPT DATA LOSS",
     parse: |cursor| {
         let name = cursor.database()?;
+        let mut is_from_archive = cursor.accept("FROM") && cursor.keyword("ARCHIVE").map(|()| true)?;
         for word in ["ACCEPT", "DATA", "LOSS"] {
             cursor.keyword(word)?;
+        }
+        is_from_archive =
+            is_from_archive || cursor.accept("FROM") && cursor.keyword("ARCHIVE").map(|()| true)?;
+        if is_from_archive {
+            return Ok(backups::recover_from_archive(name, cursor.key()?));
         }
         let candidate =
             if cursor.accept("CANDIDATE") { Some(cursor.name("the name of a node")?) } else { None };

@@ -3,6 +3,7 @@
 mod alter_cluster;
 mod alter_database;
 mod alter_server;
+mod backups;
 mod cancel_operation;
 mod check_cluster;
 pub mod create_database;
@@ -31,6 +32,7 @@ mod refresh_collation;
 mod remove_node;
 mod select;
 mod sessions;
+mod set_aside;
 pub mod settings;
 mod show_availability;
 mod show_balance;
@@ -93,6 +95,9 @@ pub const STATEMENTS: &[StatementSpec] = &[
     show_servers::SPEC,
     show_databases::SPEC,
     dropped::SHOW,
+    backups::SHOW_BACKUPS,
+    backups::SHOW_POINTS,
+    backups::settings::SHOW,
     show_replicas::SPEC,
     show_balance::SPEC,
     rebalance::SHOW,
@@ -119,6 +124,13 @@ pub const STATEMENTS: &[StatementSpec] = &[
     drop_database::SPEC,
     dropped::UNDROP,
     dropped::PURGE,
+    backups::BACKUP,
+    backups::VERIFY,
+    backups::CREATE_POINT,
+    backups::EXPLAIN,
+    backups::RESTORE,
+    backups::RESTORE_DROPPED,
+    backups::UNDO,
     alter_database::SPEC,
     alter_cluster::SPEC,
     tiers::CREATE,

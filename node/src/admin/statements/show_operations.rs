@@ -18,7 +18,10 @@ pub const SPEC: StatementSpec = StatementSpec {
 
 const COLUMNS: &[Column] = &[
     text("operation", "The operation's id, such as op7."),
-    text("kind", "create database, drop database, switchover, move replica or force recover."),
+    text(
+        "kind",
+        "create database, restore database, drop database, switchover, move replica or force recover.",
+    ),
     text("database", "The target, as server.database."),
     text("state", "running, cancelling, done, cancelled or failed."),
     text("step", "The current or last step."),

@@ -232,6 +232,10 @@ impl AdminContext for FakeCluster {
         (1..=4).map(NodeId).filter(|node| !usable.contains(node)).collect()
     }
 
+    fn backups(&self) -> Option<quorate_backup::Backups> {
+        None
+    }
+
     fn session_control(&self) -> Option<quorate_proxy::SessionControl> {
         None
     }

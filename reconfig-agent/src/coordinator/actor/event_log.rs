@@ -6,7 +6,9 @@ use crate::coordinator::inbox::PendingProposal;
 use crate::decide::{self, EventDraft, Trigger};
 use quorate_clock::unix_ms;
 use quorate_model::tenants::IS_NEW;
-use quorate_model::{Command, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind, PartitionMap};
+use quorate_model::{
+    Command, Database, DatabaseChange, DatabaseId, Epoch, Event, EventKind, PartitionMap, Phase,
+};
 
 impl Actor {
     /// The event that is to be recorded with a change, or with the end of an operation.
@@ -15,7 +17,13 @@ impl Actor {
             id: 0,
             at_ms: unix_ms(),
             database: database.id,
-            target: map.full_name(database),
+            // A database has another name while it takes or gives up a place.
+            target: match database.operation.and_then(|id| map.operations.get(&id)) {
+                Some(operation) if matches!(database.phase, Phase::Creating | Phase::Dropping) => {
+                    operation.target.clone()
+                }
+                _ => map.full_name(database),
+            },
             kind: EventKind::Dropped,
             epoch: Epoch::default(),
             reason: String::new(),

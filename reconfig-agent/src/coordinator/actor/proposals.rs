@@ -159,5 +159,6 @@ pub(super) fn failpoint_name(change: &DatabaseChange) -> &'static str {
         DatabaseChange::Switch { .. } => "record_switch",
         DatabaseChange::Recover { .. } => "record_recover",
         DatabaseChange::Remove => "record_remove",
+        DatabaseChange::Relocate { .. } => "record_relocate",
     }
 }

@@ -340,6 +340,25 @@ fn the_same_key_finds_the_same_operation() {
 }
 
 #[test]
+fn a_restore_in_place_ends_only_after_the_former_database() {
+    let mut world = idle();
+    let (restored, reports) = (world.db().clone(), world.reports());
+    let drop = dropping(&mut world);
+    let step = OperationStep::Replacing { former: world.id };
+    let restore = Operation { kind: OperationKind::RestoreDatabase, step, ..world.operation(drop).clone() };
+    let acts = |world: &World| {
+        crate::decide::operations::stable(&world.view(&reports), &restored, &world.progress, &restore)
+    };
+    assert_eq!(acts(&world), None);
+    let state = OperationState::Done;
+    world.map.apply(Command::EndOperation { operation: drop, attempt: 0, state, now_ms: 0 }).unwrap();
+    assert!(matches!(
+        acts(&world).unwrap()[..],
+        [Decision::EndOperation { state: OperationState::Done, .. }]
+    ));
+}
+
+#[test]
 fn a_move_whose_copy_became_the_primary_ends() {
     let mut world = idle();
     let id = moving(&mut world);

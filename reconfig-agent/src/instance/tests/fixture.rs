@@ -120,6 +120,7 @@ pub fn wanted(sync_names: &str) -> Bootstrap {
         options: Vec::new(),
         is_public: false,
         template: None,
+        restore: None,
     }
 }
 

@@ -1,0 +1,254 @@
+//! A standby's long work for an archive: base backups, proofs and surveys. A database has one at a time.
+
+mod base;
+mod proof;
+mod survey;
+
+use crate::context::{BackupNode, KeptReplica, shortened};
+use crate::{figures, schedule};
+use parking_lot::Mutex;
+use quorate_clock::unix_ms;
+use quorate_model::backups::settings::ArchivePolicy;
+use quorate_model::backups::{ArchiveNote, ArchiveRecord, ErrandKind};
+use quorate_model::{Database, EventKind, Lsn};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// After a failure; it doubles. Meanwhile the other standby may try.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(3_600);
+/// The store is listed at least this often, and retention runs at least this often.
+const SURVEY_EVERY: Duration = Duration::from_secs(3_600);
+const PRUNE_EVERY: Duration = Duration::from_secs(86_400);
+/// Before a gap is told, the other standby has this long to fill it.
+const GAP_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SurveyReason {
+    /// What it finds missing, the archiver sends again before it is told.
+    Doubt,
+    /// The archiver has sent what it could.
+    Rechecked,
+    Gap,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ChoreKind {
+    Errand(ErrandKind),
+    Survey { reason: SurveyReason, prunes: bool },
+}
+
+/// A chore that is due, with this node's turn for it.
+pub struct ChoreOffer(ChoreKind, OwnedSemaphorePermit);
+
+impl ChoreKind {
+    /// Its pause, and the label of its metric.
+    fn index(self) -> (usize, &'static str) {
+        match self {
+            ChoreKind::Errand(ErrandKind::Base) => (0, "base"),
+            ChoreKind::Errand(ErrandKind::Proof) => (1, "proof"),
+            ChoreKind::Survey { .. } => (2, "survey"),
+        }
+    }
+}
+
+impl ChoreOffer {
+    pub fn name(&self) -> &'static str {
+        ["base backup", "proof", "survey"][self.0.index().0]
+    }
+}
+
+/// What a chore works with.
+struct ChoreRun {
+    node: Arc<BackupNode>,
+    kept: Arc<KeptReplica>,
+    record: ArchiveRecord,
+    data_loss: u64,
+    settled: watch::Receiver<Lsn>,
+    progress: Arc<Mutex<String>>,
+    stop: CancellationToken,
+}
+
+struct RunningChore {
+    kind: ChoreKind,
+    /// True if the archiver should list the store again.
+    task: JoinHandle<Result<bool, String>>,
+    progress: Arc<Mutex<String>>,
+    _stop: DropGuard,
+}
+
+/// Dropping it stops what runs.
+#[derive(Default)]
+pub struct Chores {
+    running: Option<RunningChore>,
+    /// The primary's node has yet to hear that one has ended.
+    has_ended: bool,
+    /// For each kind: the failures in a row, and when the last attempt ended.
+    attempts: [Option<(u32, Instant)>; 3],
+    /// The log did not reach the store, as the map last said.
+    was_failing: bool,
+    survey: Option<(SurveyReason, Instant)>,
+    /// The last routine survey, and the last one that pruned.
+    routine: Option<(Instant, Option<Instant>)>,
+}
+
+impl Chores {
+    pub fn want_survey(&mut self, reason: SurveyReason) {
+        let wait = if reason == SurveyReason::Gap { GAP_WAIT } else { Duration::ZERO };
+        self.survey = self.survey.max(Some((reason, Instant::now() + wait)));
+        // A proof may take hours, and a gap lasts until it is surveyed.
+        let is_in_the_way = |running: &mut RunningChore| {
+            reason == SurveyReason::Gap && running.kind == ChoreKind::Errand(ErrandKind::Proof)
+        };
+        self.has_ended |= self.running.take_if(is_in_the_way).is_some();
+    }
+
+    pub fn doing(&self) -> Option<String> {
+        self.running.as_ref().map(|running| running.progress.lock().clone())
+    }
+
+    pub fn has_news(&self) -> bool {
+        self.running.is_some() || self.has_ended
+    }
+
+    pub fn mark_told(&mut self) {
+        self.has_ended = false;
+    }
+
+    /// Takes the result of a chore that has ended. True if the archiver should list the store again.
+    pub async fn collect(&mut self) -> bool {
+        let Some(RunningChore { kind, task, .. }) =
+            self.running.take_if(|running| running.task.is_finished())
+        else {
+            return false;
+        };
+        let (result, (index, work)) =
+            (task.await.unwrap_or_else(|error| Err(error.to_string())), kind.index());
+        let failures = self.attempts[index].map_or(0, |(failures, _)| failures);
+        self.attempts[index] = Some((if result.is_ok() { 0 } else { failures + 1 }, Instant::now()));
+        self.has_ended = true;
+        if let Err(error) = &result {
+            tracing::warn!(work, error, "an archive's work failed, and is tried again later");
+            figures::count_failure(work);
+            if let ChoreKind::Survey { reason, .. } = kind {
+                self.want_survey(reason);
+            }
+        }
+        result.unwrap_or(false)
+    }
+
+    fn has_rested(&self, kind: ChoreKind) -> bool {
+        self.attempts[kind.index().0].is_none_or(|(failures, at)| {
+            at.elapsed() >= FIRST_PAUSE.saturating_mul(1 << failures.min(16)).min(LONGEST_PAUSE)
+        })
+    }
+
+    /// `end` is how far the log is archived.
+    pub fn offer(
+        &mut self,
+        node: &BackupNode,
+        about @ (_, record, policy): (&Database, &ArchiveRecord, &ArchivePolicy<'_>),
+        end: Lsn,
+        has_duty: bool,
+    ) -> Option<ChoreOffer> {
+        // The pauses have grown while the store was away.
+        if std::mem::replace(&mut self.was_failing, record.is_failing) && !record.is_failing {
+            self.attempts = Default::default();
+        }
+        if self.running.is_some() {
+            return None;
+        }
+        let period = |longest: Duration| longest.min(Duration::from_millis(policy.keep_ms / 4));
+        let (surveyed, pruned) = *self.routine.get_or_insert((Instant::now(), None));
+        let prunes = pruned.is_none_or(|at| at.elapsed() >= period(PRUNE_EVERY));
+        let routine =
+            (has_duty && surveyed.elapsed() >= period(SURVEY_EVERY)).then_some((SurveyReason::Doubt, prunes));
+        let wanted = self.survey.filter(|(_, at)| *at <= Instant::now()).map(|(reason, _)| (reason, false));
+        let survey = wanted.or(routine).map(|(reason, prunes)| ChoreKind::Survey { reason, prunes });
+        let errands = [ErrandKind::Base, ErrandKind::Proof].into_iter().filter(|kind| {
+            schedule::is_due(*kind, about, end, unix_ms())
+                && (schedule::is_asked_for(record, *kind) || self.has_rested(ChoreKind::Errand(*kind)))
+        });
+        let is_gap = matches!(wanted, Some((SurveyReason::Gap, _)));
+        let mut due = survey
+            .filter(|kind| is_gap || self.has_rested(*kind))
+            .into_iter()
+            .chain(errands.map(ChoreKind::Errand));
+        due.find_map(|kind| {
+            let turns = [&node.base_turn, &node.proof_turn, &node.survey_turns][kind.index().0];
+            Some(ChoreOffer(kind, turns.clone().try_acquire_owned().ok()?))
+        })
+    }
+
+    pub fn begin(
+        &mut self,
+        offer: ChoreOffer,
+        (node, kept): (&Arc<BackupNode>, &Arc<KeptReplica>),
+        record: &ArchiveRecord,
+        data_loss: u64,
+        settled: watch::Receiver<Lsn>,
+    ) {
+        let (progress, stop) = (Arc::new(Mutex::new(offer.name().to_owned())), node.stop.child_token());
+        let ChoreOffer(kind, turn) = offer;
+        if let ChoreKind::Survey { prunes, .. } = kind {
+            let (now, pruned) = (Instant::now(), self.routine.and_then(|(_, pruned)| pruned));
+            // Doubts must not put retention off.
+            if self.survey.take_if(|(_, at)| *at <= now).is_none() {
+                self.routine = Some((now, prunes.then_some(now).or(pruned)));
+            }
+        }
+        let (node, kept, record) = (node.clone(), kept.clone(), record.clone());
+        let runtime = node.patient.clone();
+        let run = ChoreRun {
+            node,
+            kept,
+            record,
+            data_loss,
+            settled,
+            progress: progress.clone(),
+            stop: stop.clone(),
+        };
+        let task = runtime.spawn(async move {
+            let result = run.carry_out(kind).await;
+            drop(turn);
+            result
+        });
+        self.running = Some(RunningChore { kind, task, progress, _stop: stop.drop_guard() });
+    }
+}
+
+impl ChoreRun {
+    /// One that is stopped leaves no note, so another standby takes it up.
+    async fn carry_out(&self, kind: ChoreKind) -> Result<bool, String> {
+        let (kind, result) = match kind {
+            ChoreKind::Survey { reason, prunes } => {
+                return self.stop.run_until_cancelled(self.survey(reason, prunes)).await.unwrap_or(Ok(false));
+            }
+            ChoreKind::Errand(kind @ ErrandKind::Base) => {
+                (kind, self.stop.run_until_cancelled(self.take_base()).await.flatten())
+            }
+            ChoreKind::Errand(kind @ ErrandKind::Proof) => (kind, self.prove().await),
+        };
+        let Some(result) = result else { return Ok(false) };
+        let here = self.node.map().name_of(self.node.parts.peers.me());
+        let (errand, error) = (
+            self.record.errand(kind),
+            result.as_ref().err().map(|error| shortened(&format!("on {here}, {error}"))),
+        );
+        // The same trouble is told once.
+        if errand.asked > errand.answered || errand.error.is_some() != error.is_some() {
+            let what =
+                if kind == ErrandKind::Base { "a base backup failed" } else { "no proof could be made" };
+            let event = error.as_ref().filter(|_| errand.error.is_none());
+            let event = event.map(|error| (EventKind::BackupFailed, format!("{what} {error}")));
+            self.node
+                .note(self.record.id, ArchiveNote::Attempt { kind, asked: errand.asked, error }, event)
+                .await?;
+        }
+        result
+    }
+}

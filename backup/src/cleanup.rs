@@ -1,0 +1,69 @@
+//! The leader deletes the archives that were purged, and those whose time is over.
+
+use crate::context::{BackupNode, StoreLane};
+use crate::figures;
+use crate::summary::span;
+use quorate_clock::unix_ms;
+use quorate_model::BackupCommand;
+use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const TICK: Duration = Duration::from_secs(1);
+const AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// Uploads that were under way at a purge have ended by then, so the folder stays empty.
+const SETTLE_MS: u64 = 600_000;
+
+/// Runs until it is dropped.
+pub async fn run(node: Arc<BackupNode>) {
+    let mut tried = BTreeMap::<(ArchiveId, bool), Instant>::new();
+    loop {
+        sleep(TICK).await;
+        let (map, now_ms) = (node.map(), unix_ms());
+        if node.parts.map.leadership().borrow().leader != Some(node.parts.peers.me()) {
+            continue;
+        }
+        tried.retain(|_, at| at.elapsed() < AGAIN_AFTER);
+        let is_due = |record: &&ArchiveRecord| match record.life {
+            ArchiveLife::Written => false,
+            // An undrop would continue it.
+            ArchiveLife::Ended { until_ms, .. } => {
+                until_ms < now_ms && !map.tenants.dropped.contains_key(&record.id.database)
+            }
+            ArchiveLife::Deleting { .. } => true,
+        };
+        for record in map.backups.all().filter(is_due) {
+            let Entry::Vacant(untried) = tried.entry((record.id, record.is_deleting())) else { continue };
+            untried.insert(Instant::now());
+            if let Err(error) = clean(&node, record).await {
+                figures::count_failure("cleanup");
+                tracing::warn!(folder = record.place.folder, error, "an archive is not deleted yet");
+            }
+        }
+    }
+}
+
+async fn clean(node: &BackupNode, record: &ArchiveRecord) -> Result<(), String> {
+    let archive = node.archive_at(&record.place, StoreLane::Patient).map_err(|error| error.to_string())?;
+    let command = match record.life {
+        ArchiveLife::Deleting { since_ms } => {
+            let is_settled = unix_ms().saturating_sub(since_ms) > SETTLE_MS;
+            archive.destroy().await.map_err(|error| error.to_string())?;
+            is_settled.then_some(BackupCommand::Forget(record.id))
+        }
+        // The store's clock must agree, so that one wrong clock deletes nothing.
+        ArchiveLife::Ended { at_ms, until_ms, .. } => {
+            let is_old = archive.is_untouched_for(None, span(until_ms.saturating_sub(at_ms))).await;
+            is_old
+                .map_err(|error| error.to_string())?
+                .then(|| BackupCommand::Delete { archives: vec![record.id], now_ms: unix_ms() })
+        }
+        ArchiveLife::Written => None,
+    };
+    match command {
+        Some(command) => node.propose(command, None).await,
+        None => Ok(()),
+    }
+}

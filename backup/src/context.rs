@@ -1,0 +1,179 @@
+//! What the parts of this crate share.
+
+use crate::duty::DutyRoster;
+use parking_lot::Mutex;
+use quorate_archive::archive::Archive;
+use quorate_archive::error::ArchiveResult;
+use quorate_archive::keys::Keyring;
+use quorate_archive::store::ArchiveStore;
+use quorate_clock::unix_ms;
+use quorate_model::backups::{ArchiveId, ArchiveNote, ArchivePlace};
+use quorate_model::{BackupCommand, Command, DatabaseId, Epoch, Event, EventKind, PartitionMap, ReplicaId};
+use quorate_partition_map::MapHandle;
+use quorate_reconfig_agent::agent::{Agent, DiskMonitor};
+use quorate_reconfig_agent::instance::Instance;
+use quorate_transport::Peers;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::CancellationToken;
+
+/// Of the threads that take base backups and run proofs.
+const PATIENT_NICENESS: i32 = 10;
+/// Of an error in the map.
+const MAX_ERROR_CHARS: usize = 400;
+
+pub struct BackupParts {
+    pub map: MapHandle,
+    pub peers: Arc<Peers>,
+    pub agent: Agent,
+    pub disks: Arc<DiskMonitor>,
+    pub replicas_dir: PathBuf,
+    /// The secret that all nodes share.
+    pub cluster_key: [u8; 32],
+    /// Where stores look for credentials.
+    pub environment: BTreeMap<String, String>,
+}
+
+/// A replica of an archived database on this node.
+pub struct KeptReplica {
+    pub instance: Instance,
+    pub roster: Mutex<DutyRoster>,
+    /// Makes a standby ask its primary at once.
+    pub wake: Notify,
+}
+
+/// Which runtime's threads a store's connections run on.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StoreLane {
+    Urgent,
+    Patient,
+}
+
+pub struct BackupNode {
+    pub parts: BackupParts,
+    pub cluster_keys: Keyring,
+    pub replicas: Mutex<BTreeMap<ReplicaId, Arc<KeptReplica>>>,
+    stores: Mutex<BTreeMap<(String, StoreLane), Weak<ArchiveStore>>>,
+    /// For the log and for restores. Neither may delay the control plane.
+    pub urgent: Handle,
+    /// For what can wait for the databases' own work.
+    pub patient: Handle,
+    /// One each, so that a proof delays no database's first base backup.
+    pub base_turn: Arc<Semaphore>,
+    pub proof_turn: Arc<Semaphore>,
+    pub survey_turns: Arc<Semaphore>,
+    pub stop: CancellationToken,
+}
+
+/// A runtime that lasts as long as the process: its tasks end by the daemon's token, and proofs clean up after that.
+fn runtime(name: &str, niceness: Option<i32>) -> io::Result<Handle> {
+    let usual = rustix::process::getpriority_process(Some(rustix::process::getpid()))?;
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(2).thread_name(name).enable_all().on_thread_start(move || {
+        let _ = rustix::process::setpriority_process(None, niceness.unwrap_or(usual).max(usual));
+    });
+    Ok(Box::leak(Box::new(builder.build()?)).handle().clone())
+}
+
+impl BackupNode {
+    pub fn new(parts: BackupParts, stop: CancellationToken) -> io::Result<BackupNode> {
+        let turns = |count| Arc::new(Semaphore::new(count));
+        Ok(BackupNode {
+            cluster_keys: Keyring::derived_from(&parts.cluster_key).map_err(io::Error::other)?,
+            parts,
+            replicas: Mutex::default(),
+            stores: Mutex::default(),
+            urgent: runtime("archive", None)?,
+            patient: runtime("backup", Some(PATIENT_NICENESS))?,
+            base_turn: turns(1),
+            proof_turn: turns(1),
+            survey_turns: turns(2),
+            stop,
+        })
+    }
+
+    pub fn map(&self) -> Arc<PartitionMap> {
+        self.parts.map.last_known()
+    }
+
+    pub fn new_store(&self, address: &str) -> ArchiveResult<ArchiveStore> {
+        Ok(ArchiveStore::new(address.parse()?, self.parts.environment.clone()))
+    }
+
+    /// Shared with all others that use it now.
+    pub fn store(&self, address: &str, lane: StoreLane) -> ArchiveResult<Arc<ArchiveStore>> {
+        let (mut stores, key) = (self.stores.lock(), (address.to_owned(), lane));
+        if let Some(store) = stores.get(&key).and_then(Weak::upgrade) {
+            return Ok(store);
+        }
+        let store = Arc::new(self.new_store(address)?.marked());
+        stores.retain(|_, store| store.strong_count() > 0);
+        stores.insert(key, Arc::downgrade(&store));
+        Ok(store)
+    }
+
+    pub fn keys_of(&self, place: &ArchivePlace) -> ArchiveResult<Option<Keyring>> {
+        place.keys.as_ref().map(|wrapped| self.cluster_keys.open(&place.folder, &wrapped.0)).transpose()
+    }
+
+    pub fn archive_at(&self, place: &ArchivePlace, lane: StoreLane) -> ArchiveResult<Archive> {
+        Ok(Archive::new(self.store(&place.address, lane)?, place.folder.clone()))
+    }
+
+    /// The local replica that the map names as the database's primary.
+    pub fn kept_primary(&self, database: DatabaseId) -> Option<Arc<KeptReplica>> {
+        self.replicas.lock().get(&self.map().databases.get(&database)?.primary()?).cloned()
+    }
+
+    /// Records a note, with an event if there is one to tell. This node's map then shows it.
+    pub async fn note(
+        &self,
+        id: ArchiveId,
+        note: ArchiveNote,
+        event: Option<(EventKind, String)>,
+    ) -> Result<(), String> {
+        self.propose(BackupCommand::Note(id, note), event.map(|(kind, reason)| self.event(id, kind, &reason)))
+            .await
+    }
+
+    fn event(&self, id: ArchiveId, kind: EventKind, reason: &str) -> Event {
+        let map = self.map();
+        let former = || map.backups.get(id).map(|record| format!("{}.{}", record.server, record.name));
+        let target = map.databases.get(&id.database).map(|database| map.full_name(database));
+        let target = target.or_else(former).unwrap_or_default();
+        tracing::warn!(database = target, event = kind.name(), reason, "recorded");
+        Event {
+            id: 0,
+            at_ms: unix_ms(),
+            database: id.database,
+            target,
+            kind,
+            epoch: Epoch::default(),
+            reason: shortened(reason),
+            reported_by: Some(self.parts.peers.me()),
+            from: None,
+            to: None,
+            steps: Vec::new(),
+        }
+    }
+
+    pub async fn propose(&self, command: BackupCommand, event: Option<Event>) -> Result<(), String> {
+        let command = match (Command::Backup(command), event) {
+            (command, Some(event)) => Command::WithEvent { command: Box::new(command), event },
+            (command, None) => command,
+        };
+        self.parts.map.propose(command).await.map_err(|error| error.to_string())?;
+        let _ = self.parts.map.read_barrier().await;
+        Ok(())
+    }
+}
+
+/// A store may answer with a whole page.
+pub fn shortened(error: &str) -> String {
+    let words = Vec::from_iter(error.split_whitespace()).join(" ");
+    words.chars().take(MAX_ERROR_CHARS).chain(words.chars().nth(MAX_ERROR_CHARS).map(|_| '…')).collect()
+}

@@ -1,0 +1,50 @@
+//! Backs up a node's databases, and restores them. See docs/internals/archive.md.
+//!
+//! ```text
+//! standby: shipper -> store          primary: duty roster          leader: cleanup
+//!             \-> chores (base, proof, survey)
+//! ```
+//!
+//! Each replica of an archived database has a [`keeper`]. The standbys ask the primary's node how far a quorum has the
+//! log and whose turn it is. That only saves work: two that do the same harm nothing, so it is kept in memory.
+
+mod chores;
+mod cleanup;
+mod context;
+mod description;
+mod duty;
+mod figures;
+mod keeper;
+mod opening;
+mod primary;
+mod requests;
+mod restoring;
+mod schedule;
+mod service;
+mod shipper;
+mod sources;
+mod summary;
+
+pub use context::BackupParts;
+pub use description::DatabaseDescription;
+pub use duty::ArchiveStatus;
+pub use requests::Backups;
+pub use schedule::USUAL_REPLAY_RATE;
+pub use sources::{ArchiveSource, FoundRestore, SourceBranch, SourceError};
+pub use summary::{RestoreWindow, windows};
+
+use context::BackupNode;
+use quorate_transport::Service;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// Works until `stop`.
+pub fn start(parts: BackupParts, stop: &CancellationToken) -> std::io::Result<Backups> {
+    let node = Arc::new(BackupNode::new(parts, stop.clone())?);
+    figures::describe();
+    node.parts.peers.register(Service::Backups, Arc::new(service::BackupService(node.clone())));
+    node.parts.agent.restore_by(Arc::new(restoring::NodeRestorer(node.clone())));
+    node.urgent.spawn(stop.clone().run_until_cancelled_owned(keeper::supervise(node.clone())));
+    node.patient.spawn(stop.clone().run_until_cancelled_owned(cleanup::run(node.clone())));
+    Ok(Backups(node))
+}

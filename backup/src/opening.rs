@@ -1,0 +1,102 @@
+//! Opens the branch that a database writes, with all that a cluster without this map would need beside it.
+
+use crate::context::{BackupNode, StoreLane};
+use crate::description::DatabaseDescription;
+use quorate_archive::archive::{Archive, branch_name, folder_of};
+use quorate_archive::branch::{Branch, BranchFacts};
+use quorate_archive::error::{ArchiveError, ArchiveResult};
+use quorate_archive::keys::Keyring;
+use quorate_model::backups::{ArchivePlace, ArchiveRecord, WrappedKeys};
+use quorate_model::{Database, Lsn, PartitionMap};
+use quorate_reconfig_agent::instance::{Instance, LogIdentity};
+use uuid::Uuid;
+
+/// All that an archive says of its database and that can change.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ArchiveLabel {
+    description: Option<DatabaseDescription>,
+    recovery_keys: Vec<String>,
+}
+
+impl ArchiveLabel {
+    /// A dropped database's stays as it was.
+    pub fn of(map: &PartitionMap, record: &ArchiveRecord) -> ArchiveLabel {
+        let is_written =
+            map.backups.written(record.id.database).is_some_and(|written| written.id == record.id);
+        let database = map.databases.get(&record.id.database).filter(|_| is_written);
+        let keys = database.and_then(|database| map.archive_policy(database).recovery_keys);
+        ArchiveLabel {
+            description: database.and_then(|database| DatabaseDescription::of(map, database)),
+            recovery_keys: keys.into_iter().flat_map(|keys| keys.split(',')).map(str::to_owned).collect(),
+        }
+    }
+}
+
+pub struct OpenBranch {
+    pub archive: Archive,
+    pub name: String,
+    pub branch: Branch,
+    /// Where the instance's replay would begin.
+    pub redo: Lsn,
+}
+
+impl BackupNode {
+    /// Where the database's policy wants it, with new keys. `None` if that is nowhere.
+    pub fn new_place(
+        &self,
+        map: &PartitionMap,
+        database: &Database,
+    ) -> ArchiveResult<Option<(ArchivePlace, Uuid)>> {
+        let (policy, unique) = (map.archive_policy(database), Uuid::new_v4());
+        let Some((address, server)) = policy.address.zip(map.servers.get(&database.server)) else {
+            return Ok(None);
+        };
+        let keys = policy.recovery_keys.map(|_| self.wrap(&Keyring::generate())).transpose()?;
+        let folder = folder_of(&server.name, &database.name, database.id, unique);
+        Ok(Some((ArchivePlace { address: address.to_owned(), folder, keys }, unique)))
+    }
+
+    pub fn wrap(&self, keys: &Keyring) -> ArchiveResult<WrappedKeys> {
+        keys.wrap(&[self.cluster_keys.recipient()]).map(WrappedKeys)
+    }
+
+    pub async fn write_label(
+        &self,
+        record: &ArchiveRecord,
+        label: &ArchiveLabel,
+        lane: StoreLane,
+    ) -> ArchiveResult<()> {
+        let (archive, keys) = (self.archive_at(&record.place, lane)?, self.keys_of(&record.place)?);
+        if record.contents.is_some() {
+            archive.check_mounted().await?;
+        }
+        if let Some(keys) = keys.as_ref().filter(|_| !label.recovery_keys.is_empty()) {
+            archive
+                .save_keys(keys, &[&label.recovery_keys[..], &[self.cluster_keys.recipient()]].concat())
+                .await?;
+        }
+        let Some(description) = &label.description else { return Ok(()) };
+        let text = serde_json::to_vec_pretty(description)
+            .map_err(|error| ArchiveError::Source(error.to_string()))?;
+        archive.describe(&description.name, &text, keys.as_ref()).await
+    }
+
+    /// Writes again whatever the store lacks of the label and of the branch's own files.
+    pub async fn open_for_writing(
+        &self,
+        record: &ArchiveRecord,
+        data_loss: u64,
+        instance: &Instance,
+        lane: StoreLane,
+    ) -> ArchiveResult<OpenBranch> {
+        let identity =
+            instance.log_identity().await.map_err(|error| ArchiveError::Source(error.to_string()))?;
+        let LogIdentity { major, system, segments, redo } = identity;
+        self.write_label(record, &ArchiveLabel::of(&self.map(), record), lane).await?;
+        let (archive, name) = (self.archive_at(&record.place, lane)?, branch_name(data_loss, record.unique));
+        let branch = archive
+            .begin(&name, BranchFacts { major, system, segments }, self.keys_of(&record.place)?)
+            .await?;
+        Ok(OpenBranch { archive, name, branch, redo })
+    }
+}

@@ -1,0 +1,172 @@
+//! The part of a primary's node. It stores nothing itself, and no commit waits for it.
+
+use crate::context::{BackupNode, KeptReplica};
+use crate::duty::{ArchiveMark, ArchiveStatus, BranchKey};
+use crate::requests::{BackupRequest, DutyAnswer, DutyQuestion, FLUSH_LIMIT, QUICK};
+use quorate_clock::unix_ms;
+use quorate_model::backups::ArchiveNote;
+use quorate_model::{BackupCommand, Database, DatabaseId, EventKind, Lsn, PartitionMap, Phase};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+pub const MOVED: &str = "the primary is changing";
+const FLUSH_POLL: Duration = Duration::from_millis(10);
+const WAKE_EVERY: Duration = Duration::from_millis(250);
+
+pub fn branch_of(map: &PartitionMap, database: &Database) -> Option<BranchKey> {
+    map.backups.written(database.id).map(|record| (record.id, database.epoch.data_loss))
+}
+
+/// Its primary has passed a barrier, so its timeline is in every later history (safety:archived-prefix).
+pub fn is_settled(database: &Database) -> bool {
+    matches!(database.phase, Phase::Stable | Phase::Joint)
+}
+
+/// How far a quorum has the log of a primary here. A lone primary's log is the history, however far it goes.
+fn quorum_end(node: &BackupNode, database: &Database) -> Option<Lsn> {
+    let end = node.parts.agent.quorum_end(database.id, database.epoch.term());
+    end.filter(|_| is_settled(database) && !database.is_read_only())
+}
+
+pub async fn answer(node: &BackupNode, question: DutyQuestion) -> Result<DutyAnswer, String> {
+    let (map, id, agent) = (node.map(), question.branch.0.database, &node.parts.agent);
+    let database = map.databases.get(&id).filter(|database| database.epoch.term() == question.term);
+    let database =
+        database.filter(|database| branch_of(&map, database) == Some(question.branch)).ok_or(MOVED)?;
+    let (kept, quorum_end) = node.kept_primary(id).zip(quorum_end(node, database)).ok_or(MOVED)?;
+    let (now_ms, followers) = (unix_ms(), agent.followers(id));
+    let (mut answer, wants_sample) = {
+        let (mut roster, follows) = (kept.roster.lock(), |replica| followers.contains(&replica));
+        let roster = roster.follow(question.branch);
+        database
+            .lineage
+            .last()
+            .into_iter()
+            .for_each(|present| roster.enter(present.timeline, present.start_lsn));
+        question.mark.into_iter().for_each(|mark| roster.learn(mark, now_ms));
+        roster.observe(quorum_end, now_ms);
+        let has_duty = roster.assign(question.replica, follows, map.archive_policy(database).rpo_ms, now_ms);
+        let has_chore = roster.assign_chore(question.replica, question.doing, follows, now_ms);
+        let answer = DutyAnswer { quorum_end, mark: roster.mark, has_duty, has_chore, sample: None };
+        (answer, has_duty && !question.has_sample && roster.wants_proof_of_time(now_ms))
+    };
+    // A primary that was deposed meanwhile would not know the commits of its successor.
+    if wants_sample
+        && let Ok(progress) = kept.instance.progress().await
+        && agent.confirm(id, question.term).await
+    {
+        answer.sample = Some((now_ms, progress.flush_lsn));
+    }
+    Ok(answer)
+}
+
+pub fn take_report(
+    node: &BackupNode,
+    branch: BranchKey,
+    outcome: Result<ArchiveMark, String>,
+    proved_ms: Option<u64>,
+) {
+    let map = node.map();
+    let is_current =
+        map.databases.get(&branch.0.database).and_then(|database| branch_of(&map, database)) == Some(branch);
+    let Some(kept) = node.kept_primary(branch.0.database).filter(|_| is_current) else { return };
+    let mut roster = kept.roster.lock();
+    let roster = roster.follow(branch);
+    roster.trouble = outcome.map(|mark| roster.learn(mark, unix_ms())).err();
+    roster.proved_ms = proved_ms.unwrap_or(roster.proved_ms);
+}
+
+/// Returns the time up to which the archive is complete now, by this node's clock.
+pub async fn flush(node: &Arc<BackupNode>, id: DatabaseId) -> Result<u64, String> {
+    let (began, wanted_ms, mut woken) = (Instant::now(), unix_ms() + 1, None::<Instant>);
+    loop {
+        let map = node.map();
+        let database = map.databases.get(&id).ok_or(MOVED)?;
+        let branch = branch_of(&map, database).ok_or("the database has no archive")?;
+        let kept = node.kept_primary(id).ok_or(MOVED)?;
+        {
+            let mut roster = kept.roster.lock();
+            let roster = roster.follow(branch);
+            if roster.proved_ms >= wanted_ms {
+                return Ok(wanted_ms);
+            } else if began.elapsed() > FLUSH_LIMIT {
+                return Err(roster
+                    .trouble
+                    .clone()
+                    .unwrap_or("no secondary has archived the log in time".to_owned()));
+            } else if roster.wanted_ms <= roster.proved_ms {
+                roster.wanted_ms = wanted_ms;
+            }
+        }
+        sleep(FLUSH_POLL).await;
+        if woken.is_none_or(|at| at.elapsed() > WAKE_EVERY) {
+            woken = Some(Instant::now());
+            for (replica, to) in
+                database.copies().filter_map(|replica| Some((replica, database.node_of(replica)?)))
+            {
+                let node = node.clone();
+                tokio::spawn(async move { node.ask::<()>(to, &BackupRequest::Wake(replica), QUICK).await });
+            }
+        }
+    }
+}
+
+pub fn statuses(node: &BackupNode) -> Vec<(DatabaseId, ArchiveStatus)> {
+    let (map, now_ms) = (node.map(), unix_ms());
+    let status = |database: &Database| {
+        let kept = node.kept_primary(database.id)?;
+        let mut roster = kept.roster.lock();
+        let roster = match branch_of(&map, database) {
+            Some(branch) => roster.follow(branch),
+            None => &mut roster,
+        };
+        Some((database.id, roster.status(now_ms)))
+    };
+    map.databases.on_node(node.parts.peers.me()).filter_map(status).collect()
+}
+
+/// Once a second: begins and ends the database's archives, and tells when its log does not arrive.
+pub async fn look(node: &Arc<BackupNode>, kept: &KeptReplica, map: &PartitionMap, database: &Database) {
+    let (policy, now_ms) = (map.archive_policy(database), unix_ms());
+    let written = map.backups.written(database.id);
+    let Some(record) = written.filter(|record| record.place.suits(&policy)) else {
+        if written.is_some_and(|record| !record.is_failing) {
+            // The archive that ends gets the log up to now.
+            let _ = flush(node, database.id).await;
+        }
+        if written.is_some() || policy.address.is_some() {
+            kept.roster.lock().trouble = arrange(node, map, database).await.err();
+        }
+        return;
+    };
+    let (verdict, status) = {
+        let mut roster = kept.roster.lock();
+        let roster = roster.follow((record.id, database.epoch.data_loss));
+        database
+            .lineage
+            .last()
+            .into_iter()
+            .for_each(|present| roster.enter(present.timeline, present.start_lsn));
+        quorum_end(node, database).into_iter().for_each(|end| roster.observe(end, now_ms));
+        (roster.is_failing(policy.rpo_ms, now_ms), roster.status(now_ms))
+    };
+    let event = match verdict.filter(|is_failing| *is_failing != record.is_failing) {
+        None => return,
+        Some(true) => {
+            let why = status.trouble.as_deref().unwrap_or("no secondary keeps up");
+            (
+                EventKind::ArchiveFailing,
+                format!("the last {} s are not archived: {why}", status.lag_ms / 1_000),
+            )
+        }
+        Some(false) => (EventKind::ArchiveResumed, "the archive has caught up".to_owned()),
+    };
+    // The next look tries again.
+    let _ = node.note(record.id, ArchiveNote::Failing(!record.is_failing), Some(event)).await;
+}
+
+async fn arrange(node: &BackupNode, map: &PartitionMap, database: &Database) -> Result<(), String> {
+    let new = node.new_place(map, database).map_err(|error| error.to_string())?;
+    node.propose(BackupCommand::Arrange { database: database.id, new, now_ms: unix_ms() }, None).await
+}

@@ -1,0 +1,170 @@
+//! What nodes ask each other about archives, and the handle by which statements do.
+
+use crate::context::{BackupNode, shortened};
+use crate::duty::{ArchiveMark, ArchiveStatus, BranchKey};
+use quorate_archive::error::ArchiveError;
+use quorate_model::{DatabaseId, Epoch, Lsn, NodeId, ReplicaId};
+use quorate_transport::{Service, decode, encode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use uuid::Uuid;
+
+pub const QUICK: Duration = Duration::from_secs(3);
+/// How long a primary's node waits for the archive to catch up.
+pub const FLUSH_LIMIT: Duration = Duration::from_secs(10);
+pub const PROBE_LIMIT: Duration = Duration::from_secs(15);
+const CHECKPOINT_LIMIT: Duration = Duration::from_secs(130);
+
+/// Each is answered by a `Result` with the named type, or a text.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum BackupRequest {
+    /// From a standby to its primary: [`DutyAnswer`].
+    Duty(DutyQuestion),
+    /// After a round, with the time that it has proved. Nothing.
+    Report { branch: BranchKey, outcome: Result<ArchiveMark, String>, proved_ms: Option<u64> },
+    /// To a standby: ask now. Nothing.
+    Wake(ReplicaId),
+    /// To a primary: waits until all that has been acknowledged can be restored. The time of that, in ms.
+    Flush(DatabaseId),
+    /// To a primary. Nothing.
+    Checkpoint(DatabaseId),
+    /// To a primary: the end of the new restore point.
+    Point(DatabaseId, String),
+    /// The [`ArchiveStatus`] of each primary there.
+    Statuses,
+    /// Whether the node finds this object in the store, and can write there. Nothing.
+    Probe { address: String, probe: Uuid },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DutyQuestion {
+    pub branch: BranchKey,
+    pub term: Epoch,
+    pub replica: ReplicaId,
+    pub mark: Option<ArchiveMark>,
+    /// The chore that it runs, or offers to begin.
+    pub doing: Option<String>,
+    /// It has a [`DutyAnswer::sample`] that it has not used yet.
+    pub has_sample: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct DutyAnswer {
+    /// Every later primary of the branch has the whole records before it.
+    pub quorum_end: Lsn,
+    pub mark: Option<ArchiveMark>,
+    pub has_duty: bool,
+    pub has_chore: bool,
+    /// A time, and a position before which lies every commit that was acknowledged by then.
+    pub sample: Option<(u64, Lsn)>,
+}
+
+impl BackupNode {
+    pub async fn ask<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        request: &BackupRequest,
+        limit: Duration,
+    ) -> Result<T, String> {
+        let unreachable = |error: String| format!("{} does not answer: {error}", self.map().name_of(node));
+        let answer = self.parts.peers.call(node, Service::Backups, encode(request), limit).await;
+        decode(&answer.map_err(|error| unreachable(error.to_string()))?)
+            .map_err(|error| unreachable(error.0))?
+    }
+
+    pub async fn ask_primary<T: DeserializeOwned>(
+        &self,
+        database: DatabaseId,
+        request: &BackupRequest,
+        limit: Duration,
+    ) -> Result<T, String> {
+        let node = self.map().databases.get(&database).and_then(|database| database.primary_node());
+        self.ask(node.ok_or("the database has no primary now")?, request, limit).await
+    }
+
+    pub async fn flush(&self, database: DatabaseId) -> Result<u64, String> {
+        self.ask_primary(database, &BackupRequest::Flush(database), FLUSH_LIMIT + QUICK).await
+    }
+
+    /// Leaves a probe, and removes it after `meanwhile`. Its second result tells whether that was allowed.
+    pub async fn probe<T>(
+        &self,
+        address: &str,
+        meanwhile: impl AsyncFnOnce(Uuid) -> T,
+    ) -> Result<(T, bool), String> {
+        let (store, probe) = (self.new_store(address).map_err(|error| error.to_string())?, Uuid::new_v4());
+        let left = tokio::time::timeout(PROBE_LIMIT, store.leave_probe(probe)).await;
+        left.map_err(|_| "the store does not answer")?.map_err(|error| shortened(&error.to_string()))?;
+        let result = meanwhile(probe).await;
+        Ok((result, matches!(tokio::time::timeout(QUICK, store.remove_probe(probe)).await, Ok(Ok(())))))
+    }
+
+    pub async fn answer_probe(&self, address: &str, probe: Uuid) -> Result<(), String> {
+        let found = async { self.new_store(address)?.find_probe(probe).await };
+        match tokio::time::timeout(PROBE_LIMIT, found).await.map_err(|_| "the store does not answer")? {
+            Ok(()) => self.probe(address, async |_| ()).await.map(drop),
+            Err(ArchiveError::Missing(_)) => {
+                Err("it does not see what another node has written there".to_owned())
+            }
+            Err(error) => Err(shortened(&error.to_string())),
+        }
+    }
+}
+
+/// A cheap handle.
+#[derive(Clone)]
+pub struct Backups(pub(crate) Arc<BackupNode>);
+
+impl Backups {
+    /// Waits until every commit that has been acknowledged can be restored, by its time too.
+    pub async fn flush(&self, database: DatabaseId) -> Result<u64, String> {
+        self.0.flush(database).await
+    }
+
+    pub async fn checkpoint(&self, database: DatabaseId) -> Result<(), String> {
+        self.0.ask_primary(database, &BackupRequest::Checkpoint(database), CHECKPOINT_LIMIT).await
+    }
+
+    pub async fn create_point(&self, database: DatabaseId, name: &str) -> Result<Lsn, String> {
+        self.0
+            .ask_primary(database, &BackupRequest::Point(database, name.to_owned()), FLUSH_LIMIT + QUICK)
+            .await
+    }
+
+    /// From those of `nodes` that answer.
+    pub async fn statuses(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) -> BTreeMap<DatabaseId, ArchiveStatus> {
+        let ask = |node| self.0.ask::<Vec<_>>(node, &BackupRequest::Statuses, Duration::from_secs(1));
+        futures::future::join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().flatten().collect()
+    }
+
+    /// What keeps each of `nodes` from using the store as this one does, and whether objects can be deleted.
+    /// Fails if this node cannot write there.
+    pub async fn probe(
+        &self,
+        address: &str,
+        nodes: Vec<NodeId>,
+    ) -> Result<(Vec<(NodeId, String)>, bool), String> {
+        let (node, owned) = (self.0.clone(), address.to_owned());
+        let ask_all = async move |probe| {
+            let request = &BackupRequest::Probe { address: owned, probe };
+            let asked = nodes.iter().map(|to| node.ask::<()>(*to, request, 2 * (PROBE_LIMIT + QUICK)));
+            let answers = futures::future::join_all(asked).await;
+            nodes.into_iter().zip(answers).filter_map(|(node, answer)| Some((node, answer.err()?))).collect()
+        };
+        self.0.probe(address, ask_all).await
+    }
+
+    /// Makes a directory that all nodes reach usable for archives.
+    pub async fn mark(&self, address: &str) -> Result<(), String> {
+        let marked = async { self.0.new_store(address)?.mark().await };
+        let marked =
+            tokio::time::timeout(PROBE_LIMIT, marked).await.map_err(|_| "the store does not answer")?;
+        marked.map_err(|error| shortened(&error.to_string()))
+    }
+}

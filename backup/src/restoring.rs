@@ -1,0 +1,252 @@
+//! Gives an instance a point of an archive, for a restore or a proof, and tells how far it is.
+
+use crate::context::{BackupNode, shortened};
+use parking_lot::Mutex;
+use quorate_archive::archive::Archive;
+use quorate_archive::error::{ArchiveError, ArchiveResult};
+use quorate_archive::names::BaseId;
+use quorate_archive::planner::{RestoreTarget, plan};
+use quorate_archive::restore::{Restore, RestoreProgress};
+use quorate_archive::store::ArchiveStore;
+use quorate_clock::unix_ms;
+use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord, ErrandKind, RestoreOrder};
+use quorate_model::disk::{Size, replica_disk};
+use quorate_model::{BackupCommand, DatabaseId, Lsn, ReplicaId};
+use quorate_reconfig_agent::agent::Restorer;
+use quorate_reconfig_agent::instance::ArchivedCopy;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::net::UnixListener;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+/// How long a restore waits for a store that fails. A proof can be made another time.
+const STORE_PATIENCE: Duration = Duration::from_secs(600);
+/// A standby that replays nothing for this long is stuck.
+const STALL_LIMIT: Duration = Duration::from_secs(1_800);
+const TELL_EVERY: Duration = Duration::from_secs(1);
+/// The databases on the disk keep this share of it.
+const RESTORE_RESERVE_PERCENT: u64 = 3;
+const PROOF_RESERVE_PERCENT: u64 = 10;
+
+pub struct NodeRestorer(pub Arc<BackupNode>);
+
+/// What a proof wants to know afterwards.
+#[derive(Clone, Debug, Default)]
+pub struct CopyOutcome {
+    pub base: Option<BaseId>,
+    pub bytes: u64,
+    /// The damage for which an older base backup was used.
+    pub passed_over: Option<String>,
+    pub replay: Option<(u64, Duration)>,
+    /// The failure says nothing about the backup.
+    pub is_inconclusive: bool,
+}
+
+struct CopyState {
+    node: Arc<BackupNode>,
+    place: ArchivePlace,
+    branch: String,
+    /// `None` for a proof, which goes as far as the log does.
+    end: Option<Lsn>,
+    store: OnceLock<Arc<ArchiveStore>>,
+    restore: OnceLock<Restore>,
+    progress: Arc<Mutex<String>>,
+    outcome: Mutex<CopyOutcome>,
+}
+
+pub struct StoredCopy {
+    state: Arc<CopyState>,
+    runtime: Handle,
+    _telling: Option<AbortOnDropHandle<()>>,
+}
+
+impl Restorer for NodeRestorer {
+    fn copy_for(
+        &self,
+        database: DatabaseId,
+        primary: ReplicaId,
+        order: RestoreOrder,
+    ) -> Arc<dyn ArchivedCopy> {
+        let progress = Arc::new(Mutex::new("reading the archive".to_owned()));
+        let state = CopyState::new(self.0.clone(), order.source, order.branch, Some(order.end), progress);
+        let telling = self.0.urgent.spawn(tell(state.clone(), database, primary));
+        Arc::new(StoredCopy {
+            state,
+            runtime: self.0.urgent.clone(),
+            _telling: Some(AbortOnDropHandle::new(telling)),
+        })
+    }
+}
+
+/// Makes the progress the step of the operation.
+async fn tell(state: Arc<CopyState>, database: DatabaseId, primary: ReplicaId) {
+    let mut told = String::new();
+    loop {
+        let trouble = state.store.get().and_then(|store| store.trouble());
+        let text = trouble
+            .map_or_else(|| state.progress.lock().clone(), |why| shortened(&format!("waiting: {why}")));
+        let command = BackupCommand::Progress { database, primary, text: text.clone(), now_ms: unix_ms() };
+        if text != told && state.node.propose(command, None).await.is_ok() {
+            told = text;
+        }
+        sleep(TELL_EVERY).await;
+    }
+}
+
+impl StoredCopy {
+    pub fn for_proof(
+        node: Arc<BackupNode>,
+        place: ArchivePlace,
+        branch: String,
+        progress: Arc<Mutex<String>>,
+    ) -> StoredCopy {
+        let runtime = node.patient.clone();
+        StoredCopy { state: CopyState::new(node, place, branch, None, progress), runtime, _telling: None }
+    }
+
+    pub fn outcome(&self) -> CopyOutcome {
+        self.state.outcome.lock().clone()
+    }
+
+    async fn apart(
+        &self,
+        work: impl Future<Output = ArchiveResult<()>> + Send + 'static,
+    ) -> Result<(), String> {
+        let result =
+            AbortOnDropHandle::new(self.runtime.spawn(work)).await.map_err(|error| error.to_string())?;
+        let is_damaged = result
+            .as_ref()
+            .map_or_else(ArchiveError::is_unreadable, |()| self.outcome().passed_over.is_some());
+        if is_damaged && self.state.end.is_some() {
+            self.state.ask_for_proof().await;
+        }
+        result.map_err(|error| {
+            self.state.outcome.lock().is_inconclusive = !error.is_unreadable();
+            shortened(&error.to_string())
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl ArchivedCopy for StoredCopy {
+    async fn lay_out(&self, data: &Path) -> Result<(), String> {
+        let (state, data) = (self.state.clone(), data.to_owned());
+        self.apart(async move { state.lay_out(&data).await }).await
+    }
+
+    async fn feed(&self, listener: UnixListener) -> Result<(), String> {
+        let state = self.state.clone();
+        self.apart(async move { state.feed(listener).await }).await
+    }
+}
+
+impl CopyState {
+    fn new(
+        node: Arc<BackupNode>,
+        place: ArchivePlace,
+        branch: String,
+        end: Option<Lsn>,
+        progress: Arc<Mutex<String>>,
+    ) -> Arc<CopyState> {
+        let (store, restore, outcome) = Default::default();
+        Arc::new(CopyState { node, place, branch, end, store, restore, progress, outcome })
+    }
+
+    /// A proof tells of the damage that a restore has met, and has a new base backup taken.
+    async fn ask_for_proof(&self) {
+        let map = self.node.map();
+        let is_source = |record: &&ArchiveRecord| {
+            record.life == ArchiveLife::Written && record.place.folder == self.place.folder
+        };
+        if let Some(id) = map.backups.all().find(is_source).map(|record| record.id) {
+            let _ = self.node.propose(BackupCommand::Ask(id, ErrandKind::Proof), None).await;
+        }
+    }
+
+    fn say(&self, text: String) {
+        *self.progress.lock() = if self.end.is_some() { text } else { format!("proof: {text}") };
+    }
+
+    async fn prepare(&self) -> ArchiveResult<Restore> {
+        let patience = self.end.map_or(Duration::ZERO, |_| STORE_PATIENCE);
+        let store = Arc::new(self.node.new_store(&self.place.address)?.marked().with_patience(patience));
+        let archive = Archive::new(self.store.get_or_init(|| store).clone(), self.place.folder.clone());
+        let branch = archive.open(&self.branch, self.node.keys_of(&self.place)?).await?;
+        let catalogue = branch.catalogue_for_restore().await?;
+        let end = self.end.or(catalogue.runs.last().map(|run| run.range.end)).unwrap_or_default();
+        let found = plan(&catalogue, &RestoreTarget::Lsn(end));
+        let found = found.map_err(|refusal| ArchiveError::Damaged {
+            object: self.place.folder.clone(),
+            why: refusal.to_string(),
+        })?;
+        Restore::prepare(branch, catalogue, found).await
+    }
+
+    /// The standby may receive all of the log before it replays any.
+    fn check_room(&self, needed: u64) -> ArchiveResult<()> {
+        let (disks, percent) = (
+            self.node.parts.disks.reports(),
+            self.end.map_or(PROOF_RESERVE_PERCENT, |_| RESTORE_RESERVE_PERCENT),
+        );
+        let disk = replica_disk(&disks).filter(|disk| disk.total_bytes > 0);
+        match disk.map(|disk| disk.free_bytes.saturating_sub(disk.total_bytes / 100 * percent)) {
+            Some(free) if free < needed => Err(ArchiveError::NoRoom { needed, free }),
+            _ => Ok(()),
+        }
+    }
+
+    async fn lay_out(&self, data: &Path) -> ArchiveResult<()> {
+        let prepared = self.prepare().await?;
+        let restore = self.restore.get_or_init(|| prepared);
+        let (planned, (bytes, _)) = (restore.plan().base, restore.base_bytes().await?);
+        self.check_room(bytes + restore.end.since(restore.plan().log.start))?;
+        let progress = watch::Sender::<RestoreProgress>::default();
+        let mut seen = progress.subscribe();
+        let tell = async {
+            while seen.changed().await.is_ok() {
+                let RestoreProgress { total_bytes, written_bytes } = *seen.borrow_and_update();
+                self.say(format!(
+                    "fetching the base backup: {} of {}",
+                    Size(written_bytes),
+                    Size(total_bytes)
+                ));
+            }
+            std::future::pending().await
+        };
+        let base = tokio::select! { base = restore.lay_out(data, &progress) => base?, never = tell => never };
+        let passed_over =
+            (base != planned).then(|| format!("the base backup of {} is damaged", planned.finished));
+        *self.outcome.lock() = CopyOutcome { base: Some(base), bytes, passed_over, ..CopyOutcome::default() };
+        Ok(())
+    }
+
+    async fn feed(&self, listener: UnixListener) -> ArchiveResult<()> {
+        let stuck = || ArchiveError::Source("its replay makes no progress".to_owned());
+        let (restore, base) = self.restore.get().zip(self.outcome.lock().base).ok_or_else(stuck)?;
+        let (mut replayed, began, total) =
+            (restore.replayed.subscribe(), Instant::now(), restore.end.since(base.start));
+        let follow = async {
+            let mut reached = base.start;
+            while reached < restore.end {
+                // Replay makes the data grow.
+                self.check_room(1)?;
+                self.say(format!(
+                    "replaying the log: {} of {}",
+                    Size(reached.since(base.start)),
+                    Size(total)
+                ));
+                let further = timeout(STALL_LIMIT, replayed.wait_for(|now| *now > reached)).await;
+                reached = *further.ok().and_then(Result::ok).ok_or_else(stuck)?;
+            }
+            Ok::<_, ArchiveError>(())
+        };
+        tokio::select! { followed = follow => followed?, error = restore.serve(&listener) => return Err(error) }
+        self.outcome.lock().replay = Some((total, began.elapsed()));
+        self.say(if self.end.is_some() { "flushing the first copy" } else { "checking the copy" }.to_owned());
+        Ok(())
+    }
+}

@@ -1,0 +1,352 @@
+//! A standby's part: it asks its primary's node, and sends the log to the store when it has the duty.
+
+use crate::chores::{Chores, SurveyReason};
+use crate::context::{BackupNode, KeptReplica, StoreLane, shortened};
+use crate::duty::{ArchiveMark, BranchKey, QUIET_EVERY_MS};
+use crate::figures;
+use crate::opening::ArchiveLabel;
+use crate::primary::is_settled;
+use crate::requests::{BackupRequest, DutyAnswer, DutyQuestion, QUICK};
+use chrono::TimeDelta;
+use quorate_archive::error::{ArchiveError, ArchiveResult};
+use quorate_archive::log::archiver::{Archiver, FlushedLog};
+use quorate_archive::names::moment;
+use quorate_clock::unix_ms;
+use quorate_model::backups::{ArchiveNote, ArchiveRecord};
+use quorate_model::{Database, Lsn, PartitionMap, Phase, Timeline};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+const TICK: Duration = Duration::from_secs(1);
+/// While a backlog is left, a sample waits for its log, or the primary changes.
+const SOON: Duration = Duration::from_millis(100);
+/// The data of a replica that is moved away waits no longer.
+const HANDOVER_LIMIT: Duration = Duration::from_secs(4);
+/// That of a dropped database stays anyway.
+const DROP_LIMIT: Duration = Duration::from_secs(60);
+
+pub struct Shipper {
+    node: Arc<BackupNode>,
+    kept: Arc<KeptReplica>,
+    state: Option<BranchState>,
+}
+
+/// Holds for one branch.
+struct BranchState {
+    key: BranchKey,
+    archiver: Option<Archiver>,
+    /// What the archiver's last round has reached. If the mark is another, somebody else has worked since.
+    own_end: Option<Lsn>,
+    label: Option<ArchiveLabel>,
+    /// How far a quorum has this standby's log.
+    settled: watch::Sender<Lsn>,
+    sample: Option<(u64, Lsn)>,
+    has_duty: bool,
+    asked: Option<Instant>,
+    /// The last gap that this standby has tried to fill.
+    tried_gap: Option<Lsn>,
+    /// The next round lists the store, and is made with or without the duty.
+    must_recheck: bool,
+    /// Such rounds go on until one has caught up, and then this survey follows.
+    filling: Option<SurveyReason>,
+    timeline: Option<Timeline>,
+    has_failed: bool,
+    chores: Chores,
+}
+
+impl BranchState {
+    fn new(key: BranchKey) -> BranchState {
+        let (archiver, own_end, label, settled, sample, asked, tried_gap, chores) = Default::default();
+        let [has_duty, must_recheck, has_failed] = [false; 3];
+        BranchState {
+            key,
+            archiver,
+            own_end,
+            label,
+            settled,
+            sample,
+            has_duty,
+            asked,
+            tried_gap,
+            must_recheck,
+            filling: None,
+            timeline: None,
+            has_failed,
+            chores,
+        }
+    }
+
+    /// Forgets the positions of a former primary that lie behind the fork.
+    fn enter(&mut self, kept: &KeptReplica, database: &Database) {
+        let Some(present) = database.lineage.last() else { return };
+        kept.roster.lock().follow(self.key).enter(present.timeline, present.start_lsn);
+        if self.timeline.replace(present.timeline).is_some_and(|former| former != present.timeline) {
+            self.settled.send_modify(|settled| *settled = present.start_lsn.min(*settled));
+            (self.sample, self.own_end) = (None, self.own_end.min(Some(present.start_lsn)));
+        }
+    }
+
+    fn works_without_duty(&self) -> bool {
+        self.must_recheck || self.filling.is_some()
+    }
+}
+
+/// The log that a standby has of the database's present primary, as far as it is on that one's timeline.
+fn flushed_of(kept: &KeptReplica, database: &Database) -> Option<(Timeline, Lsn)> {
+    let ((term, end), present) = kept.instance.flushed_in_term().zip(database.lineage.last())?;
+    (term == database.epoch.term() && end > present.start_lsn).then_some((present.timeline, end))
+}
+
+impl Shipper {
+    pub fn new(node: Arc<BackupNode>, kept: Arc<KeptReplica>) -> Shipper {
+        Shipper { node, kept, state: None }
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(&mut self) {
+        let mut is_woken = false;
+        loop {
+            let (began, map) = (Instant::now(), self.node.map());
+            let pause = self.step(&map, is_woken).await;
+            is_woken = tokio::time::timeout_at(began + pause, self.kept.wake.notified()).await.is_ok();
+        }
+    }
+
+    /// Returns when the next step is due, from the beginning of this one.
+    async fn step(&mut self, map: &PartitionMap, is_woken: bool) -> Duration {
+        let (node, kept) = (&self.node, &self.kept);
+        let (id, me) = (kept.instance.database(), kept.instance.replica());
+        let found = map
+            .databases
+            .get(&id)
+            .filter(|database| database.primary() != Some(me))
+            .zip(map.backups.written(id));
+        let Some((database, record)) = found else {
+            self.state = None;
+            return TICK;
+        };
+        let key = (record.id, database.epoch.data_loss);
+        self.state.take_if(|state| state.key != key);
+        let state = self.state.get_or_insert_with(|| BranchState::new(key));
+        let Some((timeline, flushed)) = flushed_of(kept, database).filter(|_| is_settled(database)) else {
+            // A database without its quorum, or a copy that is being built, takes long.
+            return if state.asked.is_some_and(|at| at.elapsed() < 5 * TICK) { SOON } else { TICK };
+        };
+        state.enter(kept, database);
+        let (policy, mark) = (map.archive_policy(database), kept.roster.lock().follow(key).mark);
+        state.must_recheck |= state.chores.collect().await;
+        let offer = mark
+            .and_then(|mark| state.chores.offer(node, (database, record, &policy), mark.end, state.has_duty));
+        let is_over = |ms| state.asked.is_none_or(|at| at.elapsed() + SOON > Duration::from_millis(ms));
+        let has_work =
+            mark.is_none_or(|mark| mark.end < flushed) && is_over(policy.rpo_ms) || state.sample.is_some();
+        let label = ArchiveLabel::of(map, record);
+        let is_relabelled = state.has_duty && state.label.as_ref() != Some(&label);
+        let is_busy =
+            offer.is_some() || state.chores.has_news() || state.works_without_duty() || state.has_failed;
+        if !(has_work || is_busy || is_relabelled || is_woken || is_over(QUIET_EVERY_MS)) {
+            return TICK;
+        }
+        let doing = state.chores.doing().or(offer.as_ref().map(|offer| offer.name().to_owned()));
+        let Ok(answer) = state.ask(node, kept, database, doing).await else { return 3 * SOON };
+        let end = flushed.min(answer.quorum_end);
+        state.settled.send_modify(|settled| *settled = end.max(*settled));
+        if let Some(offer) = offer.filter(|_| answer.has_chore) {
+            state.chores.begin(offer, (node, kept), record, key.1, state.settled.subscribe());
+        }
+        if answer.mark.is_some_and(|mark| mark.gap > state.tried_gap) {
+            state.must_recheck = true;
+        }
+        if !answer.has_duty && !state.works_without_duty() {
+            (state.sample, state.has_failed) = (None, false);
+            return TICK;
+        }
+        let is_caught_up = state.round_and_report(node, kept, record, timeline).await;
+        if is_caught_up == Some(false) || state.sample.is_some() { SOON } else { TICK }
+    }
+
+    /// The replica is moved away or its database is dropped. Its data may be the only one with the end of the log.
+    pub async fn finish(&mut self) {
+        let (map, id) = (self.node.map(), self.kept.instance.database());
+        if let Some(state) = &mut self.state {
+            state.chores = Chores::default();
+        }
+        let Some(dropped) = map.tenants.dropped.get(&id) else {
+            let _ = timeout(HANDOVER_LIMIT, self.hand_over(&map)).await;
+            return;
+        };
+        // After an undrop the replica needs a new keeper at once, however long the store takes.
+        let mut watch = self.node.parts.map.watch();
+        let is_back = |map: &Arc<PartitionMap>| match map.tenants.dropped.get(&id) {
+            Some(now) => now.number != dropped.number,
+            None => map.databases.get(&id).is_some_and(|database| database.phase != Phase::Dropping),
+        };
+        tokio::select! {
+            _ = timeout(DROP_LIMIT, self.finish_dropped(&map, &dropped.record, dropped.at_ms)) => {}
+            _ = async { watch.wait_for(is_back).await.is_ok() } => {}
+        }
+    }
+
+    async fn hand_over(&mut self, map: &PartitionMap) -> Option<()> {
+        let (id, state) = (self.kept.instance.database(), self.state.as_mut()?);
+        let (database, record) = map.databases.get(&id).zip(map.backups.written(id))?;
+        let (timeline, flushed) = flushed_of(&self.kept, database)
+            .filter(|_| (record.id, database.epoch.data_loss) == state.key)?;
+        state.enter(&self.kept, database);
+        let answer = state.ask(&self.node, &self.kept, database, None).await.ok()?;
+        let end = flushed.min(answer.quorum_end);
+        state.settled.send_modify(|settled| *settled = end.max(*settled));
+        if answer.mark.is_none_or(|mark| mark.end < end) {
+            while !state.round_and_report(&self.node, &self.kept, record, timeline).await? {}
+        }
+        Some(())
+    }
+
+    /// With k = 1, a voter of the last configuration is a quorum with its primary (safety:archived-prefix).
+    async fn finish_dropped(&mut self, map: &PartitionMap, database: &Database, drop_ms: u64) -> Option<()> {
+        let (node, kept, me) = (&self.node, &self.kept, self.kept.instance.replica());
+        let is_awaited = |record: &&ArchiveRecord| record.awaits(me, drop_ms);
+        let record = map.backups.of(database.id).find(is_awaited)?;
+        let key = (record.id, database.epoch.data_loss);
+        self.state.take_if(|state| state.key != key);
+        let state = self.state.get_or_insert_with(|| BranchState::new(key));
+        // It acknowledges commits until it stops.
+        kept.instance.process().wait_for(|process| !process.is_live()).await.ok()?;
+        let (timeline, end) = flushed_of(kept, database)?;
+        state.settled.send_replace(end);
+        loop {
+            match state.round(node, kept, record, timeline).await {
+                Ok((_, true)) => {
+                    return node
+                        .note(record.id, ArchiveNote::FinishedFor { voter: me, drop_ms }, None)
+                        .await
+                        .ok();
+                }
+                Ok(_) => {}
+                Err(_) => tokio::time::sleep(TICK).await,
+            }
+            node.map().backups.get(record.id).filter(is_awaited)?;
+        }
+    }
+}
+
+impl BranchState {
+    async fn ask(
+        &mut self,
+        node: &BackupNode,
+        kept: &KeptReplica,
+        database: &Database,
+        doing: Option<String>,
+    ) -> Result<DutyAnswer, String> {
+        let (branch, term, replica) = (self.key, database.epoch.term(), kept.instance.replica());
+        let (mark, has_sample) = (kept.roster.lock().follow(branch).mark, self.sample.is_some());
+        let (question, began) =
+            (DutyQuestion { branch, term, replica, mark, doing, has_sample }, Instant::now());
+        let answer: DutyAnswer = node.ask_primary(database.id, &BackupRequest::Duty(question), QUICK).await?;
+        answer.mark.into_iter().for_each(|mark| kept.roster.lock().follow(branch).learn(mark, unix_ms()));
+        (self.asked, self.has_duty, self.sample) =
+            (Some(began), answer.has_duty, self.sample.or(answer.sample));
+        self.chores.mark_told();
+        Ok(answer)
+    }
+
+    /// Whether it has caught up. `None` after a failure.
+    async fn round_and_report(
+        &mut self,
+        node: &BackupNode,
+        kept: &KeptReplica,
+        record: &ArchiveRecord,
+        timeline: Timeline,
+    ) -> Option<bool> {
+        let sample = self.sample;
+        let result = self.round(node, kept, record, timeline).await;
+        let proved_ms = sample.filter(|_| result.is_ok() && self.sample.is_none()).map(|(at_ms, _)| at_ms);
+        match (&result, std::mem::replace(&mut self.has_failed, result.is_err())) {
+            (Err(error), had_failed) => {
+                figures::count_failure("log");
+                self.sample = None;
+                if !had_failed {
+                    tracing::warn!(database = %record.id.database, %error, "the log is not archived; trying again");
+                }
+            }
+            // A store that has failed may have lost something too.
+            (Ok(_), true) => self.chores.want_survey(SurveyReason::Doubt),
+            (Ok(_), false) => {}
+        }
+        let here = || node.map().name_of(node.parts.peers.me());
+        let outcome = result
+            .as_ref()
+            .map(|(mark, _)| *mark)
+            .map_err(|error| shortened(&format!("on {}, {error}", here())));
+        let report = BackupRequest::Report { branch: self.key, outcome, proved_ms };
+        // The next question carries the mark too.
+        let _ = node.ask_primary::<()>(record.id.database, &report, QUICK).await;
+        result.ok().map(|(_, is_caught_up)| is_caught_up)
+    }
+
+    /// Sends what is settled. Also returns whether that was all.
+    async fn round(
+        &mut self,
+        node: &BackupNode,
+        kept: &KeptReplica,
+        record: &ArchiveRecord,
+        timeline: Timeline,
+    ) -> ArchiveResult<(ArchiveMark, bool)> {
+        let (label, known) =
+            (ArchiveLabel::of(&node.map(), record), kept.roster.lock().follow(self.key).mark);
+        let archiver = match &mut self.archiver {
+            Some(archiver) if self.label.as_ref() == Some(&label) => archiver,
+            Some(archiver) => node.write_label(record, &label, StoreLane::Urgent).await.map(|()| archiver)?,
+            none => {
+                let open =
+                    node.open_for_writing(record, self.key.1, &kept.instance, StoreLane::Urgent).await?;
+                none.insert(Archiver::new(
+                    open.branch,
+                    &kept.instance.paths().data,
+                    open.redo,
+                    TimeDelta::zero(),
+                ))
+            }
+        };
+        self.label = Some(label);
+        if self.must_recheck {
+            archiver.recheck();
+        } else if let Some(mark) =
+            known.filter(|mark| Some(mark.end) > self.own_end && self.filling.is_none())
+        {
+            archiver.take_over(mark.keep_from);
+            self.own_end = Some(mark.end);
+        }
+        let end = *self.settled.borrow();
+        let sample = self.sample.filter(|(_, reached)| *reached <= end);
+        let complete_at = sample.map(|(at_ms, _)| moment((at_ms as i64).saturating_mul(1_000)));
+        let done = archiver.advance(FlushedLog { timeline, end, complete_at }).await;
+        // The branch's own files are checked, and written again, when it is opened.
+        let done = done.inspect_err(|error| {
+            if matches!(error, ArchiveError::Missing(_)) {
+                (self.archiver, self.own_end) = (None, None);
+            }
+        })?;
+        let gap = done.gap.map(|gap| gap.start).max(known.and_then(|mark| mark.gap));
+        if gap > self.tried_gap && (self.must_recheck || gap > known.and_then(|mark| mark.gap)) {
+            self.tried_gap = gap;
+            self.filling = Some(SurveyReason::Gap);
+        } else if self.must_recheck {
+            self.filling = self.filling.max(Some(SurveyReason::Rechecked));
+        }
+        self.must_recheck = false;
+        if let Some(reason) = self.filling.take_if(|_| done.is_caught_up) {
+            self.chores.want_survey(reason);
+        }
+        self.sample.take_if(|_| done.is_caught_up && sample.is_some());
+        let end = if done.is_caught_up { end } else { done.keep_from };
+        let mark = ArchiveMark { timeline, end, keep_from: done.keep_from, gap, until_ms: 0 };
+        self.own_end = self.own_end.max(Some(end));
+        let mut roster = kept.roster.lock();
+        roster.follow(self.key).learn(mark, unix_ms());
+        roster.filling_from = self.filling.map(|_| done.keep_from);
+        Ok((mark, done.is_caught_up))
+    }
+}

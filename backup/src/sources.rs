@@ -1,0 +1,230 @@
+//! Finds what a statement restores from: archives of the map or of a store alone, and in them the exact point.
+
+use crate::context::StoreLane;
+use crate::description::DatabaseDescription;
+use crate::requests::Backups;
+use crate::summary::windows;
+use quorate_archive::archive::Archive;
+use quorate_archive::branch::Branch;
+use quorate_archive::catalogue::Catalogue;
+use quorate_archive::error::{ArchiveError, ArchiveResult};
+use quorate_archive::keys::Keyring;
+use quorate_archive::names::{Moment, ObjectName, moment};
+use quorate_archive::planner::{PlanRefusal, RestorePlan, RestoreTarget, plan};
+use quorate_archive::restore::Restore;
+use quorate_model::Lsn;
+use quorate_model::backups::{ArchiveLife, ArchivePlace, ArchiveRecord};
+
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Refused(#[from] PlanRefusal),
+}
+
+/// An archive that can be opened.
+#[derive(Clone)]
+pub struct ArchiveSource {
+    pub place: ArchivePlace,
+    /// As the map or the store says it.
+    pub server: String,
+    pub name: String,
+    /// Its database was dropped at that time, and the archive has all of it.
+    pub complete_until: Option<Moment>,
+}
+
+pub struct SourceBranch {
+    pub name: String,
+    branch: Branch,
+    pub catalogue: Catalogue,
+}
+
+pub struct FoundRestore {
+    pub source: ArchiveSource,
+    pub branch: String,
+    pub major: u32,
+    pub plan: RestorePlan,
+    pub end: Lsn,
+    /// No later commit is included.
+    pub as_of: Option<Moment>,
+    /// The latest was asked for, and some name shows log behind it. So it is during each upload, and after a crash in one.
+    pub is_cut_short: bool,
+    pub base_bytes: u64,
+    pub stored_base_bytes: u64,
+}
+
+impl ArchiveSource {
+    pub fn of(record: &ArchiveRecord) -> ArchiveSource {
+        let complete_until = match &record.life {
+            ArchiveLife::Ended { at_ms, unfinished: Some(voters), .. } if voters.is_empty() => {
+                Some(moment(*at_ms as i64 * 1_000))
+            }
+            _ => None,
+        };
+        ArchiveSource {
+            place: record.place.clone(),
+            server: record.server.clone(),
+            name: record.name.clone(),
+            complete_until,
+        }
+    }
+}
+
+impl SourceBranch {
+    pub fn has_point(&self, at: Lsn) -> bool {
+        self.catalogue
+            .objects
+            .iter()
+            .any(|object| matches!(object.name, ObjectName::Point { lsn, .. } if lsn == at))
+    }
+
+    /// The latest time that it can be restored to.
+    pub fn until(&self) -> Option<Moment> {
+        windows(&self.catalogue)
+            .iter()
+            .filter(|window| !window.is_gap)
+            .filter_map(|window| window.until)
+            .next_back()
+    }
+}
+
+/// The nearest points of two archives.
+fn nearer(first: PlanRefusal, second: PlanRefusal) -> PlanRefusal {
+    match (first, second) {
+        (PlanRefusal::Time { before, after }, PlanRefusal::Time { before: earlier, after: later }) => {
+            PlanRefusal::Time { before: before.max(earlier), after: after.into_iter().chain(later).min() }
+        }
+        (PlanRefusal::NoBase, other) | (other, _) => other,
+    }
+}
+
+impl Backups {
+    /// The archives in a store of one database, or of all, without the map. One whose keys neither this cluster's key
+    /// nor `key` opens is an error beside its folder.
+    pub async fn discover(
+        &self,
+        address: &str,
+        named: Option<(&str, &str)>,
+        key: Option<&Keyring>,
+    ) -> ArchiveResult<Vec<(String, ArchiveResult<ArchiveSource>)>> {
+        let (node, mut found) = (&self.0, Vec::new());
+        let store = std::sync::Arc::new(node.new_store(address)?);
+        for folder in Archive::folders(&store, named.map(|(server, _)| server)).await? {
+            let archive = Archive::new(store.clone(), folder.clone());
+            let about =
+                archive.about_file().await?.filter(|about| named.is_none_or(|(_, name)| about.is_of(name)));
+            let Some(about) = about else { continue };
+            let source = async {
+                let mut keys = None;
+                if about.is_encrypted() {
+                    let loaded = archive.load_keys(key.unwrap_or(&node.cluster_keys)).await?;
+                    keys = Some(node.wrap(&loaded.ok_or_else(|| ArchiveError::NoKey(folder.clone()))?)?);
+                }
+                let server = folder.split('/').next().unwrap_or_default().replace("-2D", "-");
+                let place = ArchivePlace { address: address.to_owned(), folder: folder.clone(), keys };
+                Ok(ArchiveSource { place, server, name: about.database(), complete_until: None })
+            };
+            let source = source.await;
+            found.push((folder, source));
+        }
+        Ok(found)
+    }
+
+    pub async fn description(&self, source: &ArchiveSource) -> ArchiveResult<DatabaseDescription> {
+        let (archive, object) =
+            (self.0.archive_at(&source.place, StoreLane::Urgent)?, format!("{}/about", source.place.folder));
+        let about = archive.about_file().await?.ok_or_else(|| ArchiveError::Missing(object.clone()))?;
+        let text = archive.read_about(&about, self.0.keys_of(&source.place)?.as_ref()).await?;
+        // The parser's own words might quote the verifier.
+        serde_json::from_slice(&text)
+            .map_err(|_| ArchiveError::Damaged { object, why: "it is no description".to_owned() })
+    }
+
+    /// Newest first.
+    pub async fn branches(&self, source: &ArchiveSource) -> ArchiveResult<Vec<SourceBranch>> {
+        let (archive, mut all) = (self.0.archive_at(&source.place, StoreLane::Urgent)?, Vec::new());
+        for name in archive.branches().await?.into_iter().rev() {
+            let branch = archive.open(&name, self.0.keys_of(&source.place)?).await?;
+            all.push(SourceBranch { catalogue: branch.catalogue_for_restore().await?, name, branch });
+        }
+        Ok(all)
+    }
+
+    /// In the first of `sources` that has the point. The latest is only that of the first.
+    pub async fn find(
+        &self,
+        sources: &[ArchiveSource],
+        target: &RestoreTarget,
+    ) -> Result<FoundRestore, SourceError> {
+        let (mut refusal, is_latest) = (PlanRefusal::NoBase, *target == RestoreTarget::Latest);
+        for source in sources.iter().take(if is_latest { 1 } else { usize::MAX }) {
+            for (index, found) in self.branches(source).await?.into_iter().enumerate().take(if is_latest {
+                1
+            } else {
+                usize::MAX
+            }) {
+                let is_after_last_commit = |time: &Moment| found.until().is_some_and(|until| until < *time);
+                let planned = match target {
+                    RestoreTarget::Time(time)
+                        if index == 0
+                            && is_after_last_commit(time)
+                            && Some(*time) <= source.complete_until =>
+                    {
+                        plan(&found.catalogue, &RestoreTarget::Latest)
+                    }
+                    RestoreTarget::Latest => {
+                        match found.catalogue.runs.last().filter(|run| !run.bases.is_empty()) {
+                            Some(run) => plan(&found.catalogue, &RestoreTarget::Lsn(run.range.end)),
+                            None => plan(&found.catalogue, target),
+                        }
+                    }
+                    target => plan(&found.catalogue, target),
+                };
+                match planned {
+                    Ok(planned) => return Ok(prepare(source, found, planned, target).await?),
+                    // An older point of the same name is not the one that is meant.
+                    Err(known @ (PlanRefusal::AmbiguousName(_) | PlanRefusal::Position { .. }))
+                        if matches!(target, RestoreTarget::Name(_)) =>
+                    {
+                        return Err(known.into());
+                    }
+                    Err(other) => refusal = nearer(refusal, other),
+                }
+            }
+        }
+        Err(refusal.into())
+    }
+}
+
+async fn prepare(
+    source: &ArchiveSource,
+    found: SourceBranch,
+    plan: RestorePlan,
+    target: &RestoreTarget,
+) -> ArchiveResult<FoundRestore> {
+    let is_cut_short = *target == RestoreTarget::Latest && found.catalogue.is_cut_short;
+    let as_of = match target {
+        RestoreTarget::Time(time) => Some(*time),
+        // A window ends just before its last commit.
+        RestoreTarget::Latest => source
+            .complete_until
+            .filter(|_| !is_cut_short)
+            .or(found.until().map(|until| until + chrono::TimeDelta::microseconds(1))),
+        RestoreTarget::Lsn(_) | RestoreTarget::Name(_) => None,
+    };
+    let (major, SourceBranch { name, branch, catalogue }) = (found.branch.facts.major, found);
+    let restore = Restore::prepare(branch, catalogue, plan.clone()).await?;
+    let (base_bytes, stored_base_bytes) = restore.base_bytes().await?;
+    Ok(FoundRestore {
+        source: source.clone(),
+        branch: name,
+        major,
+        plan,
+        end: restore.end,
+        as_of,
+        is_cut_short,
+        base_bytes,
+        stored_base_bytes,
+    })
+}

@@ -1,0 +1,211 @@
+//! The kinds of restore, from the demo's own directory, and what may happen while one runs.
+
+use super::s3::StoreFault;
+use super::{Scene, check_marks, steps};
+use anyhow::{Context, ensure};
+use quorate_integration::backups::{self, ARCHIVE_LIMIT, objects, restore};
+use quorate_integration::cluster::HEAL_LIMIT;
+use quorate_integration::operations::{self, OPERATION_LIMIT};
+use quorate_integration::{
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, copies, nemesis, wait, with_cluster,
+};
+
+#[test]
+fn every_kind_of_restore_reaches_its_point() {
+    // Two steps wait out limits of the daemon: for a drop's log, and for a lost node.
+    let limit = Some(std::time::Duration::from_secs(360));
+    let options = ClusterOptions { archive: true, failpoints: true, limit, ..ClusterOptions::default() };
+    with_cluster(options, async |cluster| {
+        let mut scene = Scene::around(cluster).await?;
+        let row = scene.wait("ok").await?;
+        ensure!(row.text("encryption")? == "age", "the demo's archive: {row:?}");
+        steps! {
+            a_secondary_archives_without_archive_command(&scene);
+            the_directory_is_not_mounted(cluster, &scene);
+            a_name_and_a_position(&scene);
+            in_place_and_undone(&scene);
+            dropped_with_its_server_and_purged(cluster, &scene);
+            a_server_outlasts_log_that_the_store_lacks(cluster, &scene);
+            the_coordinator_dies(cluster, &mut scene);
+            cancelled_and_then_its_node_is_lost(cluster, &mut scene);
+        }
+        Ok(())
+    });
+}
+
+async fn a_secondary_archives_without_archive_command(scene: &Scene) -> anyhow::Result<()> {
+    scene.wait_archived(scene.mark().await?).await?;
+    let (view, archiver) = (scene.admin.database(DEMO_DATABASE).await?, scene.archiver().await?);
+    ensure!(view.secondaries().any(|replica| replica.node == archiver), "{archiver}: {view:?}");
+    ensure!(copies::query(view.primary()?, "app", "SHOW archive_mode").await? == "off");
+    Ok(())
+}
+
+async fn the_directory_is_not_mounted(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
+    let [store, away] = ["archive", "away"].map(|name| cluster.demo_dir().join(name));
+    std::fs::rename(&store, &away)?;
+    std::fs::create_dir(&store)?;
+    let mark = scene.mark().await?;
+    wait::until("the reason", ARCHIVE_LIMIT, async || {
+        let row = scene.row().await?;
+        Ok(if row.text("detail")?.contains("Mount its disk") { Ok(()) } else { Err(row) })
+    })
+    .await?;
+    std::fs::rename(&away, &store).context("something was written below the mount point")?;
+    scene.wait_archived(mark).await
+}
+
+async fn a_name_and_a_position(scene: &Scene) -> anyhow::Result<()> {
+    let named = scene.mark().await?;
+    scene.run("CREATE RESTORE POINT 'it''s before' FOR demo.app").await?;
+    let placed = scene.mark().await?;
+    let lsn = scene.app.session().await?.value("SELECT pg_current_wal_lsn()").await?.context("a position")?;
+    scene.app.session().await?.run("DROP TABLE marks").await?;
+    ensure!(backups::kinds_of_points(&scene.admin, DEMO_DATABASE).await? == ["interval", "point"]);
+    scene
+        .refusal("EXPLAIN RESTORE DATABASE demo.app AS OF NAME 'other'", "55000", "no restore point")
+        .await?;
+    scene
+        .refusal("RESTORE DATABASE demo.app TO demo.x KEY 'AGE-SECRET-KEY-1X'", "22023", "RECOVERY KEY")
+        .await?;
+    let plan = &scene.run("EXPLAIN RESTORE DATABASE demo.app AS OF NAME 'it''s before'").await?[0];
+    ensure!(
+        plan.number::<u64>("fetched_bytes")? > Some(0) && plan.number::<f64>("estimated_s")? > Some(0.0),
+        "{plan:?}"
+    );
+    scene.check_restore("AS OF NAME 'it''s before'", named.1).await?;
+    restore(&scene.admin, &format!("demo.app IN PLACE AS OF LSN '{lsn}'")).await?;
+    scene.refusal("PURGE DATABASE demo.app", "55000", "KEEP BACKUPS").await?;
+    wait::until("a purge", OPERATION_LIMIT, async || {
+        Ok(scene.run("PURGE DATABASE demo.app KEEP BACKUPS").await)
+    })
+    .await?;
+    scene.run("EXPLAIN RESTORE DATABASE demo.app AS OF NAME 'it''s before'").await?;
+    check_marks(&scene.app, placed.1).await
+}
+
+async fn in_place_and_undone(scene: &Scene) -> anyhow::Result<()> {
+    scene.wait("ok").await?;
+    let session = scene.app.session().await?;
+    session.run("CREATE ROLE reader LOGIN PASSWORD 'former'; GRANT SELECT ON marks TO reader").await?;
+    session.run("GRANT CONNECT ON DATABASE app TO reader").await?;
+    let (good, _) = (scene.mark().await?, scene.mark().await?);
+    session.run("ALTER ROLE reader PASSWORD 'present'").await?;
+    restore(&scene.admin, &format!("demo.app IN PLACE {}", backups::as_of(good.0))).await?;
+    ensure!(session.run("SELECT 1").await.is_err(), "a session goes on with the former data");
+    let reader = Endpoint::new(scene.app.port, "reader", "present", "app");
+    check_marks(&reader, good.1).await?;
+    ensure!(reader.with_password("former").connect().await.is_err(), "a restore has brought a password back");
+    let undone = scene.wait("ok").await?.text("id")?;
+    let session = scene.app.session().await?;
+    session.run("DELETE FROM marks WHERE mark > 1").await?;
+    let meanwhile = backups::as_of(std::time::SystemTime::now());
+    scene.run("UNDO RESTORE DATABASE demo.app").await?;
+    ensure!(session.run("SELECT 1").await.is_err(), "a session goes on with the restored data");
+    check_marks(&scene.app, good.1 + 1).await?;
+    scene.check_restore(&meanwhile, 1).await?;
+    // The archive that is left spans that time too, with other data.
+    scene.run(&format!("PURGE DATABASE demo.app ID {undone}")).await?;
+    scene.refusal(&format!("EXPLAIN RESTORE DATABASE demo.app {meanwhile}"), "55000", "undone").await?;
+    scene.wait_archived(scene.mark().await?).await
+}
+
+async fn dropped_with_its_server_and_purged(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
+    scene.run("CREATE SERVER shop ADMIN keeper PASSWORD 'secret'").await?;
+    scene.operate("CREATE DATABASE shop.orders").await?;
+    let folder = backups::wait_state(&scene.admin, "shop.orders", "ok").await?.text("folder")?;
+    let orders = Endpoint::new(scene.app.port, "keeper@shop", "secret", "orders");
+    orders.session().await?.run("CREATE TABLE marks AS SELECT 1 AS mark").await?;
+    let former = backups::as_of(std::time::SystemTime::now());
+    scene.operate("DROP DATABASE shop.orders").await?;
+    scene.run("DROP SERVER shop").await?;
+    backups::wait_state(&scene.admin, "shop.orders", "dropped").await?;
+    scene.operate("RESTORE DROPPED DATABASE shop.orders").await?;
+    check_marks(&orders, 1).await?;
+
+    let store = cluster.demo_dir().join("archive");
+    let own = backups::wait_state(&scene.admin, "shop.orders", "ok").await?.text("folder")?;
+    let files =
+        |folder: &str| ["keys", "databases"].map(|part| objects(&store.join(part).join(folder)).len());
+    scene.refusal(&format!("EXPLAIN RESTORE DATABASE shop.orders {former}"), "55000", "the earliest").await?;
+    ensure!(files(&own).iter().all(|count| *count > 0));
+    scene.operate("DROP DATABASE shop.orders PURGE").await?;
+    wait::until_true("the key and the objects are gone", ARCHIVE_LIMIT, || files(&own) == [0, 0]).await?;
+    ensure!(files(&folder).iter().all(|count| *count > 0), "another database's archive was purged");
+    Ok(())
+}
+
+async fn a_server_outlasts_log_that_the_store_lacks(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
+    scene.run(&format!("ALTER SERVER shop SET archive = '{}'", scene.store.address())).await?;
+    scene.operate("CREATE DATABASE shop.late").await?;
+    backups::wait_state(&scene.admin, "shop.late", "ok").await?;
+    scene.store.inject(StoreFault::Unavailable);
+    let late = Endpoint::new(scene.app.port, "keeper@shop", "secret", "late");
+    late.session().await?.run("CREATE TABLE marks AS SELECT 1 AS mark").await?;
+    scene.operate("DROP DATABASE shop.late").await?;
+    scene.refusal("DROP SERVER shop", "55000", "UNDROP DATABASE shop.late").await?;
+    // As the hint says.
+    scene.run("UNDROP DATABASE shop.late").await?;
+    scene.store.heal();
+    cluster.wait_healthy("shop.late", 3, HEAL_LIMIT).await?;
+    backups::wait_state(&scene.admin, "shop.late", "ok").await?;
+    late.session().await?.run("INSERT INTO marks VALUES (2)").await?;
+    scene.operate("DROP DATABASE shop.late").await?;
+    scene.run("DROP SERVER shop").await?;
+    scene.operate("RESTORE DROPPED DATABASE shop.late").await?;
+    check_marks(&late, 2).await?;
+    scene.operate("DROP DATABASE shop.late PURGE").await
+}
+
+async fn the_coordinator_dies(cluster: &mut Cluster, scene: &mut Scene) -> anyhow::Result<()> {
+    // Its other steps are those of a creation.
+    for (name, point) in [("early", "restore::after_claim"), ("late", "restore::after_opening")] {
+        let mark = scene.mark().await?;
+        let statement = format!("RESTORE DATABASE demo.app TO copies.{name}");
+        let operation =
+            operations::run_with_crash(cluster, &[], &statement, point).await?.text("operation")?;
+        // At the node of the login, which may just have been restarted.
+        scene.admin = AdminClient::open(&cluster.nodes()[..1]).await?;
+        scene.admin.wait_operation(&operation, OPERATION_LIMIT).await?;
+        let copy = Endpoint::new(scene.app.port, "demo@copies", "demo", name);
+        check_marks(&copy, mark.1).await?;
+        scene.drop_copy(&copy).await?;
+    }
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await.map(drop)
+}
+
+/// A slow store keeps each restore busy.
+async fn cancelled_and_then_its_node_is_lost(cluster: &mut Cluster, scene: &mut Scene) -> anyhow::Result<()> {
+    scene.run(&format!("ALTER DATABASE demo.app SET archive = '{}'", scene.store.address())).await?;
+    scene.run("BACKUP DATABASE demo.app").await?;
+    let mark = scene.mark().await?;
+    scene.wait_archived(mark).await?;
+    let statement = "RESTORE DATABASE demo.app TO copies.slow";
+    let begin = async |key: &str| {
+        let operation = operations::begin(cluster.nodes(), statement, key).await?;
+        scene.store.inject(StoreFault::Slow);
+        wait::until("the restore tells its progress", OPERATION_LIMIT, async || {
+            let row = operations::row(&scene.admin, &operation).await?;
+            Ok(if row.text("step")?.contains("fetch") { Ok(()) } else { Err(row) })
+        })
+        .await?;
+        anyhow::Ok((operation, scene.admin.database("copies.slow").await?.primary()?.clone()))
+    };
+    let (operation, replica) = begin("cancelled").await?;
+    scene.refusal("DROP DATABASE demo.app PURGE", "55006", &operation).await?;
+    operations::cancel(&scene.admin, &operation, OPERATION_LIMIT).await?;
+    wait::until_true("its files are gone", OPERATION_LIMIT, || !replica.data_directory.exists()).await?;
+    ensure!(scene.admin.databases().await?.iter().all(|row| row.database != "slow"));
+    scene.store.heal();
+
+    let (operation, replica) = begin("moved").await?;
+    nemesis::kill_node(cluster, &replica.node)?;
+    scene.store.heal();
+    scene.admin = cluster.admin().await?;
+    scene.admin.wait_operation(&operation, OPERATION_LIMIT).await?;
+    check_marks(
+        &Endpoint::new(cluster.others(&replica.node)[0].client, "demo@copies", "demo", "slow"),
+        mark.1,
+    )
+    .await
+}

@@ -1,0 +1,193 @@
+//! Makes a data directory from an archive: a base backup, replayed by a standby whose upstream is the archive.
+//!
+//! That standby is not the instance's postmaster. It takes no sessions, so it needs none of its former primaries'
+//! settings, and the agent never sees the source's epoch. It flushes nothing, because the directory is not complete.
+
+use super::error::InstanceError;
+use super::files::{self, Durability, blocking};
+use super::paths::SOCKET_NAME;
+use super::session::{SqlSession, quote_literal, within};
+use super::settings::{SUPERUSER, conninfo_value};
+use super::{Inner, no_links, process, spawn};
+use quorate_model::ClusterSetting;
+use rustix::process::{Pid, Signal};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::UnixListener;
+use tokio::process::Child;
+
+const WHAT: &str = "restoring";
+/// For the promotion and the checkpoint of the stop.
+const END_DEADLINE: Duration = Duration::from_secs(1_800);
+const POLL: Duration = Duration::from_millis(10);
+const BUFFERS_MIB: u32 = 256;
+/// Replay needs a place for each transaction that was prepared at one time.
+const PREPARED_TRANSACTIONS: u32 = 1_024;
+const LOG_BYTES: u64 = 64 << 10;
+
+/// One point of an archive. Its errors are final, in words for an operator.
+#[async_trait::async_trait]
+pub trait ArchivedCopy: Send + Sync + 'static {
+    /// Fills an empty directory.
+    async fn lay_out(&self, data: &Path) -> Result<(), String>;
+    /// Is the standby's primary, until that has replayed the last record.
+    async fn feed(&self, listener: UnixListener) -> Result<(), String>;
+}
+
+#[derive(Clone)]
+pub struct RestoreSource {
+    pub copy: Arc<dyn ArchivedCopy>,
+    /// See [`quorate_model::backups::RestoreOrder`].
+    pub is_same_server: bool,
+}
+
+/// Ends a standby that is given up.
+struct ReplayingServer(Child);
+
+impl ReplayingServer {
+    /// Has no effect once the child is reaped.
+    fn signal(&self, signal: Signal) {
+        if let Some(pid) = process_of(self.0.id()) {
+            let _ = rustix::process::kill_process(pid, signal);
+        }
+    }
+}
+
+impl Drop for ReplayingServer {
+    fn drop(&mut self) {
+        self.signal(Signal::QUIT);
+    }
+}
+
+fn process_of(pid: Option<u32>) -> Option<Pid> {
+    Pid::from_raw(i32::try_from(pid?).ok()?)
+}
+
+/// Its later children inherit it. Only a courtesy to other work, so a refusal does not count.
+pub(super) fn set_niceness(pid: Option<u32>, niceness: Option<i32>) {
+    if let Some((pid, niceness)) = process_of(pid).zip(niceness) {
+        let _ = rustix::process::setpriority_process(Some(pid), niceness);
+    }
+}
+
+impl Inner {
+    /// Like initdb, it leaves a wiped directory as that of a primary that was shut down.
+    pub(super) async fn replay(
+        self: &Arc<Self>,
+        copy: &dyn ArchivedCopy,
+        niceness: Option<i32>,
+    ) -> Result<(), InstanceError> {
+        let (inner, sockets) = (self.clone(), self.paths.archive_sockets());
+        // Both stay the daemon's until they are filled, because the instance's user could plant links.
+        blocking(WHAT, move || {
+            [&inner.paths.data, &inner.paths.archive_sockets()].into_iter().try_for_each(|directory| {
+                files::remove_tree(directory)?;
+                files::make_directory(directory, 0o700)
+            })
+        })
+        .await?;
+        copy.lay_out(&self.paths.data).await.map_err(InstanceError::NotRestored)?;
+        let socket = sockets.join(SOCKET_NAME);
+        let listener = UnixListener::bind(&socket).map_err(InstanceError::file("listening at", &socket))?;
+        let inner = self.clone();
+        blocking(WHAT, move || {
+            inner.user.own(&socket)?;
+            inner.user.own(&inner.paths.archive_sockets())?;
+            inner.paths.take_over(&inner.user)?;
+            inner.pg.select()?;
+            inner.write_settings()
+        })
+        .await?;
+        let mut server = self.start_replay(&sockets).await?;
+        set_niceness(server.0.id(), niceness);
+        tokio::select! {
+            fed = copy.feed(listener) => fed.map_err(InstanceError::NotRestored)?,
+            _ = server.0.wait() => return Err(self.replay_failure()),
+        }
+        within(WHAT, END_DEADLINE, self.end_replay(&mut server)).await?;
+        blocking(WHAT, move || files::remove_tree(&sockets)).await
+    }
+
+    async fn start_replay(&self, sockets: &Path) -> Result<ReplayingServer, InstanceError> {
+        let mut command = spawn::command(&self.pg.bin("postgres"), &self.user, Signal::QUIT);
+        let (host, capacity) = (conninfo_value(&sockets.to_string_lossy()), self.requested_capacity());
+        let prepared = capacity[ClusterSetting::PreparedTransactions].max(PREPARED_TRANSACTIONS);
+        let settings = [
+            format!(
+                "primary_conninfo=host={host} port=5432 user={SUPERUSER} sslmode=disable gssencmode=disable"
+            ),
+            format!("shared_buffers={}MB", self.limits.shared_buffers_mib.max(BUFFERS_MIB)),
+            format!("max_prepared_transactions={prepared}"),
+        ];
+        let fixed =
+            ["hot_standby=off", "fsync=off", "autovacuum=off", "primary_slot_name=", "wal_keep_size=0"];
+        command.arg("-D").arg(&self.paths.data);
+        for setting in settings.iter().map(String::as_str).chain(fixed) {
+            command.args(["-c", setting]);
+        }
+        let log = process::open_log(&self.paths.log)?;
+        spawn::output_to(&mut command, &log).map_err(InstanceError::file("opening", &self.paths.log))?;
+        spawn::spawn(command).await.map(ReplayingServer)
+    }
+
+    async fn end_replay(self: &Arc<Self>, server: &mut ReplayingServer) -> Result<(), InstanceError> {
+        let inner = self.clone();
+        let order = move || {
+            files::replace(&inner.paths.data.join("promote"), "", Durability::Volatile, Some(&inner.user))
+        };
+        blocking(WHAT, order).await?;
+        server.signal(Signal::USR1);
+        loop {
+            let path = self.paths.data.join("postmaster.pid");
+            let status = blocking(WHAT, move || Ok(no_links::read_text(&path).unwrap_or_default())).await?;
+            if status.lines().any(|line| line.trim() == "ready") {
+                break;
+            }
+            if tokio::time::timeout(POLL, server.0.wait()).await.is_ok() {
+                return Err(self.replay_failure());
+            }
+        }
+        server.signal(Signal::INT);
+        match server.0.wait().await {
+            Ok(status) if status.success() => Ok(()),
+            _ => Err(self.replay_failure()),
+        }
+    }
+
+    fn replay_failure(&self) -> InstanceError {
+        let log = process::end_of_log(&self.paths.log, 0, LOG_BYTES).unwrap_or_default();
+        // The walreceiver's end is only a consequence.
+        let causes = log.lines().filter(|line| !line.contains("walreceiver") && !line.contains("WAL stream"));
+        let cause =
+            causes.filter_map(|line| line.split_once("FATAL:  ").or(line.split_once("PANIC:  "))).next_back();
+        let cause = cause.map(|(_, cause)| cause).or(log.lines().last()).unwrap_or("it gave no reason");
+        InstanceError::NotRestored(format!("PostgreSQL ended while it replayed the archive: {cause}"))
+    }
+}
+
+/// Gives the restored data its name, and its admin login the server's password of today. All else stays as it was.
+pub(super) async fn take_over(
+    session: &SqlSession,
+    source: &RestoreSource,
+    name: &str,
+    (login, verifier): (&str, &str),
+) -> Result<(), InstanceError> {
+    const WHAT: &str = "taking the restored data over";
+    session.set_secret("quorate.verifier", verifier).await?;
+    // ALTER DATABASE would refuse while a transaction is prepared.
+    let mut sql = format!(
+        "UPDATE pg_database SET datname = {} WHERE oid = (SELECT min(oid) FROM pg_database
+             WHERE datname NOT IN (current_database(), 'template0', 'template1'));
+         DO $do$ BEGIN EXECUTE format('ALTER ROLE %I PASSWORD %L', {}, current_setting('quorate.verifier')); END $do$",
+        quote_literal(name),
+        quote_literal(login)
+    );
+    if !source.is_same_server {
+        // Its roles would be dropped, as ones that the server has no more. Now they are the database's own.
+        sql += "; DROP TABLE IF EXISTS quorate.roles";
+    }
+    session.rows(WHAT, &sql).await?;
+    // A scan of the files or of the log must not find the source's epoch.
+    session.rows(WHAT, "CHECKPOINT").await.map(drop)
+}
