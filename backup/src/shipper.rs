@@ -3,16 +3,17 @@
 use crate::chores::{Chores, SurveyReason};
 use crate::context::{BackupNode, KeptReplica, StoreLane, shortened};
 use crate::duty::{ArchiveMark, BranchKey, QUIET_EVERY_MS};
-use crate::figures;
 use crate::opening::ArchiveLabel;
 use crate::primary::is_settled;
 use crate::requests::{BackupRequest, DutyAnswer, DutyQuestion, QUICK};
+use crate::{figures, summary};
 use chrono::TimeDelta;
+use quorate_archive::archive::branch_name;
 use quorate_archive::error::{ArchiveError, ArchiveResult};
 use quorate_archive::log::archiver::{Archiver, FlushedLog};
 use quorate_archive::names::moment;
 use quorate_clock::unix_ms;
-use quorate_model::backups::{ArchiveNote, ArchiveRecord};
+use quorate_model::backups::{ArchiveContents, ArchiveNote, ArchiveRecord};
 use quorate_model::{Database, Lsn, PartitionMap, Phase, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
@@ -218,18 +219,35 @@ impl Shipper {
         state.settled.send_replace(end);
         loop {
             match state.round(node, kept, record, timeline).await {
-                Ok((_, true)) => {
-                    return node
-                        .note(record.id, ArchiveNote::FinishedFor { voter: me, drop_ms }, None)
-                        .await
-                        .ok();
-                }
-                Ok(_) => {}
-                Err(_) => tokio::time::sleep(TICK).await,
+                Ok((_, false)) => {}
+                Ok(_) if tell_of_end(node, kept, key, drop_ms).await.is_some() => return Some(()),
+                _ => tokio::time::sleep(TICK).await,
             }
             node.map().backups.get(record.id).filter(is_awaited)?;
         }
     }
+}
+
+/// No survey follows a drop, so a voter also tells if the log that it has stored no longer follows a base backup.
+async fn tell_of_end(
+    node: &BackupNode,
+    kept: &KeptReplica,
+    (id, data_loss): BranchKey,
+    drop_ms: u64,
+) -> Option<()> {
+    // Read before the listing, so that an old listing does not contradict what the other voter has found since.
+    let record = node.map().backups.get(id)?.clone();
+    if let Some(known) = record.contents.clone().filter(|known| known.data_loss == data_loss) {
+        let archive = node.archive_at(&record.place, StoreLane::Urgent).ok()?;
+        let (name, keys) = (branch_name(data_loss, record.unique), node.keys_of(&record.place).ok()?);
+        let catalogue = archive.open(&name, keys).await.ok()?.catalogue_for_restore().await.ok()?;
+        let found = summary::contents(data_loss, &catalogue, &[]);
+        if found.base.is_some() != known.base.is_some() {
+            let contents = ArchiveContents { base: found.base, gaps: found.gaps, ..known };
+            node.note(id, ArchiveNote::Contents(contents), None).await.ok()?;
+        }
+    }
+    node.note(id, ArchiveNote::FinishedFor { voter: kept.instance.replica(), drop_ms }, None).await.ok()
 }
 
 impl BranchState {

@@ -32,6 +32,14 @@ struct Scene {
 #[derive(Clone, Copy, Debug)]
 struct Mark(SystemTime, u32);
 
+/// The objects of one kind in an archive.
+fn below(folder: &std::path::Path, part: &str) -> Vec<PathBuf> {
+    backups::objects(folder)
+        .into_iter()
+        .filter(|path| path.parent().is_some_and(|parent| parent.ends_with(part)))
+        .collect()
+}
+
 impl Scene {
     /// Leaves the cluster's archive as it is.
     async fn around(cluster: &Cluster) -> anyhow::Result<Scene> {

@@ -1,6 +1,6 @@
 //! Whether the backups of a dropped database hold its last commits. If not, only its kept data does.
 
-use super::{ArchiveLife, ArchiveRecord};
+use super::ArchiveLife;
 use crate::{DatabaseId, PartitionMap};
 
 /// What the backups of a dropped database may lack.
@@ -16,10 +16,9 @@ impl PartitionMap {
     /// `None` also if it has no backups to rely on.
     pub fn unstored_end(&self, id: DatabaseId) -> Option<UnstoredEnd> {
         let kept = self.tenants.dropped.get(&id)?;
-        let has_base =
-            |record: &ArchiveRecord| record.contents.as_ref().is_some_and(|held| held.base.is_some());
         let archives = || self.backups.of(id).filter(|record| !record.is_deleting());
-        archives().find(|record| has_base(record))?;
+        let mut contents = archives().filter_map(|record| record.contents.as_ref());
+        contents.find(|held| held.base.is_some() || held.from_ms.is_some())?;
         let ended_by_drop = archives().filter_map(|record| match &record.life {
             ArchiveLife::Ended { at_ms, unfinished, .. } if *at_ms == kept.at_ms => {
                 Some((record, unfinished))
@@ -29,8 +28,10 @@ impl PartitionMap {
         let Some((last, unfinished)) = ended_by_drop.last() else { return Some(UnstoredEnd::Part) };
         let current = &kept.record.current;
         match unfinished {
-            // Only an earlier archive can be restored.
-            _ if !has_base(last) => Some(UnstoredEnd::Whole),
+            // Only what lies before a gap, a forced recovery or this archive can be restored.
+            _ if last.contents_of(&kept.record).is_none_or(|held| held.base.is_none()) => {
+                Some(UnstoredEnd::Whole)
+            }
             Some(voters) if voters.is_empty() => None,
             Some(voters) if *voters != current.voters => Some(UnstoredEnd::Part),
             None if current.k > 1 => Some(UnstoredEnd::Part),

@@ -1,16 +1,15 @@
 //! One step for each fault that users report of other backup tools, and for each way in which a store misbehaves.
 
 use super::s3::StoreFault;
-use super::{MARKS, Scene, check_marks, marks_up_to, steps};
+use super::{MARKS, Scene, below, check_marks, marks_up_to, steps};
 use anyhow::{Context, ensure};
 use quorate_integration::admin::{DatabaseView, ReplicaRow};
-use quorate_integration::backups::{self, ARCHIVE_LIMIT, RecoveryKey, as_of, objects};
+use quorate_integration::backups::{self, ARCHIVE_LIMIT, RecoveryKey, as_of};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::disks::{self, DiskFiller};
 use quorate_integration::nemesis::{self, Pause};
 use quorate_integration::plain_postgres::PlainCluster;
 use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, copies, wait, with_cluster};
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 #[test]
@@ -167,13 +166,6 @@ async fn checkpoint_and_replay(view: &DatabaseView) -> anyhow::Result<()> {
         .await?;
     }
     Ok(())
-}
-
-fn below(folder: &std::path::Path, part: &str) -> Vec<PathBuf> {
-    objects(folder)
-        .into_iter()
-        .filter(|path| path.parent().is_some_and(|parent| parent.ends_with(part)))
-        .collect()
 }
 
 async fn a_backup_that_cannot_be_restored_fails_its_proof(scene: &Scene) -> anyhow::Result<()> {

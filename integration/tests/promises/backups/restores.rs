@@ -1,7 +1,7 @@
 //! The kinds of restore, from the demo's own directory, and what may happen while one runs.
 
 use super::s3::StoreFault;
-use super::{Scene, check_marks, steps};
+use super::{Scene, below, check_marks, steps};
 use anyhow::{Context, ensure};
 use quorate_integration::backups::{self, ARCHIVE_LIMIT, objects, restore};
 use quorate_integration::cluster::HEAL_LIMIT;
@@ -100,6 +100,8 @@ async fn in_place_and_undone(scene: &Scene) -> anyhow::Result<()> {
     let session = scene.app.session().await?;
     session.run("DELETE FROM marks WHERE mark > 1").await?;
     let meanwhile = backups::as_of(std::time::SystemTime::now());
+    // The map counts in milliseconds.
+    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
     scene.run("UNDO RESTORE DATABASE demo.app").await?;
     ensure!(session.run("SELECT 1").await.is_err(), "a session goes on with the restored data");
     check_marks(&scene.app, good.1 + 1).await?;
@@ -138,7 +140,24 @@ async fn dropped_with_its_server_and_purged(cluster: &Cluster, scene: &Scene) ->
 async fn a_server_outlasts_log_that_the_store_lacks(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
     scene.run(&format!("ALTER SERVER shop SET archive = '{}'", scene.store.address())).await?;
     scene.operate("CREATE DATABASE shop.late").await?;
+    let folder = backups::wait_state(&scene.admin, "shop.late", "ok").await?.text("folder")?;
+    // The end of the log arrives, but follows no base backup, and only the dropped database's voters can notice.
+    scene.store.inject(StoreFault::Unavailable);
+    let bases = below(&scene.store.files().join("databases").join(folder), "base");
+    ensure!(!bases.is_empty());
+    bases.iter().try_for_each(std::fs::remove_file)?;
+    scene.operate("DROP DATABASE shop.late").await?;
+    scene.store.heal();
+    wait::until("the loss is told", ARCHIVE_LIMIT, async || {
+        let row = backups::row(&scene.admin, "shop.late").await?;
+        Ok(if row.optional("last_base")?.is_none() { Ok(()) } else { Err(row) })
+    })
+    .await?;
+    scene.refusal("DROP SERVER shop", "55000", "UNDROP DATABASE shop.late").await?;
+    scene.run("UNDROP DATABASE shop.late").await?;
+    cluster.wait_healthy("shop.late", 3, HEAL_LIMIT).await?;
     backups::wait_state(&scene.admin, "shop.late", "ok").await?;
+
     scene.store.inject(StoreFault::Unavailable);
     let late = Endpoint::new(scene.app.port, "keeper@shop", "secret", "late");
     late.session().await?.run("CREATE TABLE marks AS SELECT 1 AS mark").await?;

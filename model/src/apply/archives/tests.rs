@@ -232,6 +232,13 @@ fn commits_that_no_backup_can_restore_are_known_after_a_drop() {
     let mut two_voters_a_commit = map.clone();
     two_voters_a_commit.databases.get_mut(&app).unwrap().current.k = 2;
     assert_eq!(after_drop(two_voters_a_commit), Some(UnstoredEnd::Part));
+    let mut recovered = map.clone();
+    recovered.databases.get_mut(&app).unwrap().epoch.data_loss += 1;
+    assert_eq!(after_drop(recovered), Some(UnstoredEnd::Whole), "its base backup is of another branch");
+    let (mut in_gap, id) = (map.clone(), map.backups.written(app).unwrap().id);
+    let contents = ArchiveContents { from_ms: Some(1), ..ArchiveContents::default() };
+    backup(&mut in_gap, BackupCommand::Note(id, ArchiveNote::Contents(contents))).unwrap();
+    assert_eq!(after_drop(in_gap), Some(UnstoredEnd::Whole), "no base backup follows its gap");
 
     set(&mut map, ArchiveOwner::Cluster, ArchiveSetting::Address, "/b");
     arrange(&mut map, app, "/b");

@@ -4,8 +4,8 @@ use super::{StatementSpec, backups, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, StatementContext};
-use quorate_model::Command;
 use quorate_model::backups::ending::UnstoredEnd;
+use quorate_model::{Command, CommandError, PartitionMap};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -28,14 +28,24 @@ impl AdminStatement for DropServer {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
-        let map = session.fresh_map().await;
-        lookup::server(&map, &self.name)?;
-        let server = map.server_named(&self.name).map(|server| server.id);
-        let kept = map.tenants.dropped.values().filter(|kept| Some(kept.record.server) == server);
-        let kept = Vec::from_iter(kept.map(|kept| kept.record.id));
-        let unstored = backups::unstored_logs(session, &kept).await;
+        let map = session.current_map().await?;
+        let server = lookup::server(&map, &self.name)?;
+        if let Some(database) = map.databases_of(server).next() {
+            return Err(AdminError::from(CommandError::ServerNotEmpty(self.name.clone()))
+                .with_hint(format!("Begin with DROP DATABASE {}.", map.full_name(database))));
+        }
+        let dropped = |map: &PartitionMap| {
+            let kept = map.tenants.dropped.values().filter(|kept| kept.record.server == server);
+            Vec::from_iter(kept.map(|kept| kept.record.id))
+        };
+        let checked = dropped(&map);
+        let unstored = backups::unstored_logs(session, &checked).await;
+        if !dropped(&session.context.map()).iter().all(|id| checked.contains(id)) {
+            let message = format!("another database of {} has been dropped meanwhile", self.name);
+            return Err(AdminError::new("40001", message).with_hint("Repeat the statement."));
+        }
         if let Some(log) = unstored.iter().find(|log| log.end == UnstoredEnd::Whole) {
-            let message = format!("the last commits of {} have not reached its archive", log.name);
+            let message = format!("the backups of {} lack its last commits", log.name);
             let which = format!("DATABASE {} ID {}", log.name, log.id);
             return Err(AdminError::new("55000", message).with_hint(format!(
                 "Within a minute of the drop, try again. Else UNDROP {which}, and drop it again once it has all its \
@@ -43,18 +53,8 @@ impl AdminStatement for DropServer {
             )));
         }
         let command = Command::DropServer { name: self.name.clone() };
-        session.propose(&format!("drop server {}", self.name), command).await.map_err(
-            |error| match server
-                .and_then(|server| map.databases_of(server).next())
-                .filter(|_| error.code == "2BP01")
-            {
-                Some(database) => {
-                    error.with_hint(format!("Begin with DROP DATABASE {}.", map.full_name(database)))
-                }
-                None => error,
-            },
-        )?;
-        if let Some(purged) = super::dropped::names(&map, |kept| Some(kept.record.server) == server) {
+        session.propose(&format!("drop server {}", self.name), command).await?;
+        if let Some(purged) = super::dropped::names(&map, |kept| kept.record.server == server) {
             session
                 .notice(format!(
                     "its dropped databases are purged with it, except for their backups: {purged}"

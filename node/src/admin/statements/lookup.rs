@@ -3,7 +3,7 @@
 use crate::admin::error::AdminError;
 use crate::admin::language::cursor::DatabaseName;
 use crate::admin::language::suggest::closest;
-use quorate_model::{CommandError, Database, DatabaseId, NodeId, NodeRecord, PartitionMap};
+use quorate_model::{CommandError, Database, DatabaseId, NodeId, NodeRecord, PartitionMap, ServerId};
 
 pub fn node<'m>(map: &'m PartitionMap, name: &str) -> Result<&'m NodeRecord, AdminError> {
     map.node_named(name).ok_or_else(|| {
@@ -12,9 +12,9 @@ pub fn node<'m>(map: &'m PartitionMap, name: &str) -> Result<&'m NodeRecord, Adm
     })
 }
 
-pub fn server(map: &PartitionMap, name: &str) -> Result<(), AdminError> {
-    if map.server_named(name).is_some() {
-        return Ok(());
+pub fn server(map: &PartitionMap, name: &str) -> Result<ServerId, AdminError> {
+    if let Some(server) = map.server_named(name) {
+        return Ok(server.id);
     }
     let names = map.servers.values().map(|s| s.name.as_str());
     let error = with_suggestion(CommandError::NoSuchServer(name.to_owned()), name, names);

@@ -106,7 +106,7 @@ impl AdminStatement for SetObjective {
         let (tag, name) = match &self.owner {
             ObjectiveOwner::Tier(name) => ("ALTER TIER", name.clone()),
             ObjectiveOwner::Server(name) => {
-                lookup::server(&before, name).map(|()| ("ALTER SERVER", name.clone()))?
+                lookup::server(&before, name).map(|_| ("ALTER SERVER", name.clone()))?
             }
             ObjectiveOwner::Database { server, name } => {
                 let name = DatabaseName { server: server.clone(), database: name.clone() };

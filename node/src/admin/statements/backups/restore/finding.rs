@@ -147,10 +147,13 @@ fn archives_meant(
     {
         let ms = u64::try_from(time.timestamp_millis()).unwrap_or(0);
         let is_undone = records.extract_if(.., |record| record.was_absent(ms)).count() > 0;
-        // An archive that had ended by then would only be refused with its own latest time, which misleads.
-        let had_ended =
-            |record: &&ArchiveRecord| matches!(record.life, ArchiveLife::Ended { at_ms, .. } if at_ms < ms);
-        if is_undone && records.iter().all(had_ended) {
+        // An archive of other times would only be refused with its own earliest or latest, which misleads.
+        let is_of_other_times = |record: &&ArchiveRecord| {
+            let from_ms = record.contents.as_ref().and_then(|contents| contents.from_ms);
+            matches!(record.life, ArchiveLife::Ended { at_ms, .. } if at_ms < ms)
+                || from_ms.map_or(record.life == ArchiveLife::Written, |from_ms| from_ms > ms)
+        };
+        if is_undone && records.iter().all(is_of_other_times) {
             let message = format!("at that time {name} was the result of a restore that has been undone");
             return Err(AdminError::new("55000", message).with_hint(
                 "If that result was undropped, restore it by its new name. SHOW BACKUPS lists all.",
