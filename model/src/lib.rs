@@ -43,6 +43,7 @@ pub mod server;
 pub mod shared;
 mod tenant_queries;
 pub mod tenants;
+pub mod unstored_end;
 pub mod upgrade;
 
 pub use access::{AccessCommand, OperatorRole, TlsRule};

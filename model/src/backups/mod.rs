@@ -1,6 +1,5 @@
 //! What the map knows of archives and restores. The stores hold the truth about their contents. Since 0.8.
 
-pub mod ending;
 pub mod settings;
 
 use crate::shared::{ChunkedMap, CopyOnWrite};

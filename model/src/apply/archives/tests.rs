@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::backups::ending::UnstoredEnd;
 use crate::backups::{ArchiveContents, BaseNote, NewRestore, Replacement, RestoreOrder, WrappedKeys};
+use crate::unstored_end::UnstoredEnd;
 use crate::{
     Command, DatabaseChange, Lsn, NodeId, NodeRecord, OperationId, OperationState, OperationStep,
     TenantCommand,

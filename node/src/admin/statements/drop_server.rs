@@ -4,7 +4,7 @@ use super::{StatementSpec, backups, lookup};
 use crate::admin::error::AdminError;
 use crate::admin::result::{Column, StatementResult};
 use crate::admin::statement::{AdminStatement, StatementContext};
-use quorate_model::backups::ending::UnstoredEnd;
+use quorate_model::unstored_end::UnstoredEnd;
 use quorate_model::{Command, CommandError, PartitionMap};
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Whether the backups of a dropped database hold its last commits. If not, only its kept data does.
 
-use super::ArchiveLife;
+use crate::backups::ArchiveLife;
 use crate::{DatabaseId, PartitionMap};
 
 /// What the backups of a dropped database may lack.
