@@ -38,6 +38,7 @@ pub mod ports;
 pub mod process;
 pub mod service;
 pub mod sessions;
+pub mod size;
 pub mod sql;
 pub mod throttling;
 pub mod upgrade;

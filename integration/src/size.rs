@@ -1,0 +1,26 @@
+//! The size and the seed of a test run.
+//!
+//! `make test` runs each test at its quick size, from a fixed seed. `make test-all` runs it at its full size, from a
+//! fresh seed, and adds the cluster tests marked `#[ignore = "make test-all"]`.
+
+/// The seed where `QUORATE_SEED` names none.
+const FIXED_SEED: u64 = 1;
+
+/// Whether `QUORATE_TEST_SIZE=full` is set.
+pub fn is_full() -> bool {
+    std::env::var("QUORATE_TEST_SIZE").is_ok_and(|size| size == "full")
+}
+
+/// The value for the size of this run.
+pub fn pick<T>(quick: T, full: T) -> T {
+    if is_full() { full } else { quick }
+}
+
+/// The number from which a test derives its random choices.
+///
+/// # Panics
+/// If `QUORATE_SEED` is not a number.
+pub fn seed() -> u64 {
+    let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("QUORATE_SEED={text} is not a number"));
+    std::env::var("QUORATE_SEED").map_or(FIXED_SEED, parse)
+}
