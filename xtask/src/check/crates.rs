@@ -3,6 +3,7 @@
 use crate::workspace::cargo;
 use anyhow::{Context, ensure};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// Crates of the workspace, each with those it may depend on. Names without the `quorate-` prefix.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -45,10 +46,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("fleet-sim", &["model", "transport", "fleet", "reconfig-agent"]),
     // Looks at the daemon from outside, as its users do. One test plays a node that has gone wrong.
     ("integration", &["model", "transport"]),
+    ("programs", &["integration"]),
     // Runs the daemon's decisions inside models.
     ("checker", &["clock", "model", "ring", "reconfig-agent"]),
     ("xtask", &[]),
+    (FEATURES, &[]),
 ];
+
+/// The crate that unifies features. Every other depends on it, and it on every foreign crate.
+const FEATURES: &str = "features";
 
 /// Foreign crates that only one crate may name, so that replacing one stays a change of one crate.
 const CONFINED: &[(&str, &[&str])] = &[
@@ -59,9 +65,9 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("age", &["archive"]),
     ("pgwire", &["proxy", "node"]),
     ("axum", &["node"]),
-    ("clap", &["node", "integration", "checker", "sim", "fleet-sim"]),
+    ("clap", &["node", "integration", "programs", "checker", "sim", "fleet-sim"]),
     ("stateright", &["checker"]),
-    ("anyhow", &["node", "integration", "sim", "fleet-sim", "xtask"]),
+    ("anyhow", &["node", "integration", "programs", "sim", "fleet-sim", "xtask"]),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,8 +115,23 @@ pub fn wrong(edges: &[Edge]) -> Vec<String> {
     edges.iter().filter_map(fault).collect()
 }
 
+/// Says which edges to or from [`FEATURES`] are missing.
+pub fn not_unified(edges: &[Edge]) -> Vec<String> {
+    let wanted = edges.iter().filter(|edge| edge.from != FEATURES).flat_map(|edge| {
+        let foreign = (!edge.is_member).then_some((FEATURES, edge.to.as_str()));
+        foreign.into_iter().chain([(edge.from.as_str(), FEATURES)])
+    });
+    let missing: BTreeSet<(&str, &str)> =
+        wanted.filter(|(from, to)| !edges.iter().any(|edge| edge.from == *from && edge.to == *to)).collect();
+    let problem = |(from, to)| format!("{from} must depend on {to}: see xtask/features/src/lib.rs");
+    missing.into_iter().map(problem).collect()
+}
+
 fn fault(edge: &Edge) -> Option<String> {
     let Edge { from, to, is_member } = edge;
+    if to == FEATURES || from == FEATURES && !is_member {
+        return None;
+    }
     if *is_member {
         return match LAYERS.iter().find(|(name, _)| name == from) {
             None => Some(format!("{from} has no layer: add it to xtask/src/check/crates.rs")),
@@ -170,6 +191,15 @@ mod tests {
     fn a_foreign_crate_outside_its_owner_is_caught() {
         assert_eq!(wrong(&[edge("node", "openraft", false)]).len(), 1);
         assert_eq!(wrong(&[edge("partition-map", "openraft", false)]), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_crate_whose_features_are_not_unified_is_caught() {
+        let edges =
+            [edge("model", "serde", false), edge("model", FEATURES, true), edge(FEATURES, "serde", false)];
+        assert_eq!(not_unified(&edges), Vec::<String>::new());
+        assert_eq!(not_unified(&edges[..2]).len(), 1);
+        assert_eq!(not_unified(&[edges[0].clone(), edges[2].clone()]).len(), 1);
     }
 
     #[test]

@@ -12,8 +12,10 @@ use crate::workspace;
 pub fn run() -> anyhow::Result<()> {
     let root = workspace::root();
     let sources = sources::read(&root)?;
+    let edges = crates::of_workspace()?;
     let problems = [
-        crates::wrong(&crates::of_workspace()?),
+        crates::wrong(&edges),
+        crates::not_unified(&edges),
         modules::cycles(&sources),
         names::duplicates(&sources),
         rules::problems(&sources),
