@@ -20,13 +20,8 @@ pub fn second(number: i64) -> Moment {
     moment((1_797_000_000 + number) * 1_000_000)
 }
 
-/// Seeded, unless `PROPTEST_RNG_SEED` is set.
 pub fn config() -> ProptestConfig {
-    let mut config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
-    if std::env::var_os("PROPTEST_RNG_SEED").is_none() {
-        config.rng_seed = proptest::test_runner::RngSeed::Fixed(1);
-    }
-    config
+    ProptestConfig { failure_persistence: None, ..ProptestConfig::default() }
 }
 
 #[derive(Clone, Copy, Debug)]

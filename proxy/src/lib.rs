@@ -24,6 +24,9 @@ mod config;
 mod control;
 pub mod door;
 mod entry;
+#[cfg(test)]
+#[path = "../fuzz/src/properties/mod.rs"]
+mod fuzzed;
 mod gate;
 mod known_catalog;
 mod listener;

@@ -13,7 +13,8 @@ const WAIT_LIMIT: Duration = Duration::from_secs(120);
 const SETTINGS: &str = "listen_addresses = ''\nfsync = off\nshared_buffers = 16MB\ntrack_commit_timestamp = on\n\
     wal_keep_size = 1GB\nwal_retrieve_retry_interval = 20ms\nautovacuum = off\nmax_prepared_transactions = 2\n";
 
-/// The program directories of the installed majors, oldest first. scripts/setup installs them.
+/// The program directories of the installed majors, oldest first; in the quick run only the oldest and the newest.
+/// scripts/setup installs them.
 pub fn majors() -> Vec<PathBuf> {
     let own = std::env::var_os("QUORATE_PG_BIN").map(PathBuf::from);
     let cache = std::env::home_dir().unwrap_or_default().join(".cache/quorate/postgres");
@@ -21,7 +22,10 @@ pub fn majors() -> Vec<PathBuf> {
     let of = |major: u32| {
         roots.iter().map(|root| root.join(format!("{major}/bin"))).find(|bin| bin.join("postgres").exists())
     };
-    let found = Vec::from_iter(own.into_iter().chain((15..=18).filter_map(of)));
+    let mut found = Vec::from_iter(own.into_iter().chain((15..=18).filter_map(of)));
+    if found.len() > 2 && std::env::var("QUORATE_TEST_SIZE").as_deref() != Ok("full") {
+        found.drain(1..found.len() - 1);
+    }
     assert!(!found.is_empty(), "no PostgreSQL: run make setup, or set QUORATE_PG_BIN");
     found
 }

@@ -51,7 +51,6 @@ fn scope(fleet: &TestFleet, choice: u8) -> PlanScope {
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: std::env::var("PROPTEST_CASES").map_or(300, |cases| cases.parse().unwrap()),
-        rng_seed: prop::test_runner::RngSeed::Fixed(24),
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

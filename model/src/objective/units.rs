@@ -122,8 +122,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
-
         #[test]
         fn what_is_shown_reads_back_within_its_rounding(bits in 0..50u32, value in 0..1u64 << 50) {
             let value = value >> bits;

@@ -285,8 +285,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
-
         #[test]
         fn a_write_is_found_behind_any_statements(
             before in prop::collection::vec(prop::sample::select(vec![
