@@ -11,6 +11,10 @@ DAEMON_LINK := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/quorate/target/release/quo
 
 CARGO ?= cargo
 QUORATE := $(CARGO_TARGET_DIR)/release/quorate
+# Always the same packages, so that dependencies are compiled once, and without the features that only tests need.
+RELEASE_BUILD := --release --workspace --exclude quorate-features
+# For long runs of the model, the simulation and the fleet, which repay an optimised build.
+OPTIMISED := CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)/optimised CARGO_PROFILE_DEV_OPT_LEVEL=1
 
 # make demo ARGS='--nodes 5 --dir /tmp/q'
 ARGS ?=
@@ -27,7 +31,7 @@ BOUND ?= small
 SEEDS ?= 100
 FROM ?= 1
 
-.PHONY: help setup build demo test test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
+.PHONY: help setup build demo test test-all test-unit test-integration model sim fuzz lint faults sessions regress bench-failover bench-proxy
 .PHONY: up down chaos bench-throttle bench-backup restores
 
 help: ## this list
@@ -38,17 +42,24 @@ setup: ## find or install what the demo and the tests need: PostgreSQL, a C comp
 
 build: ## compile the daemon
 	@scripts/setup --build-only
-	$(CARGO) build --release --workspace --bin quorate
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate
 	-@[ $(QUORATE) -ef $(DAEMON_LINK) ] || { mkdir -p $(dir $(DAEMON_LINK)) && ln -sf $(abspath $(QUORATE)) $(DAEMON_LINK); }
 
 .PHONY: packages
 packages: $(if $(QUORATE_BIN),,build) ## a .deb and an .rpm in target/packages (QUORATE_BIN=FILE: of that daemon, without a build)
 	@packages/build $(or $(QUORATE_BIN),$(QUORATE)) $(CARGO_TARGET_DIR)/packages
 
-demo: ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR --fresh')
+demo: $(if $(RELEASE),build) ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR --fresh'; RELEASE=1: with the release build)
+ifeq ($(RELEASE)$(QUORATE_BIN),)
+	@echo "The first build takes about 8 minutes on two cores; later starts take seconds."
+	@echo "It optimises queries and commits only. For benchmarks, use make demo RELEASE=1."
 	@scripts/setup --no-python
-	$(CARGO) build --release --workspace --bin quorate
-	@echo; exec $(QUORATE) demo $(ARGS)
+	$(CARGO) build --profile demo --package quorate
+	@echo; exec $(CARGO_TARGET_DIR)/demo/quorate demo $(ARGS)
+else
+	@scripts/setup --no-python
+	@echo; exec $(or $(QUORATE_BIN),$(QUORATE)) demo $(ARGS)
+endif
 
 up: ## five nodes in containers; prints how to connect (ARGS=--offline: never ask a registry)
 	@docker/make-image $(ARGS)
@@ -57,34 +68,38 @@ up: ## five nodes in containers; prints how to connect (ARGS=--offline: never as
 down: ## remove the containers and keep their data (ARGS=-v: delete it too)
 	@docker/compose --profile spare down $(ARGS)
 
-test: ## everything: unit and cluster tests, and beside them the model, fuzzing, simulation and lints
+test: ## the quick run, which CI makes: lints and every kind of test, at small sizes and from fixed seeds
 	@scripts/setup --build-only
 	$(CARGO) xtask test
+
+test-all: ## every test at its full size, from a fresh seed; goes on where it stopped (TEST=backups: one part)
+	@scripts/setup --build-only
+	$(CARGO) xtask test-all $(if $(TEST),'$(TEST)')
 
 test-unit: ## unit tests only
 	@scripts/setup --build-only
 	$(CARGO) xtask test unit
 
-test-integration: ## the cluster tests only (TEST=lose_node for one of them)
+test-integration: ## the quick cluster tests only (TEST=lose_node for one of them)
 	@scripts/setup --build-only
 	$(CARGO) xtask test cluster $(TEST)
 
 model: ## model checking of the decisions: every state up to a bound, then the mutants (BOUND=small, medium, large)
-	$(CARGO) build --workspace --bin model
-	@$(CARGO_TARGET_DIR)/debug/model --bound $(BOUND) $(ARGS)
+	$(OPTIMISED) $(CARGO) build --workspace --bin model
+	@$(CARGO_TARGET_DIR)/optimised/debug/model --bound $(BOUND) $(ARGS)
 
 sim: ## SEEDS whole clusters under faults, each from one number (SEEDS=100 FROM=1 ARGS='--jobs 2')
 	@scripts/setup --build-only
-	$(CARGO) build --workspace --bin sim
-	$(CARGO_TARGET_DIR)/debug/sim --seeds $(SEEDS) --from $(FROM) $(ARGS)
+	$(OPTIMISED) $(CARGO) build --workspace --bin sim
+	$(CARGO_TARGET_DIR)/optimised/debug/sim --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
 .PHONY: fleet
 fleet: ## eight real nodes and 60 databases are upgraded, drained, lost and joined under load, with figures (N=12: fewer)
-	QUORATE_PREVIOUS_OPT_LEVEL=1 QUORATE_TEST_DATABASES=$(or $(N),60) scripts/in-cpu-group $(CARGO) xtask test cluster fleet
+	$(OPTIMISED) QUORATE_TEST_DATABASES=$(or $(N),60) scripts/in-cpu-group $(CARGO) xtask test-all 'cluster fleet'
 
 .PHONY: sim-fleet
 sim-fleet: ## a report: 1,000 simulated nodes, their ring and 100,000 databases (RECORD=1: to docs/benchmarks.md)
-	$(CARGO) build --release --workspace --bin sim-fleet --example thousand
+	$(CARGO) build $(RELEASE_BUILD) --bin sim-fleet --example thousand
 	$(CARGO_TARGET_DIR)/release/sim-fleet $(if $(RECORD),--document integration/benchmarks/fleet.md) $(ARGS)
 	$(CARGO_TARGET_DIR)/release/examples/thousand $(if $(RECORD),--document integration/benchmarks/ring.md)
 	$(if $(RECORD),$(CARGO) xtask docs)
@@ -104,7 +119,7 @@ faults: ## N random faults against a real cluster, with a ledger of what clients
 restores: ## failovers, switchovers and moves under load, then N restores to random seconds, compared with the ledger (MINUTES=10 N=50 SEED=1)
 	@scripts/setup --no-python --backups
 	QUORATE_RESTORES_MINUTES=$(or $(MINUTES),10) QUORATE_RESTORES_COUNT=$(or $(N),50) QUORATE_RESTORES_SEED=$(or $(SEED),1) \
-		$(CARGO) test --workspace --test promises -- --nocapture backups::churn
+		QUORATE_TEST_SIZE=full $(CARGO) test -p quorate-integration --test promises -- --nocapture --include-ignored backups::churn
 
 chaos: ## N random faults against the containers of docker/, with the same ledger (N=22 or MINUTES=30, SEED=7; RECORD=1: to docs/benchmarks.md)
 	@scripts/setup --build-only --containers
@@ -133,26 +148,26 @@ suites: ## the suites of Django and asyncpg and Rails' database tasks, on plain 
 bench-failover: PATRONI_ROUNDS = $(or $(PATRONI_N),$(if $(N),0,10))
 bench-failover: ## a report: failovers beside Patroni, pgbench beside plain PostgreSQL, to docs/benchmarks.md (N=30: Quorate alone, only shown)
 	@scripts/setup --no-python $(if $(filter-out 0,$(PATRONI_ROUNDS)),--bench)
-	$(CARGO) build --release --workspace --bins
+	$(CARGO) build $(RELEASE_BUILD) --bins
 	$(CARGO_TARGET_DIR)/release/bench-failover $(if $(N),--rounds $(N)) --patroni-rounds $(PATRONI_ROUNDS) \
 		$(if $(T),--seconds $(T),$(if $(N),,--seconds 5 --repeats 9)) $(if $(N),,--document integration/benchmarks/failover.md) $(ARGS)
 	$(if $(N),,$(CARGO) xtask docs)
 
 bench-proxy: ## a report: queries by Quorate, PgBouncer and HAProxy, to docs/benchmarks.md (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --proxies
-	$(CARGO) build --release --workspace --bins
+	$(CARGO) build $(RELEASE_BUILD) --bins
 	$(CARGO_TARGET_DIR)/release/bench-proxy $(if $(T),--seconds $(T),--document integration/benchmarks/proxy.md) $(ARGS)
 	$(if $(T),,$(CARGO) xtask docs)
 
 bench-throttle: ## a report: quiet tenants beside a noisy one, with and without throttling, to docs/benchmarks.md (T=10: seconds a run, only shown)
 	@scripts/setup --no-python --proxies
-	$(CARGO) build --release --workspace --bin quorate --bin bench-throttle --example turn_cost
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-throttle --example turn_cost
 	$(CARGO_TARGET_DIR)/release/examples/turn_cost
 	$(CARGO_TARGET_DIR)/release/bench-throttle $(if $(T),--seconds $(T),--document integration/benchmarks/throttle.md) $(ARGS)
 	$(if $(T),,$(CARGO) xtask docs)
 
 bench-backup: ## a report: what backups cost, lose and take, beside pgBackRest, to docs/benchmarks.md (T=3: seconds a run, only shown)
 	@scripts/setup --no-python --backups
-	$(CARGO) build --release --workspace --bin quorate --bin bench-backup
+	$(CARGO) build $(RELEASE_BUILD) --bin quorate --bin bench-backup
 	$(CARGO_TARGET_DIR)/release/bench-backup $(if $(T),--seconds $(T),--document integration/benchmarks/backup.md) $(ARGS)
 	$(if $(T),,$(CARGO) xtask docs)

@@ -23,10 +23,13 @@ const TESTED_END: SearchEnd = SearchEnd::States(20_000_000);
 const LEASES: &str = "leases";
 const LAST_COPY: &str = "the last copy";
 
+/// The models that take most of the time of the small bound.
+pub const LARGEST: &[&str] = &[];
+
 /// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum BoundSize {
-    /// Part of every test run: a minute and a half on two idle cores.
+    /// Part of `make test-all`: a minute and a half on two idle cores.
     Small,
     /// A quarter of an hour.
     Medium,

@@ -5,7 +5,7 @@ use crate::run::SeedResult;
 use comfy_table::Table;
 use std::collections::BTreeMap;
 use std::process::{Child, Command, ExitCode, Output, Stdio};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// A world that takes longer counts as hung. Time spent waiting for a processor does not count.
 const WORLD_LIMIT: Duration = Duration::from_secs(180);
@@ -110,12 +110,7 @@ fn start(seed: u64, options: &SimArgs) -> std::io::Result<Child> {
 pub fn run(options: &SimArgs) -> ExitCode {
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let began = Instant::now();
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |d| d.as_millis() as u64);
-    let first = if options.fresh_for.is_some() { now } else { options.from };
-    let more = |seed: u64| match options.fresh_for {
-        Some(seconds) => began.elapsed() < Duration::from_secs(seconds),
-        None => seed < first + options.seeds,
-    };
+    let first = options.from;
     println!("seeds from {first}, {jobs} at a time");
     let (next, sum) = (std::sync::atomic::AtomicU64::new(first), parking_lot::Mutex::new(Sum::default()));
     std::thread::scope(|scope| {
@@ -123,7 +118,7 @@ pub fn run(options: &SimArgs) -> ExitCode {
             scope.spawn(|| {
                 while sum.lock().failed.len() < ENOUGH_FAILURES {
                     let seed = next.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-                    if !more(seed) {
+                    if seed >= first + options.seeds {
                         return;
                     }
                     match play(seed, options) {

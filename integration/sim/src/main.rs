@@ -40,7 +40,7 @@ use std::process::ExitCode;
 #[command(name = "sim")]
 pub struct SimArgs {
     /// Runs one seed, and shows its trace if it fails.
-    #[arg(long, conflicts_with_all = ["seeds", "from", "fresh_for"])]
+    #[arg(long, conflicts_with_all = ["seeds", "from"])]
     seed: Option<u64>,
     /// Number of seeds to run.
     #[arg(long, default_value_t = 100)]
@@ -48,9 +48,6 @@ pub struct SimArgs {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Runs new seeds, derived from the current time, for this many seconds.
-    #[arg(long, conflicts_with_all = ["seeds", "from"])]
-    fresh_for: Option<u64>,
     /// Number of seeds to run in parallel.
     #[arg(long)]
     jobs: Option<usize>,

@@ -1,12 +1,17 @@
 //! Builds the workspace and finds its test binaries.
 
-use crate::workspace::{cargo, command, script};
+use crate::workspace::{cargo, command};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+/// Every test, and the programs that tests run.
+pub const BUILD_ALL: &str = "--tests --bin quorate --bin model --bin sim";
+pub const BUILD_FOR_CLUSTERS: &str = "--test promises --bin quorate";
+
 pub struct TestBinary {
+    /// The package's directory, and the target unless it is the library: `proxy`, `proxy postgres`.
     pub name: String,
     executable: PathBuf,
     package: PathBuf,
@@ -14,7 +19,7 @@ pub struct TestBinary {
 
 impl TestBinary {
     pub fn starts_clusters(&self) -> bool {
-        self.name == "promises"
+        self.name == "integration promises"
     }
 
     /// Started as Cargo starts it.
@@ -24,47 +29,53 @@ impl TestBinary {
         command
     }
 
-    /// The tests whose names contain `filter`.
-    pub fn list(&self, filter: &str) -> anyhow::Result<Vec<String>> {
-        let output = self.command(&["--list", filter]).output()?;
+    /// The tests that libtest's `selection` selects.
+    pub fn list(&self, selection: &[&str]) -> anyhow::Result<Vec<String>> {
+        let output = self.command(&["--list"]).args(selection).output()?;
         ensure!(output.status.success(), "{} cannot list its tests", self.name);
         let text = String::from_utf8_lossy(&output.stdout);
         Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
     }
 }
 
-// Always the whole workspace, and at least one test: Cargo unifies features over the selection, so a smaller one would
-// compile dependencies a second time.
-pub const BUILD_ALL: &str = "build --workspace --lib --bins --tests";
-pub const BUILD_FOR_CLUSTERS: &str = "build --workspace --bins --test promises";
-
-/// A wrapper that the contributor has set stays.
-pub fn build_command(line: &str) -> Command {
-    let mut build = cargo(line);
-    if std::env::var_os("RUSTC_WRAPPER").is_none() {
-        build.env("RUSTC_WRAPPER", script("rustc-for-tests", &[]).get_program());
-    }
-    build
-}
-
-pub fn build(line: &str) -> anyhow::Result<Vec<TestBinary>> {
-    let mut build = build_command(&format!("{line} --message-format=json-render-diagnostics"));
+pub fn build(targets: &str) -> anyhow::Result<Vec<TestBinary>> {
+    let mut build = cargo(&format!("build --workspace {targets} --message-format=json-render-diagnostics"));
     let output = build.stderr(Stdio::inherit()).output().context("starting cargo")?;
     ensure!(output.status.success(), "the build failed");
     let mut binaries: Vec<TestBinary> =
         String::from_utf8_lossy(&output.stdout).lines().filter_map(parse).collect();
-    // The two that start PostgreSQL take longest and go first.
-    binaries
-        .sort_by_key(|b| (!matches!(b.name.as_str(), "postgres" | "quorate_reconfig_agent"), b.name.clone()));
+    // Those that start PostgreSQL take longest and go first.
+    binaries.sort_by_key(|b| (!b.name.ends_with("postgres") && b.name != "reconfig-agent", b.name.clone()));
     Ok(binaries)
 }
 
 fn parse(line: &str) -> Option<TestBinary> {
     let message =
         serde_json::from_str::<Value>(line).ok().filter(|message| message["profile"]["test"] == true)?;
-    Some(TestBinary {
-        name: message["target"]["name"].as_str()?.to_owned(),
-        executable: message["executable"].as_str()?.into(),
-        package: Path::new(message["manifest_path"].as_str()?).parent()?.to_owned(),
-    })
+    let package = Path::new(message["manifest_path"].as_str()?).parent()?;
+    let mut name = package.file_name()?.to_str()?.to_owned();
+    if message["target"]["kind"][0] != "lib" {
+        name = format!("{name} {}", message["target"]["name"].as_str()?);
+    }
+    Some(TestBinary { name, executable: message["executable"].as_str()?.into(), package: package.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tests_of_one_name_in_two_packages_have_different_names() {
+        let name = |package: &str, kind: &str| {
+            let message = serde_json::json!({
+                "profile": { "test": true },
+                "manifest_path": format!("/clone/{package}/Cargo.toml"),
+                "target": { "name": "postgres", "kind": [kind] },
+                "executable": "/clone/target/postgres-1",
+            });
+            parse(&message.to_string()).unwrap().name
+        };
+        assert_eq!([name("archive", "test"), name("proxy", "test")], ["archive postgres", "proxy postgres"]);
+        assert_eq!(name("proxy", "lib"), "proxy");
+    }
 }

@@ -18,6 +18,8 @@ pub struct Job {
     command: Command,
     /// It prints libtest's `test result:` lines. Otherwise it counts as one test, by its exit status.
     prints_results: bool,
+    /// Used instead of the seed of the run.
+    seed: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,14 +39,15 @@ pub struct JobResult {
 }
 
 impl JobResult {
-    /// Counts as a failure.
-    pub fn not_run(name: &str, why: &anyhow::Error) -> JobResult {
-        JobResult {
-            name: name.to_owned(),
-            counts: count(None, false),
-            seconds: 0,
-            processor_seconds: 0,
-            output: format!("{why:#}"),
+    pub fn print(&self) {
+        let JobResult { name, counts, seconds, processor_seconds, output } = self;
+        let verdict = if counts.failed == 0 { "ok" } else { "FAILED" };
+        let (passed, all) = (counts.passed, counts.passed + counts.failed);
+        println!("{verdict:>6} {seconds:>4} s {processor_seconds:>4} s busy  {name} ({passed} of {all})");
+        if counts.failed > 0 {
+            // The whole output comes with the report, which a run that is cut off never prints.
+            let lines: Vec<&str> = output.lines().collect();
+            println!("{}", lines[lines.len().saturating_sub(FIRST_LOOK)..].join("\n"));
         }
     }
 }
@@ -55,11 +58,19 @@ pub fn log_directory() -> PathBuf {
 
 impl Job {
     pub fn tests(name: impl Into<String>, command: Command) -> Job {
-        Job { name: name.into(), command, prints_results: true }
+        Job { name: name.into(), command, prints_results: true, seed: None }
     }
 
     pub fn step(name: impl Into<String>, command: Command) -> Job {
-        Job { name: name.into(), command, prints_results: false }
+        Job { name: name.into(), command, prints_results: false, seed: None }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn with_seed(self, seed: u64) -> Job {
+        Job { name: format!("{} with seed {seed}", self.name), seed: Some(seed), ..self }
     }
 
     /// Uses only the processor time that other jobs leave (`SCHED_IDLE`).
@@ -74,7 +85,12 @@ impl Job {
         self
     }
 
-    pub fn run(mut self) -> JobResult {
+    pub fn run(mut self, size: &str, seed: u64) -> JobResult {
+        let seed = self.seed.unwrap_or(seed).to_string();
+        self.command
+            .env("QUORATE_TEST_SIZE", size)
+            .env("QUORATE_SEED", &seed)
+            .env("PROPTEST_RNG_SEED", &seed);
         let began = Instant::now();
         let log = log_directory().join(self.name.replace([' ', ':'], "-")).with_extension("log");
         let mut processor_seconds = 0;
@@ -85,18 +101,6 @@ impl Job {
         }
         let counts = count(self.prints_results.then_some(&output), ended.is_ok());
         let seconds = began.elapsed().as_secs();
-        let verdict = if counts.failed == 0 { "ok" } else { "FAILED" };
-        println!(
-            "{verdict:>6} {seconds:>4} s {processor_seconds:>4} s busy  {} ({} of {})",
-            self.name,
-            counts.passed,
-            counts.passed + counts.failed
-        );
-        if counts.failed > 0 {
-            // The whole output comes with the report, which a run that is cut off never prints.
-            let lines: Vec<&str> = output.lines().collect();
-            println!("{}", lines[lines.len().saturating_sub(FIRST_LOOK)..].join("\n"));
-        }
         JobResult { name: self.name, counts, seconds, processor_seconds, output }
     }
 

@@ -1,57 +1,155 @@
-//! The test runner.
-//!
-//! Cluster tests run one at a time, because two clusters on a small machine miss each other's deadlines. They mostly
-//! wait, so work without deadlines (other builds, lints, model, fuzzing, simulation) runs beside them at idle priority.
-//! Every job runs, also after a failure.
+//! The test commands: the quick run, the full run, and parts of either.
 
 mod binaries;
 mod job;
+mod lint;
+mod plan;
+mod progress;
+mod runner;
 
-use crate::lint;
-use crate::workspace::{self, cargo, command, script, target};
-use anyhow::{anyhow, bail, ensure};
+use crate::workspace::{self, script};
+use anyhow::{Context, bail, ensure};
 use binaries::{BUILD_ALL, BUILD_FOR_CLUSTERS, TestBinary};
-use job::{Job, JobResult};
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use job::{Job, log_directory};
+use plan::TestSize::{Full, Quick};
+use plan::TestStage;
+use progress::TestProgress;
+use runner::TestRunner;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Instant;
 
-const FUZZ_SECONDS: &str = "30";
-const SIM_SECONDS: &str = "150";
-const SETUP_FOR_CLUSTERS: [&str; 3] = ["--drivers", "--majors", "--containers"];
+const FIXED_SEED: u64 = 1;
+const REGRESSION_SEEDS: &str = "integration/regression-seeds.txt";
+const SETUP_QUICK: &[&str] = &["--quick"];
+const SETUP_FULL: &[&str] = &["--drivers", "--majors", "--containers", "--fuzz", "--regress"];
 
-pub fn run(selection: &[&str]) -> anyhow::Result<()> {
-    let began = Instant::now();
-    let name = selection.get(1).copied();
-    let results = match selection.first().copied() {
-        None | Some("all") => everything()?,
-        Some("unit") => in_pairs(unit(&prepare(&[])?, name.unwrap_or_default())?),
-        Some("cluster" | "integration") => in_order(cluster(
-            &prepare_with(BUILD_FOR_CLUSTERS, &SETUP_FOR_CLUSTERS)?,
-            name.unwrap_or_default(),
-        )?),
-        Some("model") => prepare(&["--build-only"]).map(|_| in_order([model(name)]))?,
-        Some("sim" | "simulation") => prepare(&["--build-only"]).map(|_| in_order([sim(name)]))?,
-        Some("fuzz") => setup(&["--build-only", "--fuzz"]).map(|()| in_order([fuzz(name)]))?,
-        Some("lint") => setup(&["--build-only"]).map(|()| in_order(lints()))?,
-        Some(kind) if name.is_some() => bail!("\"{kind}\" is no kind of test; hint: cargo xtask help"),
-        Some(filter) => {
-            let binaries = prepare(&[])?;
-            let clusters = cluster(&binaries, filter)?;
-            if !clusters.is_empty() {
-                setup(&SETUP_FOR_CLUSTERS)?;
-            }
-            in_order(unit(&binaries, filter)?.into_iter().chain(clusters))
+/// `make test`
+pub fn quick() -> anyhow::Result<()> {
+    let passed = log_directory().join("passed");
+    if passed.exists() {
+        std::fs::remove_file(&passed)?;
+    }
+    let (commit, seed) = (progress::clean_commit(), chosen_seed()?.unwrap_or(FIXED_SEED));
+    let runner = TestRunner::new(Quick, seed, None);
+    runner.run(plan::checks());
+    if !runner.is_stopped() {
+        for stage in plan::tests(&prepare(BUILD_ALL, SETUP_QUICK)?, Quick, seed)? {
+            runner.run(stage);
         }
+    }
+    runner.report()?;
+    match commit.filter(|commit| progress::clean_commit().as_ref() == Some(commit)) {
+        Some(commit) => std::fs::write(passed, commit)?,
+        None => println!("{} is not written: the tree differs from the commit", passed.display()),
+    }
+    Ok(())
+}
+
+/// `make test-all`, or the jobs and tests that `part` names.
+pub fn full(part: Option<&str>) -> anyhow::Result<()> {
+    std::fs::create_dir_all(log_directory())?;
+    // libFuzzer takes a seed of 32 bits, and 0 as none.
+    let fresh = RandomState::new().hash_one(()) % u64::from(i32::MAX.cast_unsigned()) + 1;
+    let progress =
+        TestProgress::open(TestProgress::path(part), progress::fingerprint(), chosen_seed()?, fresh)?;
+    let seed = progress.seed;
+    println!("QUORATE_SEED={seed}");
+    if !progress.passed.is_empty() {
+        let path = TestProgress::path(part);
+        println!(
+            "going on after {} jobs that passed; to start over, remove {}",
+            progress.passed.len(),
+            path.display()
+        );
+    }
+    let runner = TestRunner::new(Full, seed, Some(&progress));
+    for mut stage in full_stages(&prepare(BUILD_ALL, SETUP_FULL)?, seed, part)? {
+        stage.retain(|job| !progress.passed.iter().any(|name| name == job.name()));
+        runner.run(stage);
+    }
+    if let Err(failure) = runner.report() {
+        bail!(
+            "{failure}\nhint: QUORATE_SEED={seed} make test-all TEST='JOB' repeats a job. If the seed matters, add \
+             the line \"{seed} JOB\" to {REGRESSION_SEEDS}."
+        );
+    }
+    progress.finish()
+}
+
+fn full_stages(binaries: &[TestBinary], seed: u64, part: Option<&str>) -> anyhow::Result<Vec<TestStage>> {
+    let mut stages = vec![plan::checks()];
+    stages.extend(plan::tests(binaries, Full, seed)?);
+    let mut regressions = Vec::new();
+    for (seed, name) in progress::regression_seeds(&std::fs::read_to_string(REGRESSION_SEEDS)?)? {
+        let stages = plan::tests(binaries, Full, seed)?.into_iter();
+        let job =
+            stages.flat_map(|stage| [stage.jobs, stage.background]).flatten().find(|job| job.name() == name);
+        regressions
+            .push(job.with_context(|| format!("{REGRESSION_SEEDS}: no job \"{name}\""))?.with_seed(seed));
+    }
+    stages.push(TestStage::new("regression seeds", 1, regressions));
+    let Some(part) = part else { return Ok(stages) };
+    for stage in &mut stages {
+        stage.retain(|job| format!(" {} ", job.name()).contains(&format!(" {part} ")));
+    }
+    if stages.iter().all(TestStage::is_empty) {
+        let jobs = plan::unit(binaries, part)?.into_iter().chain(plan::cluster(binaries, Full, part)?);
+        return Ok(vec![selected(jobs.collect(), 1)?]);
+    }
+    Ok(stages)
+}
+
+/// `cargo xtask test KIND [NAME]`, or with only a part of some tests' names.
+pub fn part(kind: &str, name: Option<&str>) -> anyhow::Result<()> {
+    let (seed, filter) = (chosen_seed()?.unwrap_or(FIXED_SEED), name.unwrap_or_default());
+    let runner = TestRunner::new(Quick, seed, None);
+    let jobs = match (kind, name) {
+        ("unit", _) => plan::unit(&prepare(BUILD_ALL, SETUP_QUICK)?, filter)?,
+        ("cluster" | "integration", _) => {
+            plan::cluster(&prepare(BUILD_FOR_CLUSTERS, SETUP_QUICK)?, Quick, filter)?
+        }
+        ("model", _) => {
+            prepare("--bin model", &["--build-only"])?;
+            vec![plan::model(&name.map_or(vec!["--quick"], |name| vec!["--only", name]))]
+        }
+        ("sim" | "simulation", _) => {
+            prepare("--bin sim", &["--build-only"])?;
+            match name {
+                Some(seed) => vec![plan::sim(seed.parse().context("a seed is a number")?, 1)],
+                None => vec![plan::sim(seed, plan::QUICK_SIM_SEEDS)],
+            }
+        }
+        ("fuzz", _) => {
+            workspace::run(script("setup", &["--build-only", "--fuzz"]))?;
+            vec![plan::fuzz(name)]
+        }
+        ("lint", None) => {
+            workspace::run(script("setup", &["--build-only"]))?;
+            lint::cheap().into_iter().chain([lint::clippy()]).chain(lint::slow()).collect()
+        }
+        (filter, None) => {
+            let binaries = prepare(BUILD_ALL, SETUP_QUICK)?;
+            plan::unit(&binaries, filter)?
+                .into_iter()
+                .chain(plan::cluster(&binaries, Quick, filter)?)
+                .collect()
+        }
+        (_, Some(_)) => bail!("\"{kind}\" is no kind of test; hint: cargo xtask help"),
     };
-    report(results, began)
+    runner.run(selected(jobs, if kind == "unit" { 2 } else { 1 })?);
+    runner.report()
+}
+
+fn selected(jobs: Vec<Job>, lanes: usize) -> anyhow::Result<TestStage> {
+    ensure!(!jobs.is_empty(), "no test has that name; hint: cargo test --workspace -- --list");
+    Ok(TestStage::new("selected tests", lanes, jobs))
 }
 
 /// The tests named `generated_docs` compare pages with their sources. With this variable they write the pages instead.
 pub fn regenerate_docs() -> anyhow::Result<()> {
     const FILTER: &str = "generated_docs";
-    for binary in prepare(&["--build-only"])? {
-        if !binary.list(FILTER)?.is_empty() {
+    for binary in prepare(BUILD_ALL, &["--build-only"])? {
+        if !binary.list(&[FILTER])?.is_empty() {
             let mut write = binary.command(&[FILTER]);
             write.env("QUORATE_WRITE_DOCS", "1");
             workspace::run(write)?;
@@ -60,153 +158,17 @@ pub fn regenerate_docs() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn everything() -> anyhow::Result<Vec<JobResult>> {
-    let flags = [&SETUP_FOR_CLUSTERS[..], &["--fuzz"]].concat();
-    let clusters = cluster(&prepare_with(BUILD_FOR_CLUSTERS, &flags)?, "")?;
-    // Two cluster tests need these programs, and would otherwise wait for their builds.
-    let mut drivers =
-        cargo("build --locked --manifest-path integration/drivers/rust/Cargo.toml --target-dir");
-    drivers.arg(target().join("drivers"));
-    let mut idle = vec![
-        Job::step("build of the Rust drivers", drivers),
-        Job::step("build of the previous release", script("previous-release", &["--if-possible"])),
-        Job::step("build of the unit tests", binaries::build_command(BUILD_ALL)),
-        model(None),
-        fuzz(None),
-        sim(None),
-    ];
-    idle.extend(lints());
-    std::thread::scope(|scope| {
-        let idle = scope.spawn(|| in_order(idle.into_iter().map(Job::when_idle)));
-        let mut results = in_order(clusters);
-        // These have deadlines too, and wait for their builds if need be.
-        match binaries::build(BUILD_ALL).and_then(|binaries| unit(&binaries, "")) {
-            Ok(units) => results.extend(in_pairs(units)),
-            Err(error) => results.push(JobResult::not_run("unit tests", &error)),
-        }
-        results.extend(idle.join().map_err(|_| anyhow!("the runner panicked"))?);
-        Ok(results)
-    })
+fn chosen_seed() -> anyhow::Result<Option<u64>> {
+    let parse = |text: String| text.parse().with_context(|| format!("QUORATE_SEED={text} is not a number"));
+    std::env::var("QUORATE_SEED").ok().map(parse).transpose()
 }
 
-fn setup(flags: &[&str]) -> anyhow::Result<()> {
-    workspace::run(script("setup", flags))
-}
-
-fn prepare(flags: &[&str]) -> anyhow::Result<Vec<TestBinary>> {
-    prepare_with(BUILD_ALL, flags)
-}
-
-/// Builds, and meanwhile installs what `flags` name.
-fn prepare_with(build: &str, flags: &[&str]) -> anyhow::Result<Vec<TestBinary>> {
+/// Builds `targets`, and meanwhile installs what `flags` name.
+fn prepare(targets: &str, flags: &[&str]) -> anyhow::Result<Vec<TestBinary>> {
     let began = Instant::now();
     let mut installing = script("setup", flags).spawn()?;
-    let binaries = binaries::build(build);
+    let binaries = binaries::build(targets);
     ensure!(installing.wait()?.success(), "scripts/setup failed");
     println!("setup and build took {} s", began.elapsed().as_secs());
     binaries
-}
-
-fn unit(binaries: &[TestBinary], filter: &str) -> anyhow::Result<Vec<Job>> {
-    let mut jobs = Vec::new();
-    for binary in binaries.iter().filter(|binary| !binary.starts_clusters()) {
-        if !binary.list(filter)?.is_empty() {
-            jobs.push(Job::tests(format!("unit {}", binary.name), binary.command(&[filter])));
-        }
-    }
-    Ok(jobs)
-}
-
-/// One job for each module. A filter that is a module's name selects that module alone.
-fn cluster(binaries: &[TestBinary], filter: &str) -> anyhow::Result<Vec<Job>> {
-    let Some(binary) = binaries.iter().find(|binary| binary.starts_clusters()) else {
-        bail!("the cluster tests were not built")
-    };
-    let mut modules: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for test in binary.list(filter)? {
-        modules.entry(test.split("::").next().unwrap_or_default().to_owned()).or_default().push(test);
-    }
-    if modules.contains_key(filter) {
-        modules.retain(|module, _| module == filter);
-    }
-    let job = |(module, tests)| {
-        // The tests of backups mostly wait, and have no short deadlines.
-        let threads = if module == "backups" { "--test-threads=2" } else { "--test-threads=1" };
-        let mut command = binary.command(&[threads, "--nocapture", "--exact"]);
-        command.args(tests);
-        Job::tests(format!("cluster {module}"), command)
-    };
-    Ok(modules.into_iter().map(job).collect())
-}
-
-fn model(only: Option<&str>) -> Job {
-    let arguments = only.map_or(vec![], |name| vec!["--only", name]);
-    Job::tests("model", command(target().join("debug/model"), &arguments))
-}
-
-fn sim(seed: Option<&str>) -> Job {
-    let arguments =
-        seed.map_or(vec!["--fresh-for", SIM_SECONDS], |seed| vec!["--seeds", "1", "--from", seed]);
-    Job::tests("sim", command(target().join("debug/sim"), &arguments))
-}
-
-fn fuzz(only: Option<&str>) -> Job {
-    let mut command = script("fuzz", &[FUZZ_SECONDS]);
-    command.args(only);
-    Job::tests("fuzz", command)
-}
-
-fn lints() -> impl Iterator<Item = Job> {
-    lint::commands().into_iter().map(|(name, command)| Job::step(format!("lint {name}"), command))
-}
-
-fn in_order(jobs: impl IntoIterator<Item = Job>) -> Vec<JobResult> {
-    jobs.into_iter().map(Job::run).collect()
-}
-
-/// Two at a time: unit tests mostly wait for PostgreSQL or for timers.
-fn in_pairs(jobs: Vec<Job>) -> Vec<JobResult> {
-    let (queue, results) = (Mutex::new(jobs.into_iter()), Mutex::new(Vec::new()));
-    let work = || {
-        let done = in_order(std::iter::from_fn(|| queue.lock().next()));
-        results.lock().extend(done);
-    };
-    std::thread::scope(|scope| {
-        scope.spawn(work);
-        work();
-    });
-    results.into_inner()
-}
-
-fn report(mut results: Vec<JobResult>, began: Instant) -> anyhow::Result<()> {
-    ensure!(!results.is_empty(), "no test has that name; hint: cargo test --workspace -- --list");
-    for result in results.iter().filter(|result| result.counts.failed > 0 || results.len() == 1) {
-        println!("\n== {}\n{}", result.name, result.output);
-    }
-    for result in &results {
-        for line in
-            result.output.lines().filter(|line| line.contains("left out") || line.contains("not checked"))
-        {
-            println!("{}: {line}", result.name);
-        }
-    }
-    results.sort_by_key(|result| std::cmp::Reverse(result.seconds));
-    println!(
-        "\n{} s in all; output is in {}. The longest jobs:",
-        began.elapsed().as_secs(),
-        job::log_directory().display()
-    );
-    for result in results.iter().take(10) {
-        println!("{:>6} s {:>4} s busy  {}", result.seconds, result.processor_seconds, result.name);
-    }
-    let sum = |of: fn(&JobResult) -> u32| results.iter().map(of).sum::<u32>();
-    println!(
-        "\n{} passed, {} failed, {} skipped",
-        sum(|r| r.counts.passed),
-        sum(|r| r.counts.failed),
-        sum(|r| r.counts.skipped)
-    );
-    let failed: Vec<&str> = results.iter().filter(|r| r.counts.failed > 0).map(|r| r.name.as_str()).collect();
-    ensure!(failed.is_empty(), "FAILED: {}", failed.join(", "));
-    Ok(())
 }

@@ -16,12 +16,17 @@ struct Args {
     /// Checks this model only, or this mutant.
     #[arg(long)]
     only: Option<String>,
+    /// Omits the largest models.
+    #[arg(long)]
+    quick: bool,
 }
 
 fn main() -> ExitCode {
     let args = Args::parse();
     let wanted = |name: &str| args.only.as_deref().is_none_or(|only| only == name);
-    let checks = suite::checks(args.bound, args.threads, wanted, |check| println!("{}", report::line(check)));
+    let wanted_model = |name: &str| wanted(name) && !(args.quick && suite::LARGEST.contains(&name));
+    let checks =
+        suite::checks(args.bound, args.threads, wanted_model, |check| println!("{}", report::line(check)));
     println!("{}\n{}", report::checks(&checks), report::properties(&checks));
     let trials = suite::check_mutants(wanted);
     println!("{}", report::mutants(&trials));
