@@ -8,6 +8,7 @@ use crate::config::FINAL_WRITE_DEADLINE;
 use crate::gate::GateView;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, timeout};
 
 /// Cancels are repeated: the client may have sent several statements, and a quorum wait is not cancelled.
@@ -34,7 +35,10 @@ impl AbandonedBackend {
             // The backend exits when it reads EOF. An error means the stream is already closed.
             let _ = timeout(FINAL_WRITE_DEADLINE, stream.shutdown()).await;
             let mut dropped = vec![0; 16 * 1024];
-            while matches!(stream.read(&mut dropped).await, Ok(1..)) {}
+            while matches!(stream.read(&mut dropped).await, Ok(1..)) {
+                // Reads from a multiplexed stream do not yield by themselves.
+                consume_budget().await;
+            }
         };
         let gate_ended = async {
             while permit.as_ref().is_none_or(|permit| !matches!(permit.gate_view(), GateView::Ended { .. })) {

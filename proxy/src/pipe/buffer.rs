@@ -139,7 +139,9 @@ impl MessageBuffer {
             self.compact();
         }
         self.reserve(1);
-        &mut self.data[self.filled..]
+        // Editing a message moves all input behind it, so a grown buffer must not fill up with small ones.
+        let end = (self.filled + BUFFER_BYTES).max(self.processed + self.wanted).min(self.data.len());
+        &mut self.data[self.filled..end]
     }
 
     /// That many bytes were read into [`MessageBuffer::space`].
@@ -334,6 +336,19 @@ mod tests {
         );
         buffer.pass(big.len());
         assert_eq!(buffer.unsent(), big);
+    }
+
+    #[test]
+    fn a_grown_buffer_reads_no_further_ahead_than_a_small_one() {
+        let mut buffer = MessageBuffer::default();
+        let big = message(b'Q', MAX_WHOLE_BYTES / 2);
+        push(&mut buffer, &big[..100]);
+        assert_eq!(buffer.front(|_| true).unwrap(), NextMessage::Nothing);
+        assert_eq!(buffer.space().len(), big.len() - 100);
+        push(&mut buffer, &[&big[100..], b"S"].concat());
+        buffer.pass(big.len());
+        buffer.advance(big.len());
+        assert_eq!(buffer.space().len(), BUFFER_BYTES);
     }
 
     #[test]

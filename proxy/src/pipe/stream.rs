@@ -8,9 +8,10 @@ use rustix::net::{RecvFlags, recv};
 use std::io;
 use std::os::fd::AsFd;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::task::coop;
 use tokio_rustls::server::TlsStream;
 
 pub struct Stream {
@@ -81,10 +82,16 @@ impl Stream {
         self.waker_registered && !waker.was_woken()
     }
 
-    /// Reads, or registers the socket's waker.
+    /// Reads, or registers the socket's waker. Also pending once the task's budget is spent, so that a loop of
+    /// reads yields: a multiplexed stream is filled by another thread, and could stay ready for ever.
     #[inline]
     pub fn poll_read_with(&mut self, waker: &SocketWaker, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let heard = waker.poll_with(|cx| Pin::new(&mut *self).poll_read(cx, buffer));
+        let heard = waker.poll_with(|cx| {
+            let budget = ready!(coop::poll_proceed(cx));
+            let read = ready!(Pin::new(&mut *self).poll_read(cx, buffer));
+            budget.made_progress();
+            Poll::Ready(read)
+        });
         self.waker_registered = heard.is_pending();
         heard
     }

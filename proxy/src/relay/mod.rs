@@ -55,7 +55,8 @@ use session_state::StateQuerySchedule;
 use sockets::{ClientSocketState, ReadSide};
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use tokio::task::coop;
 
 /// A condition that the relay's owner must handle.
 #[derive(Debug)]
@@ -142,8 +143,11 @@ pub struct Relay {
     server_statements: Option<Box<ServerReplies>>,
 }
 
+/// What polling one direction achieved.
 enum Step {
+    /// Bytes were read, processed or written, or a stream ended. Bytes that only wait are no progress.
     Moved,
+    /// Nothing changed. Whatever the direction waits for wakes the session.
     Stuck,
     Event(RelayEvent),
 }
@@ -264,6 +268,9 @@ impl Relay {
         }
         let mut moved = false;
         loop {
+            // Each round, like each read, spends some of the task's budget. The budget outlasts this call, so a
+            // session also yields in an endless series of events.
+            ready!(coop::poll_proceed(cx)).made_progress();
             match self.poll_down(cx) {
                 Step::Event(event) => return Poll::Ready(event),
                 Step::Moved => moved = true,
@@ -333,5 +340,7 @@ impl Relay {
     }
 }
 
+#[cfg(test)]
+mod progress_tests;
 #[cfg(test)]
 mod tests;

@@ -21,7 +21,7 @@ pub(super) struct ClientSocketState {
     pub(super) ended: bool,
     /// The client sent Terminate. Earlier requests run even if it no longer reads.
     pub(super) terminated: bool,
-    /// When to check whether an ended client still reads.
+    /// When to check whether a client is gone that the relay does not read from.
     pub(super) next_probe: Option<vanished::ProbeTimer>,
 }
 
@@ -139,10 +139,7 @@ impl Relay {
 
     pub fn poll_client_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.handle.register(cx.waker());
-        while !self.client_state.ended {
-            if !self.up.has_space() {
-                return Poll::Pending;
-            }
+        while !self.client_state.ended && self.up.has_space() {
             match poll_fill(&mut self.client, &mut self.up, &self.from_client.waker) {
                 Poll::Ready(Ok(n)) if n > 0 => {}
                 Poll::Ready(Ok(_)) => self.client_state.ended = true,
@@ -150,7 +147,7 @@ impl Relay {
                 Poll::Pending => return Poll::Pending,
             }
         }
-        let waits = self.up.has_unprocessed() || !self.tracker.is_quiet();
+        let waits = !self.client_state.ended || self.up.has_unprocessed() || !self.tracker.is_quiet();
         if waits && !self.poll_vanished(cx) { Poll::Pending } else { Poll::Ready(()) }
     }
 

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::time::timeout;
 
 /// A relay with its client's and its server's other ends.
-async fn relay() -> (Relay, TcpStream, UnixStream) {
+pub(super) async fn relay() -> (Relay, TcpStream, UnixStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (inner, _) = listener.accept().await.unwrap();
@@ -24,7 +24,7 @@ async fn relay() -> (Relay, TcpStream, UnixStream) {
     (relay, client, server)
 }
 
-const QUERY: &[u8] = b"Q\0\0\0\x0dselect 1\0";
+pub(super) const QUERY: &[u8] = b"Q\0\0\0\x0dselect 1\0";
 
 #[tokio::test]
 async fn nothing_begins_while_a_cancel_is_on_its_way() {

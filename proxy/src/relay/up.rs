@@ -21,7 +21,9 @@ impl Relay {
     pub(super) fn poll_up(&mut self, cx: &mut Context<'_>) -> Step {
         let mut step = Step::Stuck;
         loop {
+            let sending = self.up.has_unsent();
             match self.poll_write_server(cx) {
+                Poll::Ready(()) if sending => step = Step::Moved,
                 Poll::Ready(()) => {}
                 Poll::Pending => return step,
             }
@@ -29,12 +31,10 @@ impl Relay {
                 return Step::Event(event);
             }
             if self.up.has_unprocessed() {
+                let processed = self.up.processed();
                 if self.server.is_none() {
                     if let Some(event) = self.process_without_server() {
                         return Step::Event(event);
-                    }
-                    if self.down.has_unsent() {
-                        return Step::Moved;
                     }
                 } else if self.may_forward() {
                     self.process_client_messages();
@@ -43,9 +43,10 @@ impl Relay {
                         step = Step::Moved;
                         continue;
                     }
-                    if self.down.has_unsent() {
-                        return Step::Moved;
-                    }
+                }
+                // The relay has answered or dropped messages itself.
+                if self.up.processed() != processed {
+                    return Step::Moved;
                 }
             } else if self.listens_without_server() {
                 return Step::Event(RelayEvent::Request);
@@ -53,19 +54,20 @@ impl Relay {
             if self.client_state.ended {
                 let waits = self.up.has_unprocessed()
                     && !matches!(self.up.front(is_read_whole), Ok(NextMessage::Nothing));
-                return if waits || self.close_server_write(cx) {
+                return if waits || self.close_server_write(cx) || self.down.has_unsent() {
                     step
                 } else {
                     Step::Event(RelayEvent::ClientClosed)
                 };
             }
-            if !self.up.has_space() || self.tracker.is_overfull() {
+            // Without a backend, nothing else limits the replies that pile up for a client that does not read.
+            let is_backed_up = self.server.is_none() && !self.down.has_space();
+            if !self.up.has_space() || self.tracker.is_overfull() || is_backed_up {
                 return step;
             }
             match poll_fill(&mut self.client, &mut self.up, &self.from_client.waker) {
-                Poll::Ready(Ok(n)) if n > 0 => step = Step::Moved,
                 // Like PostgreSQL, still answer the requests before EOF.
-                Poll::Ready(Ok(_)) => self.client_state.ended = true,
+                Poll::Ready(Ok(n)) => (step, self.client_state.ended) = (Step::Moved, n == 0),
                 Poll::Ready(Err(_)) => return Step::Event(RelayEvent::ClientClosed),
                 Poll::Pending => return step,
             }

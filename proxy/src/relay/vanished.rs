@@ -1,4 +1,5 @@
-//! Detects whether a client that sent EOF is still reading.
+//! Detects that a client is gone while the relay does not read from it: after its EOF, or while its input waits
+//! in full buffers.
 //!
 //! A half-close and a killed process look the same. The relay therefore repeats a ParameterStatus, which a
 //! closed socket answers with a reset. A client that sent Terminate is not probed: its earlier requests run
@@ -35,7 +36,7 @@ impl Relay {
         Some(Box::new(AbandonedBackend::new(server, cancels)))
     }
 
-    /// Returns true if the client is gone. Polled while a request is pending after EOF.
+    /// Returns true if the client is gone. Polled while a request is pending and the client is not read from.
     #[cold]
     pub(super) fn poll_vanished(&mut self, cx: &mut Context<'_>) -> bool {
         if self.client_state.terminated || self.up.unprocessed().ends_with(&TERMINATE) {
@@ -50,7 +51,9 @@ impl Relay {
             look.pause = LONGEST_PAUSE.min(2 * look.pause);
             let next = Instant::now() + look.pause;
             look.at.as_mut().reset(next);
-            if self.client.is_reset() || !self.send_probe(cx) {
+            // No probe before EOF: the unread input may end with Terminate, or belong to a COPY, during which
+            // a driver need not expect a ParameterStatus.
+            if self.client.is_reset() || self.client_state.ended && !self.send_probe(cx) {
                 return true;
             }
         }
@@ -73,6 +76,12 @@ impl Relay {
     /// Whether the server works for a client that is gone.
     #[inline]
     pub(super) fn is_left_by_client(&mut self, cx: &mut Context<'_>) -> bool {
-        self.client_state.ended && self.server.is_some() && !self.tracker.is_quiet() && self.poll_vanished(cx)
+        let ended = self.client_state.ended;
+        // A pending read reports the client's end by itself.
+        if !ended && self.client.is_quiet(&self.from_client.waker) {
+            self.client_state.next_probe = None;
+            return false;
+        }
+        self.server.is_some() && !(ended && self.tracker.is_quiet()) && self.poll_vanished(cx)
     }
 }
