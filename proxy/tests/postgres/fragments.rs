@@ -1,11 +1,28 @@
-//! However a client's stream is fragmented, the proxy's replies equal PostgreSQL's byte for byte.
+//! However a client's stream is fragmented, the proxy's replies equal PostgreSQL's byte for byte. A client that
+//! lets the buffers fill holds up nobody else.
 use crate::common::raw::{RawClient, message, parse, query, sync};
 use crate::common::*;
 use quorate_model::{DatabaseOption, PoolMode};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use socket2::SockRef;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio_postgres::Client;
+
+/// Local and remote entry, with and without pooling.
+const WAYS_IN: [(usize, PoolMode); 4] =
+    [(1, PoolMode::Session), (2, PoolMode::Session), (1, PoolMode::Transaction), (2, PoolMode::Transaction)];
+
+/// More than all buffers between a client and PostgreSQL hold in one direction.
+const FLOOD_BYTES: usize = 16 << 20;
+
+fn seeded() -> StdRng {
+    let named = ["FRAGMENTS_SEED", "QUORATE_SEED"].into_iter().find_map(|name| std::env::var(name).ok());
+    let seed = named.map_or(1, |seed| seed.parse().expect("the seed is a number"));
+    println!("FRAGMENTS_SEED={seed}");
+    StdRng::seed_from_u64(seed)
+}
 
 /// With text parameters.
 fn bind(portal: &str, statement: &str, values: &[&str]) -> Vec<u8> {
@@ -183,21 +200,13 @@ async fn streams_cut_at_random_places_have_the_answers_of_postgres() {
     let postgres = Postgres::start().await;
     let cluster = Cluster::start().await;
     cluster.open(1, &postgres);
-    let seed =
-        std::env::var("FRAGMENTS_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(rand::random::<u64>);
-    println!("FRAGMENTS_SEED={seed}");
-    let mut rng = StdRng::seed_from_u64(seed);
+    let mut rng = seeded();
     for (name, stream) in streams() {
         let expected = replay(RawClient::direct(&postgres).await, &stream, &[], false).await;
         let again = replay(RawClient::direct(&postgres).await, &stream, &[], false).await;
         assert!(expected == again, "{name} is the same each time");
-        // Local and remote entry, with and without pooling.
-        for (node, mode, rounds) in [
-            (1, PoolMode::Session, 12),
-            (2, PoolMode::Session, 12),
-            (1, PoolMode::Transaction, 6),
-            (2, PoolMode::Transaction, 6),
-        ] {
+        for (node, mode) in WAYS_IN {
+            let rounds = if mode == PoolMode::Session { 12 } else { 6 };
             cluster.set(DatabaseOption::PoolMode(mode));
             for round in 0..rounds {
                 let few = rng.random_range(0..30);
@@ -221,6 +230,100 @@ async fn streams_cut_at_random_places_have_the_answers_of_postgres() {
                 );
             }
         }
+    }
+}
+
+/// Requests of random sizes with short replies, [`FLOOD_BYTES`] in all.
+fn flood(rng: &mut StdRng) -> Vec<u8> {
+    let mut all = parse("length", "select length($1)");
+    while all.len() < FLOOD_BYTES {
+        let value = "v".repeat(rng.random_range(0..60_000));
+        all.extend([bind("", "length", &[&value]), execute("", 0), sync()].concat());
+    }
+    all
+}
+
+/// A client that does not read, and a neighbour whose session runs on the same threads.
+struct SlowReader<'a> {
+    client: RawClient,
+    neighbour: &'a Client,
+    admin: &'a Client,
+    /// What the client's backend waits for once it is stuck.
+    wait_event: &'a str,
+}
+
+impl SlowReader<'_> {
+    /// Writes as much as the socket takes, until the backend is stuck and nothing moves although the neighbour is
+    /// served. Returns the number of bytes written, and the backend's pid.
+    async fn send_until_stuck(&self, bytes: &[u8]) -> (usize, i64) {
+        SockRef::from(&self.client.0).set_send_buffer_size(256 * 1024).unwrap();
+        let sql = format!("select pid from pg_stat_activity where wait_event = '{}'", self.wait_event);
+        let (mut sent, mut pid, mut still) = (0, -1, 0);
+        until("nothing moves", async || {
+            let before = sent;
+            while let Ok(written @ 1..) = self.client.0.try_write(&bytes[sent..]) {
+                sent += written;
+            }
+            let served = tokio::time::timeout(20 * SECOND, number(self.neighbour, "select 7")).await;
+            assert_eq!(served.expect("the neighbour is served").unwrap(), 7);
+            pid = number(self.admin, &sql).await.unwrap();
+            still = if sent == before && pid > 0 { still + 1 } else { 0 };
+            still == 8
+        })
+        .await;
+        (sent, pid)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_with_full_buffers_holds_up_nobody() {
+    let postgres = Postgres::start().await;
+    let admin = postgres.admin().await;
+    let cluster = Cluster::start().await;
+    cluster.open(1, &postgres);
+    let mut rng = seeded();
+    let large = query(&format!("select repeat('x', 4096) from generate_series(1, {})", FLOOD_BYTES / 4096));
+    let stream = [large.clone(), flood(&mut rng), message(b'X', b"")].concat();
+    let expected = replay(RawClient::direct(&postgres).await, &stream, &[], false).await;
+    for (node, mode) in WAYS_IN {
+        cluster.set(DatabaseOption::PoolMode(mode));
+        let neighbour = cluster.connect(node).await;
+        let slow_reader = async |wait_event| {
+            let client = RawClient::log_in(&cluster, node).await;
+            SlowReader { client, neighbour: &neighbour, admin: &admin, wait_event }
+        };
+        for (fills_both, leaves) in [(true, false), (true, true), (false, true)] {
+            // Within the header or the body of the next message.
+            let cut = large.len() + rng.random_range(1..20);
+            println!(
+                "node {node}, {}, cut at {cut}, fills both: {fills_both}, leaves: {leaves}",
+                mode.name()
+            );
+            let slow = slow_reader("ClientWrite").await;
+            slow.send_until_stuck(&large).await;
+            let (_, pid) = slow.send_until_stuck(&stream[large.len()..cut]).await;
+            let mut sent = cut;
+            if fills_both {
+                sent += slow.send_until_stuck(&stream[cut..]).await.0;
+                assert!(sent < stream.len(), "the buffers towards PostgreSQL are full");
+            }
+            if leaves {
+                drop(slow);
+                until_backends(&postgres, 0, &format!("pid = {pid}")).await;
+            } else {
+                let got = soon(replay(slow.client, &stream[sent..], &[], false)).await;
+                assert!(got == expected, "{}", first_difference(&got, &expected));
+            }
+        }
+        // The relay has nothing to write and no room to read. The unread reply makes the close a reset.
+        println!("node {node}, {}, leaves during a long statement", mode.name());
+        let slow = slow_reader("PgSleep").await;
+        let stream =
+            [&query("select 1")[..], &query("select pg_sleep(600)"), &stream[large.len()..]].concat();
+        let (sent, pid) = slow.send_until_stuck(&stream).await;
+        assert!(sent < stream.len(), "the buffers towards PostgreSQL are full");
+        drop(slow);
+        until_backends(&postgres, 0, &format!("pid = {pid}")).await;
     }
 }
 

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 use tokio_postgres::{Client, NoTls};
 use tokio_util::sync::CancellationToken;
@@ -330,6 +331,9 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub voters: Arc<FakeVoters>,
     pub stop: CancellationToken,
+    /// Serves the sessions of other nodes. As in the daemon it is a runtime of its own, so a relay that spins
+    /// cannot stop the test's timers. None only while the cluster is dropped.
+    streams: Option<Runtime>,
     _identities: TempDir,
 }
 
@@ -383,11 +387,13 @@ impl Cluster {
         }
         let stop = CancellationToken::new();
         let voters = Arc::new(FakeVoters::default());
+        let streams = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let mut nodes = Vec::new();
         for (id, listener) in (1..=2).map(NodeId).zip(listeners) {
             let directory = identities.path().join(id.to_string());
             authority.issue(id, &directory).unwrap();
-            let peers = Peers::new(Identity::load(id, &directory).unwrap(), addresses.clone());
+            let identity = Identity::load(id, &directory).unwrap();
+            let peers = Peers::with_streams(identity, addresses.clone(), streams.handle().clone());
             tokio::spawn(Arc::clone(&peers).serve(listener, stop.clone()));
             let gates = Gates::new();
             gates.set_evidence(voters.clone());
@@ -406,7 +412,8 @@ impl Cluster {
             .unwrap();
             nodes.push(Node { gates, proxy });
         }
-        let cluster = Cluster { map, database, nodes, stop, voters, _identities: identities };
+        let cluster =
+            Cluster { map, database, nodes, stop, voters, streams: Some(streams), _identities: identities };
         cluster.change(DatabaseChange::Stabilize { lineage: None });
         cluster
     }
@@ -487,6 +494,9 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.stop.cancel();
+        if let Some(streams) = self.streams.take() {
+            streams.shutdown_background();
+        }
     }
 }
 
