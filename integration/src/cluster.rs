@@ -7,12 +7,12 @@ use crate::links::Links;
 use crate::node::DemoJson;
 pub use crate::node::Node;
 use crate::process::{self, OsProcess};
-use crate::{binaries, logs, ports, wait};
+use crate::{binaries, logs, ports, scratch, wait};
 use anyhow::{Context, bail, ensure};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -28,8 +28,10 @@ pub const HEAL_LIMIT: Duration = Duration::from_secs(90);
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     pub nodes: u16,
-    /// Connects the nodes through links that can be cut. Costs one restart.
+    /// Connects the nodes through links that can be cut.
     pub links: bool,
+    /// Keys of every node's file with their values. Unlike [`Cluster::configure`], they cost no restart.
+    pub settings: Vec<(&'static str, String)>,
     /// Enables [`crate::failpoints`].
     pub failpoints: bool,
     /// Runs the daemons as an ordinary user even if the tests run as root.
@@ -51,6 +53,7 @@ impl Default for ClusterOptions {
         ClusterOptions {
             nodes: 4,
             links: false,
+            settings: Vec::new(),
             failpoints: false,
             ordinary: false,
             first: None,
@@ -96,10 +99,12 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(options: ClusterOptions) -> anyhow::Result<Cluster> {
-        // Unix socket paths must be short, and instances that run as `postgres` must be able to enter.
-        let directory =
-            tempfile::Builder::new().prefix("q-").tempdir_in("/tmp").context("a directory in /tmp")?.keep();
-        std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
+        Cluster::start_in(Path::new(scratch::ON_DISK), options).await
+    }
+
+    /// Like [`Cluster::start`], in a new directory below `parent`.
+    pub async fn start_in(parent: &Path, options: ClusterOptions) -> anyhow::Result<Cluster> {
+        let directory = scratch::create_in(parent)?;
         let as_other = options.ordinary && rustix::process::geteuid().is_root();
         let binary = options.first.clone().map_or_else(binaries::quorate, Ok)?;
         let binary = if as_other { prepare_for_user(&directory, &binary)? } else { binary };
@@ -130,19 +135,32 @@ impl Cluster {
         if self.options.disks {
             self.disks = self.mount_disks()?;
         }
-        self.start_demo().await?;
-        if !self.options.links {
-            return Ok(());
+        if self.options.links || !self.options.settings.is_empty() {
+            self.prepare_files().await?;
         }
-        // The configuration files exist only after the first start.
-        self.stop_demo().await?;
-        let peers: Vec<(String, u16)> = self.nodes.iter().map(|n| (n.name.clone(), n.peer)).collect();
-        let links = Links::start(&peers).await?;
-        for node in &self.nodes {
-            links.reroute(&node.name, &node.config)?;
-        }
-        self.links = Some(links);
         self.start_demo().await
+    }
+
+    /// Has the demo write the nodes' files, and puts the settings and links into them.
+    async fn prepare_files(&mut self) -> anyhow::Result<()> {
+        let mut command = self.demo_command(&self.demo_dir())?;
+        command.arg("--prepare-only");
+        let output = crate::driver::run(command.into(), "", START_LIMIT).await?;
+        ensure!(output.success, "preparing the demo: {}", output.err);
+        let [_, _, peer, _] = ports::OFFSETS.map(|offset| self.base_port + offset);
+        let peers: Vec<(String, u16)> =
+            (1..=self.options.nodes).map(|n| format!("n{n}")).zip(peer..).collect();
+        if self.options.links {
+            self.links = Some(Links::start(&peers).await?);
+        }
+        for (name, _) in &peers {
+            let config = self.demo_dir().join(name).join("node.toml");
+            set_in_file(&config, &self.options.settings)?;
+            if let Some(links) = &self.links {
+                links.reroute(name, &config)?;
+            }
+        }
+        Ok(())
     }
 
     /// Mounts a file system at each data directory that the demo will use.
@@ -251,9 +269,7 @@ impl Cluster {
     pub async fn configure(&mut self, values: &[(&str, &str)]) -> anyhow::Result<()> {
         self.stop_demo().await?;
         for node in &self.nodes {
-            let text = std::fs::read_to_string(&node.config)?;
-            let text = values.iter().try_fold(text, |text, (name, value)| set_number(&text, name, value))?;
-            std::fs::write(&node.config, text)?;
+            set_in_file(&node.config, values)?;
         }
         self.start_demo().await
     }
@@ -549,6 +565,12 @@ pub(crate) fn spawn(mut command: Command, log: &Path) -> anyhow::Result<Child> {
         });
     }
     command.spawn().with_context(|| format!("starting {command:?}"))
+}
+
+fn set_in_file(config: &Path, values: &[(&str, impl std::fmt::Display)]) -> anyhow::Result<()> {
+    let text = std::fs::read_to_string(config)?;
+    let text = values.iter().try_fold(text, |text, (name, value)| set_number(&text, name, value))?;
+    Ok(std::fs::write(config, text)?)
 }
 
 /// Changes one value in a node's configuration.

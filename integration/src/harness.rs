@@ -1,9 +1,11 @@
 //! Setup and teardown of a cluster test.
 
 use crate::cluster::{Cluster, ClusterOptions};
+use crate::scratch;
 use anyhow::Context;
 use futures::FutureExt;
 use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Limit for a test's body, excluding the start and stop of its cluster.
@@ -22,7 +24,8 @@ pub fn with_cluster(options: ClusterOptions, body: impl AsyncFnOnce(&mut Cluster
     let outcome = block_on(async {
         let started = Instant::now();
         let limit = options.limit.unwrap_or(BODY_LIMIT);
-        let mut cluster = Cluster::start(options).await.context("starting the cluster")?;
+        let parent = if options.disks { Path::new(scratch::ON_DISK) } else { scratch::for_tests() };
+        let mut cluster = Cluster::start_in(parent, options).await.context("starting the cluster")?;
         eprintln!(
             "cluster ready after {:.1} s in {}",
             started.elapsed().as_secs_f64(),

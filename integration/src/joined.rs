@@ -5,11 +5,10 @@ use crate::cluster::{Cluster, HEAL_LIMIT, START_LIMIT, STOP_LIMIT, spawn};
 use crate::driver::{self, ProgramOutput};
 use crate::harness::{BODY_LIMIT, block_on};
 use crate::node::Node;
-use crate::{DEMO_DATABASE, binaries, logs, ports, process, wait};
+use crate::{DEMO_DATABASE, binaries, logs, ports, process, scratch, wait};
 use anyhow::{Context, ensure};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus};
 
@@ -31,8 +30,7 @@ pub struct JoinedCluster {
 /// When the body fails or takes longer than [`BODY_LIMIT`].
 pub fn with_joined(settings: &str, body: impl AsyncFnOnce(&mut JoinedCluster) -> anyhow::Result<()>) {
     let outcome = block_on(async {
-        let directory = tempfile::Builder::new().prefix("q-").tempdir_in("/tmp")?.keep();
-        std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o755))?;
+        let directory = scratch::create_in(scratch::for_tests())?;
         let base_port = ports::free_base(MACHINES)?;
         let mut cluster =
             JoinedCluster { directory, base_port, daemons: BTreeMap::new(), starts: 0, token: String::new() };

@@ -36,6 +36,7 @@ pub mod pgbench;
 pub mod plain_postgres;
 pub mod ports;
 pub mod process;
+pub mod scratch;
 pub mod service;
 pub mod sessions;
 pub mod size;

@@ -36,6 +36,9 @@ pub struct DemoArgs {
     /// Do not set up the archive, which otherwise is the folder `archive` of the directory.
     #[arg(long, env = "QUORATE_DEMO_NO_ARCHIVE", value_parser = clap::builder::FalseyValueParser::new())]
     no_archive: bool,
+    /// Write the directory's files and exit, so that a test can edit them before the first start.
+    #[arg(long, hide = true)]
+    prepare_only: bool,
 }
 
 pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
@@ -52,6 +55,9 @@ pub async fn run(options: DemoArgs) -> anyhow::Result<()> {
     }
     let layout = DemoLayout::prepare(&directory, options.nodes, options.base_port, options.fresh)
         .with_context(|| format!("the demo cannot be laid out in {}", directory.display()))?;
+    if options.prepare_only {
+        return Ok(());
+    }
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     layout.remove_json()?;
