@@ -19,4 +19,6 @@ pub mod retention;
 #[cfg(test)]
 mod samples;
 pub mod store;
+#[cfg(test)]
+mod tests;
 pub mod timelines;

@@ -63,3 +63,13 @@ impl DatabaseDescription {
         self.cluster == cluster_of(map)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_description() {
+        quorate_recorded::records!("archived-database").json::<DatabaseDescription>("description").check();
+    }
+}

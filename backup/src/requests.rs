@@ -168,3 +168,20 @@ impl Backups {
         marked.map_err(|error| shortened(&error.to_string()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("backup-service")
+            .postcard::<BackupRequest>("request")
+            .postcard::<Result<DutyAnswer, String>>("answer to Duty")
+            .postcard::<Result<u64, String>>("answer to Flush")
+            .postcard::<Result<Lsn, String>>("answer to Point")
+            .postcard::<Result<Vec<(DatabaseId, ArchiveStatus)>, String>>("answer to Statuses")
+            .postcard::<Result<(), String>>("answer to the others")
+            .check();
+    }
+}

@@ -119,4 +119,13 @@ mod tests {
         assert_eq!(parse_validity(" Forever"), Ok(None));
         assert!(["24", "0s", "", "999999y"].iter().all(|text| parse_validity(text).is_err()));
     }
+
+    #[test]
+    fn recorded_token() {
+        let token = JoinToken { secret: [2; 18], ..token([1; 32]) };
+        quorate_recorded::records!("token")
+            .fixed("token", token.reveal())
+            .fixed("hash in the map", token.hash())
+            .check();
+    }
 }

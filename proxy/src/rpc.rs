@@ -206,4 +206,12 @@ mod tests {
         assert!(is(ProxyResponse::parse(&encode(&Former::Role(None))), None));
         assert!(ProxyResponse::parse(&[]).is_err() && ProxyResponse::parse(&[77]).is_err());
     }
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("proxy-service")
+            .postcard::<ProxyRequest>("request")
+            .postcard::<ProxyResponse>("response")
+            .check();
+    }
 }

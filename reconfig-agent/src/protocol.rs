@@ -132,3 +132,16 @@ pub async fn ask_capacities(
     }
     all
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("agent-service")
+            .postcard::<AgentRequest>("request")
+            .postcard::<AgentResponse>("response")
+            .check();
+    }
+}

@@ -6,4 +6,5 @@ mod freeze;
 mod large;
 mod leases;
 mod membership;
+mod recorded;
 mod wire;

@@ -69,3 +69,13 @@ pub async fn list(
             .hint("Send a statement about another database by itself.")
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_description() {
+        quorate_recorded::records!("listed-database").json::<Description>("description").check();
+    }
+}

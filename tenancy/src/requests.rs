@@ -97,3 +97,16 @@ impl Tenancy {
         futures::stream::iter(others).map(ask).buffer_unordered(AT_ONCE).collect().await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("tenancy-service")
+            .postcard::<(DatabaseId, TenancyRequest)>("request")
+            .postcard::<Result<Outcome, Told>>("response")
+            .check();
+    }
+}

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod enrolment;
+mod recorded;
 mod shared;
 
 use crate::authority::Authority;

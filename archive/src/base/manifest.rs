@@ -149,4 +149,9 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn recorded_manifest() {
+        quorate_recorded::records!("manifest").fixed("manifest", sample().text()).check();
+    }
 }

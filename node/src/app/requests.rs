@@ -70,3 +70,17 @@ pub async fn inspect(peers: &Peers, node: NodeId, inspection: Inspection) -> Opt
     let request = encode(&NodeRequest::Inspect(inspection));
     decode(&peers.call(node, Service::Admin, request, inspection.deadline()).await.ok()?).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("admin-service")
+            .postcard::<NodeRequest>("request")
+            .postcard::<Result<ProgramStatus, String>>("answer to Restart")
+            .postcard::<Inspected>("answer to Inspect")
+            .check();
+    }
+}

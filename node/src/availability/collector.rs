@@ -79,3 +79,13 @@ pub async fn run(map: &MapHandle, peers: &Peers) {
         tokio::time::sleep(ROUND).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("availability-service").postcard::<AvailabilityRequest>("request").check();
+    }
+}

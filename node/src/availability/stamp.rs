@@ -27,3 +27,19 @@ impl Stamp {
         tokio::task::spawn_blocking(write).await?
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn recorded_stamp() {
+        let directory = tempfile::tempdir().unwrap();
+        let stamp = Stamp::in_directory(directory.path());
+        stamp.write(1234).await.unwrap();
+        assert_eq!(stamp.read(), Some(1234));
+        quorate_recorded::records!("stamp")
+            .fixed("measured-until", std::fs::read(directory.path().join("measured-until")).unwrap())
+            .check();
+    }
+}

@@ -59,4 +59,12 @@ mod tests {
             [stored, Default::default(), Default::default()]
         );
     }
+
+    #[test]
+    fn recorded_members() {
+        quorate_recorded::records!("members")
+            .json::<StoredMembers>("members")
+            .fixed("file name", MEMBERS_FILE)
+            .check();
+    }
 }

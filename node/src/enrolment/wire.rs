@@ -105,3 +105,16 @@ pub enum EnrolmentRefusal {
     #[error("{0}")]
     Unfinished(String),
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("enrolment")
+            .postcard::<EnrolmentRequest>("request")
+            .postcard::<EnrolmentOutcome>("outcome")
+            .check();
+    }
+}

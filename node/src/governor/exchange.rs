@@ -128,3 +128,16 @@ impl VerdictSender {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("throttle-service")
+            .postcard::<ThrottleRequest>("request")
+            .postcard::<ThrottleReport>("report")
+            .check();
+    }
+}

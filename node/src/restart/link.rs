@@ -69,3 +69,18 @@ impl SupervisorLink {
         tokio::time::timeout(ANSWER_LIMIT, asking).await == Ok(Some(true))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_lines() {
+        quorate_recorded::records!("supervisor")
+            .json::<SupervisorRequest>("request")
+            .json::<TrialState>("state")
+            .fixed("variable", STATE_VARIABLE)
+            .fixed("answer", answer("\"Keep\"", true))
+            .check();
+    }
+}

@@ -4,6 +4,7 @@ mod cluster;
 mod disks;
 mod links;
 mod process;
+mod recorded;
 mod restored;
 mod suite;
 mod voters;

@@ -147,4 +147,19 @@ mod tests {
         assert_eq!(GateHandshake::parse(&encoded), Ok(GateHandshake { understands: 0, ..hello }));
         assert!(GateHandshake::parse(&encoded[..4]).is_err());
     }
+
+    #[test]
+    fn recorded_messages() {
+        quorate_recorded::records!("gate")
+            .postcard::<GateHandshake>("handshake")
+            .codec(
+                "message",
+                |message: GateMessage| Some(message.bytes()),
+                |bytes| GateMessage::parse(bytes.get(5..)?),
+            )
+            .fixed("capability entered", understands::ENTERED.to_be_bytes())
+            .fixed("capability executed", understands::EXECUTED.to_be_bytes())
+            .fixed("capability holds", understands::HOLDS.to_be_bytes())
+            .check();
+    }
 }

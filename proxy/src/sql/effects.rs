@@ -122,3 +122,28 @@ pub(super) fn add<T: PartialEq>(list: &mut Vec<T>, new: T) {
         list.push(new);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_bits() {
+        let bits = |effects: Effects| effects.bits().to_be_bytes();
+        quorate_recorded::records!("effects")
+            .fixed("settings", bits(Effects::SETTINGS))
+            .fixed("any setting", bits(Effects::ANY_SETTING))
+            .fixed("listen", bits(Effects::LISTEN))
+            .fixed("prepared", bits(Effects::PREPARED))
+            .fixed("temporary", bits(Effects::TEMPORARY))
+            .fixed("lock", bits(Effects::LOCK))
+            .fixed("cursor", bits(Effects::CURSOR))
+            .fixed("ends", bits(Effects::ENDS))
+            .fixed("library", bits(Effects::LIBRARY))
+            .fixed("random", bits(Effects::RANDOM))
+            .fixed("sequence", bits(Effects::SEQUENCE))
+            .fixed("last value", bits(Effects::LAST_VALUE))
+            .fixed("defines", bits(Effects::DEFINES))
+            .check();
+    }
+}

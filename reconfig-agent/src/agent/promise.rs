@@ -79,4 +79,12 @@ mod tests {
         fs::write(&path, "rubbish").unwrap();
         assert!(PromiseFile::load(&path).is_err());
     }
+
+    #[test]
+    fn recorded_promise() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("promise");
+        PromiseFile::load(&path).unwrap().0.write(Epoch::new(1, 2, 3)).unwrap();
+        quorate_recorded::records!("promise").fixed("promise", fs::read(&path).unwrap()).check();
+    }
 }

@@ -123,4 +123,13 @@ mod tests {
         };
         assert_eq!([kept(7, "r3"), kept(8, "r3"), kept(7, "r3-1")], ["0", "1", "2"]);
     }
+
+    #[test]
+    fn recorded_cluster_mark() {
+        let replicas = tempfile::tempdir().unwrap();
+        assert!(claim(replicas.path(), Some(ClusterId(0xabc))).unwrap());
+        quorate_recorded::records!("cluster-mark")
+            .fixed("cluster", std::fs::read(replicas.path().join("cluster")).unwrap())
+            .check();
+    }
 }

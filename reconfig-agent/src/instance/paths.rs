@@ -148,4 +148,20 @@ mod tests {
             Err(PathError::Unprintable(_))
         ));
     }
+
+    #[test]
+    fn recorded_file_names() {
+        let paths = Paths::new(Path::new("/replicas"), Path::new("/run"), ReplicaId(7)).unwrap();
+        let name = |path: &Path| path.display().to_string();
+        quorate_recorded::records!("replica-files")
+            .fixed("data", name(&paths.data))
+            .fixed("promise", name(&paths.promise))
+            .fixed("complete", name(&paths.complete))
+            .fixed("promoting", name(&paths.promoting))
+            .fixed("rewinding", name(&paths.rewinding))
+            .fixed("rewound", name(&paths.rewound))
+            .fixed("distrusted", name(&paths.distrusted))
+            .fixed("restored", RESTORED_MARK)
+            .check();
+    }
 }

@@ -107,3 +107,16 @@ impl TunnelError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_handshake() {
+        quorate_recorded::records!("tunnel")
+            .postcard::<TunnelHandshake>("handshake")
+            .postcard::<TunnelReply>("reply")
+            .check();
+    }
+}

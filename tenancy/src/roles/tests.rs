@@ -123,3 +123,8 @@ fn a_role_cannot_fill_its_servers_room() {
     let fields = server.named("max").into_iter().flat_map(|(_, fields)| &fields.0);
     assert!((1_000..5_000).contains(&fields.map(|(field, value)| field.len() + value.len()).sum::<usize>()));
 }
+
+#[test]
+fn recorded_baseline() {
+    quorate_recorded::records!("roles-table").json::<Baseline>("baseline").check();
+}

@@ -127,4 +127,20 @@ mod tests {
         }
         assert!(front(&[WINDOW, 0, 0, 1, 0, 0, 0, 1, 9]).is_err());
     }
+
+    #[test]
+    fn recorded_frames() {
+        let bytes = |frame: Frame<'_>| {
+            let mut out = Vec::new();
+            frame.put(0x0102, &mut out);
+            out
+        };
+        quorate_recorded::records!("multiplexed-frames")
+            .fixed("open", bytes(Frame::Open { kind: 2, hello: b"hello" }))
+            .fixed("data", bytes(Frame::Data(b"data")))
+            .fixed("window", bytes(Frame::Window(0x0304)))
+            .fixed("end", bytes(Frame::End))
+            .fixed("reset", bytes(Frame::Reset(b"why")))
+            .check();
+    }
 }

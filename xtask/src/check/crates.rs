@@ -7,18 +7,20 @@ use std::collections::BTreeSet;
 
 /// Crates of the workspace, each with those it may depend on. Names without the `quorate-` prefix.
 const LAYERS: &[(&str, &[&str])] = &[
+    // Checks wire and disk types in the tests of the crates that have some.
+    ("recorded", &[]),
     ("clock", &[]),
     ("model", &[]),
-    ("transport", &["model"]),
-    ("ring", &["clock", "model"]),
+    ("transport", &["model", "recorded"]),
+    ("ring", &["clock", "model", "recorded"]),
     ("throttle", &["model"]),
     ("fleet", &["model"]),
-    ("partition-map", &["model", "transport"]),
-    ("reconfig-agent", &["clock", "model", "transport", "fleet"]),
-    ("archive", &["model", "reconfig-agent"]),
-    ("backup", &["clock", "model", "transport", "partition-map", "reconfig-agent", "archive"]),
-    ("proxy", &["clock", "model", "transport", "throttle"]),
-    ("tenancy", &["clock", "model", "transport", "partition-map", "proxy"]),
+    ("partition-map", &["model", "transport", "recorded"]),
+    ("reconfig-agent", &["clock", "model", "transport", "fleet", "recorded"]),
+    ("archive", &["model", "reconfig-agent", "recorded"]),
+    ("backup", &["clock", "model", "transport", "partition-map", "reconfig-agent", "archive", "recorded"]),
+    ("proxy", &["clock", "model", "transport", "throttle", "recorded"]),
+    ("tenancy", &["clock", "model", "transport", "partition-map", "proxy", "recorded"]),
     (
         "node",
         &[
@@ -34,6 +36,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "tenancy",
             "archive",
             "backup",
+            "recorded",
         ],
     ),
     ("quorate", &["node"]),
