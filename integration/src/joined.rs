@@ -9,7 +9,7 @@ use crate::{DEMO_DATABASE, binaries, logs, ports, process, scratch, wait};
 use anyhow::{Context, ensure};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 
 /// Ports are reserved for this many machines.
@@ -29,15 +29,23 @@ pub struct JoinedCluster {
 /// # Panics
 /// When the body fails or takes longer than [`BODY_LIMIT`].
 pub fn with_joined(settings: &str, body: impl AsyncFnOnce(&mut JoinedCluster) -> anyhow::Result<()>) {
+    with_empty_machines(async |cluster| {
+        cluster.found(settings).await?;
+        body(cluster).await
+    });
+}
+
+/// Runs `body` with machines on which no node has been made yet.
+///
+/// # Panics
+/// When the body fails or takes longer than [`BODY_LIMIT`].
+pub fn with_empty_machines(body: impl AsyncFnOnce(&mut JoinedCluster) -> anyhow::Result<()>) {
     let outcome = block_on(async {
         let directory = scratch::create_in(scratch::for_tests())?;
         let base_port = ports::free_base(MACHINES)?;
         let mut cluster =
             JoinedCluster { directory, base_port, daemons: BTreeMap::new(), starts: 0, token: String::new() };
-        let steps = async {
-            cluster.found(settings).await?;
-            body(&mut cluster).await
-        };
+        let steps = body(&mut cluster);
         let outcome = tokio::time::timeout(BODY_LIMIT, steps).await.unwrap_or_else(|late| Err(late.into()));
         let directory = cluster.directory.clone();
         drop(cluster);
@@ -63,6 +71,10 @@ impl JoinedCluster {
         self.add(2).await?;
         self.add(3).await?;
         self.healthy(&[1, 2, 3]).await.map(drop)
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     pub fn home(&self, machine: u16) -> PathBuf {

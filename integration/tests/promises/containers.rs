@@ -1,6 +1,8 @@
 //! Promise: the compose file leads to an open database. Its containers keep their identity and data when they are
 //! recreated, more can be added, and no fault of `make chaos` loses a commit.
 
+mod entrypoint;
+
 use anyhow::{Context, ensure};
 use futures::future::try_join_all;
 use quorate_integration::chaos::{self, ChaosKind, ChaosOptions};
@@ -8,7 +10,7 @@ use quorate_integration::containers::engine::{self, docker};
 use quorate_integration::containers::{ComposeCluster, EMPTY_VOLUME, HEAL_LIMIT, NODES, REPLACE_NODE, SPARE};
 use quorate_integration::faults::FaultReport;
 use quorate_integration::ledger::LedgerPlan;
-use quorate_integration::{Ledger, binaries, harness, wait};
+use quorate_integration::{Ledger, binaries, harness, size, wait};
 use std::time::{Duration, Instant};
 
 /// With the start and the end of the containers, about three minutes.
@@ -57,6 +59,7 @@ fn the_manual_has_the_commands_that_are_tested() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn containers_keep_their_identity_and_data() {
     with_containers(async |cluster| {
         cluster.wait_whole(&NODES).await?;
@@ -149,9 +152,10 @@ async fn an_emptied_founder_waits(cluster: &ComposeCluster) -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn chaos_of_every_kind_loses_nothing_and_a_planted_loss_is_caught() {
-    let seed = std::env::var("SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(rand::random);
-    eprintln!("SEED={seed}");
+    let seed = size::seed();
+    eprintln!("QUORATE_SEED={seed}");
     with_containers(async |cluster| {
         let kinds = ChaosKind::all().to_vec();
         let smoke = ChaosOptions { seed, count: kinds.len(), kinds, time: SMOKE, plant_loss: false };
