@@ -63,6 +63,11 @@ impl ManualPage {
         Ok(taken.with_context(|| format!("{} has no further block under {heading:?}", self.name))?.1)
     }
 
+    /// The blocks not yet taken.
+    pub fn blocks(&self) -> impl Iterator<Item = &ManualBlock> {
+        self.blocks.iter().map(|(_, block)| block)
+    }
+
     pub fn verify_all_taken(&self) -> anyhow::Result<()> {
         ensure!(self.blocks.is_empty(), "no test runs these blocks of {}: {:#?}", self.name, self.blocks);
         Ok(())

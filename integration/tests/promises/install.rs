@@ -5,5 +5,6 @@ mod by_hand;
 mod cluster_view;
 mod manual;
 mod package;
+mod processes;
 mod reader;
 mod refused_joins;

@@ -6,6 +6,7 @@ use futures::future::try_join_all;
 use quorate_integration::machines::{ManualBlock, ManualPage, with_machines};
 
 #[test]
+#[ignore = "make test-all"]
 fn a_hand_made_cluster_learns_to_admit_machines() {
     with_machines(&["n1", "n2", "n3", "n4"], async |site| {
         let mut page = ManualPage::read("install-by-hand.md")?;

@@ -11,6 +11,7 @@ const THREE: [&str; 3] = ["n1", "n2", "n3"];
 const FOUR: [&str; 4] = ["n1", "n2", "n3", "n4"];
 
 #[test]
+#[ignore = "make test-all"]
 fn every_command_of_the_manual_works() {
     with_machines(&["n1", "n2", "n3", "n4", "new"], async |site| {
         let mut reader = Reader::new(site, site.machine("n3")?, ManualPage::read("install.md")?);

@@ -3,8 +3,10 @@
 use super::cluster_view::wait_members;
 use anyhow::ensure;
 use quorate_integration::machines::{MachineSite, TestMachine, packages, with_machines};
+use quorate_integration::{binaries, harness};
 
 const INSTALL: &str = "sudo apt-get install -y ./quorate_*.deb";
+const DEBIAN_LICENCE: &str = "/usr/share/doc/quorate/copyright";
 const FILES: [&str; 9] = [
     "/etc/needrestart/conf.d/quorate.conf",
     "/usr/bin/quorate",
@@ -18,6 +20,22 @@ const FILES: [&str; 9] = [
 ];
 
 #[test]
+fn the_deb_has_its_files() -> anyhow::Result<()> {
+    if binaries::system("dpkg-deb").is_err() {
+        eprintln!("left out: it needs dpkg-deb");
+        return Ok(());
+    }
+    harness::block_on(async {
+        let scratch = tempfile::tempdir()?;
+        let deb = packages::build("deb", 1, scratch.path()).await?;
+        let list =
+            format!("set -o pipefail; dpkg-deb --contents '{}' | sed 's|.* \\./|/|; s|/$||'", deb.display());
+        verify_files(&packages::in_repository(&list, scratch.path()).await?, DEBIAN_LICENCE)
+    })
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn packages_leave_the_daemon_and_its_data_to_the_operator() {
     with_machines(&["n1"], async |site| {
         let machine = site.machine("n1")?;
@@ -38,7 +56,7 @@ fn packages_leave_the_daemon_and_its_data_to_the_operator() {
 
 async fn install(machine: &TestMachine) -> anyhow::Result<()> {
     machine.run(INSTALL).await?;
-    verify_files(&machine.run("dpkg -L quorate").await?, "/usr/share/doc/quorate/copyright")?;
+    verify_files(&machine.run("dpkg -L quorate").await?, DEBIAN_LICENCE)?;
     verify_idle(machine).await?;
     let complaints = machine
         .run("dpkg --verify quorate; sudo systemd-analyze verify --man=no quorate.service 2>&1")

@@ -13,6 +13,7 @@ struct Scene<'a> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn mistakes_are_named_and_change_nothing() {
     with_machines(&["n1", "n2", "n3", "n4"], async |site| {
         site.install_package().await?;
