@@ -1,6 +1,6 @@
 //! Finds and builds the driver test programs in `integration/drivers`.
 
-use crate::{Endpoint, binaries, driver};
+use crate::{Endpoint, binaries, driver, size};
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,7 +30,6 @@ pub struct DriverProgram {
 /// The programs that can run on this machine.
 pub struct DriverPrograms {
     pub all: Vec<DriverProgram>,
-    rust_example: PathBuf,
     _built: tempfile::TempDir,
 }
 
@@ -56,7 +55,8 @@ impl DriverProgram {
 }
 
 impl DriverPrograms {
-    /// A missing driver is an error where apt could install it. Elsewhere it is reported and skipped.
+    /// A missing driver is an error where apt could install it. Elsewhere it is reported and skipped. The quick size
+    /// takes only the Python drivers and JDBC, which need no build.
     pub async fn prepare() -> anyhow::Result<DriverPrograms> {
         let built = tempfile::tempdir()?;
         let sources = binaries::sources().join("drivers");
@@ -65,14 +65,11 @@ impl DriverPrograms {
         if !python.drivers.contains(&"asyncpg") {
             missing.push("asyncpg");
         }
-        let rust = rust(&sources).await?;
-        let rust_example = rust.path.with_file_name("pay");
-        let mut all = vec![python, rust];
-        let others = [
-            ("JDBC", java(&sources)),
-            ("node-pg", node(&sources)),
-            ("pq", go(&sources, built.path()).await?),
-        ];
+        let (mut all, mut others) = (vec![python], vec![("JDBC", java(&sources))]);
+        if size::is_full() {
+            all.push(rust(&sources).await?);
+            others.extend([("node-pg", node(&sources)), ("pq", go(&sources, built.path()).await?)]);
+        }
         for (driver, found) in others {
             match found {
                 Some(program) => all.push(program),
@@ -83,7 +80,7 @@ impl DriverPrograms {
             ensure!(!apt_can_install(), "no {missing:?} here: run scripts/setup --drivers");
             eprintln!("left out, not installed: {missing:?}");
         }
-        Ok(DriverPrograms { all, rust_example, _built: built })
+        Ok(DriverPrograms { all, _built: built })
     }
 
     /// Runs and checks the programs of docs/examples.md, with these nodes as their hosts. Returns a line for each.
@@ -92,7 +89,8 @@ impl DriverPrograms {
         let mut command = Command::new(binaries::python()?);
         command.arg(binaries::sources().join("drivers/examples.py"));
         command.args(apt_can_install().then_some("--all"));
-        command.arg("--psql").arg(binaries::postgres("psql")?).arg("--rust").arg(&self.rust_example);
+        command.arg("--psql").arg(binaries::postgres("psql")?);
+        command.arg("--rust").arg(rust_target()?.join("debug/pay"));
         command.args(nodes.iter().map(|node| format!("{}:{}", node.host, node.port)));
         driver::without_defaults(&mut command);
         command.env("PGUSER", &login.user).env("PGPASSWORD", &login.password);
@@ -155,11 +153,15 @@ async fn go(sources: &Path, built: &Path) -> anyhow::Result<Option<DriverProgram
     Ok(Some(program))
 }
 
-/// Builds within the workspace's target directory, which clones may share.
-async fn rust(sources: &Path) -> anyhow::Result<DriverProgram> {
+/// The Rust drivers are built within the workspace's target directory, which clones may share.
+fn rust_target() -> anyhow::Result<PathBuf> {
     let me = std::env::current_exe().context("where is this program?")?;
     // target/debug/deps/promises-…
-    let target = me.ancestors().nth(3).context("a directory of Cargo's output")?.join("drivers");
+    Ok(me.ancestors().nth(3).context("a directory of Cargo's output")?.join("drivers"))
+}
+
+async fn rust(sources: &Path) -> anyhow::Result<DriverProgram> {
+    let target = rust_target()?;
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(["build", "--quiet", "--locked", "--manifest-path"]).arg(sources.join("rust/Cargo.toml"));
     command.arg("--target-dir").arg(&target);

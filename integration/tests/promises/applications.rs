@@ -7,11 +7,30 @@ pub mod roles;
 
 use anyhow::{Context, ensure};
 use quorate_integration::sql::{TestSession, expect_sqlstate};
-use quorate_integration::{ClusterOptions, Endpoint, binaries, driver};
+use quorate_integration::{ClusterOptions, Endpoint, binaries, driver, with_cluster};
 use std::time::Duration;
 use tokio::process::Command;
 
 const PROGRAM_LIMIT: Duration = Duration::from_secs(120);
+
+/// The steps without faults, on one cluster.
+#[test]
+fn a_server_has_databases_roles_and_extensions_and_takes_a_drop_back() {
+    with_cluster(three_nodes(), async |cluster| {
+        let app = cluster.nodes()[0].app();
+        let (session, other) = (app.session().await?, app.with_database("other"));
+        roles::reach_every_database(cluster).await.context("roles")?;
+        roles::as_scripts_write_it(cluster).await.context("scripts")?;
+        roles::give_nothing_away(&app.session().await?).await?;
+        databases::no_batch_is_cut_in_two(&app).await?;
+        extensions::only_the_offered_are_created(&other).await.context("extensions")?;
+
+        session.run("DROP DATABASE other WITH (FORCE)").await?;
+        expect_sqlstate(other.connect().await, "3D000", "a dropped database")?;
+        cluster.admin().await?.rows("UNDROP DATABASE demo.other").await?;
+        expect(&other.session().await?, "SELECT name FROM office.towns", "Köln").await
+    });
+}
 
 fn three_nodes() -> ClusterOptions {
     ClusterOptions { nodes: 3, ..ClusterOptions::default() }

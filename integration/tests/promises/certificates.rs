@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::joined::{JoinedCluster, with_joined};
 use quorate_integration::ledger::LedgerPlan;
-use quorate_integration::{Ledger, driver, wait};
+use quorate_integration::{Ledger, driver, size, wait};
 use rustix::process::Signal;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -40,6 +40,9 @@ fn certificates_are_renewed_and_reloaded() {
         ensure!(!own.join("tls/ca.key").exists(), "a node that does not vote holds the authority's key");
         verified_clients(cluster).await?;
         ledger.end(&entry[0]).await?.verify()?;
+        if !size::is_full() {
+            return Ok(());
+        }
 
         cluster.end(&[1, 2, 3, 4], Signal::TERM).await?;
         outlive_certificates(cluster, &[1, 2, 3, 4]).await?;

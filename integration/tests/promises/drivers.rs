@@ -2,7 +2,7 @@
 //! without an error, and a killed postmaster unless a request was in flight.
 //!
 //! All drivers run at once, through a node other than the primary's. Before that, the programs of
-//! docs/examples.md run as printed.
+//! docs/examples.md run as printed. The quick size has psql, the Python drivers and JDBC, and no examples.
 
 mod dump;
 mod pgbench;
@@ -12,7 +12,9 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::driver_programs::DriverPrograms;
 use quorate_integration::sql::{TestSession, error_text};
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, nemesis, wait, with_cluster};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, nemesis, size, wait, with_cluster,
+};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,6 +27,8 @@ const SWITCH_LIMIT: Duration = Duration::from_secs(30);
 const TURNS: Duration = Duration::from_secs(2);
 /// Sessions per driver.
 const SESSIONS: u32 = 4;
+/// A driver's sessions must average more turns than this.
+const FEWEST_TURNS: u32 = 4;
 
 #[derive(Clone, Debug, Default, Deserialize)]
 struct Seen {
@@ -48,10 +52,12 @@ enum Event {
 fn sessions_of_drivers_outlive_a_switchover_and_a_postmaster() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let programs = runtime.block_on(DriverPrograms::prepare()).unwrap();
-    with_cluster(ClusterOptions::default(), async |cluster| {
+    with_cluster(ClusterOptions { nodes: size::pick(3, 4), ..ClusterOptions::default() }, async |cluster| {
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let nodes: Vec<Endpoint> = cluster.nodes().iter().map(|node| node.app()).collect();
-        eprint!("{}", programs.run_examples(&nodes, DRIVER_LIMIT).await?);
+        if size::is_full() {
+            let nodes: Vec<Endpoint> = cluster.nodes().iter().map(|node| node.app()).collect();
+            eprint!("{}", programs.run_examples(&nodes, DRIVER_LIMIT).await?);
+        }
         for event in [Event::Switchovers, Event::LostPostmaster] {
             let (drivers, rows) = clients_during(cluster, &programs, event).await?;
             for (driver, seen) in drivers {
@@ -67,7 +73,7 @@ fn sessions_of_drivers_outlive_a_switchover_and_a_postmaster() {
 
 fn check(event: Event, driver: &str, seen: &Seen, rows: u32) -> anyhow::Result<()> {
     ensure!(seen.begun == SESSIONS && seen.alive == seen.begun, "a session ended");
-    ensure!(seen.turns > 4 * seen.begun, "too few turns");
+    ensure!(seen.turns > FEWEST_TURNS * seen.begun, "too few turns");
     let mut errors = seen.errors.iter().chain(&seen.in_blocks);
     if event == Event::Switchovers {
         ensure!(errors.next().is_none(), "a switchover caused errors");
@@ -105,7 +111,11 @@ async fn clients_during(
     observer
         .run("CREATE TABLE turns (driver text, session int, turn int, step text, PRIMARY KEY (driver, session, turn, step))")
         .await?;
-    pgbench::prepare(&entry).await?;
+    // pgbench cannot be stopped early, and must outlast the event on a slow machine.
+    let with_pgbench = size::is_full();
+    if with_pgbench {
+        pgbench::prepare(&entry).await?;
+    }
     let directory = tempfile::tempdir()?;
     let stop = directory.path().join("stop");
     let url = entry.url();
@@ -114,13 +124,19 @@ async fn clients_during(
     let expected = 1 + programs.all.iter().map(|p| p.drivers.len()).sum::<usize>();
     let meanwhile = async {
         let happened = async {
-            begun(&observer, expected).await?;
-            pgbench::during(&entry, &observer, event, happen(cluster, event)).await
+            at_work(&observer, expected, 1).await?;
+            if with_pgbench {
+                pgbench::during(&entry, &observer, event, happen(cluster, event)).await
+            } else {
+                happen(cluster, event).await.map(drop)
+            }
         };
         let happened = happened.await;
         tokio::time::sleep(TURNS).await;
+        // A slow machine takes longer for the turns that `check` demands. One of them may have an unknown outcome.
+        let turned = at_work(&observer, expected, FEWEST_TURNS + 2).await;
         std::fs::write(&stop, "")?;
-        happened
+        happened.and(turned)
     };
     let (output, psql, happened) = tokio::join!(programs_said, psql::sessions(&entry, &stop), meanwhile);
     let mut all = BTreeMap::from([("psql".to_owned(), psql?)]);
@@ -141,17 +157,20 @@ async fn entry(cluster: &Cluster) -> anyhow::Result<Endpoint> {
     Ok(entry.app())
 }
 
-/// Waits until every session of this many drivers has written something.
-async fn begun(observer: &TestSession, drivers: usize) -> anyhow::Result<()> {
+/// Waits until every session of this many drivers has written in that many turns.
+async fn at_work(observer: &TestSession, drivers: usize, turns: u32) -> anyhow::Result<()> {
     let began = Instant::now();
     let expected = drivers * SESSIONS as usize;
-    let query = "SELECT count(DISTINCT (driver, session)) FROM turns WHERE step = 'in a block'";
+    let query = &format!(
+        "SELECT count(*) FROM (SELECT FROM turns WHERE step = 'in a block' \
+        GROUP BY driver, session HAVING count(*) >= {turns}) sessions"
+    );
     wait::until(&format!("{expected} sessions at work"), BEGIN_LIMIT, async || {
         let found = observer.value(query).await.map_err(|error| anyhow::anyhow!(error_text(&error)))?;
         Ok(if found == Some(expected.to_string()) { Ok(()) } else { Err(found) })
     })
     .await?;
-    eprintln!("{expected} sessions at work after {:.1} s", began.elapsed().as_secs_f64());
+    eprintln!("{expected} sessions at turn {turns} after {:.1} s", began.elapsed().as_secs_f64());
     Ok(())
 }
 

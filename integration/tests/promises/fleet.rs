@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 const STEP_LIMIT: Duration = Duration::from_secs(400);
 /// Asking all nodes for all replicas is not free.
 const POLL: Duration = Duration::from_millis(500);
+/// Longer than a lost node is waited for.
+const LONG_ABSENCE: Duration = Duration::from_secs(19);
 
 const FEW_DATABASES: usize = 12;
 
@@ -20,6 +22,27 @@ fn databases() -> usize {
 }
 
 #[test]
+fn a_small_fleet_is_drained_joined_and_balanced_under_load() {
+    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
+        let names = create_databases(cluster, 3).await?;
+        let load = FleetLoad::begin(cluster.nodes(), &names).await?;
+        let began = Instant::now();
+        restart(cluster, &load, &busiest(&primaries(cluster).await?)?, Duration::ZERO).await?;
+        tell("Drain for a restart, restart, undrain", began, &load, false).await?;
+
+        let began = Instant::now();
+        cluster.join_node("n4", "fd4").await?;
+        rebalance(cluster).await?;
+        let nodes = cluster.admin().await?.nodes().await?;
+        let is_even = nodes.iter().all(|node| node.primaries <= 1 && node.primaries + node.secondaries >= 2);
+        ensure!(is_even, "{nodes:?}");
+        tell("A new node, and rebalancing", began, &load, false).await?;
+        load.end(&cluster.nodes()[0].app()).await.map(drop)
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn a_fleet_is_upgraded_drained_healed_and_balanced_under_load() {
     let first = binaries::previous_release().unwrap();
     let is_old = first.is_some();
@@ -39,14 +62,11 @@ fn a_fleet_is_upgraded_drained_healed_and_balanced_under_load() {
 
         // The restarts have left the primaries on the nodes that came first.
         let began = Instant::now();
-        cluster.admin().await?.rows("ALTER CLUSTER SET balance_count = 1").await?;
-        let said = quorate(cluster, &["rebalance"]).await?;
-        ensure!(said.success, "{}", said.err);
-        whole(cluster, &[]).await?;
+        rebalance(cluster).await?;
         tell("Rebalancing", began, &load, false).await?;
 
         let began = Instant::now();
-        restart(cluster, &load, &busiest(&primaries(cluster).await?)?).await?;
+        restart(cluster, &load, &busiest(&primaries(cluster).await?)?, LONG_ABSENCE).await?;
         tell("Drain for a restart, restart, undrain", began, &load, false).await?;
 
         let began = Instant::now();
@@ -95,8 +115,18 @@ async fn populate(cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
         std::fs::write(&node.config, set_number(&text, "shared_buffers_mib", 8)?)?;
     }
     cluster.start_demo().await?;
+    let names = create_databases(cluster, databases()).await?;
+    if databases() > FEW_DATABASES {
+        // The default is for nodes with processors of their own.
+        cluster.admin().await?.rows("ALTER CLUSTER SET swaps_at_once = 1").await?;
+    }
+    Ok(names)
+}
+
+/// Returns the names of `count` databases, of which the demo's is one.
+async fn create_databases(cluster: &Cluster, count: usize) -> anyhow::Result<Vec<String>> {
     let (admin, began) = (cluster.admin().await?, Instant::now());
-    let names: Vec<String> = (1..databases()).map(|index| format!("d{index}")).collect();
+    let names: Vec<String> = (1..count).map(|index| format!("d{index}")).collect();
     for some in names.chunks(2) {
         let orders: Vec<String> = some.iter().map(|name| format!("CREATE DATABASE demo.{name}")).collect();
         let mut operations = Vec::new();
@@ -108,11 +138,7 @@ async fn populate(cluster: &mut Cluster) -> anyhow::Result<Vec<String>> {
         }
     }
     whole(cluster, &[]).await?;
-    if databases() > FEW_DATABASES {
-        // The default is for nodes with processors of their own.
-        admin.rows("ALTER CLUSTER SET swaps_at_once = 1").await?;
-    }
-    eprintln!("{} databases after {:.0?}", databases(), began.elapsed());
+    eprintln!("{count} databases after {:.0?}", began.elapsed());
     Ok(names.into_iter().chain(["app".to_owned()]).collect())
 }
 
@@ -127,8 +153,19 @@ async fn roll(cluster: &mut Cluster, load: &FleetLoad) -> anyhow::Result<()> {
     whole(cluster, &[]).await
 }
 
-/// The node stays away for longer than a lost one would be waited for.
-async fn restart(cluster: &mut Cluster, load: &FleetLoad, name: &str) -> anyhow::Result<()> {
+async fn rebalance(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.admin().await?.rows("ALTER CLUSTER SET balance_count = 1").await?;
+    let said = quorate(cluster, &["rebalance"]).await?;
+    ensure!(said.success, "{}", said.err);
+    whole(cluster, &[]).await
+}
+
+async fn restart(
+    cluster: &mut Cluster,
+    load: &FleetLoad,
+    name: &str,
+    absence: Duration,
+) -> anyhow::Result<()> {
     let (before, replicas) = (primaries(cluster).await?, replica_ids(cluster).await?);
     ensure!(before.values().any(|node| node == name), "{name} has no primary to give away");
     let said = quorate(cluster, &["drain", name, "--for-restart"]).await?;
@@ -147,7 +184,7 @@ async fn restart(cluster: &mut Cluster, load: &FleetLoad, name: &str) -> anyhow:
 
     let _out = load.take_out(name).await?;
     cluster.stop_node(name).await?;
-    tokio::time::sleep(Duration::from_secs(19)).await;
+    tokio::time::sleep(absence).await;
     cluster.launch_node(name)?;
     wait::until("it serves, still drained", STEP_LIMIT, tells_balancers).await?;
     ensure!(quorate(cluster, &["undrain", name]).await?.success, "not undrained");
@@ -201,9 +238,9 @@ async fn whole(cluster: &Cluster, without: &[&str]) -> anyhow::Result<()> {
             admin.nodes().await?.into_iter().map(|n| (n.node, n.fault_domain)).collect();
         let mut replicas = admin.replicas().await?;
         let places: BTreeSet<_> = replicas.iter().map(|r| (r.database.clone(), &domains[&r.node])).collect();
-        let is_apart = places.len() == 3 * databases() && replicas.len() == places.len();
-        let is_stable =
-            admin.databases().await?.iter().all(|database| database.open && database.phase == "stable");
+        let databases = admin.databases().await?;
+        let is_apart = places.len() == 3 * databases.len() && replicas.len() == places.len();
+        let is_stable = databases.iter().all(|database| database.open && database.phase == "stable");
         replicas.retain(|r| !r.is_healthy() || r.role == "learner" || without.contains(&r.node.as_str()));
         Ok(if is_apart && is_stable && replicas.is_empty() { Ok(()) } else { Err((places.len(), replicas)) })
     })

@@ -7,7 +7,7 @@ use quorate_integration::admin::ReplicaRow;
 use quorate_integration::cluster::{HEAL_LIMIT, set_number};
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, binaries, copies, nemesis, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, binaries, copies, nemesis, size, wait, with_cluster,
 };
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,11 +15,13 @@ use std::path::Path;
 const MAJOR: &str = "SELECT (current_setting('server_version_num')::int / 10000)::text";
 
 #[test]
+#[ignore = "make test-all"]
 fn smoke_on_16() {
     smoke(16);
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn smoke_on_17() {
     smoke(17);
 }
@@ -37,7 +39,7 @@ fn three_nodes_on(major: u32) -> ClusterOptions {
     }
 }
 
-/// Creation, failover, rebuild and switchover, under load; then a quota.
+/// Creation, failover, rebuild (at the full size) and switchover, under load; then a quota.
 fn smoke(major: u32) {
     with_cluster(three_nodes_on(major), async |cluster| {
         let ledger = begin(cluster).await?;
@@ -50,7 +52,9 @@ fn smoke(major: u32) {
         ensure!(after.row.epoch != created.row.epoch, "the epoch did not move");
         cluster.start_node(&lost.node).await?;
 
-        rebuild_after_lost_slot(cluster).await?;
+        if size::is_full() {
+            rebuild_after_lost_slot(cluster).await?;
+        }
         cluster.wait_caught_up(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let admin = cluster.admin().await?;
         admin.run_operation(&format!("SWITCHOVER DATABASE {DEMO_DATABASE}"), OPERATION_LIMIT).await?;
@@ -168,6 +172,7 @@ async fn is_back(cluster: &Cluster, copy: &ReplicaRow) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_newer_major_beside_changes_nothing_for_old_or_new_copies() {
     with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
         let copy = a_secondary(cluster).await?;
@@ -180,6 +185,7 @@ fn a_newer_major_beside_changes_nothing_for_old_or_new_copies() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_copy_whose_major_is_missing_says_so_and_returns_with_it() {
     // A major that the daemon does not find by itself.
     let major = if Path::new("/usr/lib/postgresql/16").exists() { 17 } else { 16 };
@@ -200,6 +206,7 @@ fn a_copy_whose_major_is_missing_says_so_and_returns_with_it() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_node_that_cannot_start_postgres_gets_no_second_try_before_another() {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let copy = a_secondary(cluster).await?;

@@ -4,7 +4,9 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::process::OsProcess;
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, nemesis, with_cluster};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, nemesis, size, with_cluster,
+};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
@@ -12,19 +14,23 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_cluster_needs_no_root() {
-    with_cluster(ClusterOptions { ordinary: true, ..ClusterOptions::default() }, async |cluster| {
+    let options = ClusterOptions { nodes: size::pick(3, 4), ordinary: true, ..ClusterOptions::default() };
+    with_cluster(options, async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 4)).await?;
         ledger.progress(100, LIMIT).await?;
         let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         nemesis::kill_postmaster(before.primary()?)?;
         ledger.progress(100, LIMIT).await?;
-        let whole = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let lost = whole.primary()?.node.clone();
-        nemesis::kill_node(cluster, &lost)?;
-        cluster.wait_failover(DEMO_DATABASE, &lost, HEAL_LIMIT).await?;
-        cluster.start_node(&lost).await?;
-        ledger.progress(100, LIMIT).await?;
+        let mut lost = before.primary()?.node.clone();
+        if size::is_full() {
+            let whole = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+            lost = whole.primary()?.node.clone();
+            nemesis::kill_node(cluster, &lost)?;
+            cluster.wait_failover(DEMO_DATABASE, &lost, HEAL_LIMIT).await?;
+            cluster.start_node(&lost).await?;
+            ledger.progress(100, LIMIT).await?;
+        }
         let verdict = ledger.end(&cluster.others(&lost)[0].app()).await?;
         eprintln!("{verdict}");
         verdict.verify()?;

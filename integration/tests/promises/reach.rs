@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::{SinkExt, TryStreamExt};
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{ClusterOptions, Endpoint, driver, wait, with_cluster};
+use quorate_integration::{ClusterOptions, DEMO_DATABASE, Endpoint, driver, size, wait, with_cluster};
 use std::pin::pin;
 use std::time::Duration;
 use tokio_postgres::NoTls;
@@ -15,7 +15,11 @@ const PROGRAM_LIMIT: Duration = Duration::from_secs(60);
 #[test]
 fn every_node_serves_every_kind_of_client() {
     with_cluster(ClusterOptions::default(), async |cluster| {
-        for node in cluster.nodes().to_vec() {
+        let view = cluster.admin().await?.database(DEMO_DATABASE).await?;
+        let mut nodes = cluster.nodes().to_vec();
+        // The quick size takes the primary's node and the one without a replica.
+        nodes.retain(|node| size::is_full() || view.secondaries().all(|replica| replica.node != node.name));
+        for node in nodes {
             let port = node.app();
             eprintln!("{}: tokio-postgres", node.name);
             simple(&port).await.with_context(|| format!("simple protocol at {}", node.name))?;
@@ -124,12 +128,13 @@ async fn copy(port: &Endpoint) -> anyhow::Result<()> {
 /// Values and results far larger than any buffer on the way.
 async fn large(port: &Endpoint) -> anyhow::Result<()> {
     let session = port.session().await?;
-    let value = "x".repeat(20_000_000);
+    let (bytes, count) = size::pick((4_000_000, 20_000), (20_000_000, 100_000));
+    let value = "x".repeat(bytes);
     let row = session.client.query_typed_one("SELECT length($1), $1", &[(&value, Type::TEXT)]).await?;
-    ensure!(row.try_get::<_, i32>(0)? == 20_000_000 && row.try_get::<_, &str>(1)? == value);
-    let rows =
-        session.client.query_typed("SELECT repeat('y', 200) FROM generate_series(1, 100000)", &[]).await?;
-    ensure!(rows.len() == 100_000, "{} rows", rows.len());
+    ensure!(usize::try_from(row.try_get::<_, i32>(0)?)? == bytes && row.try_get::<_, &str>(1)? == value);
+    let query = format!("SELECT repeat('y', 200) FROM generate_series(1, {count})");
+    let rows = session.client.query_typed(&query, &[]).await?;
+    ensure!(rows.len() == count, "{} rows", rows.len());
     Ok(())
 }
 

@@ -3,27 +3,21 @@
 
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
-use quorate_integration::cluster::set_number as set;
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, nemesis, wait, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, nemesis, size, wait, with_cluster};
 use std::time::{Duration, Instant};
 
 const FULL: usize = 5;
-const HOLD: Duration = Duration::from_secs(5);
+
+fn hold() -> Duration {
+    Duration::from_secs(size::pick(2, 5))
+}
 
 #[test]
 fn a_full_node_and_a_stopped_database_say_so() {
-    with_cluster(ClusterOptions::default(), async |cluster| {
-        cluster.stop_demo().await?;
-        for node in cluster.nodes() {
-            let text = std::fs::read_to_string(&node.config)?;
-            let text = set(&text, "hold_s", HOLD.as_secs())?;
-            // Only the first node is small.
-            let small = node.name == cluster.nodes()[0].name;
-            let text = if small { set(&text, "max_sessions", FULL as u64)? } else { text };
-            std::fs::write(&node.config, text)?;
-        }
-        cluster.start_demo().await.context("with the changed configuration")?;
+    let settings = vec![("hold_s", hold().as_secs().to_string()), ("max_sessions", FULL.to_string())];
+    let options = ClusterOptions { nodes: size::pick(3, 4), settings, ..ClusterOptions::default() };
+    with_cluster(options, async |cluster| {
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         full_node(cluster).await.context("a full node")?;
         stopped_database(cluster).await.context("a stopped database")
@@ -63,7 +57,7 @@ async fn stopped_database(cluster: &Cluster) -> anyhow::Result<()> {
     nemesis::kill_postmaster(view.primary()?)?;
     let began = Instant::now();
     let message = expect_sqlstate(node.app().connect().await, "57P03", "a stopped database")?;
-    ensure!(began.elapsed() >= HOLD / 2, "refused after {:?}, not held first", began.elapsed());
+    ensure!(began.elapsed() >= hold() / 2, "refused after {:?}, not held first", began.elapsed());
     ensure!(message.contains("HINT") || message.contains("SHOW"), "does not say what to do: {message}");
     eprintln!("after {:?}: {message}", began.elapsed());
     drop(waiting);

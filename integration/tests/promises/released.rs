@@ -1,7 +1,7 @@
 //! Promise: data stored by an earlier release opens intact: the map, replicas, options and rows.
 
 use anyhow::ensure;
-use quorate_integration::{binaries, driver};
+use quorate_integration::{binaries, driver, size};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -20,6 +20,12 @@ async fn data_of_earlier_releases_opens_intact() -> anyhow::Result<()> {
     }
     let mut command = Command::new(binaries::python()?);
     command.arg(binaries::sources().join("released/open.py")).arg(binaries::quorate()?);
+    if !size::is_full() {
+        let archives =
+            (1..).map(|format| binaries::sources().join(format!("released/format-{format}.tar.xz")));
+        let newest = archives.take_while(|archive| archive.exists()).last();
+        command.args(newest);
+    }
     let output = driver::run(command, "", LIMIT).await?;
     eprint!("{}{}", output.out, output.err);
     ensure!(output.success, "stored data does not open as it was");

@@ -10,7 +10,7 @@ use anyhow::Context;
 use quorate_integration::admin::AdminRow;
 use quorate_integration::throttling::move_primary;
 use quorate_integration::{
-    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, wait, with_cluster,
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, size, wait, with_cluster,
 };
 use std::time::Duration;
 
@@ -26,6 +26,11 @@ const PATIENT: [(&str, &str); 7] = [
     ("late_hard_ms", "600000"),
 ];
 
+fn three_patient_nodes(changes: &[(&'static str, &str)]) -> ClusterOptions {
+    let settings = PATIENT.iter().chain(changes).map(|&(name, value)| (name, value.to_owned())).collect();
+    ClusterOptions { nodes: 3, settings, ..ClusterOptions::default() }
+}
+
 /// The demo's database, with its primary on n1.
 struct Tenant<'a> {
     cluster: &'a Cluster,
@@ -40,6 +45,11 @@ impl Tenant<'_> {
         move_primary(cluster, DEMO_DATABASE, "n1").await?;
         let (here, there) = (cluster.node("n1")?, cluster.node("n2")?);
         Ok(Tenant { cluster, admin: AdminClient::open([here]).await?, ports: [here.app(), there.app()] })
+    }
+
+    /// For steps that wait for each port in turn. The quick size takes only the way through another node.
+    fn each_port(&self) -> &[Endpoint] {
+        &self.ports[size::pick(1, 0)..]
     }
 
     /// Replaces the objective. A passing limit of active statements shows when the gate has it.
@@ -96,8 +106,7 @@ impl Tenant<'_> {
 
 #[test]
 fn a_database_gets_its_objective_and_no_more() {
-    with_cluster(ClusterOptions { nodes: 3, ..ClusterOptions::default() }, async |cluster| {
-        cluster.configure(&PATIENT).await?;
+    with_cluster(three_patient_nodes(&[]), async |cluster| {
         let tenant = Tenant::of(cluster).await?;
         limits::logins(&tenant).await.context("logins")?;
         limits::memory_and_files(&tenant).await.context("memory and files")?;
@@ -111,6 +120,14 @@ fn a_database_gets_its_objective_and_no_more() {
 }
 
 #[test]
+fn a_slow_disk_stops_the_writer() {
+    with_cluster(three_patient_nodes(&[("flush_soft_ms", "0")]), async |cluster| {
+        machine::slow_disk(&Tenant::of(cluster).await?, 4097).await
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn a_machine_in_danger_stops_only_who_endangers_it() {
     with_cluster(ClusterOptions { nodes: 3, disks: true, ..ClusterOptions::default() }, async |cluster| {
         cluster.configure(&PATIENT).await?;

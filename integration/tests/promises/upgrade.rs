@@ -7,7 +7,7 @@ use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::upgrade::{self, UPGRADE_LIMIT, UpgradeHook, VERSION};
 use quorate_integration::{
     Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, backups, binaries, cluster_settings, copies,
-    driver, operations, process, wait, with_cluster,
+    driver, operations, process, size, wait, with_cluster,
 };
 use rustix::process::Signal;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -19,6 +19,7 @@ const GAP_LIMIT: Duration = Duration::from_secs(20);
 const NEW_STATEMENT: &str = "ALTER CLUSTER SET archive_keep = '3 days'";
 
 #[test]
+#[ignore = "make test-all"]
 fn a_cluster_is_upgraded_from_the_release_before_and_its_last_node_can_go_back() {
     let Some(previous) = binaries::previous_release().unwrap() else { return };
     with_cluster(ClusterOptions { first: Some(previous), ..ClusterOptions::default() }, async |cluster| {
@@ -95,9 +96,8 @@ fn nodes_restart_on_an_order_and_go_back_from_a_program_that_does_not_work() {
         expect(cluster, "SHOW UPGRADE", "state", &["settled"; 3]).await?;
 
         // The command can reach neither of these, so the node has to go back by itself.
-        for (script, timeout, why) in
-            [("exit 7", "600s", "exit status: 7"), ("exec sleep 600", "2s", "not confirmed")]
-        {
+        let failures = [("exit 7", "600s", "exit status: 7"), ("exec sleep 600", "2s", "not confirmed")];
+        for (script, timeout, why) in failures.into_iter().take(size::pick(1, 2)) {
             install_script(&installed, VERSION, script)?;
             refused(cluster, &["--to", VERSION, "--timeout", timeout], "n1 went back").await?;
             expect(cluster, "SHOW UPGRADE", "state", &["went back", "settled", "settled"]).await?;
@@ -112,35 +112,44 @@ fn nodes_restart_on_an_order_and_go_back_from_a_program_that_does_not_work() {
         // Another build of the same version.
         std::fs::remove_file(&installed)?;
         std::fs::copy(&built, &installed)?;
-        let mut first = upgrade::command(cluster, &["--to", VERSION])?.kill_on_drop(true).spawn()?;
-        wait::until("n1 is on trial", HEAL_LIMIT, async || {
-            expect(cluster, "SHOW UPGRADE", "state", &["on trial", "settled", "settled"])
-                .await
-                .map(Ok::<_, ()>)
-        })
-        .await?;
-        refused(cluster, &["--to", VERSION], "another upgrade is running").await?;
-        process::signal(first.id().context("the first command has ended")?, Signal::INT)?;
-        ensure!(first.wait().await?.code() == Some(5), "the command was not interrupted");
-        let (code, why) = cluster.admin().await?.expect_error("FINISH UPGRADE").await?;
-        ensure!(code == "55000" && why.contains("n1 is on trial"), "{code} {why}");
+        let is_interrupted = size::is_full();
+        if is_interrupted {
+            interrupt_first_trial(cluster).await?;
+        }
 
-        let resumed = upgrade::command(cluster, &["--to", VERSION, "--healthy-for", "1s"])?;
-        let resumed = driver::run(resumed, "", UPGRADE_LIMIT).await?;
-        eprintln!("{}", resumed.err);
-        ensure!(resumed.success && !resumed.err.contains("restarting n1"), "{resumed:?}");
+        let finish = upgrade::command(cluster, &["--to", VERSION, "--healthy-for", size::pick("0s", "1s")])?;
+        let finished = driver::run(finish, "", UPGRADE_LIMIT).await?;
+        eprintln!("{}", finished.err);
+        // A node on trial is not restarted again.
+        ensure!(finished.success && finished.err.contains("restarting n1") != is_interrupted, "{finished:?}");
         let new = installed.metadata()?.ino();
         ensure!(new != former && programs(cluster)? == [new; 3], "the former program runs");
         for (name, value) in [("state", "settled"), ("held", ""), ("drain", "")] {
             expect(cluster, "SHOW UPGRADE", name, &[value; 3]).await?;
         }
 
-        // The way back now leads to the program that was kept.
-        install_script(&installed, VERSION, "exit 1")?;
-        refused(cluster, &["--to", VERSION], "n1 went back").await?;
-        ensure!(programs(cluster)? == [new; 3], "a node went back too far");
+        if size::is_full() {
+            // The way back now leads to the program that was kept.
+            install_script(&installed, VERSION, "exit 1")?;
+            refused(cluster, &["--to", VERSION], "n1 went back").await?;
+            ensure!(programs(cluster)? == [new; 3], "a node went back too far");
+        }
         end_load(cluster, ledger).await
     });
+}
+
+async fn interrupt_first_trial(cluster: &Cluster) -> anyhow::Result<()> {
+    let mut first = upgrade::command(cluster, &["--to", VERSION])?.kill_on_drop(true).spawn()?;
+    wait::until("n1 is on trial", HEAL_LIMIT, async || {
+        expect(cluster, "SHOW UPGRADE", "state", &["on trial", "settled", "settled"]).await.map(Ok::<_, ()>)
+    })
+    .await?;
+    refused(cluster, &["--to", VERSION], "another upgrade is running").await?;
+    process::signal(first.id().context("the first command has ended")?, Signal::INT)?;
+    ensure!(first.wait().await?.code() == Some(5), "the command was not interrupted");
+    let (code, why) = cluster.admin().await?.expect_error("FINISH UPGRADE").await?;
+    ensure!(code == "55000" && why.contains("n1 is on trial"), "{code} {why}");
+    Ok(())
 }
 
 /// Replaces the program, as a package does, by one that tells its version and otherwise runs `script`.
@@ -188,7 +197,7 @@ async fn expect(cluster: &Cluster, statement: &str, name: &str, values: &[&str])
 async fn begin_load(cluster: &Cluster) -> anyhow::Result<Ledger> {
     cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
-    let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
+    let ledger = Ledger::begin(LedgerPlan::over(&ports, size::pick(4, 8))).await?;
     ledger.progress(200, GAP_LIMIT).await?;
     Ok(ledger)
 }

@@ -6,12 +6,32 @@ mod passwords;
 mod strangers;
 pub mod tenants;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::OPERATION_LIMIT;
-use quorate_integration::{Cluster, ClusterOptions, Endpoint};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, binaries, with_cluster};
 
 const OTHER_DATABASE: &str = "other.app";
+
+/// The short steps of the other tests, on one cluster.
+#[test]
+fn operators_tenants_and_strangers_get_only_what_is_theirs() {
+    let settings = vec![("balancers", format!("[\"{}\"]", strangers::BALANCER))];
+    with_cluster(ClusterOptions { settings, ..three_nodes() }, async |cluster| {
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+        operators::orders_are_checked_and_recorded(cluster).await.context("operators")?;
+        passwords::sessions_end(cluster).await.context("ending sessions")?;
+        passwords::guesses(cluster).await.context("guesses")?;
+        tenants::role_is_confined(&cluster.nodes()[0].app()).await.context("a tenant's role")?;
+        strangers::are_turned_away_at_once(cluster).await.context("strangers")?;
+        if !binaries::is_root() {
+            eprintln!("a tenant's user is left out: only root can run instances as several users");
+            return Ok(());
+        }
+        second_tenant(cluster).await?;
+        tenants::is_walled_in(cluster).await.context("a tenant's user")
+    });
+}
 
 /// Every node then holds a copy of every database.
 fn three_nodes() -> ClusterOptions {

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::driver::{self, ProgramOutput};
 use quorate_integration::{
-    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, binaries, wait, with_cluster,
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, binaries, size, wait, with_cluster,
 };
 
 #[test]
@@ -19,7 +19,7 @@ fn commands_and_monitoring_tell_the_state_of_a_cluster() {
         commands::healthy(cluster).await.context("a healthy cluster")?;
         commands::orders(cluster).await.context("orders")?;
         pgbouncer::exporter(cluster).await.context("the exporter's queries")?;
-        for mode in ["transaction", "session"] {
+        for mode in size::pick(vec!["session"], vec!["transaction", "session"]) {
             pgbouncer::pause(cluster, mode).await.with_context(|| format!("a pause in {mode} mode"))?;
         }
         metrics::series(cluster).await.context("metrics")?;

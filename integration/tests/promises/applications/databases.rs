@@ -15,6 +15,7 @@ const LETTERS: &str = r"SELECT upper('ä') = 'Ä' AND 'Ä' ILIKE 'ä' AND 'Zoë'
 const SORTED: &str = "SELECT string_agg(word, '' ORDER BY word) FROM unnest('{z,ä,B,a}'::text[]) word";
 
 #[test]
+#[ignore = "make test-all"]
 fn the_admin_login_manages_its_databases_by_sql() {
     with_cluster(three_nodes(), async |cluster| {
         let (app, admin) = (cluster.nodes()[0].app(), cluster.admin().await?);
@@ -95,7 +96,7 @@ async fn refusals(cluster: &Cluster, session: &TestSession) -> anyhow::Result<()
     expect(session, LIST, "Shop demo, app demo, postgres demo").await
 }
 
-async fn no_batch_is_cut_in_two(app: &Endpoint) -> anyhow::Result<()> {
+pub async fn no_batch_is_cut_in_two(app: &Endpoint) -> anyhow::Result<()> {
     let messages = ["CREATE TABLE half ()", "DROP DATABASE nothing"].map(|text| {
         let parse = ProgramMessage::Parse { name: String::new(), text: text.to_owned() };
         [parse, ProgramMessage::Bind { name: String::new(), values: Vec::new() }, ProgramMessage::Execute]

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 
 #[test]
+#[ignore = "make test-all"]
 fn a_drop_is_taken_back_after_restarts_and_without_its_primary() {
     with_cluster(three_nodes(), async |cluster| {
         let view = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;

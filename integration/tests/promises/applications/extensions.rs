@@ -4,7 +4,7 @@ use super::{expect, login, program, refused};
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::operations::OPERATION_LIMIT;
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, binaries, wait, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, binaries, wait, with_cluster};
 use std::path::Path;
 
 const CONTENT: &str = "
@@ -16,38 +16,11 @@ const CONTENT: &str = "
     CREATE INDEX ON office.towns USING bloom (name)";
 
 #[test]
+#[ignore = "make test-all"]
 fn extensions_are_created_placed_and_restored() {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let app = cluster.nodes()[0].app();
-        let session = app.session().await?;
-        // The script of earthdistance compares with this, if it can see it.
-        let trap = "CREATE FUNCTION trap(float8, int) RETURNS bool LANGUAGE sql AS 'SELECT true'; \
-            CREATE OPERATOR < (FUNCTION = trap, LEFTARG = float8, RIGHTARG = int); CREATE DOMAIN aside AS int";
-        session.run(trap).await?;
-        let smuggle = "CREATE EXTENSION cube; ALTER FUNCTION trap OWNER TO pg_database_owner; \
-            ALTER EXTENSION cube ADD FUNCTION trap; CREATE EXTENSION earthdistance";
-        ensure!(refused(&session, smuggle, "42501").await?.contains("has been changed"));
-        session.run(CONTENT).await?;
-        session.run("DROP OPERATOR < (float8, int); SELECT 1::aside").await?;
-        for (statement, code) in [
-            ("CREATE EXTENSION dblink", "42501"),
-            ("CREATE EXTENSION postgres_fdw", "42501"),
-            (
-                "SELECT information_schema.quorate_extension(true, 'file_fdw', 'public', NULL, false, 'demo')",
-                "42501",
-            ),
-            ("CREATE EXTENSION moddatetime SCHEMA pg_catalog", "42501"),
-            ("CREATE EXTENSION bloom", "42710"),
-            ("CREATE EXTENSION nothing", "0A000"),
-        ] {
-            refused(&session, statement, code).await?;
-        }
-        session.run("CREATE EXTENSION pg_stat_statements").await?;
-        for session in [&session, &app.session().await?] {
-            session.run("SELECT pg_stat_statements_reset(); SELECT count(*) FROM office.towns").await?;
-            expect(session, "SELECT sum(calls) FROM pg_stat_statements WHERE query LIKE '%towns'", "1")
-                .await?;
-        }
+        only_the_offered_are_created(&app).await?;
 
         let directory = tempfile::tempdir()?;
         let file = directory.path().join("dump").display().to_string();
@@ -61,6 +34,38 @@ fn extensions_are_created_placed_and_restored() {
 
         no_copy_without(cluster, "bloom").await
     });
+}
+
+pub async fn only_the_offered_are_created(app: &Endpoint) -> anyhow::Result<()> {
+    let session = app.session().await?;
+    // The script of earthdistance compares with this, if it can see it.
+    let trap = "CREATE FUNCTION trap(float8, int) RETURNS bool LANGUAGE sql AS 'SELECT true'; \
+            CREATE OPERATOR < (FUNCTION = trap, LEFTARG = float8, RIGHTARG = int); CREATE DOMAIN aside AS int";
+    session.run(trap).await?;
+    let smuggle = "CREATE EXTENSION cube; ALTER FUNCTION trap OWNER TO pg_database_owner; \
+            ALTER EXTENSION cube ADD FUNCTION trap; CREATE EXTENSION earthdistance";
+    ensure!(refused(&session, smuggle, "42501").await?.contains("has been changed"));
+    session.run(CONTENT).await?;
+    session.run("DROP OPERATOR < (float8, int); SELECT 1::aside").await?;
+    for (statement, code) in [
+        ("CREATE EXTENSION dblink", "42501"),
+        ("CREATE EXTENSION postgres_fdw", "42501"),
+        (
+            "SELECT information_schema.quorate_extension(true, 'file_fdw', 'public', NULL, false, 'demo')",
+            "42501",
+        ),
+        ("CREATE EXTENSION moddatetime SCHEMA pg_catalog", "42501"),
+        ("CREATE EXTENSION bloom", "42710"),
+        ("CREATE EXTENSION nothing", "0A000"),
+    ] {
+        refused(&session, statement, code).await?;
+    }
+    session.run("CREATE EXTENSION pg_stat_statements").await?;
+    for session in [&session, &app.session().await?] {
+        session.run("SELECT pg_stat_statements_reset(); SELECT count(*) FROM office.towns").await?;
+        expect(session, "SELECT sum(calls) FROM pg_stat_statements WHERE query LIKE '%towns'", "1").await?;
+    }
+    Ok(())
 }
 
 /// The node without a copy is restarted with an installation that says it lacks the extension.

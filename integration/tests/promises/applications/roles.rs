@@ -8,6 +8,7 @@ use quorate_integration::sql::{TestSession, expect_sqlstate};
 use quorate_integration::{Cluster, DEMO_DATABASE, copies, wait, with_cluster};
 
 #[test]
+#[ignore = "make test-all"]
 fn roles_are_in_every_database_old_and_new() {
     with_cluster(three_nodes(), async |cluster| {
         reach_every_database(cluster).await?;
@@ -100,7 +101,7 @@ pub async fn reach_every_database(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn as_scripts_write_it(cluster: &Cluster) -> anyhow::Result<()> {
+pub async fn as_scripts_write_it(cluster: &Cluster) -> anyhow::Result<()> {
     let app = cluster.nodes()[0].app();
     let (session, there) = (app.session().await?, app.with_database("other").session().await?);
     session
@@ -140,7 +141,7 @@ async fn as_scripts_write_it(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// On PostgreSQL 15, also by calling the daemon's function.
-async fn give_nothing_away(session: &TestSession) -> anyhow::Result<()> {
+pub async fn give_nothing_away(session: &TestSession) -> anyhow::Result<()> {
     if session.value("SHOW server_version_num").await?.is_some_and(|version| !version.starts_with("15")) {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::gaps::Micros;
 use quorate_integration::harness::BODY_LIMIT;
 use quorate_integration::ledger::{self, LedgerPlan};
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Ledger, nemesis, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Ledger, nemesis, size, with_cluster};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -30,12 +30,13 @@ fn number(variable: &str, default: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn any_second_is_restored_after_failovers_switchovers_and_moves() {
     if RecoveryKey::lacks_tools() {
         return;
     }
     let time = Duration::from_secs(60 * number("QUORATE_RESTORES_MINUTES", 0));
-    let (count, seed) = (number("QUORATE_RESTORES_COUNT", 4), number("QUORATE_RESTORES_SEED", 1));
+    let (count, seed) = (number("QUORATE_RESTORES_COUNT", 4), size::seed());
     let limit = Some(BODY_LIMIT + time + Duration::from_secs(30 * count));
     with_cluster(ClusterOptions { limit, ..ClusterOptions::default() }, async |cluster| {
         let key = RecoveryKey::generate(cluster.directory().join("recovery.key"))?;

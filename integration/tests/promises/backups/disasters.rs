@@ -9,6 +9,7 @@ use quorate_integration::{
 };
 
 #[test]
+#[ignore = "make test-all"]
 fn the_archive_outlives_all_copies_and_the_cluster() {
     if RecoveryKey::lacks_tools() {
         return;

@@ -13,6 +13,7 @@ use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, copies, wait, 
 use std::time::{Duration, SystemTime};
 
 #[test]
+#[ignore = "make test-all"]
 fn the_faults_of_other_tools_do_not_happen() {
     if RecoveryKey::lacks_tools() {
         return;
@@ -263,6 +264,7 @@ async fn retention_leaves_every_promised_second(scene: &Scene) -> anyhow::Result
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_failing_store_fills_no_disk_and_lost_log_is_named() {
     with_cluster(ClusterOptions { nodes: 3, disks: true, ..ClusterOptions::default() }, async |cluster| {
         let scene = &Scene::begin(cluster, None).await?;

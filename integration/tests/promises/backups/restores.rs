@@ -11,6 +11,22 @@ use quorate_integration::{
 };
 
 #[test]
+fn a_time_a_name_and_a_position_are_reached_after_a_failover() {
+    with_cluster(ClusterOptions { nodes: 3, archive: true, ..ClusterOptions::default() }, async |cluster| {
+        let scene = Scene::around(cluster).await?;
+        scene.wait("ok").await?;
+        steps! {
+            a_secondary_archives_without_archive_command(&scene);
+            a_time_on_each_side_of_a_failover(cluster, &scene);
+            a_name_and_a_position(&scene);
+            in_place_and_undone(&scene);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn every_kind_of_restore_reaches_its_point() {
     // Two steps wait out limits of the daemon: for a drop's log, and for a lost node.
     let limit = Some(std::time::Duration::from_secs(360));
@@ -39,6 +55,19 @@ async fn a_secondary_archives_without_archive_command(scene: &Scene) -> anyhow::
     ensure!(view.secondaries().any(|replica| replica.node == archiver), "{archiver}: {view:?}");
     ensure!(copies::query(view.primary()?, "app", "SHOW archive_mode").await? == "off");
     Ok(())
+}
+
+/// A commit follows each time at once, so a restore that goes too far has a mark too many.
+async fn a_time_on_each_side_of_a_failover(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {
+    let view = scene.admin.database(DEMO_DATABASE).await?;
+    let (before, _) = (scene.mark().await?, scene.mark().await?);
+    nemesis::kill_postmaster(view.primary()?)?;
+    cluster.wait_failover(DEMO_DATABASE, &view.primary()?.node, HEAL_LIMIT).await?;
+    let (after, last) = (scene.mark().await?, scene.mark().await?);
+    cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
+    scene.wait_archived(last).await?;
+    scene.check_at(before).await?;
+    scene.check_at(after).await
 }
 
 async fn the_directory_is_not_mounted(cluster: &Cluster, scene: &Scene) -> anyhow::Result<()> {

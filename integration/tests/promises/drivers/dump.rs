@@ -30,6 +30,7 @@ const LOSS_MESSAGES: [&str; 6] = [
 ];
 
 #[test]
+#[ignore = "make test-all"]
 fn a_dump_is_restored_over_a_switchover_and_a_postmaster() {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let entry = entry(cluster).await?;

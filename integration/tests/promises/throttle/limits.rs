@@ -72,7 +72,7 @@ pub async fn memory_and_files(tenant: &Tenant<'_>) -> anyhow::Result<()> {
 pub async fn rates(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     const MB: f64 = 1_048_576.0;
     tenant.set("log_rate = '2MB/s', output_rate = '2MB/s'").await?;
-    for port in &tenant.ports {
+    for port in tenant.each_port() {
         let session = port.session().await?;
         session.run("CREATE TABLE IF NOT EXISTS paced (pad text)").await?;
         // The pipeline begins while the log is ahead, and never drains.

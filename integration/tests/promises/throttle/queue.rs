@@ -11,7 +11,7 @@ pub async fn run(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     tenant.set("active_statements = 1").await?;
     for mode in ["transaction", "session"] {
         tenant.pool(mode).await?;
-        for port in &tenant.ports {
+        for port in tenant.each_port() {
             behind_a_lock(tenant, port).await.with_context(|| format!("{mode} mode, port {}", port.port))?;
         }
     }

@@ -4,59 +4,67 @@ use super::{logged, three_nodes};
 use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::sql::expect_sqlstate;
-use quorate_integration::{AdminClient, DEMO_DATABASE, Endpoint, wait, with_cluster};
+use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, Endpoint, wait, with_cluster};
 
 #[test]
+#[ignore = "make test-all"]
 fn each_order_is_checked_against_a_role_and_recorded_with_its_outcome() {
     with_cluster(three_nodes(), async |cluster| {
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
-        let node = cluster.node("n2")?.clone();
-        let admin = AdminClient::open([&node]).await?;
-        admin.rows("CREATE OPERATOR vera ROLE viewer PASSWORD 'hidden'").await?;
-        admin.rows("CREATE OPERATOR otto ROLE operator PASSWORD 'hidden'").await?;
-        let log_in = async |name| {
-            let session = Endpoint::new(node.admin, name, "hidden", "quorate").session().await?;
-            anyhow::Ok(AdminClient { session })
-        };
-        let (vera, otto) = (log_in("vera").await?, log_in("otto").await?);
-        let switch = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
-        vera.nodes().await?;
-        ensure!(vera.expect_error(&switch).await?.0 == "42501");
-        ensure!(otto.expect_error("DROP DATABASE demo.app").await?.0 == "42501");
-        otto.expect_error("SWITCHOVER DATABASE demo.nothing").await?;
-        otto.run_operation(&switch, HEAL_LIMIT).await?;
-
-        let expected = [
-            "admin 127.0.0.1 CREATE OPERATOR vera ROLE viewer PASSWORD '…' done",
-            "admin 127.0.0.1 CREATE OPERATOR otto ROLE operator PASSWORD '…' done",
-            "vera 127.0.0.1 SWITCHOVER DATABASE demo.app denied",
-            "otto 127.0.0.1 DROP DATABASE demo.app denied",
-            "otto 127.0.0.1 SWITCHOVER DATABASE demo.nothing failed: ",
-            "otto 127.0.0.1 SWITCHOVER DATABASE demo.app began op",
-        ];
-        let elsewhere = AdminClient::open([cluster.node("n3")?]).await?;
-        wait::until("another node tells the orders", HEAL_LIMIT, async || {
-            let line = |row: &quorate_integration::admin::AdminRow| {
-                ["operator", "client", "reason", "outcome"]
-                    .map(|name| row.text(name).unwrap_or_default())
-                    .join(" ")
-            };
-            let lines = Vec::from_iter(elsewhere.rows("SHOW EVENTS").await?.iter().map(line));
-            let is_told = |order: &&str| lines.iter().any(|line| line.starts_with(order));
-            Ok(if expected.iter().all(is_told) { Ok(()) } else { Err(lines) })
-        })
-        .await?;
-        ensure!(
-            logged(cluster, "n2", "outcome=")?.len() == expected.len()
-                && logged(cluster, "n2", "hidden")?.is_empty()
-        );
-
-        admin.rows("ALTER OPERATOR vera ROLE admin; DROP OPERATOR otto").await?;
-        vera.rows("CREATE TIER t").await?;
-        expect_sqlstate(otto.session.value("SHOW NODES").await, "28000", "a dropped operator")?;
+        orders_are_checked_and_recorded(cluster).await?;
         cluster.stop_demo().await?;
         cluster.start_demo().await?;
-        ensure!(log_in("vera").await?.rows("SHOW OPERATORS").await?.len() == 2);
+        ensure!(log_in(cluster, "vera").await?.rows("SHOW OPERATORS").await?.len() == 2);
         Ok(())
     });
+}
+
+async fn log_in(cluster: &Cluster, name: &str) -> anyhow::Result<AdminClient> {
+    let session = Endpoint::new(cluster.node("n2")?.admin, name, "hidden", "quorate").session().await?;
+    Ok(AdminClient { session })
+}
+
+/// n2 must not have taken an order before.
+pub async fn orders_are_checked_and_recorded(cluster: &Cluster) -> anyhow::Result<()> {
+    let node = cluster.node("n2")?;
+    let admin = AdminClient::open([node]).await?;
+    admin.rows("CREATE OPERATOR vera ROLE viewer PASSWORD 'hidden'").await?;
+    admin.rows("CREATE OPERATOR otto ROLE operator PASSWORD 'hidden'").await?;
+    let (vera, otto) = (log_in(cluster, "vera").await?, log_in(cluster, "otto").await?);
+    let switch = format!("SWITCHOVER DATABASE {DEMO_DATABASE}");
+    vera.nodes().await?;
+    ensure!(vera.expect_error(&switch).await?.0 == "42501");
+    ensure!(otto.expect_error("DROP DATABASE demo.app").await?.0 == "42501");
+    otto.expect_error("SWITCHOVER DATABASE demo.nothing").await?;
+    otto.run_operation(&switch, HEAL_LIMIT).await?;
+
+    let expected = [
+        "admin 127.0.0.1 CREATE OPERATOR vera ROLE viewer PASSWORD '…' done",
+        "admin 127.0.0.1 CREATE OPERATOR otto ROLE operator PASSWORD '…' done",
+        "vera 127.0.0.1 SWITCHOVER DATABASE demo.app denied",
+        "otto 127.0.0.1 DROP DATABASE demo.app denied",
+        "otto 127.0.0.1 SWITCHOVER DATABASE demo.nothing failed: ",
+        "otto 127.0.0.1 SWITCHOVER DATABASE demo.app began op",
+    ];
+    let elsewhere = AdminClient::open([cluster.node("n3")?]).await?;
+    wait::until("another node tells the orders", HEAL_LIMIT, async || {
+        let line = |row: &quorate_integration::admin::AdminRow| {
+            ["operator", "client", "reason", "outcome"]
+                .map(|name| row.text(name).unwrap_or_default())
+                .join(" ")
+        };
+        let lines = Vec::from_iter(elsewhere.rows("SHOW EVENTS").await?.iter().map(line));
+        let is_told = |order: &&str| lines.iter().any(|line| line.starts_with(order));
+        Ok(if expected.iter().all(is_told) { Ok(()) } else { Err(lines) })
+    })
+    .await?;
+    ensure!(
+        logged(cluster, "n2", "outcome=")?.len() == expected.len()
+            && logged(cluster, "n2", "hidden")?.is_empty()
+    );
+
+    admin.rows("ALTER OPERATOR vera ROLE admin; DROP OPERATOR otto").await?;
+    vera.rows("CREATE TIER t").await?;
+    expect_sqlstate(otto.session.value("SHOW NODES").await, "28000", "a dropped operator")?;
+    Ok(())
 }

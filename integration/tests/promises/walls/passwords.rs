@@ -9,6 +9,7 @@ use quorate_integration::{AdminClient, Cluster, DEMO_DATABASE, driver, with_clus
 use std::time::{Duration, Instant};
 
 #[test]
+#[ignore = "make test-all"]
 fn a_leaked_password_can_be_noticed_changed_and_its_sessions_ended() {
     with_cluster(three_nodes(), async |cluster| {
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
@@ -47,7 +48,8 @@ fn a_leaked_password_can_be_noticed_changed_and_its_sessions_ended() {
     });
 }
 
-async fn guesses(cluster: &Cluster) -> anyhow::Result<()> {
+/// No login may have failed at n1 before.
+pub async fn guesses(cluster: &Cluster) -> anyhow::Result<()> {
     let node = cluster.node("n1")?;
     for (name, port) in [("client", node.app()), ("admin", AdminClient::endpoint(node.admin))] {
         let began = Instant::now();
@@ -66,7 +68,7 @@ async fn guesses(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// At the primary's node and at the others.
-async fn sessions_end(cluster: &Cluster) -> anyhow::Result<()> {
+pub async fn sessions_end(cluster: &Cluster) -> anyhow::Result<()> {
     let admin = cluster.admin().await?;
     for node in cluster.nodes() {
         for way in ["KILL SESSION", "pg_terminate_backend", "KILL SESSIONS"] {

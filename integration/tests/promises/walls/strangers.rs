@@ -19,9 +19,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-const BALANCER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
+pub const BALANCER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
 const LOGIN_S: u64 = 8;
 const STORM: usize = 2_000;
+/// Connections that may be logging in at the admin port at once.
+const ADMIN_PLACES: usize = 256;
 
 /// How a client reaches a port.
 #[derive(Clone, Copy)]
@@ -61,6 +63,7 @@ fn allow_many_sockets() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn silent_slow_and_unencrypted_strangers_are_turned_away_and_nobody_else() {
     with_cluster(three_nodes(), async |cluster| {
         allow_many_sockets()?;
@@ -80,7 +83,7 @@ fn silent_slow_and_unencrypted_strangers_are_turned_away_and_nobody_else() {
         tls_rules(cluster, &app, &admin).await?;
         guessed_cancels(&app).await?;
         has_own_key(cluster, node.client).await?;
-        for (at, places) in [(&app, 2_048), (&admin, 256)] {
+        for (at, places) in [(&app, 2_048), (&admin, ADMIN_PLACES)] {
             crowd(at, places, Approach::From(STRANGER), Approach::From(Ipv4Addr::LOCALHOST)).await?;
             crowd(at, places, Approach::Balanced([192, 0, 2, 1]), Approach::Balanced([192, 0, 2, 2])).await?;
             expect_sqlstate(
@@ -99,6 +102,15 @@ fn silent_slow_and_unencrypted_strangers_are_turned_away_and_nobody_else() {
         }
         Ok(())
     });
+}
+
+/// The checks that wait for no time limit. n1 must trust [`BALANCER`].
+pub async fn are_turned_away_at_once(cluster: &Cluster) -> anyhow::Result<()> {
+    let node = cluster.node("n1")?;
+    let (app, admin) = (node.app(), AdminClient::endpoint(node.admin));
+    tls_rules(cluster, &app, &admin).await?;
+    has_own_key(cluster, node.client).await?;
+    crowd(&admin, ADMIN_PLACES, Approach::From(STRANGER), Approach::From(Ipv4Addr::LOCALHOST)).await
 }
 
 /// Sends a byte a second, so that no single step is late.
@@ -195,6 +207,7 @@ async fn tls_rules(cluster: &Cluster, app: &Endpoint, admin: &Endpoint) -> anyho
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn clients_that_besiege_a_hung_database_hold_up_no_failover() {
     with_cluster(three_nodes(), async |cluster| {
         allow_many_sockets()?;

@@ -14,6 +14,7 @@ use std::path::Path;
 use tokio::process::Command;
 
 #[test]
+#[ignore = "make test-all"]
 fn a_tenants_user_reaches_no_other_tenant_and_no_key_also_in_directories_of_0_6() {
     if !binaries::is_root() {
         return eprintln!("left out: only root can run instances as several users");
@@ -46,7 +47,7 @@ fn a_tenants_user_reaches_no_other_tenant_and_no_key_also_in_directories_of_0_6(
 }
 
 /// Acts as the user of the demo's instance on n1.
-async fn is_walled_in(cluster: &Cluster) -> anyhow::Result<()> {
+pub async fn is_walled_in(cluster: &Cluster) -> anyhow::Result<()> {
     let copy = async |name| {
         let view = cluster.wait_healthy(name, 3, HEAL_LIMIT).await?;
         view.replicas.into_iter().find(|replica| replica.node == "n1").context("a copy on n1")
@@ -112,6 +113,7 @@ pub async fn role_is_confined(port: &Endpoint) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_tenant_gets_no_superuser_and_forges_no_log_line_but_an_operator_has_a_way_in() {
     with_cluster(three_nodes(), async |cluster| {
         let port = cluster.nodes()[0].app();
