@@ -5,6 +5,7 @@ pub mod backend_exit;
 pub mod begin;
 pub mod cancelled_commit;
 pub mod commit_outcome;
+pub mod descriptions;
 pub mod entry_reports;
 pub mod evidence;
 pub mod executed;

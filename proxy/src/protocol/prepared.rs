@@ -1,6 +1,7 @@
 //! Remembers the client's successful Parse messages, to prepare them again on another backend.
 
 use super::commit_outcome::StatementKind;
+use super::descriptions::{RowType, StatementDescription};
 use super::settings::ReadingStyle;
 use crate::codec::header::c_string;
 use crate::sql::{self, Catalog, Effects};
@@ -24,8 +25,10 @@ const MAX_NAME_BYTES: usize = 63;
 /// A statement that exists on the backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Prepared {
-    /// The body of the Parse message that made it.
+    /// The body of the Parse message that made it. Declares all parameter types once they are known.
     pub body: Box<[u8]>,
+    /// The row type that it had then.
+    pub rows: Option<RowType>,
     /// How its literals were read.
     pub style: ReadingStyle,
     /// Cached effects and their catalog version.
@@ -36,6 +39,11 @@ impl Prepared {
     /// The statement's text, followed by its parameter types.
     pub fn text(&self) -> &[u8] {
         c_string(&self.body).map_or(&[], |(_, text)| text)
+    }
+
+    /// Whether preparing it under `style` gives its literals their original meaning.
+    pub fn means_the_same_in(&self, style: &ReadingStyle) -> bool {
+        self.style == *style || ReadingStyle::is_without_effect_on(self.text())
     }
 }
 
@@ -58,6 +66,11 @@ pub struct PreparedStatements {
     /// The unnamed statement's Parse body until its batch binds it. Reused, because most clients send one per
     /// statement.
     unnamed: Vec<u8>,
+    unnamed_rows: Option<RowType>,
+    /// Restored statements whose copy may be missing or have another row type.
+    unchecked: BTreeSet<Box<[u8]>>,
+    /// The one of them that is being checked.
+    checking: Option<Box<[u8]>>,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
     parses_sent: u32,
@@ -145,15 +158,71 @@ impl PreparedStatements {
             }
             stays
         });
+        self.unchecked.retain(|name| self.statements.contains_key(name));
+    }
+
+    /// Fixes the types of the statement that the server has just prepared.
+    pub fn described(&mut self, description: &StatementDescription) {
+        let name = &*description.name;
+        let declared = |text: &[u8]| [name, b"\0", &description.declare_in(text)].concat();
+        if let Some(statement) = self.statements.get_mut(name) {
+            let body = declared(statement.text());
+            self.bytes = self.bytes - statement.body.len() + body.len();
+            (statement.body, statement.rows) = (body.into(), description.rows);
+        } else if name.is_empty() && !self.unnamed.is_empty() {
+            (self.unnamed, self.unnamed_rows) = (declared(&self.unnamed[1..]), description.rows);
+        }
+    }
+
+    /// All statements were prepared on a new backend, except those that `failed`.
+    pub fn restored(&mut self, failed: &[Box<[u8]>]) {
+        // The client's own Parse of the unnamed statement may have failed too.
+        if failed.iter().any(|name| name.is_empty()) {
+            self.close(b"");
+        }
+        let unchecked = self
+            .statements
+            .iter()
+            .filter(|(name, statement)| statement.rows.is_some() || failed.contains(name));
+        self.unchecked = unchecked.map(|(name, _)| name.clone()).collect();
+    }
+
+    #[inline]
+    pub fn has_unchecked(&self) -> bool {
+        !self.unchecked.is_empty()
+    }
+
+    /// The statement, if its copy needs a check and no Parse in flight gives its name to another.
+    pub fn unchecked(&self, name: &[u8]) -> Option<&Prepared> {
+        let is_so =
+            self.unchecked.contains(name) && !self.pending.iter().any(|pending| *pending.name == *name);
+        self.statements.get(name).filter(|_| is_so)
+    }
+
+    pub fn begin_check(&mut self, name: &[u8]) {
+        self.checking = Some(name.into());
+    }
+
+    pub fn end_check(&mut self, has_passed: bool) {
+        if let Some(name) = self.checking.take().filter(|_| has_passed) {
+            self.unchecked.remove(&name);
+        }
+    }
+
+    /// Counts a Parse that is sent, and returns its number.
+    pub fn count_parse(&mut self) -> u32 {
+        let number = self.parses_sent;
+        self.parses_sent = number.wrapping_add(1);
+        number
     }
 
     /// Records a Parse. `whole`: `body` is complete.
     pub fn prepare(&mut self, name: &[u8], body: &[u8], whole: bool) {
-        let number = self.parses_sent;
-        self.parses_sent = number.wrapping_add(1);
+        let number = self.count_parse();
         if name.is_empty() {
             self.close(b"");
             self.unnamed.clear();
+            self.unnamed_rows = None;
             self.unnamed_restyles =
                 self.has_parsed() && c_string(body).is_some_and(|(_, text)| may_restyle(text));
             // In a pooled session `StatementNames` remembers it instead.
@@ -167,7 +236,8 @@ impl PreparedStatements {
         let factor = if self.at_gate { GATE_FACTOR } else { 1 };
         if whole && count < factor * MAX_STATEMENTS && bytes <= factor * MAX_STATEMENT_BYTES {
             self.pending_bytes += body.len();
-            let statement = Prepared { body: body.into(), style: self.style.clone(), effects: None };
+            let statement =
+                Prepared { body: body.into(), rows: None, style: self.style.clone(), effects: None };
             self.pending.push_back(Pending { number, name: name.into(), statement });
         } else {
             self.too_many = true;
@@ -217,7 +287,8 @@ impl PreparedStatements {
         let body = std::mem::take(&mut self.unnamed);
         if self.bytes + self.pending_bytes + body.len() <= MAX_STATEMENT_BYTES {
             self.bytes += body.len();
-            let statement = Prepared { body: body.into(), style: self.style.clone(), effects: None };
+            let (rows, style) = (self.unnamed_rows, self.style.clone());
+            let statement = Prepared { body: body.into(), rows, style, effects: None };
             self.statements.insert(Box::default(), statement);
         }
     }
@@ -289,12 +360,14 @@ impl PreparedStatements {
     pub fn close(&mut self, name: &[u8]) {
         if let Some(statement) = self.statements.remove(name) {
             self.bytes -= statement.body.len();
+            self.unchecked.remove(name);
         }
     }
 
     /// DISCARD ALL or DEALLOCATE ALL completed. Parse messages sent after it stay pending.
     pub fn clear(&mut self) {
         self.statements.clear();
+        self.unchecked.clear();
         self.bytes = 0;
         self.too_many = false;
     }

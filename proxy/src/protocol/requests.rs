@@ -10,6 +10,7 @@ mod outstanding;
 mod own_queries;
 
 use super::commit_outcome::{Batch, CommitOutcome, StatementKind};
+use super::descriptions::Descriptions;
 use super::prepared::PreparedStatements;
 use super::session_state::SessionState;
 use super::settings::ReadingStyle;
@@ -58,7 +59,7 @@ struct InFlight {
     piped: bool,
 }
 
-/// What the CommandComplete messages since the last ReadyForQuery reported.
+/// What the replies since the last ReadyForQuery reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SinceReady {
     /// A transaction block ended.
@@ -71,6 +72,8 @@ struct SinceReady {
     completed: bool,
     /// A transaction block opened.
     opened_block: bool,
+    /// An error arrived.
+    failed: bool,
 }
 
 /// Progress of the query for the transaction id.
@@ -106,6 +109,7 @@ pub struct RequestTracker {
     prepared: PreparedStatements,
     /// Indexes of unanswered Parse messages that the proxy inserted.
     ours: VecDeque<u32>,
+    descriptions: Descriptions,
     outcome: CommitOutcome,
     /// The kinds of statements bound in the current batch.
     bound: Batch,
@@ -134,6 +138,7 @@ impl Default for RequestTracker {
             state: SessionState::default(),
             prepared: PreparedStatements::default(),
             ours: VecDeque::new(),
+            descriptions: Descriptions::default(),
             outcome: CommitOutcome::default(),
             bound: Batch::default(),
             unnamed_kind: StatementKind::Other,
@@ -164,7 +169,7 @@ impl RequestTracker {
     /// Records a Parse that the proxy inserts after `before` others.
     pub fn prepare_ours(&mut self, before: u32) {
         self.ours.push_back(before);
-        self.prepared.prepare(b"", b"", false);
+        self.prepared.count_parse();
     }
 
     /// No answer is outstanding and no request begun.
@@ -285,6 +290,20 @@ impl RequestTracker {
         &mut self.prepared
     }
 
+    pub fn descriptions(&self) -> &Descriptions {
+        &self.descriptions
+    }
+
+    pub fn descriptions_mut(&mut self) -> &mut Descriptions {
+        &mut self.descriptions
+    }
+
+    /// Whether the open batch has failed, so that the server answers nothing before its Sync. After a Query within a
+    /// batch, any error may be that batch's.
+    pub fn skips_batch(&self) -> bool {
+        self.since_ready.failed && (self.waits.answers() == 0 || self.in_flight.mixes)
+    }
+
     /// Whether the session is pinned to its backend.
     #[inline]
     pub fn holds(&self) -> bool {
@@ -331,6 +350,7 @@ impl RequestTracker {
     pub fn ready(&mut self, status: u8) {
         if let Some(PendingReply::Sync(parses)) = self.waits.answered() {
             self.prepared.synced(parses);
+            self.descriptions.synced(parses);
             while self.ours.front().is_some_and(|number| (parses.wrapping_sub(*number) as i32) > 0) {
                 self.ours.pop_front();
             }
@@ -433,6 +453,7 @@ impl RequestTracker {
     pub fn request_failed(&mut self) {
         self.state.request_failed();
         self.since_ready.rolled_back = false;
+        self.since_ready.failed = true;
     }
 
     /// Handles a ParseComplete. Returns false if the proxy inserted that Parse.
@@ -444,6 +465,7 @@ impl RequestTracker {
         } else {
             self.outcome.count_forwarded();
         }
+        self.descriptions.on_parse_complete(self.prepared.parses_answered());
         self.prepared.parse_complete();
         !is_ours
     }
@@ -463,7 +485,7 @@ impl RequestTracker {
         None
     }
 
-    /// A statement could not be prepared again.
+    /// The client closed a statement while it had no backend.
     pub fn forget_statement(&mut self, name: &[u8]) {
         self.prepared.close(name);
     }

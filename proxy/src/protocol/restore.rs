@@ -6,7 +6,6 @@ use super::settings::{ReadingStyle, SessionSettings, SettingsDiff};
 use super::state_query::{literal, put_statement};
 use super::statement_cache::PrepareSerial;
 use crate::codec::reply::{message, put_c_string};
-use crate::sql;
 
 /// The name of the statements of [`prelude`].
 const PRELUDE: &[u8] = b"\x01quorate_prelude";
@@ -52,12 +51,11 @@ pub fn held_by_name(state: &SessionState, style: &ReadingStyle, all: &mut Vec<Re
         sql.push(b'"');
         all.push(RestoreStep::query(format!("LISTEN \"{}\"", String::from_utf8_lossy(channel)), &sql));
     }
-    for (name, text) in &held.prepares {
+    for name in held.prepares.keys() {
         let description = format!("the statement \"{}\" of PREPARE", String::from_utf8_lossy(name));
-        // PostgreSQL stores the whole query string, whose other statements must not run again. A session
-        // whose PREPARE cannot be extracted is not moved.
-        let Some(own) = sql::find_prepare(text, name) else { continue };
-        in_style(own, state.style_of(name), style, all, RestoreStep::query(description, own));
+        // A session whose PREPARE cannot be extracted is not moved.
+        let Some(own) = held.prepare_of(name) else { continue };
+        in_style(&own, state.style_of(name), style, all, RestoreStep::query(description, &own));
     }
 }
 
@@ -232,7 +230,8 @@ mod tests {
     }
 
     fn statement(text: &str, dates: &[u8]) -> Prepared {
-        Prepared { body: format!("s1\0{text}\0\0\0").into_bytes().into(), style: style(dates), effects: None }
+        let body = format!("s1\0{text}\0\0\0").into_bytes().into();
+        Prepared { body, rows: None, style: style(dates), effects: None }
     }
 
     #[test]

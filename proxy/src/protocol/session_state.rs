@@ -224,6 +224,11 @@ impl SessionState {
         kinds.iter().filter(|(is_there, _)| *is_there).fold(Effects::NONE, |all, (_, kind)| all.with(*kind))
     }
 
+    /// Whether an answered request may have run PREPARE or DEALLOCATE since the last query.
+    pub fn may_have_changed_statements(&self) -> bool {
+        self.stale.with(self.fresh).has(Effects::PREPARED)
+    }
+
     /// Whether a state query is due.
     #[inline]
     pub fn is_stale(&self) -> bool {
@@ -311,8 +316,14 @@ impl SessionState {
             known.channels = answer.channels;
         }
         if asked(Effects::PREPARED) {
-            let before = std::mem::replace(&mut known.prepares, answer.prepares);
-            self.styles.retain(|name, _| before.get(name) == known.prepares.get(name));
+            self.styles.retain(|name, _| {
+                // After a move the backend shows the text that restored the statement.
+                answer.prepares.get(name).is_some_and(|text| {
+                    known.prepares.get(name) == Some(text)
+                        || known.prepare_of(name).as_deref() == Some(&**text)
+                })
+            });
+            (known.prepares, known.parameter_types) = (answer.prepares, answer.parameter_types);
             for name in known.prepares.keys() {
                 self.styles.entry(name.clone()).or_insert_with(|| style.clone());
             }

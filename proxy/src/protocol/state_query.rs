@@ -6,7 +6,8 @@
 use super::settings::{SessionSettings, is_custom};
 use crate::codec::header::{HEADER_BYTES, peek};
 use crate::codec::reply::{is_fatal, message, put_c_string};
-use crate::sql::Effects;
+use crate::sql::named::with_parameter_types;
+use crate::sql::{Effects, find_prepare};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The statement's name, which no driver uses.
@@ -47,12 +48,24 @@ pub struct BackendState {
     pub channels: BTreeSet<Box<[u8]>>,
     /// Statements of PREPARE, and the texts in which they were made.
     pub prepares: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    /// The parameter types of those that have any, as a list in SQL.
+    pub parameter_types: BTreeMap<Box<[u8]>, Box<[u8]>>,
     /// Names of statements that were prepared by the protocol.
     pub parsed: BTreeSet<Box<[u8]>>,
     /// The name of one example of each kind.
     pub temporary: Option<Box<[u8]>>,
     pub lock: Option<Box<[u8]>>,
     pub cursor: Option<Box<[u8]>>,
+}
+
+impl BackendState {
+    /// The PREPARE that makes that statement again, with the parameter types that it has now.
+    pub fn prepare_of(&self, name: &[u8]) -> Option<Vec<u8>> {
+        // PostgreSQL stores the whole query string, whose other statements must not run again.
+        let own = find_prepare(self.prepares.get(name)?, name)?;
+        let declared = self.parameter_types.get(name).and_then(|types| with_parameter_types(own, types));
+        Some(declared.unwrap_or_else(|| own.to_vec()))
+    }
 }
 
 /// Reads the reply to a state query.
@@ -149,6 +162,16 @@ impl StateRequest {
             has(Effects::PREPARED),
             &[b"SELECT 'n', name, '' FROM pg_catalog.pg_prepared_statements WHERE NOT from_sql"],
         );
+        // Nodes of 0.8 reject rows of a new kind, but ignore these as protocol-level statements that nobody has. A type
+        // that the session cannot name is inferred again.
+        part(
+            has(Effects::PREPARED),
+            &[b"SELECT 'n', pg_catalog.concat(pg_catalog.chr(1), name), (SELECT pg_catalog.string_agg(coalesce((\
+                SELECT pg_catalog.format('%s.%I', typnamespace::pg_catalog.regnamespace, typname) FROM pg_catalog.pg_type \
+                WHERE oid = t::pg_catalog.oid AND pg_catalog.has_schema_privilege(typnamespace, 'USAGE')), 'unknown'), \
+                ', ' ORDER BY n) FROM pg_catalog.unnest(parameter_types) WITH ORDINALITY p(t, n)) \
+                FROM pg_catalog.pg_prepared_statements WHERE from_sql AND pg_catalog.cardinality(parameter_types) > 0"],
+        );
         // An index lookup of the dependents of the temporary schema, which exists only after its first use.
         part(
             has(Effects::TEMPORARY),
@@ -235,7 +258,8 @@ impl StateQuery {
             b"w" => answer.weakens_commits = Some(weakens(name, value)),
             b"l" => drop(answer.channels.insert(name.into())),
             b"p" => drop(answer.prepares.insert(name.into(), value.into())),
-            b"n" => drop(answer.parsed.insert(name.into())),
+            b"n" if value.is_empty() => drop(answer.parsed.insert(name.into())),
+            b"n" => drop(answer.parameter_types.insert(name.get(1..)?.into(), value.into())),
             b"t" => answer.temporary = Some(name.into()),
             b"k" => answer.lock = Some(name.into()),
             b"c" => answer.cursor = Some(name.into()),

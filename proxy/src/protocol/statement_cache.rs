@@ -1,9 +1,11 @@
 //! Prepared statements of pooled clients.
 //!
-//! Each text is stored once per node ([`CachedStatement`]). On a server it gets a name that is never reused,
-//! so no Close has to precede a Parse. A server's copy that is older than the client's last Parse is prepared
-//! again, because a table's columns may have changed in between.
+//! Each text is stored once per node for each set of parameter types and row type ([`CachedStatement`]). On a
+//! server it gets a name that is never reused, so no Close has to precede a Parse. A server's copy that is older
+//! than the client's last Parse is prepared again, because PostgreSQL may refuse it for a change that no
+//! description shows, such as that of a collation.
 
+use super::descriptions::RowType;
 use super::settings::{ReadingStyle, SessionSettings};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -24,12 +26,18 @@ const PRUNE_PLAN_SETTINGS_AT: usize = 64;
 pub struct CachedStatement {
     id: u64,
     body: Arc<[u8]>,
+    rows: Option<RowType>,
     all: Weak<StatementCache>,
 }
 
 impl CachedStatement {
     pub fn body(&self) -> &[u8] {
         &self.body
+    }
+
+    /// The row type that its clients expect.
+    pub fn rows(&self) -> Option<RowType> {
+        self.rows
     }
 }
 
@@ -38,8 +46,9 @@ impl Drop for CachedStatement {
         if let Some(all) = self.all.upgrade() {
             let mut texts = all.texts.lock();
             // Another client may have cached the same text since the last reference was dropped.
-            if texts.get(&self.body).is_some_and(|known| known.strong_count() == 0) {
-                texts.remove(&self.body);
+            let key = (Arc::clone(&self.body), self.rows);
+            if texts.get(&key).is_some_and(|known| known.strong_count() == 0) {
+                texts.remove(&key);
             }
         }
     }
@@ -89,25 +98,34 @@ fn bears_on_plans(name: &[u8]) -> bool {
     !name.ends_with(b"_timeout") && !matches!(name, b"application_name" | b"client_min_messages")
 }
 
+type StatementKey = (Arc<[u8]>, Option<RowType>);
+
 /// All statements of a node.
 #[derive(Debug, Default)]
 pub struct StatementCache {
     worlds: Mutex<HashMap<(SessionSettings, ReadingStyle), Weak<PlanSettings>>>,
-    texts: Mutex<HashMap<Arc<[u8]>, Weak<CachedStatement>>>,
+    texts: Mutex<HashMap<StatementKey, Weak<CachedStatement>>>,
     ids: AtomicU64,
     serials: AtomicU64,
 }
 
 impl StatementCache {
-    /// Interns a statement.
+    /// Interns a statement whose row type is not known yet.
     pub fn statement(self: &Arc<Self>, body: &[u8]) -> Arc<CachedStatement> {
+        self.described(body, None)
+    }
+
+    /// Interns a statement.
+    pub fn described(self: &Arc<Self>, body: &[u8], rows: Option<RowType>) -> Arc<CachedStatement> {
+        let key: StatementKey = (body.into(), rows);
         let mut texts = self.texts.lock();
-        if let Some(known) = texts.get(body).and_then(Weak::upgrade) {
+        if let Some(known) = texts.get(&key).and_then(Weak::upgrade) {
             return known;
         }
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
-        let statement = Arc::new(CachedStatement { id, body: body.into(), all: Arc::downgrade(self) });
-        texts.insert(Arc::clone(&statement.body), Arc::downgrade(&statement));
+        let statement =
+            Arc::new(CachedStatement { id, body: Arc::clone(&key.0), rows, all: Arc::downgrade(self) });
+        texts.insert(key, Arc::downgrade(&statement));
         statement
     }
 
@@ -136,7 +154,7 @@ impl StatementCache {
     /// An unshared statement whose body is not fully known.
     pub fn partial(self: &Arc<Self>) -> Arc<CachedStatement> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed);
-        Arc::new(CachedStatement { id, body: Arc::default(), all: Weak::new() })
+        Arc::new(CachedStatement { id, body: Arc::default(), rows: None, all: Weak::new() })
     }
 
     pub fn serial(&self) -> PrepareSerial {
@@ -144,9 +162,18 @@ impl StatementCache {
     }
 }
 
+/// A statement as one server has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServerCopy {
+    pub serial: PrepareSerial,
+    /// It has the statement's row type. From then on PostgreSQL refuses it if that would change.
+    pub is_checked: bool,
+}
+
 #[derive(Debug)]
 struct Prepared {
     serial: PrepareSerial,
+    is_checked: bool,
     used: u64,
     /// Keeps both interned, so that their ids stay valid while a server has the statement.
     statement: Arc<CachedStatement>,
@@ -180,11 +207,12 @@ impl ServerStatements {
         statement: &CachedStatement,
         world: &PlanSettings,
         since: PrepareSerial,
-    ) -> Option<PrepareSerial> {
+    ) -> Option<ServerCopy> {
         self.uses += 1;
         let prepared = self.prepared.get_mut(&(statement.id, world.number))?;
         prepared.used = self.uses;
-        (prepared.serial >= since).then_some(prepared.serial)
+        (prepared.serial >= since)
+            .then_some(ServerCopy { serial: prepared.serial, is_checked: prepared.is_checked })
     }
 
     /// The server has prepared it.
@@ -193,10 +221,41 @@ impl ServerStatements {
         let id = (statement.id, world.number);
         self.leave(id);
         self.bytes += statement.body.len();
-        self.prepared.insert(id, Prepared { serial, used: self.uses, statement, _world: Arc::clone(world) });
+        let (used, _world) = (self.uses, Arc::clone(world));
+        self.prepared.insert(id, Prepared { serial, is_checked: false, used, statement, _world });
         while self.prepared.len() > MAX_ON_SERVER || self.bytes > MAX_BYTES_ON_SERVER {
             let Some((id, _)) = self.prepared.iter().min_by_key(|(_, p)| p.used) else { break };
             self.leave(*id);
+        }
+    }
+
+    /// The copy that a client's Parse has just made is known as `described` from now on.
+    pub fn describe(
+        &mut self,
+        parsed: &CachedStatement,
+        described: &Arc<CachedStatement>,
+        world: &Arc<PlanSettings>,
+    ) {
+        if let Some(Prepared { serial, .. }) = self.prepared.remove(&(parsed.id, world.number)) {
+            self.bytes -= parsed.body.len();
+            self.add(Arc::clone(described), world, serial);
+            self.end_check(described, world, serial, true);
+        }
+    }
+
+    /// A copy that has not passed its check is closed, because the next one may.
+    pub fn end_check(
+        &mut self,
+        statement: &CachedStatement,
+        world: &PlanSettings,
+        serial: PrepareSerial,
+        has_passed: bool,
+    ) {
+        let id = (statement.id, world.number);
+        match self.prepared.get_mut(&id).filter(|prepared| prepared.serial == serial) {
+            Some(prepared) if has_passed => prepared.is_checked = true,
+            Some(_) => self.leave(id),
+            None => {}
         }
     }
 
@@ -283,10 +342,10 @@ mod tests {
         let [first, second] = [all.serial(), all.serial()];
         assert_eq!(server.find(&statement, &world, first), None);
         server.add(Arc::clone(&statement), &world, first);
-        assert_eq!(server.find(&statement, &world, first), Some(first));
+        assert_eq!(server.find(&statement, &world, first).map(|copy| copy.serial), Some(first));
         assert_eq!(server.find(&statement, &world, second), None, "its client prepared it later");
         server.add(Arc::clone(&statement), &world, second);
-        assert_eq!(server.find(&statement, &world, first), Some(second));
+        assert_eq!(server.find(&statement, &world, first).map(|copy| copy.serial), Some(second));
         assert_eq!(server.left, [first]);
         assert_eq!(&first.name()[..], b"\x01q0000000000000000");
         assert!(server.to_close().is_empty(), "not one by one");

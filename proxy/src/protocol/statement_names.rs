@@ -4,19 +4,20 @@
 //! statement, the proxy inserts a Parse into the same batch and drops its ParseComplete. If that Parse fails,
 //! the client gets the error as the reply to its own message.
 //!
-//! Only clients with equal [`PlanSettings`] share statements.
+//! Only clients with equal [`PlanSettings`] and equal [descriptions](super::descriptions) share statements.
 
 mod sql_texts;
 
+use super::descriptions::{RowType, StatementDescription, put_describe, put_marker, put_parse};
 use super::prepared::PreparedStatements;
 use super::restore::{begin_savepoint, read_as, roll_back_savepoint};
 use super::settings::{ReadingStyle, SessionSettings};
 use super::statement_cache::{
-    CachedStatement, ClientStatements, NAME_BYTES, NamedStatement, PlanSettings, PrepareSerial,
+    CachedStatement, ClientStatements, NAME_BYTES, NamedStatement, PlanSettings, PrepareSerial, ServerCopy,
     ServerStatements, StatementCache, UNUSED_NAME,
 };
 use crate::codec::header::{HEADER_BYTES, c_string};
-use crate::codec::reply::{begin, end, message as put_message, put_c_string};
+use crate::codec::reply::{message as put_message, put_c_string};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -49,6 +50,13 @@ enum Parse {
 /// The client's and the server's name of a DEALLOCATE's target. None: not a protocol-level statement.
 type Deallocated = Option<(Box<[u8]>, PrepareSerial)>;
 
+/// The copy whose row type is being checked.
+#[derive(Debug)]
+enum Checking {
+    Named(Arc<CachedStatement>, Arc<PlanSettings>, PrepareSerial),
+    Unnamed,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct MessageToRewrite<'a> {
     /// The buffered part of the message.
@@ -72,6 +80,8 @@ pub struct Rewritten {
     pub head: usize,
     /// The proxy inserted a Parse.
     pub parses: bool,
+    /// A Describe follows that Parse, and must show this row type.
+    pub checks: Option<RowType>,
     /// The number of requests inserted before that, each answered by ReadyForQuery.
     pub exchanges: u32,
 }
@@ -96,12 +106,14 @@ pub struct StatementNames {
     named: ClientStatements,
     /// The unnamed statement's text and parameter types.
     unnamed: Option<Vec<u8>>,
+    unnamed_rows: Option<RowType>,
     /// The current server has the unnamed statement.
     unnamed_here: bool,
     plan_settings: Arc<PlanSettings>,
     settings: SessionSettings,
     server: ServerStatements,
     sent: VecDeque<Sent>,
+    checking: Option<Checking>,
     /// The client has statements that were prepared under another style.
     has_others: bool,
     /// Prepared by inserted requests before the request in flight.
@@ -123,11 +135,13 @@ impl StatementNames {
             all,
             named,
             unnamed: None,
+            unnamed_rows: None,
             unnamed_here: false,
             plan_settings,
             settings,
             server,
             sent,
+            checking: None,
             has_others: false,
             exchanged: Vec::new(),
             added: Vec::new(),
@@ -177,6 +191,7 @@ impl StatementNames {
     /// Returns the server's statements, which stay with it.
     pub fn detach(&mut self) -> ServerStatements {
         self.sent.clear();
+        self.checking = None;
         self.exchanged.clear();
         self.added.clear();
         self.deallocated.clear();
@@ -214,7 +229,7 @@ impl StatementNames {
         for named in others {
             let plan_settings = self.plan_settings_of(&named);
             if !Arc::ptr_eq(&plan_settings, &self.plan_settings)
-                && self.serial_on_server(&named, &plan_settings).is_none()
+                && self.copy_on_server(&named, &plan_settings).is_none()
             {
                 self.prepare_first(&named, &plan_settings, in_block, out);
             }
@@ -287,7 +302,7 @@ impl StatementNames {
     ) -> Option<Rewritten> {
         let (name, rest) = c_string(body)?;
         if name.is_empty() {
-            self.unnamed_here = true;
+            (self.unnamed_here, self.unnamed_rows) = (true, None);
             let renamed = message
                 .whole
                 .then(|| c_string(rest))
@@ -301,7 +316,7 @@ impl StatementNames {
                 // Not kept, because the rewritten name is valid only on this server.
                 self.unnamed = None;
                 put_parse(&mut out.head, b"", &[&text, &b"\0"[..], behind].concat());
-                return Some(Rewritten { head: message.seen.len(), parses, exchanges: 0 });
+                return Some(Rewritten { head: message.seen.len(), parses, ..Rewritten::default() });
             }
             if message.whole && rest.len() <= MAX_UNNAMED_BYTES {
                 let kept = self.unnamed.get_or_insert_default();
@@ -335,8 +350,8 @@ impl StatementNames {
         let rewritten = self.refer(Reference { header, before: b"", name }, message, out);
         let named = self.named.get(name).cloned()?;
         let plan_settings = self.plan_settings_of(&named);
-        if let Some(serial) = self.serial_on_server(&named, &plan_settings) {
-            self.await_by_name(serial, name);
+        if let Some(copy) = self.copy_on_server(&named, &plan_settings) {
+            self.await_by_name(copy.serial, name);
         }
         rewritten
     }
@@ -367,7 +382,12 @@ impl StatementNames {
             put_parse(&mut out.head, b"", unnamed);
             self.unnamed_here = true;
             self.sent.push_back(Sent { number: parses, parse: Parse::Ours(None) });
-            return Some(Rewritten { parses: true, ..reference.to(b"", &mut out.head) });
+            let checks = self.unnamed_rows;
+            if checks.is_some() {
+                put_describe(&mut out.head, b"");
+                self.checking = Some(Checking::Unnamed);
+            }
+            return Some(Rewritten { parses: true, checks, ..reference.to(b"", &mut out.head) });
         }
         if reference.name.starts_with(UNUSED_NAME) {
             // Generated names are visible on the server, but may belong to other clients.
@@ -384,24 +404,60 @@ impl StatementNames {
         // missing.
         let named = self.named.get(reference.name).cloned()?;
         let plan_settings = self.plan_settings_of(&named);
-        if let Some(serial) = self.serial_on_server(&named, &plan_settings) {
-            return Some(reference.to(&serial.name(), &mut out.head));
-        }
-        // In a failed transaction the Parse fails with the error that the client's message would get.
-        if Arc::ptr_eq(&plan_settings, &self.plan_settings) || message.failed {
-            let serial = self.prepare_behind(&named, parses, out);
-            return Some(Rewritten { parses: true, ..reference.to(&serial.name(), &mut out.head) });
-        }
-        if !message.begins {
+        // A Parse of a name in use fails whatever the rows are.
+        let checks = named.statement.rows().filter(|_| reference.header[0] != b'P');
+        let is_current = Arc::ptr_eq(&plan_settings, &self.plan_settings);
+        let (serial, plan_settings) = match self.copy_on_server(&named, &plan_settings) {
+            Some(copy) if copy.is_checked || checks.is_none() => {
+                return Some(reference.to(&copy.serial.name(), &mut out.head));
+            }
+            Some(copy) if !is_current => (copy.serial, plan_settings),
+            // In a failed transaction the Parse fails with the error that the client's message would get.
+            _ if is_current || message.failed => {
+                (self.prepare_behind(&named, parses, out), Arc::clone(&self.plan_settings))
+            }
             // Preparing it now would change the meaning of its literals.
-            return Some(reference.to(UNUSED_NAME, &mut out.head));
+            _ if !message.begins => return Some(reference.to(UNUSED_NAME, &mut out.head)),
+            _ => (self.prepare_first(&named, &plan_settings, message.in_block, out), plan_settings),
+        };
+        if checks.is_some() {
+            if out.head.is_empty() {
+                put_marker(&mut out.head);
+            }
+            put_describe(&mut out.head, &serial.name());
+            self.checking = Some(Checking::Named(named.statement, plan_settings, serial));
         }
-        let serial = self.prepare_first(&named, &plan_settings, message.in_block, out);
-        Some(reference.to(&serial.name(), &mut out.head))
+        let parses = !out.head.is_empty();
+        Some(Rewritten { parses, checks, ..reference.to(&serial.name(), &mut out.head) })
+    }
+
+    /// The check that [`Rewritten::checks`] began is over.
+    pub fn end_check(&mut self, has_passed: bool) {
+        match self.checking.take() {
+            Some(Checking::Named(statement, plan_settings, serial)) => {
+                self.server.end_check(&statement, &plan_settings, serial, has_passed);
+            }
+            Some(Checking::Unnamed) => self.unnamed_here = has_passed,
+            None => {}
+        }
+    }
+
+    /// Fixes the types of the statement that the server has just prepared for the client.
+    pub fn described(&mut self, description: &StatementDescription) {
+        if description.name.is_empty() {
+            self.unnamed = self.unnamed.as_deref().map(|unnamed| description.declare_in(unnamed));
+            self.unnamed_rows = description.rows;
+        } else if let Some(named) = self.named.get_mut(&description.name) {
+            let described =
+                self.all.described(&description.declare_in(named.statement.body()), description.rows);
+            self.server.describe(&named.statement, &described, &self.plan_settings);
+            self.added.push((Arc::clone(&described), Arc::clone(&self.plan_settings)));
+            named.statement = described;
+        }
     }
 
     /// A statement whose Parse is in flight counts as present: if the Parse fails, later messages fail too.
-    fn serial_in_flight(&self, name: &[u8]) -> Option<PrepareSerial> {
+    pub fn serial_in_flight(&self, name: &[u8]) -> Option<PrepareSerial> {
         self.sent.iter().rev().find_map(|sent| match &sent.parse {
             Parse::Named(sent, _, serial) if **sent == *name => Some(*serial),
             _ => None,
@@ -433,17 +489,14 @@ impl StatementNames {
     }
 
     /// Includes statements whose inserted Parse is in flight.
-    fn serial_on_server(
-        &mut self,
-        named: &NamedStatement,
-        plan_settings: &PlanSettings,
-    ) -> Option<PrepareSerial> {
+    fn copy_on_server(&mut self, named: &NamedStatement, plan_settings: &PlanSettings) -> Option<ServerCopy> {
         let ours = self.sent.iter().rev().find_map(|sent| match &sent.parse {
             Parse::Ours(Some((sent, serial))) if Arc::ptr_eq(sent, &named.statement) => Some(*serial),
             _ => None,
         });
         let ours =
             ours.filter(|serial| *serial >= named.since && std::ptr::eq(plan_settings, &*self.plan_settings));
+        let ours = ours.map(|serial| ServerCopy { serial, is_checked: false });
         ours.or_else(|| self.server.find(&named.statement, plan_settings, named.since))
     }
 
@@ -597,13 +650,6 @@ impl Reference<'_> {
         put_c_string(out, name);
         Rewritten { head: HEADER_BYTES + self.before.len() + self.name.len() + 1, ..Rewritten::default() }
     }
-}
-
-fn put_parse(out: &mut Vec<u8>, name: &[u8], body: &[u8]) {
-    let start = begin(out, b'P');
-    put_c_string(out, name);
-    out.extend_from_slice(body);
-    end(out, start);
 }
 
 #[cfg(test)]

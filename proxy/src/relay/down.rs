@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 
 /// Messages whose content matters are buffered whole if possible.
 fn is_read_whole(tag: u8) -> bool {
-    matches!(tag, b'Z' | b'C' | b'S' | b'E' | b'N' | b'K' | GATE_MESSAGE_TAG)
+    matches!(tag, b'Z' | b'C' | b'S' | b'E' | b'N' | b'K' | b't' | b'T' | GATE_MESSAGE_TAG)
 }
 
 pub(super) enum MessageAction {
@@ -120,6 +120,9 @@ impl Relay {
                     if self.is_reply_to_restriction(header) =>
                 {
                     // Such replies are short.
+                    self.down.remove(header.total)
+                }
+                NextMessage::Whole(header) if self.consume_description(header) => {
                     self.down.remove(header.total)
                 }
                 NextMessage::Whole(header) if self.consume_own_reply(header, header.total) => {
@@ -353,6 +356,8 @@ impl Relay {
             return MessageAction::Stop(RelayEvent::ServerLost(format!(
                 "the transaction could not be opened: {why}"
             )));
+        } else if let Some(error) = self.tracker.descriptions_mut().take_refusal() {
+            return MessageAction::Replace(error);
         }
         if header.total == seen
             && let Some(naming) = &self.pooling.names

@@ -13,6 +13,7 @@
 
 mod begin;
 mod commit;
+mod descriptions;
 mod down;
 mod effects;
 mod failed_block;

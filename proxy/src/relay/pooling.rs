@@ -124,6 +124,9 @@ impl Relay {
             if rewritten.parses {
                 self.tracker.prepare_ours(parses);
             }
+            if rewritten.checks.is_some() {
+                self.tracker.descriptions_mut().check(parses, rewritten.checks);
+            }
             true
         })
     }

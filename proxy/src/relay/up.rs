@@ -142,7 +142,7 @@ impl Relay {
                     if self.begins_nothing() || self.tracker.is_overfull() || self.is_being_cancelled() {
                         return;
                     }
-                    if !self.admits(header, false) {
+                    if self.waits_for_row_check() || !self.admits(header, false) {
                         return;
                     }
                     if self.pooling.startup_settings.may_be_reset() && !self.restores_start(header.tag) {
@@ -158,7 +158,10 @@ impl Relay {
                     if self.begins_nothing() || self.tracker.is_overfull() || self.is_being_cancelled() {
                         return;
                     }
-                    if self.stops_for_examination(header) || !self.admits(header, true) {
+                    if self.waits_for_row_check()
+                        || self.stops_for_examination(header)
+                        || !self.admits(header, true)
+                    {
                         return;
                     }
                     if self.pooling.startup_settings.may_be_reset() && !self.restores_start(header.tag) {
@@ -225,9 +228,14 @@ impl Relay {
             self.begin_replay(quiet);
             self.replay.add(&self.up.unprocessed()[..header.total]);
         }
+        self.check_restored(header, quiet);
+        let to_describe = self.parse_to_describe(header);
         if self.pooling.names.is_none() || !self.rename(header, header.total, quiet) {
             self.up.pass(header.total);
             self.sent_up += header.total as u64;
+        }
+        if let Some(parse) = to_describe {
+            self.describe(parse);
         }
         if header.tag == b'X' {
             (self.client_state.ended, self.client_state.terminated) = (true, true);
@@ -256,6 +264,7 @@ impl Relay {
             let catalog = pass.map(|pass| &pass.gate().catalog);
             Box::new(LargeText::new(self.up.unprocessed(), catalog))
         });
+        self.check_restored(header, false);
         let seen = self.up.unprocessed().len();
         if self.pooling.names.is_none() || !self.rename(header, seen, false) {
             self.up.begin_large(header);

@@ -357,7 +357,7 @@ impl ClientSession {
         };
         let attached = match attached {
             Ok((attached, failed)) => {
-                failed.iter().for_each(|name| self.relay.tracker.forget_statement(name));
+                self.relay.tracker.prepared_mut().restored(&failed);
                 attached
             }
             Err(denied) => return self.denied(denied).await,

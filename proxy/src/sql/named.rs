@@ -185,6 +185,17 @@ pub fn find_prepare<'a>(text: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     all.iter().rfind(makes).map(|statement| text[statement.range.clone()].trim_ascii())
 }
 
+/// Rewrites a single PREPARE so that it declares these parameter types.
+pub fn with_parameter_types(prepare: &[u8], types: &[u8]) -> Option<Vec<u8>> {
+    let StatementSpan { named, body, .. } = statements(prepare).pop()?;
+    Some([&prepare[..named?.at.end], b" (", types, b") AS", &prepare[body?]].concat())
+}
+
+/// Whether a statement is a FETCH, whose columns are those of whichever cursor has that name when it runs.
+pub fn is_fetch(text: &[u8]) -> bool {
+    matches!(GuardTokens::of(text).next(), Some(GuardToken::Word(word)) if word.eq_ignore_ascii_case(b"fetch"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,6 +237,15 @@ mod tests {
         assert_eq!(find_prepare(b"select make()", b"pay"), None, "a function made it");
         let body = statements(text)[0].body.clone().map(|body| &text[body]);
         assert_eq!(body, Some(&b" UPDATE t SET a = 1"[..]));
+    }
+
+    #[test]
+    fn parameter_types_replace_those_that_were_declared() {
+        for text in [&b"PREPARE \"a b\" AS SELECT $1, $2"[..], b"PREPARE \"a b\"(numeric(3))as SELECT $1, $2"]
+        {
+            let declared = with_parameter_types(text, b"x, y");
+            assert_eq!(declared.as_deref(), Some(&b"PREPARE \"a b\" (x, y) AS SELECT $1, $2"[..]));
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod outcomes;
 mod pooled_servers;
 mod pooling;
 mod rarely_sent;
+mod schema_changes;
 mod sessions;
 mod settings;
 mod survive;

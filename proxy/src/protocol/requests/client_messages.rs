@@ -109,6 +109,7 @@ impl RequestTracker {
         if name.is_empty() {
             self.unnamed = StatementEffect::default();
             self.unnamed.more(marks);
+            self.descriptions.on_unnamed_parse();
         } else {
             self.named.more(marks);
         }

@@ -68,6 +68,9 @@ impl RequestTracker {
                 }
                 continue;
             }
+            if self.descriptions.on_server_message(header.tag, &message[HEADER_BYTES..]).0 {
+                continue;
+            }
             if self.expects_own_reply() && self.consume_own_reply(header.tag, &message[HEADER_BYTES..]) {
                 continue;
             }

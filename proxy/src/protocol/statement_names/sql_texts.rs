@@ -29,7 +29,7 @@ impl StatementNames {
             let mut serial = self.serial_in_flight(&at.name);
             if let Some(known) = known.as_ref().filter(|_| serial.is_none()) {
                 let world = self.plan_settings_of(known);
-                serial = match self.serial_on_server(known, &world) {
+                serial = match self.copy_on_server(known, &world).map(|copy| copy.serial) {
                     None if message.failed => None,
                     None if message.begins => Some(self.prepare_first(known, &world, message.in_block, out)),
                     // A Parse holds one command, so one insertion suffices. The style must match, except for

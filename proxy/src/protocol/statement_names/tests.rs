@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
+use crate::codec::reply::{begin, end};
 
 fn message(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::new();
