@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn a_failed_batch_is_mirrored_as_far_as_it_ran() {
         let parse = |name: &str| ProgramMessage::Parse { name: name.to_owned(), text: "SELECT 1".to_owned() };
-        let bind = ProgramMessage::Bind { name: "a".to_owned(), values: Vec::new() };
+        let bind = ProgramMessage::Bind { name: "a".to_owned(), values: Vec::new(), is_binary: false };
         let ran = [parse("a"), bind.clone(), ProgramMessage::Execute, bind];
         let segment = Segment::batch(ran.iter().cloned().chain([ProgramMessage::Execute, parse("b")]));
         let mut failed =

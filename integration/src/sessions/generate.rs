@@ -1,5 +1,6 @@
 //! Generates a program from a seed: the clients' requests, their order, and the faults.
 
+use super::migrations::Migrations;
 use super::program::{
     FaultMoment, ProgramFault, ProgramMessage, ProgramMode, ProgramStep, Segment, SessionProgram,
 };
@@ -14,6 +15,8 @@ const STAYS: f64 = 0.3;
 /// Probability of a transaction control statement within a block.
 const ENDS: f64 = 0.2;
 const PAUSES: f64 = 0.1;
+/// The share of programs with migrations. They have a third more steps, which use the migrated table.
+const MIGRATION_SHARE: f64 = 0.5;
 
 /// Request generators and their weights.
 const REQUESTS: [(u32, RequestMaker); 12] = [
@@ -76,13 +79,21 @@ pub fn program(seed: u64, mode: ProgramMode) -> SessionProgram {
     all.push((PROBES, requests::probe));
     let mut author = Generator { random, clients: hands, holders: pool_size - 1, makers: all };
     let length = STEPS.iter().find(|(of, _)| *of == mode).map_or(0, |(_, steps)| *steps);
+    let mut migrations =
+        author.random.random_bool(MIGRATION_SHARE).then(|| Migrations::new(&mut author.random));
+    let length = if migrations.is_some() { length * 4 / 3 } else { length };
     let mut steps = Vec::new();
     let mut client = 0;
     for mark in 0..length {
         if !author.random.random_bool(STAYS) {
             client = author.random.random_range(0..clients);
         }
-        let GeneratedRequest { segments, refusable } = author.request(client, mark);
+        let GeneratedRequest { segments, refusable } = match &mut migrations {
+            Some(migrations) if author.random.random_ratio(1, 4) => {
+                migrations.request(&mut author.random, &mut author.clients, client, mark)
+            }
+            _ => author.request(client, mark),
+        };
         let pause = author.random.random_bool(PAUSES);
         steps.push(ProgramStep { client, mark, segments, fault: None, pause, refusable });
     }
@@ -142,7 +153,7 @@ impl Generator {
         };
         let text = texts[self.random.random_range(0..texts.len())];
         match text {
-            "COMMIT" | "ROLLBACK" => hand.block = false,
+            "COMMIT" | "ROLLBACK" => (hand.block, hand.blocks_migrations) = (false, false),
             text if text == whole => {}
             _ => hand.block = true,
         }
@@ -197,6 +208,7 @@ mod tests {
             assert!(told.contains(text), "{text}");
         }
         assert!(["SET search_path", "CREATE TEMP", "Parse \"day\""].iter().all(|text| told.contains(text)));
+        assert!(["double precision", "ADD COLUMN", "in binary"].iter().all(|text| told.contains(text)));
         for fault in [ProgramFault::Switchover, ProgramFault::Kill] {
             for when in [FaultMoment::Before, FaultMoment::Within] {
                 assert!(steps().any(|step| step.fault == Some((fault, when))), "{fault:?} {when:?}");

@@ -6,6 +6,7 @@
 
 pub mod compare;
 pub mod generate;
+mod migrations;
 pub mod play;
 pub mod program;
 pub mod reply;

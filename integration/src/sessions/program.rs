@@ -28,10 +28,12 @@ pub enum ProgramMessage {
         name: String,
         text: String,
     },
-    /// Binds the unnamed portal, with parameters and results as text.
+    /// Binds the unnamed portal.
     Bind {
         name: String,
         values: Vec<String>,
+        /// Each value is sent as a binary `bigint`, and results are binary. Otherwise both are text.
+        is_binary: bool,
     },
     /// The statement of that name.
     Describe(String),
@@ -119,7 +121,9 @@ impl fmt::Display for ProgramMessage {
         match self {
             ProgramMessage::Query(text) => write!(f, "Query {text}"),
             ProgramMessage::Parse { name, text } => write!(f, "Parse {name:?} {text}"),
-            ProgramMessage::Bind { name, values } => write!(f, "Bind {name:?} {values:?}"),
+            ProgramMessage::Bind { name, values, is_binary } => {
+                write!(f, "Bind {name:?} {values:?}{}", if *is_binary { " in binary" } else { "" })
+            }
             ProgramMessage::Describe(name) => write!(f, "Describe {name:?}"),
             ProgramMessage::Execute => f.write_str("Execute"),
             ProgramMessage::Close(name) => write!(f, "Close {name:?}"),

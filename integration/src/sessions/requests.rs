@@ -25,6 +25,8 @@ pub struct ClientModel {
     pub statements: Vec<usize>,
     /// Those that it has prepared.
     pub prepared: BTreeSet<&'static str>,
+    /// Its open transaction may have a lock that would block a migration.
+    pub blocks_migrations: bool,
     /// It has prepared a statement with a date in it.
     pub prepares_dates: bool,
     /// It has changed where names are looked up, by the setting or by its first temporary table.
@@ -154,7 +156,7 @@ fn once(text: String, values: Vec<String>) -> Segment {
     let name = String::new();
     Segment::batch([
         ProgramMessage::Parse { name: name.clone(), text },
-        ProgramMessage::Bind { name, values },
+        ProgramMessage::Bind { name, values, is_binary: false },
         ProgramMessage::Execute,
     ])
 }
@@ -183,7 +185,11 @@ fn batch_of(random: &mut StdRng, hand: &mut ClientModel, mark: usize) -> Segment
         asks.push(ProgramMessage::Describe((*name).to_owned()));
     }
     let values = values.choose(random).map(|value| own(value));
-    asks.push(ProgramMessage::Bind { name: (*name).to_owned(), values: values.into_iter().collect() });
+    asks.push(ProgramMessage::Bind {
+        name: (*name).to_owned(),
+        values: values.into_iter().collect(),
+        is_binary: false,
+    });
     asks.push(ProgramMessage::Execute);
     hand.prepared.insert(name);
     Segment::batch(asks)

@@ -60,11 +60,16 @@ pub const VARIABLES: [(&str, &[&str]); 2] =
     [("app.tenant", &["app.tenant", "become", "visit", "successor"]), ("app.reader", &["shelf"])];
 
 /// Run between programs.
-pub const EMPTY: &str = "TRUNCATE entry, orders, bill, visit, late";
+pub const EMPTY: &str = "
+    TRUNCATE entry, orders, bill, visit, late;
+    DROP TABLE IF EXISTS measure;
+    CREATE TABLE measure AS SELECT 7::bigint AS amount;
+    GRANT SELECT, INSERT ON measure TO clerk";
 
 /// The written rows, without generated ids.
 pub const WRITTEN: &str = "
     SELECT kind, step, what, count(*) FROM (
         SELECT 'entry' AS kind, step, what FROM entry UNION ALL SELECT 'orders', step, NULL FROM orders
         UNION ALL SELECT 'bill', step, NULL FROM bill UNION ALL SELECT 'visit', step, tenant FROM visit
+        UNION ALL SELECT 'measure', NULL, amount::text FROM measure
     ) AS written GROUP BY kind, step, what ORDER BY kind, step, what";

@@ -53,7 +53,7 @@ fn segments(act: ScriptAction) -> Vec<Segment> {
         ScriptAction::Run(name, values) => {
             let values = values.iter().map(|value| (*value).to_owned()).collect();
             vec![Segment::batch([
-                ProgramMessage::Bind { name: name.to_owned(), values },
+                ProgramMessage::Bind { name: name.to_owned(), values, is_binary: false },
                 ProgramMessage::Execute,
             ])]
         }

@@ -238,16 +238,19 @@ fn encoded(ask: &ProgramMessage) -> Vec<u8> {
             body.extend([0; 2]);
             b'P'
         }
-        ProgramMessage::Bind { name, values } => {
+        ProgramMessage::Bind { name, values, is_binary } => {
+            let formats: &[u8] = if *is_binary { &[0, 1, 0, 1] } else { &[0, 0] };
             string(&mut body, "");
             string(&mut body, name);
-            body.extend([0; 2]);
+            body.extend(formats);
             body.extend((values.len() as u16).to_be_bytes());
             for value in values {
-                body.extend((value.len() as u32).to_be_bytes());
-                body.extend(value.as_bytes());
+                let number = value.parse().ok().filter(|_| *is_binary).map(i64::to_be_bytes);
+                let bytes = number.as_ref().map_or(value.as_bytes(), |number| number);
+                body.extend((bytes.len() as u32).to_be_bytes());
+                body.extend(bytes);
             }
-            body.extend([0; 2]);
+            body.extend(formats);
             b'B'
         }
         ProgramMessage::Describe(name) | ProgramMessage::Close(name) => {

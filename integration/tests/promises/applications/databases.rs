@@ -99,7 +99,11 @@ async fn refusals(cluster: &Cluster, session: &TestSession) -> anyhow::Result<()
 pub async fn no_batch_is_cut_in_two(app: &Endpoint) -> anyhow::Result<()> {
     let messages = ["CREATE TABLE half ()", "DROP DATABASE nothing"].map(|text| {
         let parse = ProgramMessage::Parse { name: String::new(), text: text.to_owned() };
-        [parse, ProgramMessage::Bind { name: String::new(), values: Vec::new() }, ProgramMessage::Execute]
+        [
+            parse,
+            ProgramMessage::Bind { name: String::new(), values: Vec::new(), is_binary: false },
+            ProgramMessage::Execute,
+        ]
     });
     let replies = WireClient::connect(app, &[]).await?.exchange(&[Segment::batch(messages.concat())]).await?;
     ensure!(replies[0].problem().is_some_and(|error| error.code == "25001"), "{replies:?}");
