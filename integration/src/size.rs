@@ -16,6 +16,15 @@ pub fn pick<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
 }
 
+/// The cases for the size of this run.
+///
+/// # Panics
+/// If a quick case is not one of `all`.
+pub fn select<T: Clone + PartialEq>(all: &[T], quick: &[T]) -> Vec<T> {
+    assert!(quick.iter().all(|case| all.contains(case)), "a quick case is missing from the full run");
+    pick(quick, all).to_vec()
+}
+
 /// The number from which a test derives its random choices.
 ///
 /// # Panics

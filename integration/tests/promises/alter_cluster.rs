@@ -6,7 +6,7 @@ use quorate_integration::admin::DatabaseView;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{LedgerPlan, Style};
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, cluster_settings, copies, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, cluster_settings, copies, size, wait, with_cluster,
 };
 
 #[test]
@@ -24,7 +24,7 @@ fn settings_change_under_load() {
 
         let ports: Vec<_> = cluster.nodes().iter().map(|n| n.app()).collect();
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 4).styled(&Style::STATELESS)).await?;
-        for value in [200, 80] {
+        for value in size::select(&[200, 80], &[200]) {
             alter(cluster, value, "applied", value).await?;
             ledger.progress(50, HEAL_LIMIT).await?;
         }
@@ -38,7 +38,7 @@ fn settings_change_under_load() {
         ensure!(errors == [0; 4], "clients noticed: {verdict}");
         let ignored = admin.rows("SHOW NODES").await?[0].text("settings")?;
         ensure!(ignored.contains("max_connections = 120 in its file is not applied"), "{ignored}");
-        pause_replay(cluster).await
+        if size::is_full() { pause_replay(cluster).await } else { Ok(()) }
     });
 }
 

@@ -7,7 +7,7 @@ use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::gaps::{Acknowledged, Gap, Micros};
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, binaries, driver, nemesis, process, wait,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, binaries, driver, nemesis, process, size, wait,
     with_cluster,
 };
 use std::time::{Duration, SystemTime};
@@ -52,7 +52,7 @@ fn recorded_interruptions_are_those_that_clients_saw() {
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 3).without_readers()).await?;
         let origin = SystemTime::now() - Duration::from_micros(ledger.now());
         let mut faults: Vec<(&str, Micros, Micros)> = Vec::new();
-        for (fault, cause) in FAULTS {
+        for (fault, cause) in size::select(&FAULTS, &[(Fault::KillVoters, "no voter")]) {
             let from = ledger.now();
             inflict(cluster, fault).await.with_context(|| format!("{fault:?}"))?;
             ledger.progress(50, HEAL_LIMIT).await?;

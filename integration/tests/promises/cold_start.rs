@@ -5,7 +5,7 @@ use crate::membership::refused;
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::START_LIMIT;
 use quorate_integration::joined::{JoinedCluster, with_joined};
-use quorate_integration::{driver, wait};
+use quorate_integration::{driver, size, wait};
 use rustix::process::Signal;
 use std::time::Duration;
 use tokio::net::UnixDatagram;
@@ -40,7 +40,7 @@ fn a_stopped_cluster_comes_back_at_other_addresses() {
             ensure!(moved && node.state == "alive", "{nodes:?}");
         }
 
-        emptied(cluster).await.context("emptied")
+        if size::is_full() { emptied(cluster).await.context("emptied") } else { Ok(()) }
     });
 }
 

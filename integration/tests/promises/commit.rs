@@ -4,12 +4,17 @@
 use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, nemesis, with_cluster};
+use quorate_integration::{
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, nemesis, size, with_cluster,
+};
 use std::time::Duration;
 
-/// How long commits must stay blocked. Shorter than the demo's `replace_after`.
-const WATCH: Duration = Duration::from_secs(4);
 const READ_LIMIT: Duration = Duration::from_secs(10);
+
+/// How long commits must stay blocked. Shorter than the demo's `replace_after`.
+pub fn watch() -> Duration {
+    Duration::from_secs(size::pick(1, 4))
+}
 
 #[test]
 fn a_commit_waits_for_one_secondary_and_a_read_for_none() {
@@ -30,8 +35,8 @@ async fn one_stopped(cluster: &Cluster, ledger: &Ledger) -> anyhow::Result<()> {
     let stopped = nemesis::stop_instances(view.secondaries().take(1))?;
     ledger.progress(200, Duration::from_secs(20)).await?;
     read_everywhere(cluster).await?;
-    // Long enough for the secondary's removal from the configuration, which must not stall commits either.
-    tokio::time::sleep(WATCH).await;
+    // At full size, long enough for the secondary's removal from the configuration, which must not stall commits either.
+    tokio::time::sleep(watch()).await;
     ledger.progress(200, Duration::from_secs(20)).await?;
     read_everywhere(cluster).await?;
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
@@ -54,7 +59,7 @@ async fn both_stopped(cluster: &Cluster, ledger: &Ledger, ports: &[Endpoint]) ->
     for writer in writers {
         commits.spawn(async move { writer.run("INSERT INTO waiting VALUES (1)").await });
     }
-    let answered = tokio::time::timeout(WATCH, commits.join_next()).await;
+    let answered = tokio::time::timeout(watch(), commits.join_next()).await;
     ensure!(answered.is_err(), "a commit was answered without a secondary: {answered:?}");
     read_everywhere(cluster).await?;
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());

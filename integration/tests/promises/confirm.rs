@@ -8,7 +8,7 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::nemesis::Pause;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, size, with_cluster,
 };
 use std::time::Duration;
 
@@ -30,6 +30,9 @@ fn a_result_waits_for_a_voters_confirmation() {
         let shown = admin.rows("SHOW DATABASES").await?.first().context("no database")?.text("reads")?;
         ensure!(shown == "confirm", "SHOW DATABASES says {shown}");
         check_confirmations(cluster).await?;
+        if !size::is_full() {
+            return Ok(());
+        }
 
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         for kind in [Pause::Daemon, Pause::Whole] {

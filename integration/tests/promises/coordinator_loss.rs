@@ -8,7 +8,7 @@ use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::operations::OPERATION_LIMIT;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, failpoints, leftovers, nemesis,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, failpoints, leftovers, nemesis, size,
     with_cluster,
 };
 use std::time::{Duration, Instant};
@@ -34,8 +34,8 @@ fn the_loss_of_the_coordinator_in_a_failover_loses_nothing() {
     with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
         let mut passed = PassedSteps::default();
-        for beside in [false, true] {
-            for point in FAILOVER {
+        for (beside, quick) in [(false, "promoting::after_promote"), (true, "electing::after_fence")] {
+            for point in size::select(FAILOVER, &[quick]) {
                 failover(cluster, &ledger, point, beside)
                     .await
                     .with_context(|| format!("lost at {point}, on the primary's node: {beside}"))?;

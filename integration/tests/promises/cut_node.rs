@@ -9,7 +9,7 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::links::{Cut, DirectedLink};
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, driver, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, driver, size, wait, with_cluster,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +31,7 @@ fn nothing_stale_leaves_a_node_that_is_cut_off() {
         let made = "CREATE TABLE counter (value int); INSERT INTO counter VALUES (0)";
         ports[0].session().await?.run(made).await?;
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
-        for only_away in [false, true] {
+        for only_away in size::select(&[false, true], &[false]) {
             cut_off(cluster, &ledger, only_away)
                 .await
                 .with_context(|| format!("only away from it: {only_away}"))?;

@@ -6,11 +6,10 @@ use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::gaps::{Distribution, Micros};
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, size, wait, with_cluster,
 };
 use std::time::Duration;
 
-const SUSPICIONS: usize = 100;
 /// Limit for one re-election.
 const OVER_LIMIT: Duration = Duration::from_secs(10);
 
@@ -23,7 +22,8 @@ fn a_suspected_primary_that_answers_stays() {
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         ledger.progress(200, OVER_LIMIT).await?;
         let mut windows: Vec<(Micros, Micros)> = Vec::new();
-        for _ in 0..SUSPICIONS {
+        let suspicions = size::pick(5, 100);
+        for _ in 0..suspicions {
             let began = ledger.now();
             suspect(cluster, &primary.node).await?;
             ledger.progress(20, OVER_LIMIT).await?;
@@ -37,7 +37,7 @@ fn a_suspected_primary_that_answers_stays() {
         let stalls =
             Distribution::of(windows.iter().map(|(from, to)| verdict.acks.longest(*from, *to).duration()));
         eprintln!(
-            "{SUSPICIONS} false alarms: stall p50 {:?}, p99 {:?}, longest {:?}",
+            "{suspicions} false alarms: stall p50 {:?}, p99 {:?}, longest {:?}",
             stalls.quantile(0.5),
             stalls.quantile(0.99),
             stalls.max()

@@ -1,16 +1,19 @@
 //! Promise: after any single fault, or a pair that leaves a quorum, no acknowledged commit is lost, no read
-//! is stale, and the database heals. This runs each quick kind once; `make faults` runs all kinds at random.
+//! is stale, and the database heals. This runs each short kind once; `make faults` runs all kinds at random.
 
+use quorate_integration::faults::ClusterFaultKind::{CutPair, KillSecondaryPostmaster, TwoAtOnce};
 use quorate_integration::faults::audit::{self, ReplicaAudit};
-use quorate_integration::{ClusterOptions, faults, with_cluster};
+use quorate_integration::{ClusterOptions, faults, size, with_cluster};
 
 #[test]
 fn every_kind_of_fault_heals_and_loses_nothing() {
-    let seed = std::env::var("SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(rand::random);
+    let seed = std::env::var("SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(size::seed);
     eprintln!("SEED={seed}");
-    with_cluster(ClusterOptions { links: true, disks: true, ..ClusterOptions::default() }, async |cluster| {
+    let options = ClusterOptions { links: true, disks: size::is_full(), ..ClusterOptions::default() };
+    with_cluster(options, async |cluster| {
         let mut kinds = faults::possible(cluster);
         kinds.retain(|kind| !kind.is_slow());
+        let kinds = size::select(&kinds, &[KillSecondaryPostmaster, CutPair, TwoAtOnce]);
         let report = faults::run(cluster, &faults::each_once(seed, &kinds), None).await?;
         eprintln!("{report}");
         planted_errors_are_caught(&audit::confirmed(cluster).await?);

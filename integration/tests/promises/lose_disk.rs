@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, failpoints, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Ledger, failpoints, nemesis, size, with_cluster,
 };
 use std::time::Instant;
 
@@ -33,7 +33,9 @@ fn rebuilding_a_lost_disk_survives_the_coordinators_death() {
     with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         let ledger = begin(cluster).await?;
         let mut passed = PassedSteps::default();
-        for (round, point) in REBUILD.iter().enumerate() {
+        for (round, point) in
+            size::select(REBUILD, &["stable::after_record_allocate"]).into_iter().enumerate()
+        {
             rebuild(cluster, &ledger, point, round % 2 == 1)
                 .await
                 .with_context(|| format!("lost at {point}, on the primary's node: {}", round % 2 == 1))?;

@@ -5,7 +5,8 @@ use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, process, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, process, size, wait,
+    with_cluster,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +15,8 @@ const GAP_LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_lost_primary_node_is_replaced_and_may_come_back() {
-    with_cluster(ClusterOptions::default(), async |cluster| {
+    let settings = size::pick(vec![("replace_after_s", "3".to_owned())], Vec::new());
+    with_cluster(ClusterOptions { settings, ..ClusterOptions::default() }, async |cluster| {
         let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let lost = before.primary()?.node.clone();
         let survivors = cluster.others(&lost);
@@ -62,7 +64,7 @@ fn a_lost_primary_node_is_replaced_and_may_come_back() {
             Ok(if orphans.is_empty() { Ok(()) } else { Err(orphans) })
         })
         .await?;
-        short_absence(cluster).await
+        if size::is_full() { short_absence(cluster).await } else { Ok(()) }
     });
 }
 

@@ -5,21 +5,24 @@ use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, driver, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, driver, nemesis, size, with_cluster,
 };
 use std::time::Duration;
 
-/// Later rounds start from the result of earlier ones: another primary, a rejoined replica.
-const ROUNDS: usize = 3;
 /// Writes must resume well within the default hold time.
 const GAP_LIMIT: Duration = Duration::from_secs(15);
+
+/// Later rounds start from the result of earlier ones: another primary, a rejoined replica.
+fn rounds() -> usize {
+    size::pick(1, 3)
+}
 
 #[test]
 fn no_commit_is_lost_and_nobody_is_refused() {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|n| n.app()).collect();
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
-        for round in 1..=ROUNDS {
+        for round in 1..=rounds() {
             let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             ledger.progress(200, Duration::from_secs(20)).await?;
             let primary = before.primary()?;
@@ -66,7 +69,7 @@ async fn recorded(cluster: &Cluster) -> anyhow::Result<()> {
             ensure!(event.text("steps")?.contains(step), "no time for {step}: {event:?}");
         }
     }
-    ensure!(failovers >= ROUNDS, "{failovers} failovers among {} events", events.len());
+    ensure!(failovers >= rounds(), "{failovers} failovers among {} events", events.len());
     let mut histograms = 0;
     for node in cluster.nodes() {
         let (status, body) = driver::http_get(node.http, "/metrics").await?;

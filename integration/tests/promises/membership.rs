@@ -63,6 +63,7 @@ fn a_stop_is_a_switchover_and_a_removal_moves_the_replicas() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn the_last_safe_copy_is_kept_and_a_lost_machine_is_replaced() {
     with_joined(SETTINGS, async |cluster| {
         cluster.add(4).await?;
@@ -113,6 +114,7 @@ fn the_last_safe_copy_is_kept_and_a_lost_machine_is_replaced() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_operation_that_keeps_failing_on_a_node_ends_with_the_error() {
     with_joined(SETTINGS, async |cluster| {
         // Files in the places of the next replicas' directories.
@@ -144,6 +146,7 @@ fn an_operation_that_keeps_failing_on_a_node_ends_with_the_error() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn mishaps_at_the_command_line_are_explained() {
     with_joined(SETTINGS, async |cluster| {
         let tokens = async || anyhow::Ok(cluster.admin(1).await?.rows("SHOW TOKENS").await?.len());
@@ -182,6 +185,7 @@ fn mishaps_at_the_command_line_are_explained() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_interrupted_init_is_repeated_and_not_taken_for_a_join() {
     with_joined(SETTINGS, async |cluster| {
         let init = ["init", "--node-name", "m4"];

@@ -6,7 +6,7 @@ use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
 use quorate_integration::{
-    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, failpoints, leftovers, with_cluster,
+    AdminClient, Cluster, ClusterOptions, DEMO_DATABASE, failpoints, leftovers, size, with_cluster,
 };
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ fn moving_and_cancelling_survive_their_executor() {
     with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let mut passed = PassedSteps::default();
-        for point in MOVE {
+        for point in size::select(MOVE, &["move::after_exchanging"]) {
             separate_primary_and_leader(cluster).await?;
             let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
             let (from, to) = a_move(cluster).await?;
@@ -42,20 +42,20 @@ fn moving_and_cancelling_survive_their_executor() {
             let is_kept = |id: &str| after.replicas.iter().any(|r| r.replica == id);
             let kept = before.replicas.iter().filter(|r| is_kept(&r.replica)).count();
             ensure!(kept == 2, "{point}: other replicas were rebuilt: {before:?} {after:?}");
-            leftovers::wait_clean(cluster).await.context(*point)?;
+            leftovers::wait_clean(cluster).await.context(point)?;
             passed.collect(cluster.nodes()).await?;
         }
-        for point in [None, Some(BACK[0])] {
+        for point in size::select(&[None, Some(BACK[0])], &[None]) {
             separate_primary_and_leader(cluster).await?;
             let (from, to) = a_move(cluster).await?;
             cancelled(cluster, &format!("MOVE REPLICA {DEMO_DATABASE} FROM {from} TO {to}"), point).await?;
         }
-        for point in [None, Some(BACK[1])] {
+        for point in size::select(&[None, Some(BACK[1])], &[]) {
             cancelled(cluster, "CREATE DATABASE demo.never", point).await?;
         }
         passed.collect(cluster.nodes()).await?;
         passed.check_covered(&["move", "joint"], &[MOVE, BACK])?;
-        what_cannot_be_cancelled(cluster).await
+        if size::is_full() { what_cannot_be_cancelled(cluster).await } else { Ok(()) }
     });
 }
 

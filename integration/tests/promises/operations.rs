@@ -5,7 +5,7 @@ use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
-use quorate_integration::{ClusterOptions, DEMO_DATABASE, leftovers, with_cluster};
+use quorate_integration::{ClusterOptions, DEMO_DATABASE, leftovers, size, with_cluster};
 
 const CREATE: &[&str] = &[
     "create::before_claim",
@@ -34,13 +34,14 @@ fn creating_and_dropping_survive_their_executor() {
     with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let mut passed = PassedSteps::default();
-        for (i, create) in CREATE.iter().enumerate() {
+        let drops = size::select(DROP, &["drop::after_deleting"]);
+        for (i, create) in size::select(CREATE, &["create::after_copying"]).into_iter().enumerate() {
             let name = format!("demo.made{i}");
             operations::run_with_crash(cluster, &[], &format!("CREATE DATABASE {name}"), create).await?;
             let made = cluster.wait_healthy(&name, 3, HEAL_LIMIT).await?;
             ensure!(made.row.phase == "stable", "{made:?}");
             let order = format!("DROP DATABASE {name}");
-            match DROP.get(i) {
+            match drops.get(i) {
                 Some(drop) => {
                     operations::run_with_crash(cluster, &[], &order, drop).await?;
                 }

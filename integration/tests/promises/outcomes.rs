@@ -5,12 +5,11 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{LedgerPlan, LedgerVerdict, Style};
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, driver, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, driver, nemesis, size, with_cluster,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const ROUNDS: usize = 5;
 const WRITERS: usize = 16;
 const LIMIT: Duration = Duration::from_secs(20);
 const STYLES: [Style; 3] = [Style::Transaction, Style::Unnamed, Style::Prepared];
@@ -18,7 +17,7 @@ const STYLES: [Style; 3] = [Style::Transaction, Style::Unnamed, Style::Prepared]
 #[test]
 fn the_outcome_of_a_commit_in_flight_is_reported() {
     with_cluster(ClusterOptions::default(), async |cluster| {
-        let verdict = lose_postmasters(cluster, ROUNDS).await?;
+        let verdict = lose_postmasters(cluster, size::pick(2, 5)).await?;
         let found = outcomes(cluster).await?;
         eprintln!("{verdict}\noutcomes: {found:?}");
         verdict.verify()?;
@@ -27,6 +26,9 @@ fn the_outcome_of_a_commit_in_flight_is_reported() {
         let count = |what: &str| found.get(what).copied().unwrap_or(0);
         ensure!(count("committed") + count("aborted") > 0, "no commit was in flight: {found:?}");
         ensure!(verdict.dropped.is_empty(), "dropped sessions: {:?}", verdict.dropped);
+        if !size::is_full() {
+            return Ok(());
+        }
 
         // Tracking can be turned off.
         let admin = cluster.admin().await?;

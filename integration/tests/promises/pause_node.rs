@@ -11,7 +11,8 @@ use quorate_integration::ledger::LedgerPlan;
 use quorate_integration::nemesis::Pause;
 use quorate_integration::sql::error_text;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, TestSession, copies, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, TestSession, copies, nemesis, size,
+    with_cluster,
 };
 use std::time::{Duration, Instant};
 
@@ -32,13 +33,15 @@ fn nothing_stale_leaves_a_node_that_was_paused() {
             .await?;
         let ledger = Ledger::begin(LedgerPlan::over(&ports, 8)).await?;
         // PostgreSQL keeps running, and its replies queue up at the gate.
-        pause(cluster, &ledger, Pause::Daemon, Duration::from_secs(30))
+        pause(cluster, &ledger, Pause::Daemon, Duration::from_secs(size::pick(3, 30)))
             .await
-            .context("the daemon paused for 30 s")?;
-        // PostgreSQL resumes after SIGCONT, unaware of the failover.
-        pause(cluster, &ledger, Pause::Whole, Duration::from_secs(10))
-            .await
-            .context("the whole node paused for 10 s")?;
+            .context("the daemon paused")?;
+        if size::is_full() {
+            // PostgreSQL resumes after SIGCONT, unaware of the failover.
+            pause(cluster, &ledger, Pause::Whole, Duration::from_secs(10))
+                .await
+                .context("the whole node paused")?;
+        }
         copies::close(cluster, ledger).await.map(drop)
     });
 }
@@ -100,7 +103,7 @@ pub async fn pause(
     };
     check("the query in flight", reply, old, new)?;
     let mut asked = 0;
-    while continued.elapsed() < Duration::from_secs(3) {
+    while continued.elapsed() < Duration::from_secs(size::pick(1, 3)) {
         let reply = ask(&tied.session().await?).await?;
         ensure!(reply == Ok(new), "new session {asked} at the paused node was told {reply:?}, not {new}");
         asked += 1;

@@ -5,7 +5,9 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::{HEAL_LIMIT, Node};
 use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::operations::{self, OPERATION_LIMIT};
-use quorate_integration::{AdminClient, Cluster, ClusterOptions, leftovers, nemesis, wait, with_cluster};
+use quorate_integration::{
+    AdminClient, Cluster, ClusterOptions, leftovers, nemesis, size, wait, with_cluster,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -22,15 +24,16 @@ const RECOVER: &[(&str, &str)] = &[
 #[test]
 fn a_forced_recovery_survives_its_executor() {
     with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
+        let recoveries = size::pick(&RECOVER[..1], RECOVER);
         let admin = cluster.admin().await?;
-        for (name, _) in &RECOVER[1..] {
+        for (name, _) in &recoveries[1..] {
             admin.run_operation(&format!("CREATE DATABASE {name}"), OPERATION_LIMIT).await?;
         }
         // The map keeps its majority: of its three voters only one is lost.
         let rows = admin.nodes().await?;
         let role = |raft: &str| rows.iter().find(|r| r.raft == raft).map(|r| r.node.clone());
         let lost = [role("follower").context("a follower")?, role("learner").context("a learner")?];
-        for (name, _) in RECOVER {
+        for (name, _) in recoveries {
             put_on(&admin, name, &lost).await?;
         }
         for node in &lost {
@@ -39,7 +42,7 @@ fn a_forced_recovery_survives_its_executor() {
         let alive = |cluster: &Cluster| -> Vec<Node> {
             cluster.nodes().iter().filter(|n| !lost.contains(&n.name)).cloned().collect()
         };
-        for (name, _) in RECOVER {
+        for (name, _) in recoveries {
             wait::until("quorum lost", LOST_LIMIT, async || {
                 let row = AdminClient::open(&alive(cluster)).await?.database(name).await?.row;
                 Ok(if row.phase == "quorum lost" { Ok(()) } else { Err(row) })
@@ -47,7 +50,7 @@ fn a_forced_recovery_survives_its_executor() {
             .await?;
         }
         let mut passed = PassedSteps::default();
-        for (name, point) in RECOVER {
+        for (name, point) in recoveries {
             let order = format!("FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS");
             operations::run_with_crash(cluster, &lost, &order, point).await?;
             let view = AdminClient::open(&alive(cluster)).await?.database(name).await?;
@@ -61,19 +64,19 @@ fn a_forced_recovery_survives_its_executor() {
         for node in &lost {
             cluster.start_node(node).await?;
         }
-        for (name, _) in RECOVER {
+        for (name, _) in recoveries {
             let view = cluster.admin().await?.database(name).await?;
             for replica in view.replicas.iter().filter(|r| r.state == "quarantined") {
                 let order = format!("DROP REPLICA {name} {}", replica.replica);
                 cluster.admin().await?.rows(&order).await?;
             }
         }
-        for (name, _) in RECOVER {
+        for (name, _) in recoveries {
             cluster.wait_healthy(name, 3, HEAL_LIMIT).await?;
         }
         let events = cluster.admin().await?.rows("SHOW EVENTS").await?;
         let count = events.iter().filter(|e| e.text("event").is_ok_and(|e| e == "forced recovery")).count();
-        ensure!(count == RECOVER.len(), "{count} forced recoveries of {} databases", RECOVER.len());
+        ensure!(count == recoveries.len(), "{count} forced recoveries of {} databases", recoveries.len());
         leftovers::wait_clean(cluster).await
     });
 }

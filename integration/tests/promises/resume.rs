@@ -38,6 +38,7 @@ fn the_demo_resumes_with_its_data() {
 
 /// A directory admits one demo. It resumes with the operator's changes, and `--fresh` discards them.
 #[test]
+#[ignore = "make test-all"]
 fn the_demo_locks_its_directory_and_keeps_changes() {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let pids = |cluster: &Cluster| cluster.nodes().iter().map(|n| n.pid).collect::<Vec<_>>();

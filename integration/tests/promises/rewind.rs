@@ -5,7 +5,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::admin::{DatabaseView, ReplicaRow};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, copies, leftovers, nemesis, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, copies, leftovers, nemesis, size, wait, with_cluster,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn a_former_primary_is_rewound_and_votes_again() {
             ensure!(found, "no event tells that it was {what}: {events:?}");
         }
         agree(&after, "0 of the tail, 1 kept").await?;
-        interrupted_rewind(cluster).await
+        if size::is_full() { interrupted_rewind(cluster).await } else { Ok(()) }
     });
 }
 

@@ -14,13 +14,15 @@ use quorate_integration::sessions::script::ScriptAction::{
 use quorate_integration::sessions::script::{self, ScriptAction};
 use quorate_integration::sessions::testbed::{set_pooling, switch_over};
 use quorate_integration::sessions::{self, ProgramMode, SessionsPlan, Testbed};
-use quorate_integration::{Cluster, ClusterOptions, Endpoint, Ledger, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, Endpoint, Ledger, size, with_cluster};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_postgres::{Config, NoTls};
 
-/// Time spent on random seeds in each mode.
-const FRESH_LIMIT: Duration = Duration::from_secs(45);
+/// Random programs of each mode, in the quick run and in the full run.
+const PROGRAMS: [(ProgramMode, u64, u64); 2] =
+    [(ProgramMode::Transaction, 6, 40), (ProgramMode::Session, 2, 20)];
+const RANDOM_LIMIT: Duration = Duration::from_secs(900);
 const SHRINK_LIMIT: Duration = Duration::from_secs(5);
 const SWITCHOVERS: usize = 15;
 const PROGRESS_LIMIT: Duration = Duration::from_secs(30);
@@ -371,30 +373,34 @@ async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Res
 }
 
 #[test]
-fn fresh_programs_find_nothing() {
-    let from = u64::from(rand::random::<u32>());
+fn random_programs_find_nothing() {
+    let from = size::seed().wrapping_mul(1000);
     eprintln!("seeds from {from}");
-    with_cluster(ClusterOptions::default(), async |cluster| {
-        let mut arena = Testbed::make(cluster).await?;
-        let mut wrong = Vec::new();
-        for mode in [ProgramMode::Transaction, ProgramMode::Session] {
-            let plan = SessionsPlan {
-                seeds: from..u64::MAX,
-                limit: FRESH_LIMIT,
-                modes: vec![mode],
-                shrink_limit: SHRINK_LIMIT,
-                failures: 3,
-            };
-            let report = sessions::run(&mut arena, &plan).await?;
-            eprintln!("{report}");
-            wrong.extend(report.passed(&plan.modes).err().map(|why| format!("{why:#}")));
-        }
-        ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
-        Ok(())
-    });
+    with_cluster(
+        ClusterOptions { limit: Some(RANDOM_LIMIT), ..ClusterOptions::default() },
+        async |cluster| {
+            let mut arena = Testbed::make(cluster).await?;
+            let mut wrong = Vec::new();
+            for (mode, quick, full) in PROGRAMS {
+                let plan = SessionsPlan {
+                    seeds: from..from + size::pick(quick, full),
+                    limit: Duration::MAX,
+                    modes: vec![mode],
+                    shrink_limit: SHRINK_LIMIT,
+                    failures: 3,
+                };
+                let report = sessions::run(&mut arena, &plan).await?;
+                eprintln!("{report}");
+                wrong.extend(report.passed(&plan.modes).err().map(|why| format!("{why:#}")));
+            }
+            ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+            Ok(())
+        },
+    );
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn many_switchovers_fail_no_statement() {
     with_cluster(ClusterOptions::default(), async |cluster| {
         let ports: Vec<Endpoint> = cluster.nodes().iter().map(|node| node.app()).collect();

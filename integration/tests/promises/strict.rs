@@ -1,16 +1,15 @@
 //! Promise: a commit is acknowledged only once a quorum has it, even if a function turns `synchronous_commit`
 //! off, with or without `commits = 'strict'`.
 
+use crate::commit::watch;
 use anyhow::{Context, ensure};
 use quorate_integration::admin::DatabaseView;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, TestSession, copies, nemesis, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, TestSession, copies, nemesis, size, with_cluster,
 };
 use std::time::Duration;
 
-/// How long commits must stay blocked. Shorter than the demo's `replace_after`.
-const WATCH: Duration = Duration::from_secs(4);
 /// Shorter than `replace_after`, after which a new secondary could release the reply.
 const UNBLOCKED_LIMIT: Duration = Duration::from_secs(12);
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
@@ -34,6 +33,10 @@ fn a_strict_database_acknowledges_only_what_the_quorum_has() {
 
         set(cluster, "strict").await?;
         held_without_a_quorum(cluster).await.context("strict commits")?;
+        if !size::is_full() {
+            return Ok(());
+        }
+
         let before = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         nemesis::kill_postmaster(before.primary()?)?;
         cluster.wait_failover(DEMO_DATABASE, &before.primary()?.node, GAP_LIMIT).await?;
@@ -88,7 +91,7 @@ async fn held_without_a_quorum(cluster: &Cluster) -> anyhow::Result<()> {
         commits.spawn(async move { session.run("INSERT INTO weakly VALUES (1)").await });
     }
     let expected = before + commits.len();
-    let answered = tokio::time::timeout(WATCH, commits.join_next()).await;
+    let answered = tokio::time::timeout(watch(), commits.join_next()).await;
     ensure!(answered.is_err(), "a commit was answered that no secondary has: {answered:?}");
     ensure!(stopped.broken().is_empty(), "the pause did not hold: {:?}", stopped.broken());
     stopped.undo()?;

@@ -5,13 +5,12 @@ use anyhow::ensure;
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::ledger::{LedgerPlan, Style};
 use quorate_integration::{
-    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, operations, wait, with_cluster,
+    Cluster, ClusterOptions, DEMO_DATABASE, Endpoint, Ledger, copies, nemesis, operations, size, wait,
+    with_cluster,
 };
 use std::time::{Duration, Instant};
 
 const SWITCH_LIMIT: Duration = Duration::from_secs(30);
-/// Switchovers per pool mode.
-const ROUNDS: usize = 6;
 
 #[test]
 fn clients_do_not_notice_a_switchover() {
@@ -23,7 +22,7 @@ fn clients_do_not_notice_a_switchover() {
             let share = format!("ALTER DATABASE {DEMO_DATABASE} SET pool_mode = '{mode}'");
             cluster.admin().await?.rows(&share).await?;
             let ledger = Ledger::begin(plan()).await?;
-            for round in 0..ROUNDS {
+            for round in 0..size::pick(1, 6) {
                 switch(cluster, round % 2 == 1).await?;
                 ledger.progress(200, SWITCH_LIMIT).await?;
             }
@@ -72,7 +71,7 @@ async fn check_cancellation(cluster: &Cluster, ports: &[Endpoint]) -> anyhow::Re
     ensure!(errors == 0, "clients noticed: {verdict}");
     let after = cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
     ensure!(after.row.epoch == before.row.epoch, "something happened: {before:?} {after:?}");
-    switch(cluster, false).await
+    switch(cluster, size::pick(true, false)).await
 }
 
 /// To a named node, or to whichever the agent chooses.

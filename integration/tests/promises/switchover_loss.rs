@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use quorate_integration::cluster::HEAL_LIMIT;
 use quorate_integration::failpoints::PassedSteps;
 use quorate_integration::operations;
-use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Ledger, with_cluster};
+use quorate_integration::{Cluster, ClusterOptions, DEMO_DATABASE, Ledger, size, with_cluster};
 
 /// The steps before the election. Those of a failover follow.
 pub const BEFORE: &[&str] = &[
@@ -26,7 +26,8 @@ fn the_loss_of_the_coordinator_in_a_switchover_loses_nothing() {
         let mut passed = PassedSteps::default();
         // The switching step records the election itself.
         let elects = FAILOVER.iter().filter(|point| **point != "electing::before_record_elect");
-        for point in BEFORE.iter().chain(elects).chain(AFTER) {
+        let points: Vec<&str> = BEFORE.iter().chain(elects).chain(AFTER).copied().collect();
+        for point in size::select(&points, &["switching::after_retire"]) {
             for beside in [false, true] {
                 switchover(cluster, &ledger, point, beside)
                     .await
