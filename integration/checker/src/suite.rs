@@ -23,8 +23,8 @@ const TESTED_END: SearchEnd = SearchEnd::States(20_000_000);
 const LEASES: &str = "leases";
 const LAST_COPY: &str = "the last copy";
 
-/// The models that take most of the time of the small bound.
-pub const LARGEST: &[&str] = &[];
+/// The smaller models, which `make test` checks.
+pub const QUICK_MODELS: [&str; 5] = ["failover", "voters change", "late orders", "switchover", LAST_COPY];
 
 /// Size of the bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]

@@ -30,9 +30,10 @@ fn a_seed_plays_the_same_twice_and_another_does_not() {
     assert_ne!(result(&first), result(&play(12, &[])));
 }
 
-/// Asserts that one of the first `seeds` seeds violates one of these invariants.
-fn finds(plant: &str, invariants: &[&str], seeds: u64) {
-    for seed in 1..=seeds {
+/// Asserts that one of the first `seeds` seeds violates one of these invariants. The seed that is known to do so is
+/// tried first; a change of the daemon can change what a seed means.
+fn finds(plant: &str, invariants: &[&str], known: u64, seeds: u64) {
+    for seed in [known].into_iter().chain((1..=seeds).filter(|seed| *seed != known)) {
         let output = play(seed, &["--plant", plant]);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let violations: Vec<&str> =
@@ -54,27 +55,27 @@ fn finds(plant: &str, invariants: &[&str], seeds: u64) {
 fn a_disk_that_forgets_what_it_flushed_is_found() {
     // The application may be the first to miss a commit: a payment that was done.
     let invariants = ["durable-commits", "log-matching", "stable-reads", "fresh-reads", "OUTCOME"];
-    finds("forgotten-flush", &invariants, 40);
+    finds("forgotten-flush", &invariants, 2, 40);
 }
 
 #[test]
 fn results_that_leave_without_a_lease_are_found() {
-    finds("no-lease", &["fenced-acks", "fresh-reads", "stable-reads"], 60);
+    finds("no-lease", &["fenced-acks", "fresh-reads", "stable-reads"], 15, 60);
 }
 
 #[test]
 fn a_promise_that_is_forgotten_is_found() {
-    finds("forgotten-promise", &["one-primary"], 10);
+    finds("forgotten-promise", &["one-primary"], 1, 10);
 }
 
 #[test]
 fn a_commit_reported_as_refused_is_found() {
-    finds("mistaken-refusal", &["OUTCOME"], 10);
+    finds("mistaken-refusal", &["OUTCOME"], 1, 10);
 }
 
 #[test]
 fn a_learner_that_counts_is_found() {
-    finds("counts-anybody", &["durable-commits", "only-voters-count"], 40);
+    finds("counts-anybody", &["durable-commits", "only-voters-count"], 1, 40);
 }
 
 /// Seeds in which a scenario has to reach its situation. Nearly every seed does, so none of them is special.

@@ -11,7 +11,7 @@ use anyhow::{Context, bail, ensure};
 use std::collections::BTreeMap;
 
 const FUZZ_SECONDS: &str = "30";
-pub const QUICK_SIM_SEEDS: u64 = 8;
+pub const QUICK_SIM_SEEDS: u64 = 4;
 const FULL_SIM_SEEDS: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,8 @@ pub fn tests(binaries: &[TestBinary], size: TestSize, seed: u64) -> anyhow::Resu
     match size {
         TestSize::Quick => clusters.background = vec![model, sim, lint::clippy()],
         TestSize::Full => {
-            clusters.jobs.push(Job::step("regress", script("regress", &[])));
+            let suite = |name| Job::step(format!("regress {name}"), script("regress", &[name]));
+            clusters.jobs.extend(["pipeline", "isolation", "regress"].map(suite));
             // Two cluster tests need these programs, and would otherwise wait for their builds.
             let mut drivers =
                 cargo("build --locked --manifest-path integration/drivers/rust/Cargo.toml --target-dir");
@@ -89,7 +90,10 @@ pub fn unit(binaries: &[TestBinary], filter: &str) -> anyhow::Result<Vec<Job>> {
     for binary in binaries.iter().filter(|binary| !binary.starts_clusters()) {
         if !binary.list(&[filter])?.is_empty() {
             // The output of a test that passes says whether it omitted something.
-            jobs.push(Job::tests(format!("unit {}", binary.name), binary.command(&["--show-output", filter])));
+            jobs.push(Job::tests(
+                format!("unit {}", binary.name),
+                binary.command(&["--show-output", filter]),
+            ));
         }
     }
     Ok(jobs)

@@ -117,7 +117,8 @@ mod tests {
     #[test]
     fn the_full_run_gives_size_and_seed_and_fails_if_a_test_is_omitted() {
         // The numbers keep the words out of the lines that are shown of a failure, and so out of this test's output.
-        let scripts = ["[ $QUORATE_TEST_SIZE-$QUORATE_SEED-$PROPTEST_RNG_SEED = full-7-7 ]", "echo left out; seq 20"];
+        let scripts =
+            ["[ $QUORATE_TEST_SIZE-$QUORATE_SEED-$PROPTEST_RNG_SEED = full-7-7 ]", "echo left out; seq 20"];
         assert_eq!(failures("size", TestSize::Full, &scripts), [0, 1]);
         assert_eq!(failures("size", TestSize::Quick, &scripts[1..]), [0]);
     }

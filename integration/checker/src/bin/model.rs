@@ -16,7 +16,7 @@ struct Args {
     /// Checks this model only, or this mutant.
     #[arg(long)]
     only: Option<String>,
-    /// Omits the largest models.
+    /// Checks only the smaller models, and all mutants.
     #[arg(long)]
     quick: bool,
 }
@@ -24,7 +24,7 @@ struct Args {
 fn main() -> ExitCode {
     let args = Args::parse();
     let wanted = |name: &str| args.only.as_deref().is_none_or(|only| only == name);
-    let wanted_model = |name: &str| wanted(name) && !(args.quick && suite::LARGEST.contains(&name));
+    let wanted_model = |name: &str| wanted(name) && (!args.quick || suite::QUICK_MODELS.contains(&name));
     let checks =
         suite::checks(args.bound, args.threads, wanted_model, |check| println!("{}", report::line(check)));
     println!("{}\n{}", report::checks(&checks), report::properties(&checks));
