@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// The daemon under test: `QUORATE_BIN`, or `quorate` in this test's Cargo output directory.
 pub fn quorate() -> anyhow::Result<PathBuf> {
@@ -9,6 +10,9 @@ pub fn quorate() -> anyhow::Result<PathBuf> {
         let given = PathBuf::from(given);
         anyhow::ensure!(given.is_file(), "QUORATE_BIN={} is no file", given.display());
         return Ok(given);
+    }
+    if is_plain_cargo_test() {
+        build_daemon()?;
     }
     let me = std::env::current_exe().context("where is this program")?;
     // target/debug/deps/lose_node-…, or target/release/bench-failover
@@ -19,6 +23,35 @@ pub fn quorate() -> anyhow::Result<PathBuf> {
         }
     }
     bail!("no `quorate` beside {}: run `make build`, or set QUORATE_BIN", me.display())
+}
+
+/// Whether `cargo test` runs this program. Unlike `cargo xtask test`, it builds no other package's programs, and runs
+/// tests in parallel.
+pub fn is_plain_cargo_test() -> bool {
+    let is_test =
+        std::env::current_exe().is_ok_and(|me| me.parent().is_some_and(|dir| dir.ends_with("deps")));
+    is_test && std::env::var_os("CARGO").is_some() && std::env::var_os("QUORATE_TEST_SIZE").is_none()
+}
+
+/// Builds the daemon once, so that no test runs a stale one.
+fn build_daemon() -> anyhow::Result<()> {
+    static IS_BUILT: LazyLock<bool> = LazyLock::new(|| {
+        let mut cargo = std::process::Command::new(std::env::var_os("CARGO").unwrap_or_default());
+        cargo.args(["build", "--workspace", "--bin", "quorate"]);
+        cargo.args((!cfg!(debug_assertions)).then_some("--release"));
+        // Build scripts watch these variables, and would run again.
+        for (name, _) in std::env::vars_os() {
+            if ["CARGO_PKG_", "CARGO_MANIFEST_"]
+                .iter()
+                .any(|prefix| name.to_string_lossy().starts_with(prefix))
+            {
+                cargo.env_remove(name);
+            }
+        }
+        cargo.current_dir(sources()).status().is_ok_and(|status| status.success())
+    });
+    anyhow::ensure!(*IS_BUILT, "the daemon could not be built");
+    Ok(())
 }
 
 /// The previous release's daemon, built by `scripts/previous-release`. None if the clone lacks the history.

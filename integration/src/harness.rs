@@ -1,9 +1,10 @@
 //! Setup and teardown of a cluster test.
 
 use crate::cluster::{Cluster, ClusterOptions};
-use crate::scratch;
+use crate::{binaries, scratch};
 use anyhow::Context;
 use futures::FutureExt;
+use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,6 +14,9 @@ pub const BODY_LIMIT: Duration = Duration::from_secs(240);
 
 /// Runs `work` on the calling thread. Clusters must be started there: their processes die with the starting thread.
 pub fn block_on(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    // Two clusters on a small machine miss each other's deadlines.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = binaries::is_plain_cargo_test().then(|| ONE_AT_A_TIME.lock());
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(work)
 }
 
