@@ -72,7 +72,7 @@ test: ## the quick run, which CI makes: lints and every kind of test, at small s
 	@scripts/setup --build-only
 	$(CARGO) xtask test
 
-test-all: ## every test at its full size, from a fresh seed; goes on where it stopped (TEST=backups: one part)
+test-all: ## every test at its full size, from a fresh seed; goes on where it stopped (TEST=backups: one part; QUORATE_SEED=7)
 	@scripts/setup --build-only
 	$(CARGO) xtask test-all $(if $(TEST),'$(TEST)')
 
@@ -133,8 +133,8 @@ sessions: ## SEEDS programs of random sessions, through Quorate and on plain Pos
 	$(CARGO) build --workspace --bins
 	$(CARGO_TARGET_DIR)/debug/sessions --seeds $(SEEDS) --from $(FROM) $(ARGS)
 
-regress: ## PostgreSQL's own regression and isolation suites, at a primary and through Quorate (ARGS='isolation', ARGS='regress join')
-	@scripts/setup --no-python
+regress: ## PostgreSQL's own regression, isolation and pipeline suites, at a primary and through Quorate (ARGS='isolation', ARGS='regress join')
+	@scripts/setup --no-python --regress
 	$(CARGO) build --workspace --bin quorate
 	@scripts/regress $(ARGS)
 
