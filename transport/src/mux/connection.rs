@@ -5,6 +5,7 @@ mod stream;
 pub(crate) use stream::MuxStream;
 
 use super::frame::{self, Frame, MAX_DATA_BYTES, malformed};
+use super::send_queue::SendQueue;
 use crate::local::is_silent;
 use crate::message::MAX_PREFACE_BYTES;
 use crate::read_ahead::ReadAhead;
@@ -15,18 +16,14 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use std::task::{Context, Poll, Waker};
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio_rustls::TlsStream;
 
 /// Bytes per stream and direction that may be in flight or unread.
 pub(super) const WINDOW_BYTES: usize = 128 * 1024;
 /// The receiver sends a window update after consuming this much.
 const GRANT_BYTES: usize = WINDOW_BYTES / 2;
-/// Writers wait while this much is queued for sending.
-const MAX_OUT_BYTES: usize = 256 * 1024;
-/// An empty send buffer larger than this is freed.
-const IDLE_OUT_BYTES: usize = 32 * 1024;
 const IN_BYTES: usize = 128 * 1024;
 /// Concurrent streams per connection.
 pub(crate) const MAX_STREAMS: usize = 65_536;
@@ -43,11 +40,7 @@ struct Inner {
     /// `received[start..end]` is not parsed yet.
     start: usize,
     end: usize,
-    /// Outgoing frames; `out[sent..]` is unsent.
-    out: Vec<u8>,
-    sent: usize,
-    /// TLS may still buffer written bytes.
-    unflushed: bool,
+    out: SendQueue,
     streams: HashMap<u32, StreamState>,
     last: u32,
     broken: Option<(io::ErrorKind, String)>,
@@ -56,8 +49,8 @@ struct Inner {
     driver: Option<Waker>,
     /// The driver has been woken to send.
     send_requested: bool,
-    /// Writers that wait for room in `out`.
-    blocked_writers: Vec<Waker>,
+    /// Writers that wait for room in `out`, by stream.
+    blocked_writers: HashMap<u32, Waker>,
 }
 
 /// The local state of a stream.
@@ -114,16 +107,14 @@ impl Connection {
                 received: vec![0; IN_BYTES].into_boxed_slice(),
                 start: 0,
                 end: 0,
-                out: Vec::new(),
-                sent: 0,
-                unflushed: false,
+                out: SendQueue::default(),
                 streams: HashMap::new(),
                 last: 0,
                 broken: None,
                 retired: false,
                 driver: None,
                 send_requested: false,
-                blocked_writers: Vec::new(),
+                blocked_writers: HashMap::new(),
             }),
         })
     }
@@ -137,7 +128,7 @@ impl Connection {
         }
         inner.last = id;
         inner.streams.insert(id, StreamState::new());
-        Frame::Open { kind, hello }.put(id, &mut inner.out);
+        inner.out.push(id, Frame::Open { kind, hello });
         inner.request_send();
         Some(MuxStream { connection: Arc::clone(self), id })
     }
@@ -171,7 +162,7 @@ impl Connection {
                 half.taken = 0;
             }
             if half.ungranted >= GRANT_BYTES && half.their_end.is_none() && broken.is_none() {
-                Frame::Window(half.ungranted as u32).put(id, out);
+                out.push(id, Frame::Window(half.ungranted as u32));
                 half.ungranted = 0;
                 inner.request_send();
             }
@@ -195,13 +186,13 @@ impl Connection {
 
     fn poll_write(&self, id: u32, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let mut inner = self.inner.lock();
-        let Inner { streams, out, sent, broken, blocked_writers, .. } = &mut *inner;
+        let Inner { streams, out, broken, blocked_writers, .. } = &mut *inner;
         let Some(half) = streams.get_mut(&id) else { return Poll::Ready(Err(gone())) };
         if broken.is_some() || half.our_end || half.is_reset() {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        if out.len() - *sent >= MAX_OUT_BYTES {
-            blocked_writers.push(cx.waker().clone());
+        if out.is_full() {
+            blocked_writers.insert(id, cx.waker().clone());
             return Poll::Pending;
         }
         let bytes = buf.len().min(half.credit).min(MAX_DATA_BYTES);
@@ -210,7 +201,7 @@ impl Connection {
             return Poll::Pending;
         }
         half.credit -= bytes;
-        Frame::Data(&buf[..bytes]).put(id, out);
+        out.push(id, Frame::Data(&buf[..bytes]));
         inner.request_send();
         Poll::Ready(Ok(bytes))
     }
@@ -218,7 +209,7 @@ impl Connection {
     /// Sends at once if there is only one stream. Otherwise the driver batches the writes.
     fn flush(&self) {
         let mut inner = self.inner.lock();
-        if inner.streams.len() == 1 && inner.has_to_send() {
+        if inner.streams.len() == 1 && inner.out.has_to_send() {
             let sent = inner.poll_send(&mut Context::from_waker(Waker::noop()));
             if !matches!(sent, Poll::Ready(Ok(()))) {
                 // The driver waits for the socket with its own waker, or reports the error.
@@ -235,7 +226,7 @@ impl Connection {
         {
             half.our_end = true;
             if broken.is_none() && !half.is_reset() {
-                Frame::End.put(id, out);
+                out.push(id, Frame::End);
                 inner.request_send();
             }
         }
@@ -245,9 +236,10 @@ impl Connection {
     fn forget(&self, id: u32) {
         let mut inner = self.inner.lock();
         let Some(half) = inner.streams.remove(&id) else { return };
+        inner.blocked_writers.remove(&id);
         let over = half.is_reset() || (half.our_end && matches!(half.their_end, Some(End::Eof)));
         if inner.broken.is_none() && !over {
-            Frame::Reset(b"").put(id, &mut inner.out);
+            inner.out.push(id, Frame::Reset(b""));
             inner.request_send();
         }
         if inner.retired {
@@ -284,15 +276,11 @@ impl Connection {
             .collect();
         let blocked_writers = std::mem::take(&mut inner.blocked_writers);
         drop(inner);
-        wake.into_iter().chain(blocked_writers).for_each(Waker::wake);
+        wake.into_iter().chain(blocked_writers.into_values()).for_each(Waker::wake);
     }
 }
 
 impl Inner {
-    fn has_to_send(&self) -> bool {
-        self.sent < self.out.len() || self.unflushed
-    }
-
     fn request_send(&mut self) {
         if !std::mem::replace(&mut self.send_requested, true) {
             self.wake_driver();
@@ -305,25 +293,8 @@ impl Inner {
         }
     }
 
-    /// Ready once everything is written and flushed.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.sent < self.out.len() {
-            match ready!(Pin::new(&mut self.tls).poll_write(cx, &self.out[self.sent..]))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                bytes => self.sent += bytes,
-            }
-            self.unflushed = true;
-        }
-        self.sent = 0;
-        self.out.clear();
-        if self.out.capacity() > IDLE_OUT_BYTES {
-            self.out = Vec::new();
-        }
-        if self.unflushed {
-            ready!(Pin::new(&mut self.tls).poll_flush(cx))?;
-            self.unflushed = false;
-        }
-        Poll::Ready(Ok(()))
+        self.out.poll_send(Pin::new(&mut self.tls), cx)
     }
 
     /// Reads available frames and dispatches them to their streams. An error ends the connection.
@@ -374,7 +345,7 @@ impl Inner {
                 }
                 *last = id;
                 if streams.len() >= MAX_STREAMS {
-                    Frame::Reset(b"too many streams").put(id, out);
+                    out.push(id, Frame::Reset(b"too many streams"));
                     continue;
                 }
                 streams.insert(id, StreamState::new());
@@ -477,7 +448,7 @@ fn poll_drive(
     if let Err(error) = inner.poll_receive(connection, accepts, cx, wake, opened) {
         return Poll::Ready(error);
     }
-    if inner.has_to_send() {
+    if inner.out.has_to_send() {
         if inner.streams.len() > 1 && !*gathered {
             // Yields once, so that other ready tasks add their writes to the batch.
             *gathered = true;
@@ -490,13 +461,13 @@ fn poll_drive(
             // The socket wakes this task.
             Poll::Pending => {}
         }
-        if inner.out.len() - inner.sent < MAX_OUT_BYTES {
-            wake.append(&mut inner.blocked_writers);
-        }
     } else {
         (inner.send_requested, *gathered) = (false, false);
     }
-    if inner.retired && inner.streams.is_empty() && !inner.has_to_send() {
+    if !inner.blocked_writers.is_empty() && !inner.out.is_full() {
+        wake.extend(inner.blocked_writers.drain().map(|(_, writer)| writer));
+    }
+    if inner.retired && inner.streams.is_empty() && !inner.out.has_to_send() {
         return Poll::Ready(io::Error::new(io::ErrorKind::ConnectionAborted, "it was given up"));
     }
     Poll::Pending

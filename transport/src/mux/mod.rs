@@ -13,6 +13,7 @@
 mod connection;
 mod frame;
 mod pool;
+mod send_queue;
 
 pub(crate) use connection::{Connection, MAX_STREAMS, MuxStream, Opened, drive};
 pub(crate) use pool::StreamPool;
