@@ -39,6 +39,9 @@ pub fn quick() -> anyhow::Result<()> {
     }
     runner.report()?;
     match commit.filter(|commit| progress::clean_commit().as_ref() == Some(commit)) {
+        Some(_) if std::env::var_os("QUORATE_BIN").is_some() => {
+            println!("{} is not written: QUORATE_BIN names another daemon", passed.display());
+        }
         Some(commit) => std::fs::write(passed, commit)?,
         None => println!("{} is not written: the tree differs from the commit", passed.display()),
     }
@@ -50,8 +53,9 @@ pub fn full(part: Option<&str>) -> anyhow::Result<()> {
     std::fs::create_dir_all(log_directory())?;
     // libFuzzer takes a seed of 32 bits, and 0 as none.
     let fresh = RandomState::new().hash_one(()) % u64::from(i32::MAX.cast_unsigned()) + 1;
-    let progress =
-        TestProgress::open(TestProgress::path(part), progress::fingerprint(), chosen_seed()?, fresh)?;
+    // Sources that cannot be listed count as changed.
+    let sources = progress::fingerprint().unwrap_or(fresh);
+    let progress = TestProgress::open(TestProgress::path(part), sources, chosen_seed()?, fresh)?;
     let seed = progress.seed;
     println!("QUORATE_SEED={seed}");
     if !progress.passed.is_empty() {

@@ -20,16 +20,16 @@ pub fn clean_commit() -> Option<String> {
     git(&["rev-parse", "HEAD"])
 }
 
-/// A hash of the contents of the working tree, whether committed or not.
-pub fn fingerprint() -> u64 {
-    let files = git(&["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).unwrap_or_default();
+/// A hash of the contents of the working tree, whether committed or not. None outside a clone.
+pub fn fingerprint() -> Option<u64> {
+    let files = git(&["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
     let mut files: Vec<&str> = files.split('\0').collect();
     files.sort_unstable();
     let mut hasher = DefaultHasher::new();
     for file in files {
         std::fs::read(file).ok().map(|contents| (file, contents)).inspect(|file| file.hash(&mut hasher));
     }
-    hasher.finish()
+    Some(hasher.finish())
 }
 
 /// The jobs that an unfinished run has passed. The file has the sources' fingerprint, the seed, and a job per line.
