@@ -12,13 +12,15 @@
 //!
 //! Memory comes from a per-thread pool and returns there when empty, so idle sessions hold none.
 
-use crate::codec::header::{BadLength, Header, peek};
+use crate::codec::header::{BadLength, HEADER_BYTES, Header, peek};
 use std::cell::RefCell;
 
 /// Capacity of a pooled buffer: several reads of what Postgres flushes at a time (8 KiB).
 pub const BUFFER_BYTES: usize = 32 * 1024;
 /// The buffer grows up to this size for a message that must be read whole.
 pub const MAX_WHOLE_BYTES: usize = 1024 * 1024;
+/// Of a message beyond that size, this much is read before it is processed, so that its names are known.
+const LARGE_START_BYTES: usize = BUFFER_BYTES / 2;
 /// Free buffers that a thread keeps.
 const MAX_POOLED: usize = 64;
 
@@ -91,6 +93,12 @@ impl MessageBuffer {
 
     pub fn unprocessed(&self) -> &[u8] {
         &self.data[self.processed..self.filled]
+    }
+
+    /// The buffered part of the next message's body.
+    #[inline]
+    pub fn front_body(&self, header: Header) -> &[u8] {
+        &self.data[self.processed + HEADER_BYTES..self.filled.min(self.processed + header.total)]
     }
 
     pub fn has_unsent(&self) -> bool {
@@ -168,8 +176,12 @@ impl MessageBuffer {
         if header.total <= available {
             return Ok(NextMessage::Whole(header));
         }
-        if header.total > BUFFER_BYTES && !(header.total <= MAX_WHOLE_BYTES && whole(header.tag)) {
+        if header.total > BUFFER_BYTES && !whole(header.tag) {
             return Ok(NextMessage::Large(header));
+        }
+        if header.total > MAX_WHOLE_BYTES {
+            let has_start = available >= LARGE_START_BYTES;
+            return Ok(if has_start { NextMessage::Large(header) } else { NextMessage::Nothing });
         }
         self.wanted = header.total;
         Ok(NextMessage::Nothing)

@@ -20,14 +20,16 @@ const MARKER: &[u8] = b"\x01quorate_check";
 const MISSING: &[u8] = b"\x01quorate_result_type_changed";
 
 /// A digest of the columns' names, types and type modifiers, which is what PostgreSQL compares (`equalRowTypes`) except
-/// for collations. Clients are not told those.
+/// for collations. Clients are not told those. It includes the parameter types, because SQL PREPARE can declare them
+/// only by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RowType(u64);
 
 impl RowType {
-    /// From the body of a RowDescription.
-    pub fn of(body: &[u8]) -> RowType {
+    /// From the bodies of a ParameterDescription and of a RowDescription or NoData.
+    pub fn of(parameters: &[u8], body: &[u8]) -> RowType {
         let mut digest = DefaultHasher::new();
+        parameters.hash(&mut digest);
         let mut rest = body.get(2..).unwrap_or_default();
         // After the name: table (4 bytes), column (2), type (4), length (2), modifier (4), format (2).
         while let Some((name, after)) = c_string(rest)
@@ -74,7 +76,7 @@ pub enum RowCheck {
     /// The server sends the description only after a Flush.
     NeedsFlush,
     Waits,
-    Passed,
+    Passed(RowType),
     /// The rows differ, or the batch has failed.
     Failed,
 }
@@ -132,7 +134,7 @@ impl Descriptions {
 
     /// Advances the check before the client's next message. `is_skipped`: the server ignores the rest of the batch.
     pub fn poll_check(&mut self, is_skipped: bool) -> RowCheck {
-        match self.check.take().unwrap_or(RowCheck::Passed) {
+        match self.check.take().unwrap_or(RowCheck::Failed) {
             RowCheck::NeedsFlush | RowCheck::Waits if is_skipped => RowCheck::Failed,
             open @ (RowCheck::NeedsFlush | RowCheck::Waits) => {
                 self.check = Some(RowCheck::Waits);
@@ -180,17 +182,18 @@ impl Descriptions {
         self.replies = match (std::mem::take(&mut self.replies), tag) {
             (Replies::Description(purpose, _), b't') => Replies::Description(purpose, body.to_vec()),
             (Replies::Description(Purpose::Learn(parse, unnamed_parses), parameters), b'T' | b'n') => {
-                let rows = (tag == b'T' && parse.has_fixed_rows).then(|| RowType::of(body));
+                let rows = (tag == b'T' && parse.has_fixed_rows).then(|| RowType::of(&parameters, body));
                 let is_current = !parse.name.is_empty() || unnamed_parses == self.unnamed_parses;
                 learnt = is_current.then_some(StatementDescription { name: parse.name, parameters, rows });
                 Replies::Others
             }
-            (Replies::Description(Purpose::Check(rows), _), b'T' | b'n') => {
-                let is_same = rows.is_none_or(|rows| tag == b'T' && rows == RowType::of(body));
+            (Replies::Description(Purpose::Check(rows), parameters), b'T' | b'n') => {
+                let found = RowType::of(&parameters, body);
+                let is_same = rows.is_none_or(|rows| rows == found);
                 // A check that was given up must not decide a later one.
                 let is_latest = !self.awaited.iter().any(|(_, later)| matches!(later, Purpose::Check(_)));
                 if let Some(check) = self.check.as_mut().filter(|_| is_latest) {
-                    *check = if is_same { RowCheck::Passed } else { RowCheck::Failed };
+                    *check = if is_same { RowCheck::Passed(found) } else { RowCheck::Failed };
                 }
                 if is_same { Replies::Others } else { Replies::Refused }
             }
@@ -260,10 +263,10 @@ mod tests {
 
     #[test]
     fn a_row_type_is_names_types_and_modifiers() {
-        let rows = RowType::of(&column("a", 1, 20, 0));
-        assert_eq!(rows, RowType::of(&column("a", 2, 20, 0)), "the table was created anew");
+        let rows = RowType::of(&[], &column("a", 1, 20, 0));
+        assert_eq!(rows, RowType::of(&[], &column("a", 2, 20, 0)), "the table was created anew");
         for other in [column("b", 1, 20, 0), column("a", 1, 23, 0), column("a", 1, 20, 9), vec![0, 0]] {
-            assert_ne!(rows, RowType::of(&other));
+            assert_ne!(rows, RowType::of(&[], &other));
         }
     }
 

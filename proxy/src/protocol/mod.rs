@@ -20,6 +20,7 @@ pub mod restriction;
 pub mod server_statements;
 pub mod session_state;
 pub mod settings;
+pub mod sql_prepared;
 pub mod startup_settings;
 pub mod state_query;
 pub mod statement_cache;

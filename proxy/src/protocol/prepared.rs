@@ -3,6 +3,7 @@
 use super::commit_outcome::StatementKind;
 use super::descriptions::{RowType, StatementDescription};
 use super::settings::ReadingStyle;
+use super::sql_prepared::SqlPreparedRows;
 use crate::codec::header::c_string;
 use crate::sql::{self, Catalog, Effects};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -71,10 +72,15 @@ pub struct PreparedStatements {
     unchecked: BTreeSet<Box<[u8]>>,
     /// The one of them that is being checked.
     checking: Option<Box<[u8]>>,
+    pub sql_rows: SqlPreparedRows,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
     parses_sent: u32,
     parses_answered: u32,
+    /// The value of `parses_sent` at the last Sync.
+    parses_synced: u32,
+    /// The number of the latest unnamed Parse, until it is answered.
+    unnamed_pending: Option<u32>,
     /// The limits were exceeded.
     too_many: bool,
     /// Statements have other names on the server.
@@ -222,7 +228,7 @@ impl PreparedStatements {
         if name.is_empty() {
             self.close(b"");
             self.unnamed.clear();
-            self.unnamed_rows = None;
+            (self.unnamed_rows, self.unnamed_pending) = (None, Some(number));
             self.unnamed_restyles =
                 self.has_parsed() && c_string(body).is_some_and(|(_, text)| may_restyle(text));
             // In a pooled session `StatementNames` remembers it instead.
@@ -281,6 +287,7 @@ impl PreparedStatements {
     /// Keeps an unnamed statement that the batch parsed but did not bind. Go's pq waits for the reply in
     /// between, when the backend may change.
     pub fn end_batch(&mut self) {
+        self.parses_synced = self.parses_sent;
         if self.unnamed.is_empty() {
             return;
         }
@@ -298,6 +305,7 @@ impl PreparedStatements {
     pub fn parse_complete(&mut self) {
         let number = self.parses_answered;
         self.parses_answered = number.wrapping_add(1);
+        self.unnamed_pending.take_if(|pending| *pending == number);
         if self.pending.front().is_some_and(|first| first.number == number)
             && let Some(Pending { name, statement, .. }) = self.next_pending()
         {
@@ -318,6 +326,16 @@ impl PreparedStatements {
             let answered = self.parses_answered;
             self.restyled.retain(|sent| sent.wrapping_sub(answered) as i32 > 0);
         }
+    }
+
+    /// Whether a Parse of that name in an earlier batch is unanswered, so that the name's meaning is open.
+    pub fn is_undecided(&self, name: &[u8]) -> bool {
+        let is_earlier = |number: u32| self.parses_synced.wrapping_sub(number) as i32 > 0;
+        let latest = match name {
+            b"" => self.unnamed_pending,
+            _ => self.pending.iter().rev().find(|pending| *pending.name == *name).map(|found| found.number),
+        };
+        latest.is_some_and(is_earlier)
     }
 
     /// How many Parse messages were sent: a Sync remembers it.
@@ -355,6 +373,20 @@ impl PreparedStatements {
         while self.pending.front().is_some_and(|first| (parses_sent.wrapping_sub(first.number) as i32) > 0) {
             self.next_pending();
         }
+        if self.unnamed_pending.take_if(|number| (parses_sent.wrapping_sub(*number) as i32) > 0).is_some() {
+            self.close(b"");
+        }
+    }
+
+    /// The client's Close, which also applies to a statement whose Parse is in flight.
+    pub fn close_sent(&mut self, name: &[u8]) {
+        self.close(name);
+        let bytes = &mut self.pending_bytes;
+        self.pending.retain(|pending| {
+            let stays = *pending.name != *name;
+            *bytes -= if stays { 0 } else { pending.statement.body.len() };
+            stays
+        });
     }
 
     pub fn close(&mut self, name: &[u8]) {
@@ -368,6 +400,7 @@ impl PreparedStatements {
     pub fn clear(&mut self) {
         self.statements.clear();
         self.unchecked.clear();
+        self.sql_rows = SqlPreparedRows::default();
         self.bytes = 0;
         self.too_many = false;
     }
@@ -378,6 +411,7 @@ impl PreparedStatements {
         self.pending_bytes = 0;
         self.parses_sent = 0;
         self.parses_answered = 0;
+        (self.parses_synced, self.unnamed_pending) = (0, None);
         self.restyled.clear();
     }
 }

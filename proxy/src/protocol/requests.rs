@@ -15,6 +15,7 @@ use super::prepared::PreparedStatements;
 use super::session_state::SessionState;
 use super::settings::ReadingStyle;
 use super::state_query::{BackendState, StateRequest};
+use crate::codec::frontend::used_statement;
 use crate::sql::guard::{self, TextFlags};
 pub use loss::{Committing, LossEffect};
 use outstanding::{CopyIn, Outstanding, PendingReply};
@@ -302,6 +303,16 @@ impl RequestTracker {
     /// batch, any error may be that batch's.
     pub fn skips_batch(&self) -> bool {
         self.since_ready.failed && (self.waits.answers() == 0 || self.in_flight.mixes)
+    }
+
+    /// Whether the client's next message uses a statement whose Parse in an earlier batch may still fail. The name
+    /// would then mean an older statement, on a pooled backend even another client's.
+    #[inline]
+    pub fn awaits_parse(&self, tag: u8, body: &[u8]) -> bool {
+        self.remembers
+            && self.waits.answers() > 0
+            && !self.in_flight.mixes
+            && used_statement(tag, body).is_some_and(|name| self.prepared.is_undecided(name))
     }
 
     /// Whether the session is pinned to its backend.

@@ -229,6 +229,12 @@ impl SessionState {
         self.stale.with(self.fresh).has(Effects::PREPARED)
     }
 
+    /// Whether the backend may have a statement of SQL PREPARE.
+    #[inline]
+    pub fn may_have_prepares(&self) -> bool {
+        !self.known.prepares.is_empty() || self.stale.with(self.fresh).with(self.sent).has(Effects::PREPARED)
+    }
+
     /// Whether a state query is due.
     #[inline]
     pub fn is_stale(&self) -> bool {

@@ -272,6 +272,11 @@ impl ServerStatements {
         self.leave((statement.id, world.number));
     }
 
+    /// For a statement that its client closed before the server had confirmed it.
+    pub fn close_later(&mut self, serial: PrepareSerial) {
+        self.left.push(serial);
+    }
+
     /// The statement was deallocated.
     pub fn forget(&mut self, serial: PrepareSerial) {
         let id = self.prepared.iter().find(|(_, prepared)| prepared.serial == serial).map(|(id, _)| *id);

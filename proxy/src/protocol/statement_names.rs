@@ -16,6 +16,7 @@ use super::statement_cache::{
     CachedStatement, ClientStatements, NAME_BYTES, NamedStatement, PlanSettings, PrepareSerial, ServerCopy,
     ServerStatements, StatementCache, UNUSED_NAME,
 };
+use crate::codec::frontend::is_all_text;
 use crate::codec::header::{HEADER_BYTES, c_string};
 use crate::codec::reply::{message as put_message, put_c_string};
 use std::collections::{BTreeSet, VecDeque};
@@ -107,6 +108,8 @@ pub struct StatementNames {
     /// The unnamed statement's text and parameter types.
     unnamed: Option<Vec<u8>>,
     unnamed_rows: Option<RowType>,
+    /// `unnamed` declares all parameter types, and `unnamed_rows` is known.
+    unnamed_is_described: bool,
     /// The current server has the unnamed statement.
     unnamed_here: bool,
     plan_settings: Arc<PlanSettings>,
@@ -136,6 +139,7 @@ impl StatementNames {
             named,
             unnamed: None,
             unnamed_rows: None,
+            unnamed_is_described: false,
             unnamed_here: false,
             plan_settings,
             settings,
@@ -271,8 +275,16 @@ impl StatementNames {
                     self.unnamed = None;
                     return None;
                 }
+                let in_flight = self.serial_in_flight(name);
+                if let Some(serial) = in_flight {
+                    self.sent
+                        .retain(|sent| !matches!(&sent.parse, Parse::Named(_, _, its) if *its == serial));
+                    self.server.close_later(serial);
+                }
                 // An unknown name may come from SQL PREPARE and passes unchanged.
-                self.named.remove(name)?;
+                if self.named.remove(name).is_none() && in_flight.is_none() {
+                    return None;
+                }
                 // Other clients may use the server's copy. Closing a missing statement is no error.
                 Some(Reference { header, before: b"S", name }.to(UNUSED_NAME, &mut out.head))
             }
@@ -302,7 +314,7 @@ impl StatementNames {
     ) -> Option<Rewritten> {
         let (name, rest) = c_string(body)?;
         if name.is_empty() {
-            (self.unnamed_here, self.unnamed_rows) = (true, None);
+            (self.unnamed_here, self.unnamed_rows, self.unnamed_is_described) = (true, None, false);
             let renamed = message
                 .whole
                 .then(|| c_string(rest))
@@ -375,7 +387,11 @@ impl StatementNames {
             if self.unnamed_here {
                 return None;
             }
-            let Some(unnamed) = &self.unnamed else {
+            // With types that are inferred again, binary values could be misread.
+            let is_safe = self.unnamed_is_described
+                || reference.header[0] != b'B'
+                || is_all_text(&message.seen[HEADER_BYTES..]);
+            let Some(unnamed) = self.unnamed.as_ref().filter(|_| is_safe) else {
                 // The client must not reach another client's unnamed statement.
                 return Some(reference.to(UNUSED_NAME, &mut out.head));
             };
@@ -446,7 +462,7 @@ impl StatementNames {
     pub fn described(&mut self, description: &StatementDescription) {
         if description.name.is_empty() {
             self.unnamed = self.unnamed.as_deref().map(|unnamed| description.declare_in(unnamed));
-            self.unnamed_rows = description.rows;
+            (self.unnamed_rows, self.unnamed_is_described) = (description.rows, true);
         } else if let Some(named) = self.named.get_mut(&description.name) {
             let described =
                 self.all.described(&description.declare_in(named.statement.body()), description.rows);
@@ -566,10 +582,15 @@ impl StatementNames {
         while self.deallocated.front().is_some_and(|(number, _)| is_answered(*number)) {
             self.deallocated.pop_front();
         }
+        let is_unnamed = |sent: &Sent| matches!(sent.parse, Parse::Unnamed);
+        let mut has_lost_unnamed = false;
         while self.sent.front().is_some_and(|first| is_answered(first.number)) {
-            self.sent.pop_front();
+            has_lost_unnamed |= self.sent.pop_front().is_some_and(|sent| is_unnamed(&sent));
             // After a failed unnamed Parse the server may still hold another client's statement.
             self.unnamed_here = false;
+        }
+        if has_lost_unnamed && !self.sent.iter().any(is_unnamed) {
+            self.unnamed = None;
         }
     }
 

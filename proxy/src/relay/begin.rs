@@ -60,7 +60,7 @@ impl Relay {
     fn open_block(&mut self, messages: &[u8], alone: bool) {
         self.begin.pending = false;
         self.forget_open_block();
-        self.send_prelude();
+        self.send_prelude(b'Q');
         if self.keeps_replay() {
             self.begin_replay(true);
             self.replay.opens_block();

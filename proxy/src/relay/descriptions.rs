@@ -58,9 +58,7 @@ impl Relay {
         if !prepared.has_unchecked() {
             return;
         }
-        let seen = self.up.unprocessed();
-        let body = &seen[HEADER_BYTES..header.total.min(seen.len())];
-        let Some(name) = used_statement(header.tag, body) else { return };
+        let Some(name) = used_statement(header.tag, self.up.front_body(header)) else { return };
         let Some(statement) = prepared.unchecked(name) else { return };
         // The schema may have changed since the restore, even back. A new copy shows that, but must not replace
         // another statement of that name, nor read the literals in another way.
@@ -83,10 +81,39 @@ impl Relay {
         self.insert_up(&out);
     }
 
-    /// Whether the client's next message must wait for a check. The server's reply wakes the session.
+    /// Starts a check if the next message is this backend's first use of a statement of SQL PREPARE, and says so.
     #[inline]
-    pub(super) fn waits_for_row_check(&mut self) -> bool {
+    pub(super) fn check_sql_prepared(&mut self, header: Header) -> bool {
+        if self.role != RelaySide::Entry || !self.tracker.state().may_have_prepares() {
+            return false;
+        }
+        let (body, prepared) = (self.up.front_body(header), self.tracker.prepared_mut());
+        match header.tag {
+            b'Q' => prepared.sql_rows.on_sql(body),
+            b'P' => prepared.sql_rows.on_sql(c_string(body).map_or(body, |(_, text)| text)),
+            _ => {}
+        }
+        let Some(name) = used_statement(header.tag, body) else { return false };
+        // A session with too many statements is not moved, and an unknown name may be one of those.
+        let is_parsed = name.is_empty() || prepared.get(name).is_some() || prepared.are_too_many();
+        if is_parsed || prepared.sql_rows.is_checked(name) {
+            return false;
+        }
+        let (number, rows) = (prepared.parses_sent(), prepared.sql_rows.begin_check(name));
+        let mut out = Vec::new();
+        put_marker(&mut out);
+        put_describe(&mut out, name);
+        self.tracker.descriptions_mut().check(number, rows);
+        self.tracker.prepare_ours(number);
+        self.insert_up(&out);
+        true
+    }
+
+    /// Whether the client's next message must wait for a check or a Parse. The server's reply wakes the session.
+    #[inline]
+    pub(super) fn waits_for_statement(&mut self, header: Header) -> bool {
         self.tracker.descriptions().is_checking() && self.poll_row_check()
+            || self.tracker.awaits_parse(header.tag, self.up.front_body(header))
     }
 
     #[cold]
@@ -97,17 +124,20 @@ impl Relay {
         match check {
             RowCheck::NeedsFlush => message(&mut out, b'H', |_| {}),
             RowCheck::Failed => put_failure(&mut out),
-            RowCheck::Waits | RowCheck::Passed => {}
+            RowCheck::Waits | RowCheck::Passed(_) => {}
         }
         if !out.is_empty() {
             self.insert_up(&out);
         }
-        if matches!(check, RowCheck::NeedsFlush | RowCheck::Waits) {
-            return true;
-        }
+        let rows = match check {
+            RowCheck::NeedsFlush | RowCheck::Waits => return true,
+            RowCheck::Passed(rows) => Some(rows),
+            RowCheck::Failed => None,
+        };
+        self.tracker.prepared_mut().sql_rows.end_check(rows);
         match &mut self.pooling.names {
-            Some(naming) => naming.end_check(check == RowCheck::Passed),
-            None => self.tracker.prepared_mut().end_check(check == RowCheck::Passed),
+            Some(naming) => naming.end_check(rows.is_some()),
+            None => self.tracker.prepared_mut().end_check(rows.is_some()),
         }
         false
     }

@@ -206,6 +206,7 @@ impl Relay {
         self.pooling.requests_before = self.tracker.requests();
         self.replay = Replay::default();
         self.tracker.state_mut().moved();
+        self.tracker.prepared_mut().sql_rows.moved();
         for (name, text) in &self.tracker.state().known().prepares {
             self.executed.remember_prepare(name, text);
         }

@@ -2,7 +2,7 @@
 
 use super::Relay;
 use crate::codec::header::{HEADER_BYTES, Header, c_string, peek};
-use crate::protocol::restore::prelude_with;
+use crate::protocol::restore::{closing, prelude_with};
 use crate::protocol::startup_settings::{StartupSettings, restoring};
 use crate::protocol::statement_names::{MessageToRewrite, RewriteBuffer, StatementNames};
 use crate::sql::{self, Catalog};
@@ -29,9 +29,9 @@ pub struct PoolingState {
 }
 
 impl Relay {
-    /// Adapts a pooled backend to this client before its request.
+    /// Adapts a pooled backend to this client before its message with that tag.
     #[inline]
-    pub(super) fn send_prelude(&mut self) {
+    pub(super) fn send_prelude(&mut self, tag: u8) {
         if let Some(prelude) = self.pooling.prelude.take() {
             self.exchange_first(&prelude);
         }
@@ -39,6 +39,14 @@ impl Relay {
             let prelude = prelude_with(self.tracker.state().missing_on_server());
             self.tracker.state_mut().mark_settings_restored();
             self.restore_first(&prelude);
+        }
+        // Otherwise statements are closed when a backend changes hands, which that of a pinned session never does.
+        if let Some(naming) = &mut self.pooling.names
+            && tag == b'P'
+            && self.tracker.is_quiet()
+            && let Some(step) = closing(&naming.to_close())
+        {
+            self.exchange_first(&step.bytes);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::sockets::poll_fill;
 use super::{Relay, RelayEvent, RelaySide, Step};
+use crate::codec::frontend::used_statement;
 use crate::codec::header::{HEADER_BYTES, Header, c_string};
 use crate::pipe::buffer::NextMessage;
 use crate::protocol::executed::LargeText;
@@ -142,13 +143,13 @@ impl Relay {
                     if self.begins_nothing() || self.tracker.is_overfull() || self.is_being_cancelled() {
                         return;
                     }
-                    if self.waits_for_row_check() || !self.admits(header, false) {
+                    if self.waits_for_statement(header) || !self.admits(header, false) {
                         return;
                     }
                     if self.pooling.startup_settings.may_be_reset() && !self.restores_start(header.tag) {
                         return;
                     }
-                    self.send_prelude();
+                    self.send_prelude(header.tag);
                     self.open_block_for(header.tag);
                     if !self.begin_large_up(header) {
                         return;
@@ -158,7 +159,7 @@ impl Relay {
                     if self.begins_nothing() || self.tracker.is_overfull() || self.is_being_cancelled() {
                         return;
                     }
-                    if self.waits_for_row_check()
+                    if self.waits_for_statement(header)
                         || self.stops_for_examination(header)
                         || !self.admits(header, true)
                     {
@@ -170,7 +171,7 @@ impl Relay {
                     if self.answer_begin_locally(header) {
                         return;
                     }
-                    self.send_prelude();
+                    self.send_prelude(header.tag);
                     self.open_block_for(header.tag);
                     if !self.process_client_message(header) {
                         return;
@@ -229,8 +230,9 @@ impl Relay {
             self.replay.add(&self.up.unprocessed()[..header.total]);
         }
         self.check_restored(header, quiet);
+        let begins = !self.check_sql_prepared(header) && quiet;
         let to_describe = self.parse_to_describe(header);
-        if self.pooling.names.is_none() || !self.rename(header, header.total, quiet) {
+        if self.pooling.names.is_none() || !self.rename(header, header.total, begins) {
             self.up.pass(header.total);
             self.sent_up += header.total as u64;
         }
@@ -247,6 +249,15 @@ impl Relay {
     #[cold]
     fn begin_large_up(&mut self, header: Header) -> bool {
         let body = &self.up.unprocessed()[HEADER_BYTES..];
+        let has_names = match header.tag {
+            b'P' => c_string(body).is_some(),
+            b'B' => used_statement(header.tag, body).is_some(),
+            _ => true,
+        };
+        if !has_names {
+            self.malformed("the name of a statement or portal is too long");
+            return false;
+        }
         if !self.tracker.on_large_client_message(header.tag, body) {
             self.malformed("invalid frontend message type");
             return false;
@@ -265,6 +276,7 @@ impl Relay {
             Box::new(LargeText::new(self.up.unprocessed(), catalog))
         });
         self.check_restored(header, false);
+        self.check_sql_prepared(header);
         let seen = self.up.unprocessed().len();
         if self.pooling.names.is_none() || !self.rename(header, seen, false) {
             self.up.begin_large(header);

@@ -313,3 +313,94 @@ async fn old_and_new_clients_of_a_pool_keep_their_own_types() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bound_statement_of_sql_prepare_keeps_its_rows() {
+    in_modes(&BOTH, async |setup| {
+        let mut pair = setup.pair().await;
+        let prepare = query(&format!("prepare read as {READ}"));
+        pair.succeeds(&[prepare.clone(), describe("read"), sync()]).await;
+        until_state_queried(&setup.postgres, 1).await;
+        pair.succeeds(&[query("select 1")]).await;
+        setup.fail_over().await;
+        pair.succeeds(&[run("read", &[]), sync()]).await;
+        setup.migrate(TO_FLOAT).await;
+        setup.fail_over().await;
+        pair.fails(CHANGED, &[run("read", &[]), sync(), run("read", &[]), sync()]).await;
+        pair.succeeds(&[query("deallocate read"), prepare, run("read", &[]), sync()]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_parse_that_fails_in_a_pipeline_changes_no_statement() {
+    in_modes(&BOTH, async |setup| {
+        let (mut pair, mut other) = (setup.pair().await, setup.pair().await);
+        pair.succeeds(&[parse("read", READ), sync()]).await;
+        setup.migrate(TO_FLOAT).await;
+        setup.fail_over().await;
+        let skipped = |name, sql| [describe("missing"), parse(name, sql), sync(), run(name, &[]), sync()];
+        pair.fails(CHANGED, &skipped("read", "select 1")).await;
+        // In a pool the backend now has the other client's unnamed statement.
+        other.succeeds(&[parse("", "insert into prices values (1)"), sync()]).await;
+        let reply = replies(&mut pair.proxied, &skipped("", "insert into prices values (2)")).await;
+        assert_eq!(reply.matches("26000").count(), 2, "{reply}");
+        assert_eq!(setup.stored().await, "100:1");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unnamed_statement_of_unknown_types_takes_no_binary_values() {
+    in_modes(&[PoolMode::Transaction], async |setup| {
+        let mut client = setup.pair().await.proxied;
+        let text = message(b'B', b"\0\0\0\0\0\x01\0\0\0\x017\0\0");
+        replies(&mut client, &[parse("", ADD), text, describe(""), execute(), sync()]).await;
+        setup.migrate(TO_FLOAT).await;
+        let reply = replies(&mut client, &[run("", &[250]), sync()]).await;
+        assert!(reply.starts_with("26000"), "{reply}");
+        assert_eq!(setup.stored().await, "7:1 100:1");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_message_may_arrive_without_its_names() {
+    in_modes(&[PoolMode::Transaction], async |setup| {
+        let mut pair = setup.pair().await;
+        pair.succeeds(&[parse("length", "select length($1)"), parse("", "select 'old'"), sync()]).await;
+        let padding = " ".repeat(1_200_000);
+        let requests = [
+            [parse("", &format!("select 'new'{padding}")), bind("")],
+            [bind_binary("length", &[padding.as_bytes()]), describe("length")],
+        ];
+        for request in requests {
+            let request = [request.concat(), execute()].concat();
+            let expected = replies(&mut pair.direct, &[request.clone(), sync()]).await;
+            pair.proxied.0.write_all(&request[..5]).await.unwrap();
+            // Lets the proxy read the header alone.
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            pair.proxied.0.write_all(&request[5..]).await.unwrap();
+            assert_eq!(replies(&mut pair.proxied, &[sync()]).await, expected);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_statements_leave_nothing_behind() {
+    in_modes(&BOTH, async |setup| {
+        let mut pair = setup.pair().await;
+        let once = [parse("once", READ), run("once", &[]), close("once"), sync()];
+        pair.succeeds(&once).await;
+        setup.fail_over().await;
+        pair.succeeds(&once).await;
+        // A pooled session keeps its backend from here on.
+        pair.succeeds(&[query("listen news")]).await;
+        for _ in 0..150 {
+            pair.succeeds(&once).await;
+        }
+        pair.succeeds(&[query("select count(*) < 100 from pg_prepared_statements")]).await;
+    })
+    .await;
+}

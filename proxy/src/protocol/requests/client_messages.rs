@@ -57,7 +57,7 @@ impl RequestTracker {
                 if let Some((b'S', rest)) = body.split_first()
                     && let Some((name, _)) = c_string(rest)
                 {
-                    self.prepared.close(name);
+                    self.prepared.close_sent(name);
                 }
             }
             // Within a COPY the server ignores it.

@@ -95,22 +95,24 @@ fn a_statement_goes_with_its_client_from_server_to_server() {
 fn nobody_gets_the_unnamed_statement_of_another() {
     let all = Arc::new(StatementCache::default());
     let mut a = Session::new(&all);
-    let (parse, bind) = (message(b'P', &[b"\0", SELECT]), message(b'B', &[b"\0\0", b"rest"]));
-    assert_eq!(a.send(&bind), [message(b'B', &[b"\0\x01q\0", b"rest"])], "it has none");
+    let (parse, bind) = (message(b'P', &[b"\0", SELECT]), message(b'B', &[b"\0\0", &[0; 6]]));
+    let refused = [message(b'B', &[b"\0\x01q\0", &[0; 6]])];
+    assert_eq!(a.send(&bind), refused, "it has none");
     assert_eq!((a.send(&parse), a.send(&bind)), (vec![parse.clone()], vec![bind.clone()]));
     assert!(a.naming.parse_complete(0));
     a.naming.attach(ServerStatements::default());
     assert_eq!(a.send(&bind), [parse.clone(), bind.clone()], "prepared again at another server");
     assert!(!a.naming.parse_complete(1));
     assert_eq!(a.tags(&bind), "B");
-    // A failed Parse leaves the previous statement in place.
+    // A failed Parse may leave another client's statement in place.
     a.send(&parse);
     a.naming.synced(3);
-    assert_eq!(a.tags(&bind), "PB");
-    a.naming.parse_complete(3);
+    assert_eq!(a.send(&bind), refused);
     // A query ends it.
+    a.send(&parse);
+    a.naming.parse_complete(3);
     assert_eq!(a.tags(&message(b'Q', &[b"select 2\0"])), "Q");
-    assert_eq!(a.send(&bind), [message(b'B', &[b"\0\x01q\0", b"rest"])]);
+    assert_eq!(a.send(&bind), refused);
 }
 
 #[test]
