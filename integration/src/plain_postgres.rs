@@ -49,7 +49,7 @@ impl PlainCluster {
 
     /// Starts only the primary, to compare results rather than speed.
     pub fn alone(settings: &[(String, String)]) -> anyhow::Result<PlainCluster> {
-        PlainCluster::alone_in(Path::new("/tmp"), settings)
+        PlainCluster::alone_in(crate::scratch::for_tests(), settings)
     }
 
     /// Restores a folder of an encrypted archive by the script that lies in it, as its README says.

@@ -351,8 +351,9 @@ fn sessions_answer_as_those_of_plain_postgresql() {
 async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Result<()> {
     let tested = PlainCluster::alone(&[])?;
     let mut arena = Testbed::control(&tested).await?;
+    let seeds: usize = size::pick(2, 4);
     let programs = || {
-        (0..4)
+        (0..seeds as u64)
             .flat_map(|seed| [ProgramMode::Session, ProgramMode::Transaction].map(|mode| program(seed, mode)))
     };
     let mut same = 0;
@@ -362,13 +363,17 @@ async fn plain_postgresql_passes_and_a_planted_setting_does_not() -> anyhow::Res
             Err(wrong) => bail!("plain PostgreSQL differs from itself: {wrong}\n{program}"),
         }
     }
-    ensure!(same > 200, "only {same} answers were compared");
+    ensure!(same > 50 * seeds, "only {same} answers were compared");
     tested.sql("app", "ALTER ROLE demo SET app.tenant = 'c9'")?;
     let mut caught = 0;
     for program in programs().map(SessionProgram::undisturbed) {
         caught += usize::from(play(&mut arena, &program).await?.is_err());
     }
-    ensure!(caught >= 6, "only {caught} of 8 programs noticed the setting of another client");
+    ensure!(
+        caught >= seeds * 3 / 2,
+        "only {caught} of {} programs noticed the setting of another client",
+        2 * seeds
+    );
     Ok(())
 }
 

@@ -206,7 +206,11 @@ async fn streams_cut_at_random_places_have_the_answers_of_postgres() {
         let again = replay(RawClient::direct(&postgres).await, &stream, &[], false).await;
         assert!(expected == again, "{name} is the same each time");
         for (node, mode) in WAYS_IN {
-            let rounds = if mode == PoolMode::Session { 12 } else { 6 };
+            let rounds = match (std::env::var("QUORATE_TEST_SIZE").as_deref(), mode) {
+                (Ok("full"), PoolMode::Session) => 12,
+                (Ok("full"), _) => 6,
+                _ => 4,
+            };
             cluster.set(DatabaseOption::PoolMode(mode));
             for round in 0..rounds {
                 let few = rng.random_range(0..30);

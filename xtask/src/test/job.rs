@@ -1,5 +1,6 @@
 //! Runs one program of the test suite and counts its results.
 
+use super::memory;
 use crate::workspace::target;
 use std::fs::File;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -91,6 +92,7 @@ impl Job {
             .env("QUORATE_TEST_SIZE", size)
             .env("QUORATE_SEED", &seed)
             .env("PROPTEST_RNG_SEED", &seed);
+        self.command.envs(memory::directory().filter(|_| size == "quick").map(|path| ("TMPDIR", path)));
         let began = Instant::now();
         let log = log_directory().join(self.name.replace([' ', ':'], "-")).with_extension("log");
         let mut processor_seconds = 0;

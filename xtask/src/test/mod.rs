@@ -3,6 +3,7 @@
 mod binaries;
 mod job;
 mod lint;
+mod memory;
 mod plan;
 mod progress;
 mod runner;

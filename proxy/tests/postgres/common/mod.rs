@@ -49,7 +49,10 @@ fn as_postgres(program: &Path) -> Process {
 }
 
 fn temp() -> TempDir {
-    let directory = tempfile::Builder::new().prefix("qp").tempdir_in("/tmp").unwrap();
+    // Unix socket paths must be short.
+    let parent = Some(std::env::temp_dir()).filter(|path| path.as_os_str().len() < 40);
+    let directory =
+        tempfile::Builder::new().prefix("qp").tempdir_in(parent.unwrap_or("/tmp".into())).unwrap();
     std::fs::set_permissions(directory.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
     directory
 }
