@@ -51,8 +51,8 @@ packages: $(if $(QUORATE_BIN),,build) ## a .deb and an .rpm in target/packages (
 
 demo: $(if $(RELEASE),build) ## four nodes on this machine; Ctrl-C ends them (ARGS='--nodes 5 --dir DIR --fresh'; RELEASE=1: with the release build)
 ifeq ($(RELEASE)$(QUORATE_BIN),)
-	@echo "The first build takes about 8 minutes on two cores; later starts take seconds."
-	@echo "It optimises queries and commits only. For benchmarks, use make demo RELEASE=1."
+	@[ -x $(CARGO_TARGET_DIR)/demo/quorate ] || echo "The first build takes 7 to 12 minutes on two cores; later starts take seconds."
+	@echo "Only the code that serves queries and commits is optimised. For benchmarks, use make demo RELEASE=1."
 	@scripts/setup --no-python
 	$(CARGO) build --profile demo --package quorate
 	@echo; exec $(CARGO_TARGET_DIR)/demo/quorate demo $(ARGS)
