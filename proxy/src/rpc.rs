@@ -127,7 +127,10 @@ pub async fn answer(gates: &Gates, question: ProxyRequest) -> ProxyResponse {
     };
     let generation = passing.generation;
     // These tell nothing of the data.
-    let needs_no_lease = matches!(question, ProxyRequest::Admit { .. } | ProxyRequest::StillServes { .. });
+    let needs_no_lease = matches!(
+        question,
+        ProxyRequest::Admit { .. } | ProxyRequest::StillServes { .. } | ProxyRequest::Backends { .. }
+    );
     match ask(&gate, passing, question).await {
         Ok(reply) if needs_no_lease => reply,
         Ok(reply) if gate.wait_until_releasable(generation, Instant::now()).await => reply,

@@ -20,6 +20,8 @@ fn operators_tenants_and_strangers_get_only_what_is_theirs() {
     with_cluster(ClusterOptions { settings, ..three_nodes() }, async |cluster| {
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         operators::orders_are_checked_and_recorded(cluster).await.context("operators")?;
+        // That step has switched over.
+        cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         passwords::sessions_end(cluster).await.context("ending sessions")?;
         passwords::guesses(cluster).await.context("guesses")?;
         tenants::role_is_confined(&cluster.nodes()[0].app()).await.context("a tenant's role")?;

@@ -449,3 +449,15 @@ async fn a_stopping_node_says_goodbye() {
     soon(tokio::io::AsyncReadExt::read_to_end(&mut raw.0, &mut rest)).await.unwrap();
     assert!(String::from_utf8_lossy(&rest).contains("57P01"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_are_listed_with_their_state_while_the_lease_has_lapsed() {
+    let (postgres, cluster) = (Postgres::start().await, Cluster::start().await);
+    cluster.open(1, &postgres);
+    let client = soon(cluster.connect(1)).await;
+    soon(client.batch_execute("begin; select 1")).await.unwrap();
+    cluster.gate(1).set_lease(lease_for(Duration::ZERO));
+    let listing = cluster.nodes[0].proxy.session_control().list(&Default::default()).await;
+    let states: Vec<_> = listing.sessions.into_iter().map(|(_, _, backend)| backend?.state).collect();
+    assert_eq!(states, [Some("idle in transaction".to_owned())]);
+}
