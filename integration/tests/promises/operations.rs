@@ -34,7 +34,7 @@ fn creating_and_dropping_survive_their_executor() {
     with_cluster(ClusterOptions { failpoints: true, ..ClusterOptions::default() }, async |cluster| {
         cluster.wait_healthy(DEMO_DATABASE, 3, HEAL_LIMIT).await?;
         let mut passed = PassedSteps::default();
-        let drops = size::select(DROP, &["drop::after_deleting"]);
+        let drops = size::select(DROP, &["drop::before_end"]);
         for (i, create) in size::select(CREATE, &["create::after_copying"]).into_iter().enumerate() {
             let name = format!("demo.made{i}");
             operations::run_with_crash(cluster, &[], &format!("CREATE DATABASE {name}"), create).await?;
