@@ -61,6 +61,8 @@ pub(super) struct Actor {
     claiming: BTreeSet<OperationId>,
     /// The steps that were proposed a moment ago, and when.
     advancing: BTreeMap<OperationId, (OperationStep, u64)>,
+    /// A proposal that ends at a failpoint. The map shows its step first, and the next step must not overtake the crash.
+    before_failpoint: Option<tokio::task::JoinHandle<()>>,
     rebuilds: rebuilds::RebuildQueue,
 }
 
@@ -104,6 +106,7 @@ impl Actor {
             claims: BTreeMap::new(),
             claiming: BTreeSet::new(),
             advancing: BTreeMap::new(),
+            before_failpoint: None,
             rebuilds: rebuilds::RebuildQueue::default(),
         }
     }
@@ -411,6 +414,9 @@ impl Actor {
     }
 
     fn dispatch(&mut self, map: &PartitionMap, database: &Database, act: Decision) {
+        if self.before_failpoint.as_ref().is_some_and(|proposal| !proposal.is_finished()) {
+            return;
+        }
         let word = |id: OperationId| map.operations.get(&id).map_or("operation", |o| o.kind.failpoint_name());
         let now_ms = unix_ms();
         if let Decision::Claim { operation, attempt } = act {

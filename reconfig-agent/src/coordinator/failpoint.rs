@@ -56,7 +56,16 @@ pub(super) fn hit(scope: &str, when: &str, step: &str) {
     if !is_armed() {
         return;
     }
-    hit_named(&format!("coordinator::{}::{when}_{}", scope.replace(' ', "_"), step.replace(' ', "_")));
+    hit_named(&name(scope, when, step));
+}
+
+/// Whether this point has an action.
+pub(super) fn is_set(scope: &str, when: &str, step: &str) -> bool {
+    is_armed() && fail::list().iter().any(|(set, _)| *set == name(scope, when, step))
+}
+
+fn name(scope: &str, when: &str, step: &str) -> String {
+    format!("coordinator::{}::{when}_{}", scope.replace(' ', "_"), step.replace(' ', "_"))
 }
 
 /// Like [`hit`], for a point outside the coordinator.

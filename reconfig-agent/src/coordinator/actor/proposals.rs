@@ -59,15 +59,16 @@ impl Actor {
         is_new
     }
 
-    pub(super) fn spawn_progress(&self, command: Command, point: FailpointSite) {
+    pub(super) fn spawn_progress(&mut self, command: Command, point: FailpointSite) {
         failpoint::hit(point.scope, "before", point.step);
         let map = self.map.clone();
-        tokio::spawn(async move {
+        let proposal = tokio::spawn(async move {
             match map.propose(command).await {
                 Ok(_) => failpoint::hit(point.scope, "after", point.step),
                 Err(error) => tracing::debug!(%error, "an operation's step was not recorded"),
             }
         });
+        self.before_failpoint = failpoint::is_set(point.scope, "after", point.step).then_some(proposal);
     }
 
     pub(super) fn propose(
