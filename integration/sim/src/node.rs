@@ -339,7 +339,7 @@ impl Boot {
         for port in [Port::Clients, Port::Gates] {
             peers.net().set_acceptor(id, port, sessions.clone());
         }
-        // A crash drops this future. A graceful stop follows the daemon's order (`node/src/app`), tunnels
+        // A crash drops this future. A graceful stop follows the daemon's order (`crates/node/src/app`), tunnels
         // last.
         stop.cancelled().await;
         let _ = timeout(STOP_LIMIT, agent.stopped()).await;

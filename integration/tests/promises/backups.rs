@@ -5,7 +5,7 @@ mod churn;
 mod disasters;
 mod peers;
 mod restores;
-#[path = "../../../archive/tests/postgres/s3.rs"]
+#[path = "../../../crates/archive/tests/postgres/s3.rs"]
 mod s3;
 
 use anyhow::{Context, ensure};

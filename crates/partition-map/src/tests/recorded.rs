@@ -133,7 +133,7 @@ fn recorded_snapshots() {
 /// Unpacking the released clusters takes gigabytes, so each has a copy of its first node's map beside it.
 #[tokio::test]
 async fn recorded_maps_of_released_clusters() {
-    let released = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../integration/released");
+    let released = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../integration/released");
     let mut records = records!("released-maps");
     for format in (1..).take_while(|format| released.join(format!("format-{format}.tar.xz")).exists()) {
         let packed = released.join(format!("format-{format}.redb.xz"));

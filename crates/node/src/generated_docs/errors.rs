@@ -4,7 +4,7 @@ use super::page::ReferencePage;
 use super::source::daemon_sources;
 use std::collections::BTreeSet;
 
-const TABLE: &str = "node/src/generated_docs/sqlstates.txt";
+const TABLE: &str = "crates/node/src/generated_docs/sqlstates.txt";
 
 #[test]
 fn page_is_current() {

@@ -18,7 +18,7 @@ struct Field {
 
 #[test]
 fn page_is_current() {
-    let mut page = ReferencePage::new("Configuration", "the doc comments in node/src/config.rs");
+    let mut page = ReferencePage::new("Configuration", "the doc comments in crates/node/src/config.rs");
     page.paragraph("`quorate node --config FILE` reads one TOML file at startup. `quorate init` and `quorate join` write it. Unknown keys are\n\
          errors. A minimal file for a cluster that is [set up by hand](../install-by-hand.md):");
     page.code("toml", MINIMAL);

@@ -10,7 +10,7 @@ use quorate_model::operation::MAX_KEY;
 
 #[test]
 fn page_is_current() {
-    let mut page = ReferencePage::new("Admin statements", "node/src/admin/statements");
+    let mut page = ReferencePage::new("Admin statements", "crates/node/src/admin/statements");
     page.paragraph(&format!(
         "Connect to the database `quorate` on any node's admin port, with psql or a PostgreSQL driver. Statements take\n\
          effect immediately and have no parameters. `s.d` stands for database `d` of logical server `s`.\n\n\
@@ -35,7 +35,7 @@ fn page_is_current() {
 
 #[test]
 fn page_of_pgbouncer_is_current() {
-    let mut page = ReferencePage::new("The database pgbouncer", "node/src/admin/statements/pgbouncer");
+    let mut page = ReferencePage::new("The database pgbouncer", "crates/node/src/admin/statements/pgbouncer");
     page.paragraph(
         "The admin port's second database speaks PgBouncer's words, for the clients of the node that is asked. See\n\
          [Watch](../watch.md#pgbouncers-tools).",

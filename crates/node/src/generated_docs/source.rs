@@ -4,16 +4,14 @@ use std::fs;
 use std::path::Path;
 
 pub fn workspace() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
-/// The files of this crate and of its dependencies in the workspace, without tests.
+/// The files of the daemon's crates, without tests.
 pub fn daemon_sources() -> Vec<String> {
-    let manifest: toml::Table = include_str!("../../Cargo.toml").parse().unwrap();
-    let dependencies = manifest["dependencies"].as_table().unwrap().keys();
     let mut sources = Vec::new();
-    for name in dependencies.filter_map(|name| name.strip_prefix("quorate-")).chain(["node"]) {
-        collect(&workspace().join(name).join("src"), &mut sources);
+    for folder in ["proxy", "ring", "reconfig-agent", "throttle", "crates"] {
+        collect(&workspace().join(folder), &mut sources);
     }
     sources.sort();
     sources
@@ -21,7 +19,7 @@ pub fn daemon_sources() -> Vec<String> {
 
 fn collect(path: &Path, sources: &mut Vec<String>) {
     let stem = path.file_stem().unwrap().to_string_lossy();
-    if stem.ends_with("tests") || stem == "generated_docs" {
+    if stem.ends_with("tests") || ["generated_docs", "fuzz", "examples"].contains(&&*stem) {
         return;
     }
     if path.is_dir() {
