@@ -44,7 +44,6 @@ mod server_agent;
 mod session;
 mod session_facts;
 mod session_handle;
-pub mod sql;
 mod tls;
 mod traffic;
 
@@ -59,6 +58,7 @@ pub use known_catalog::{DdlGuard, KnownCatalog};
 pub use listener::Proxy;
 pub use neighbours::ProxyPeers;
 pub use pool::PoolRow;
+pub use quorate_sql as sql;
 pub use server_agent::{ServerAgent, ServerAnswer};
 pub use session::commit_outcome::LOST_ANSWERS;
 pub use session::tickets::TICKET_LIFE;

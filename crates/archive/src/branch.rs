@@ -8,7 +8,7 @@ use crate::names::{Moment, ObjectName, segment_bytes};
 use crate::store::ArchiveStore;
 use crate::timelines::Timelines;
 use bytes::Bytes;
-use quorate_reconfig_agent::instance::wal::Segments;
+use quorate_pg_files::wal::Segments;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

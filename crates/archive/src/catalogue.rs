@@ -4,7 +4,7 @@ use crate::names::{BaseId, Moment, NO_COMMIT, ObjectName, SegmentId, segment_end
 use crate::timelines::Timelines;
 use chrono::TimeDelta;
 use quorate_model::Lsn;
-use quorate_reconfig_agent::instance::wal::Segments;
+use quorate_pg_files::wal::Segments;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

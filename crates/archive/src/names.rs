@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, NaiveDateTime, Utc};
 use quorate_model::{Lsn, Timeline};
-use quorate_reconfig_agent::instance::wal::{self, Segments};
+use quorate_pg_files::wal::{self, Segments};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 

@@ -6,7 +6,7 @@ use crate::retention::PacksOfBases;
 use crate::timelines::Timelines;
 use proptest::prelude::*;
 use quorate_model::{Lsn, Timeline};
-use quorate_reconfig_agent::instance::wal::Segments;
+use quorate_pg_files::wal::Segments;
 use std::ops::Range;
 use uuid::Uuid;
 

@@ -1,7 +1,7 @@
 //! On which timeline each byte of a branch's log was written. Pure.
 
 use quorate_model::{Lsn, Timeline};
-use quorate_reconfig_agent::instance::wal;
+use quorate_pg_files::wal;
 use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,8 +6,6 @@
 
 #[path = "../../src"]
 mod proxy {
-    pub mod sql;
-
     pub mod pipe {
         pub mod buffer;
     }
@@ -20,6 +18,7 @@ mod proxy {
     }
 }
 
-pub use proxy::{codec, pipe, sql};
+pub use proxy::{codec, pipe};
+pub use quorate_sql as sql;
 
 pub mod properties;

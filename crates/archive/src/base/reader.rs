@@ -6,7 +6,7 @@ use super::files::{self, CONTROL_FILE};
 use super::manifest::BLOCK_BYTES;
 use super::packer::Packer;
 use crate::error::{ArchiveError, ArchiveResult};
-use quorate_reconfig_agent::instance::no_links;
+use quorate_pg_files::no_links;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};

@@ -7,7 +7,7 @@ use crate::error::{ArchiveError, ArchiveResult};
 use crate::names::{Moment, PointDigest, moment};
 use bytes::Buf;
 use quorate_model::Lsn;
-use quorate_reconfig_agent::instance::wal::{self, PAGE_BYTES};
+use quorate_pg_files::wal::{self, PAGE_BYTES};
 
 const RECORD_HEADER_BYTES: usize = 24;
 /// The header, and a restore point with its name.

@@ -7,7 +7,7 @@ use crate::names::ObjectName;
 use crate::timelines::Timelines;
 use futures::StreamExt;
 use quorate_model::Timeline;
-use quorate_reconfig_agent::instance::wal;
+use quorate_pg_files::wal;
 use sha2::{Digest, Sha256};
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};

@@ -8,7 +8,7 @@ use crate::error::{ArchiveError, ArchiveResult};
 use crate::timelines::Timelines;
 use bytes::{Bytes, BytesMut};
 use quorate_model::{Lsn, Timeline};
-use quorate_reconfig_agent::instance::wal;
+use quorate_pg_files::wal;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

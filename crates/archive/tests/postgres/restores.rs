@@ -12,7 +12,7 @@ use quorate_archive::planner::{PlanRefusal, RestoreTarget};
 use quorate_archive::prune::prune;
 use quorate_archive::retention::RetentionPolicy;
 use quorate_model::Lsn;
-use quorate_reconfig_agent::instance::wal;
+use quorate_pg_files::wal;
 use std::time::Duration;
 
 /// Commits, and writes records that reach over pages and segments, until the primary is gone.

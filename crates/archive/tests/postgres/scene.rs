@@ -13,7 +13,7 @@ use quorate_archive::planner::{PlanRefusal, RestorePlan, RestoreTarget, plan};
 use quorate_archive::restore::Restore;
 use quorate_archive::store::ArchiveStore;
 use quorate_model::{Lsn, Timeline};
-use quorate_reconfig_agent::instance::wal::Segments;
+use quorate_pg_files::wal::Segments;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;

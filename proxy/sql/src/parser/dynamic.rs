@@ -1,11 +1,11 @@
 //! Dynamic SQL: reconstructs the text of a PL/pgSQL EXECUTE from its literals.
 
 use super::{EffectParser, IncrementalText, TextState};
-use crate::sql::catalog::RELATIONS;
-use crate::sql::lexer::TokenSink;
-use crate::sql::statement::{ParseMode, StatementPart};
-use crate::sql::words::{self, WordClass};
-use crate::sql::{Catalog, Effects};
+use crate::catalog::RELATIONS;
+use crate::lexer::TokenSink;
+use crate::statement::{ParseMode, StatementPart};
+use crate::words::{self, WordClass};
+use crate::{Catalog, Effects};
 
 /// Placeholder for an unknown identifier. Neither placeholder occurs in UTF-8.
 const NAME: u8 = 0xfe;

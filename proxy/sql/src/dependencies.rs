@@ -280,7 +280,7 @@ impl Definitions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sql::analyse;
+    use crate::analyse;
 
     fn effects(catalog: &Catalog, text: &str) -> Effects {
         analyse(text.as_bytes(), Some(catalog)).effects

@@ -2,7 +2,7 @@
 
 use super::order::{self, DatabaseOrder};
 use super::pieces::{Piece, PieceCursor, pieces, span};
-use crate::sql::guard::GuardToken;
+use crate::guard::GuardToken;
 
 /// Runs a statement about roles for the admin login, on PostgreSQL 15. Dumps and most tools pass its schema over.
 pub const ROLE_FUNCTION: &str = "information_schema.quorate_roles";
@@ -32,7 +32,7 @@ const MAX_STATEMENT_BYTES: usize = 64 * 1024;
 pub struct RewriteContext<'a> {
     pub database: &'a str,
     pub user: &'a str,
-    /// See [`quorate_model::PartitionMap::lends_roles`].
+    /// See `PartitionMap::lends_roles`.
     pub lends_roles: bool,
     /// Random, so that no function of another role can pass for an order.
     pub mark: u64,

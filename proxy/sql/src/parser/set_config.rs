@@ -1,9 +1,9 @@
 //! Parses `set_config` calls for the setting's name and scope.
 
 use super::TextState;
-use crate::sql::effects::{Effects, add, add_name};
-use crate::sql::settings::{MAX_NAME, SEED, is_name};
-use crate::sql::words::WordClass;
+use crate::effects::{Effects, add, add_name};
+use crate::settings::{MAX_NAME, SEED, is_name};
+use crate::words::WordClass;
 
 /// A call whose arguments are being read.
 #[derive(Clone, Debug)]

@@ -2,9 +2,9 @@
 
 use super::EffectParser;
 use super::dynamic::DynamicSql;
-use crate::sql::Effects;
-use crate::sql::statement::{StatementPart, StatementState};
-use crate::sql::words::WordClass;
+use crate::Effects;
+use crate::statement::{StatementPart, StatementState};
+use crate::words::WordClass;
 
 impl EffectParser<'_> {
     /// Handles the first word of a PL/pgSQL statement.

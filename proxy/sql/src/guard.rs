@@ -7,7 +7,8 @@
 mod prefilter;
 mod quorum;
 mod tokens;
-pub(crate) use tokens::{GuardToken, GuardTokens, may_begin_statement};
+pub use tokens::may_begin_statement;
+pub(crate) use tokens::{GuardToken, GuardTokens};
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use std::sync::LazyLock;

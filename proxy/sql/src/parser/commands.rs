@@ -1,10 +1,10 @@
 //! The direct effects of each SQL command.
 
 use super::{EffectParser, TextState};
-use crate::sql::effects::{Effects, add, add_name};
-use crate::sql::settings::{self, MAX_NAME, SetTarget};
-use crate::sql::statement::{Mention, StatementPart, StatementState};
-use crate::sql::words::{self, WordClass};
+use crate::effects::{Effects, add, add_name};
+use crate::settings::{self, MAX_NAME, SetTarget};
+use crate::statement::{Mention, StatementPart, StatementState};
+use crate::words::{self, WordClass};
 
 /// Effects that a backend cannot be queried for.
 const UNQUERYABLE: Effects = Effects::LIBRARY.with(Effects::RANDOM);

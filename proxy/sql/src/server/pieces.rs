@@ -1,6 +1,6 @@
 //! The tokens of a text with their places, and a cursor over those of one statement.
 
-use crate::sql::guard::{GuardToken, GuardTokens};
+use crate::guard::{GuardToken, GuardTokens};
 use std::ops::Range;
 
 /// PostgreSQL truncates names to this length.
