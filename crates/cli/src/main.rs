@@ -1,8 +1,16 @@
-//! The `quorate` binary. It has a package of its own so that `cargo install quorate` finds it by that name.
+//! The `quorate` program: the command line, the demo, and the start of the daemon.
+
+// The print macros panic on a write error, such as a full disk.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+mod cli;
+mod demo;
+#[cfg(test)]
+mod generated_docs;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    quorate_node::cli::main()
+    cli::main()
 }

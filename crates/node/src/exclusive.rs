@@ -90,7 +90,7 @@ fn open_port<T>(
 }
 
 /// Binds without SO_REUSEPORT, which fails beside any listener. The proxy binds with it, and would share the port.
-pub(crate) fn probe(address: SocketAddr) -> io::Result<()> {
+pub fn probe(address: SocketAddr) -> io::Result<()> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())

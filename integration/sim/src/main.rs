@@ -1,6 +1,6 @@
 //! `sim`: a deterministic simulation of a whole cluster in one process.
 //!
-//! Every node runs the daemon's control plane (`quorate_node::app::control`): the map on Raft, the ring, the
+//! Every node runs the daemon's control plane (`quorate_control`): the map on Raft, the ring, the
 //! coordinator, the agents and the gates. Network, disks, clocks, PostgreSQL and tunnels are simulated. All
 //! randomness comes from the seed, so a failure is reproducible.
 //!

@@ -3,8 +3,8 @@
 use crate::conditions::PlantedBug;
 use crate::pg::instance::SimNodeContext;
 use quorate_clock::BootTime;
+use quorate_control::bridges::LeaseBridge;
 use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Phase, ReplicaId};
-use quorate_node::app::LeaseBridge;
 use quorate_proxy::Gates;
 use quorate_ring::LeaseAgent;
 use std::sync::Arc;

@@ -2,8 +2,6 @@
 //! passes them to [`control`].
 
 mod admin_service;
-mod bridges;
-pub mod control;
 mod disks;
 mod facts;
 mod first_database;
@@ -23,6 +21,8 @@ use admin_service::ServingParts;
 pub use bridges::LeaseBridge;
 pub use control::Platform;
 pub use first_database::FirstDatabase;
+pub use quorate_control as control;
+use quorate_control::bridges;
 pub use run::{Unstartable, run};
 use streams::StreamRuntime;
 

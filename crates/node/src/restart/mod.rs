@@ -4,9 +4,10 @@
 //! runs on trial, as a child of the [`supervisor`].
 
 mod link;
-pub mod order;
 mod program;
 pub mod supervisor;
+
+pub use quorate_admin::restart as order;
 
 use link::{SupervisorLink, SupervisorRequest};
 use order::{InstalledPrograms, ProgramStatus, RestartOrder, TrialState};

@@ -1,0 +1,255 @@
+//! Judges what the nodes have found out about their machines and the ways between them. Pure.
+
+use crate::inspection::{Examination, Vitals};
+use quorate_governor::exchange::ThrottleReport;
+use quorate_model::disk::Size;
+use quorate_model::{NodeId, PartitionMap, Release};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+/// Clocks decide only when a lost copy is replaced, and when tokens and certificates end.
+const MAX_CLOCK_OFFSET_MS: u64 = 2_000;
+const MAX_FLUSH_MS: u64 = 50;
+/// Docker's default of 64 MB is too little for one parallel hash join.
+const MIN_SHARED_MEMORY: u64 = 256 << 20;
+/// Findings of one check that are told.
+const MAX_FINDINGS: usize = 20;
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct CheckResult {
+    pub check: &'static str,
+    /// ok, warning or failed.
+    pub result: &'static str,
+    pub detail: String,
+    pub hint: Option<&'static str>,
+}
+
+#[derive(Default)]
+pub struct NodeFindings {
+    /// This node's clock from before the question for the vitals until after the answer.
+    pub vitals: BTreeMap<NodeId, (RangeInclusive<u64>, Vitals)>,
+    pub examinations: BTreeMap<NodeId, Examination>,
+    /// Whose datagrams each has received.
+    pub arrivals: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    pub throttles: BTreeMap<NodeId, ThrottleReport>,
+}
+
+struct Check {
+    name: &'static str,
+    result: &'static str,
+    hint: &'static str,
+}
+
+impl Check {
+    fn judge(self, fine: String, mut faults: Vec<String>) -> Vec<CheckResult> {
+        let Check { name: check, result, hint } = self;
+        if faults.is_empty() {
+            return vec![CheckResult { check, result: "ok", detail: fine, hint: None }];
+        }
+        if faults.len() > MAX_FINDINGS {
+            let more = faults.split_off(MAX_FINDINGS).len();
+            faults.push(format!("and {more} more"));
+        }
+        faults.into_iter().map(|detail| CheckResult { check, result, detail, hint: Some(hint) }).collect()
+    }
+}
+
+fn failed(name: &'static str, hint: &'static str) -> Check {
+    Check { name, result: "failed", hint }
+}
+
+fn warning(name: &'static str, hint: &'static str) -> Check {
+    Check { name, result: "warning", hint }
+}
+
+pub fn judge(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+    let silent = map.nodes.values().filter(|node| !found.examinations.contains_key(&node.id));
+    let (silent, older): (Vec<_>, Vec<_>) = silent.partition(|node| map.understands(node.id, Release::V0_7));
+    let mut nodes = failed("nodes", "Start it. The other checks leave it out.").judge(
+        format!("all {} answer", map.nodes.len() - older.len()),
+        silent.iter().map(|node| format!("{} does not answer", node.name)).collect(),
+    );
+    if !older.is_empty() {
+        let faults =
+            older.iter().map(|node| format!("{} runs a release before 0.7, and is not checked", node.name));
+        nodes.extend(
+            warning("nodes", "SHOW NODES tells whether it runs.").judge(String::new(), faults.collect()),
+        );
+    }
+    let warnings = map.nodes.values().flat_map(|node| {
+        crate::walls::warnings(map, node.id).into_iter().map(|text| format!("{}: {text}", node.name))
+    });
+    let access = warning("access", "See the manual's page on access.")
+        .judge("no known fault".to_owned(), warnings.collect());
+    [nodes, ports(map, found), clocks(map, found), machines(map, found), versions(map, found), access]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn ports(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+    let (mut tcp, mut udp, mut ways) = (Vec::new(), Vec::new(), 0);
+    for (from, examination) in &found.examinations {
+        for (to, answers) in examination.reached.iter().filter(|(to, _)| found.examinations.contains_key(to))
+        {
+            let way = || format!("{} does not reach {}", map.name_of(*from), map.name_of(*to));
+            tcp.extend((!answers).then(way));
+            udp.extend(found.arrivals.get(to).is_some_and(|heard| !heard.contains(from)).then(way));
+            ways += 1;
+        }
+    }
+    let hint = "Open the peer port between all nodes, in both directions, for TCP and for UDP.";
+    let judge = |name, faults| failed(name, hint).judge(format!("all {ways} ways pass"), faults);
+    judge("tcp", tcp).into_iter().chain(judge("udp", udp)).collect()
+}
+
+fn clocks(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+    let off = found.vitals.iter().filter_map(|(node, (asked, vitals))| {
+        let (behind, ahead) =
+            (asked.start().saturating_sub(vitals.unix_ms), vitals.unix_ms.saturating_sub(*asked.end()));
+        let (ms, how) = if ahead > 0 { (ahead, "ahead of") } else { (behind, "behind") };
+        (ms > MAX_CLOCK_OFFSET_MS)
+            .then(|| format!("{} is {} s {how} the node that was asked", map.name_of(*node), ms / 1_000))
+    });
+    warning("clocks", "Run NTP on all nodes.")
+        .judge(format!("within {} s", MAX_CLOCK_OFFSET_MS / 1_000), off.collect())
+}
+
+fn machines(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+    let slow = found.examinations.iter().filter_map(|(node, examination)| match examination.flush_ms {
+        None => Some(format!("{}: flushes fail or hang", map.name_of(*node))),
+        Some(ms) => (ms > MAX_FLUSH_MS).then(|| format!("{}: {ms} ms", map.name_of(*node))),
+    });
+    let slowest =
+        found.examinations.values().filter_map(|examination| examination.flush_ms).max().unwrap_or(0);
+    let flush =
+        warning("flush", "Every commit waits for two flushes. Look at that disk and at who else uses it.")
+            .judge(format!("at most {slowest} ms"), slow.collect());
+
+    let free = Vec::from_iter(
+        found.vitals.iter().map(|(node, (_, vitals))| (*node, vitals.shared_memory.map_or(0, |room| room.0))),
+    );
+    let small = free.iter().filter(|(_, free)| *free < MIN_SHARED_MEMORY);
+    let least = Size(free.iter().map(|(_, free)| *free).min().unwrap_or(0));
+    let shared = warning("/dev/shm", "Parallel queries need it. Enlarge it; in Compose with shm_size.")
+        .judge(
+            format!("at least {least} free"),
+            small.map(|(node, free)| format!("{}: {} free", map.name_of(*node), Size(*free))).collect(),
+        );
+
+    let without = found.throttles.iter().filter(|(_, report)| !report.shares.starts_with("cgroup"));
+    let groups = warning(
+        "cgroups",
+        "cpu and cpu_max of objectives have no effect there. The package's unit delegates them.",
+    )
+    .judge(
+        "processors can be shared".to_owned(),
+        without.map(|(node, report)| format!("{}: {}", map.name_of(*node), report.shares)).collect(),
+    );
+    [flush, shared, groups].into_iter().flatten().collect()
+}
+
+fn versions(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
+    let alike = |check: Check, of: &dyn Fn(NodeId) -> Option<String>| {
+        let mut nodes = BTreeMap::<String, Vec<String>>::new();
+        for node in map.nodes.values() {
+            of(node.id)
+                .into_iter()
+                .for_each(|version| nodes.entry(version).or_default().push(node.name.clone()));
+        }
+        let some = |names: &[String]| {
+            names[..names.len().min(5)].join(", ") + if names.len() > 5 { ", …" } else { "" }
+        };
+        let differing = nodes
+            .iter()
+            .filter(|_| nodes.len() > 1)
+            .map(|(version, names)| format!("{version} on {}", some(names)));
+        check.judge(nodes.keys().next().cloned().unwrap_or_default(), differing.collect())
+    };
+    let collations = |node| {
+        let of_majors =
+            map.installed_majors(node)?.into_iter().filter_map(|major| map.node_collations(node, major));
+        Some(Vec::from_iter(BTreeSet::from_iter(of_majors)).join("; "))
+    };
+    [
+        alike(warning("quorate", "Finish the upgrade."), &|node| Some(map.nodes.get(&node)?.version.clone())),
+        alike(
+            warning(
+                "postgres",
+                "Install the same everywhere; quorate upgrade --postgres restarts the nodes.",
+            ),
+            &|node| Some(found.examinations.get(&node)?.postgres.clone()),
+        ),
+        alike(
+            warning("collations", "Indexes of text may be wrong after a failover. See SHOW DATABASES."),
+            &collations,
+        ),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_model::{Command, NodeRecord};
+
+    #[test]
+    fn each_fault_is_named_and_a_silent_node_is_blamed_once() {
+        let (mut map, mut found, ids) =
+            (PartitionMap::default(), NodeFindings::default(), [1, 2, 3].map(NodeId));
+        for id in ids {
+            assert!(
+                map.apply(Command::RegisterNode(NodeRecord {
+                    version: "0.7.0".to_owned(),
+                    ..NodeRecord::sample(id)
+                }))
+                .is_ok()
+            );
+            let reached = ids.into_iter().filter(|other| *other != id).map(|other| (other, true)).collect();
+            found
+                .examinations
+                .insert(id, Examination { flush_ms: Some(1), reached, postgres: "15.1".to_owned() });
+            found.arrivals.insert(id, ids.into());
+            let vitals =
+                Vitals { unix_ms: 9_000, shared_memory: Some((1 << 30, 1 << 30)), ..Vitals::default() };
+            found.vitals.insert(id, (5_000..=9_500, vitals));
+        }
+        let faults = |found: &NodeFindings| {
+            let faulty = judge(&map, found).into_iter().filter(|row| row.result != "ok");
+            Vec::from_iter(faulty.map(|row| format!("{}: {}", row.check, row.detail)))
+        };
+        assert_eq!(faults(&found), [""; 0]);
+
+        let [n1, n2, n3] = ids;
+        found.examinations.remove(&n3);
+        let reached = [(n2, false), (n3, false)].into();
+        found
+            .examinations
+            .insert(n1, Examination { flush_ms: Some(80), reached, postgres: "15.2".to_owned() });
+        found.arrivals.insert(n1, BTreeSet::new());
+        found.vitals.insert(
+            n2,
+            (
+                5_000..=5_100,
+                Vitals { unix_ms: 9_000, shared_memory: Some((64_000_000, 0)), ..Vitals::default() },
+            ),
+        );
+        let expected = [
+            "nodes: n3 does not answer",
+            "tcp: n1 does not reach n2",
+            "udp: n2 does not reach n1",
+            "clocks: n2 is 3 s ahead of the node that was asked",
+            "flush: n1: 80 ms",
+            "/dev/shm: n2: 64 MB free",
+            "postgres: 15.1 on n2",
+            "postgres: 15.2 on n1",
+        ];
+        assert_eq!(faults(&found), expected);
+
+        assert!(map.apply(Command::RegisterNode(NodeRecord::sample(n3))).is_ok());
+        let older = judge(&map, &found).into_iter().find(|row| row.detail.starts_with("n3"));
+        assert_eq!(older.map(|row| row.result), Some("warning"));
+    }
+}

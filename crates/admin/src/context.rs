@@ -1,0 +1,104 @@
+//! The interface between the admin port and the daemon. Tests implement it with a fake cluster.
+
+use super::error::AdminError;
+use crate::attendance::Attendance;
+use crate::inspection::{Inspected, Inspection};
+use crate::restart::{ProgramStatus, RestartOrder};
+use quorate_config::Config;
+use quorate_config::token::JoinToken;
+use quorate_governor::exchange::ThrottleReport;
+use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
+use quorate_partition_map::MapError;
+use quorate_reconfig_agent::decide::handover::ReportsByNode;
+use quorate_reconfig_agent::decide::rollout::CapacityReports;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+#[async_trait::async_trait]
+pub trait AdminContext: Send + Sync + 'static {
+    fn node(&self) -> NodeId;
+    /// The local map. It may lag behind the leader's; [`AdminContext::read_barrier`] catches up.
+    fn map(&self) -> Arc<PartitionMap>;
+    fn map_watch(&self) -> watch::Receiver<Arc<PartitionMap>>;
+    /// Submits a command to the map's leader.
+    async fn propose(&self, command: Command) -> Result<CommandResult, MapError>;
+    /// Returns when this node's map is as new as the leader's was at the call.
+    async fn read_barrier(&self) -> Result<(), MapError>;
+    /// Replica reports from every node that answers within a short deadline.
+    async fn reports(&self) -> Vec<ReplicaReport>;
+    /// Reports of the local replicas.
+    fn own_reports(&self) -> Vec<ReplicaReport>;
+    /// Disk reports from every node that answers within a short deadline.
+    async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>>;
+    /// The settings that replicas run with, from every node that answers within a short deadline.
+    async fn capacities(&self) -> CapacityReports;
+    /// Like [`AdminContext::reports`], with an entry for each node that answers.
+    async fn reports_by_node(&self) -> ReportsByNode;
+    /// From every node that answers within a short deadline.
+    async fn throttles(&self, with_databases: bool) -> BTreeMap<NodeId, ThrottleReport>;
+    /// Which nodes answer within a short deadline.
+    async fn attendance(&self) -> Attendance;
+    /// The nodes that answer and have the authority's key.
+    async fn signers(&self) -> BTreeSet<NodeId>;
+    /// A new token with the addresses of some nodes. It is not valid until the map has it.
+    fn generate_token(&self) -> JoinToken;
+    fn ring(&self) -> Vec<RingRow>;
+    /// This node's pools for databases in transaction mode.
+    fn pools(&self) -> Vec<PoolView>;
+    /// Replaces a database's server connections on every node. Returns the nodes that did not answer.
+    async fn reconnect(&self, database: DatabaseId) -> Vec<NodeId>;
+    /// `None` until this node serves clients.
+    fn session_control(&self) -> Option<quorate_proxy::SessionControl>;
+    /// Likewise.
+    fn backups(&self) -> Option<quorate_backup::Backups>;
+
+    /// Nodes that a new replica may be put on: registered, and not suspected.
+    fn usable_nodes(&self) -> BTreeSet<NodeId>;
+    /// "leader", "follower", "learner" or "unknown".
+    fn raft_role(&self, node: NodeId) -> String;
+    /// Reports a node to the coordinator as suspected.
+    async fn suspect(&self, node: NodeId) -> Result<(), AdminError>;
+    /// Passes an order to a node of 0.6 or later.
+    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, AdminError>;
+    /// This node's file.
+    fn config(&self) -> &Config;
+    /// `None` if the node does not answer in time, or runs a version before 0.7.
+    async fn inspect(&self, node: NodeId, inspection: Inspection) -> Option<Inspected>;
+    /// Arms a failpoint in this process. Fails unless failpoints are enabled.
+    fn failpoint(&self, name: &str, action: &str) -> Result<(), String>;
+    /// The failpoints that this process has passed.
+    fn failpoints_passed(&self) -> Vec<String>;
+    /// A SCRAM-SHA-256 verifier in PostgreSQL's form, with a fresh salt.
+    fn scram_verifier(&self, password: &str) -> String;
+    /// Unix milliseconds.
+    fn now_ms(&self) -> u64;
+}
+
+/// One database's pool on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolView {
+    pub database: DatabaseId,
+    pub size: usize,
+    /// Server connections assigned to a client.
+    pub used: usize,
+    pub idle: usize,
+    /// Clients waiting for a connection.
+    pub waiting: usize,
+    pub longest_ms: u64,
+    /// One reason per client that keeps its connection between transactions.
+    pub pinned: Vec<String>,
+}
+
+/// One node's position in the ring, as this node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RingRow {
+    pub position: usize,
+    pub node: NodeId,
+    pub predecessor: NodeId,
+    pub successor: NodeId,
+    /// "alive", "suspect" or "down".
+    pub state: String,
+    pub last_heartbeat_ms: Option<u64>,
+    pub reported_by: Option<NodeId>,
+}

@@ -1,0 +1,80 @@
+//! What the statements about the fleet and its leader share: asking the nodes, and some words.
+
+use super::context::AdminContext;
+use super::error::AdminError;
+use super::timestamp::iso8601;
+use crate::inspection::{Inspected, Inspection};
+use quorate_fleet::{Layout, Observations};
+use quorate_governor::exchange::ThrottleReport;
+use quorate_model::disk::replica_disk;
+use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap, Release};
+use quorate_reconfig_agent::decide::handover::ReportsByNode;
+use quorate_throttle::Resource;
+use std::collections::BTreeMap;
+
+pub const DISK_HINT: &str =
+    "Make room, add a node, or raise the limit with ALTER CLUSTER SET disk_limit_percent.";
+
+/// Asks all nodes at once.
+pub async fn observe(context: &dyn AdminContext, map: &PartitionMap) -> Observations {
+    survey(context, map).await.0
+}
+
+/// [`observe`], with the answers that it is made of.
+pub async fn survey(
+    context: &dyn AdminContext,
+    map: &PartitionMap,
+) -> (Observations, ReportsByNode, BTreeMap<NodeId, Vec<DiskReport>>, BTreeMap<NodeId, ThrottleReport>) {
+    let (reports, disks, throttles) =
+        tokio::join!(context.reports_by_node(), context.disks(), context.throttles(true));
+    let by_replica: BTreeMap<_, _> =
+        reports.values().flatten().map(|report| (report.replica, report)).collect();
+    // A node that is only slow to answer is not down, but its copies do not count as ready.
+    let mut up = context.usable_nodes();
+    // One that only the ring cannot reach can still be emptied.
+    up.extend(reports.keys().filter(|node| map.is_leaving(**node) || map.drain_goal(**node).is_some()));
+    let nodes = up.into_iter().map(|node| (node, disks.get(&node).and_then(|all| replica_disk(all))));
+    let mut seen = Observations::gather(map, nodes, |replica| by_replica.get(&replica).copied());
+    for (id, throttle) in throttles.values().flat_map(|report| &report.databases) {
+        if let Some((database, used)) = seen.databases.get_mut(id).zip(throttle.used.get(&Resource::Cpu)) {
+            database.millicores = *used;
+        }
+    }
+    (seen, reports, disks, throttles)
+}
+
+/// Asks all nodes at once. Those that do not answer are left out.
+pub async fn inspect_all<T>(
+    context: &dyn AdminContext,
+    inspection: Inspection,
+    read: impl Fn(Inspected) -> Option<T>,
+) -> BTreeMap<NodeId, T> {
+    let map = context.map();
+    let ask = |node: NodeId| async move { Some((node, context.inspect(node, inspection).await?)) };
+    let answers = futures::future::join_all(map.nodes.keys().copied().map(ask)).await;
+    answers.into_iter().flatten().filter_map(|(node, answer)| Some((node, read(answer)?))).collect()
+}
+
+pub fn require_release(map: &PartitionMap, statement: &str) -> Result<(), AdminError> {
+    require(map, Release::V0_6, statement)
+}
+
+pub fn require(map: &PartitionMap, release: Release, statement: &str) -> Result<(), AdminError> {
+    if map.all_understand(release) {
+        return Ok(());
+    }
+    Err(AdminError::new("55000", format!("{statement} needs release {release} or later on every node"))
+        .with_hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
+}
+
+/// For the column of `SHOW NODES`.
+pub fn drain_state(map: &PartitionMap, layout: &Layout<'_>, node: NodeId) -> Option<String> {
+    let drain = map.fleet.drains.get(&node)?;
+    let (goal, until) = (drain.goal.name(), iso8601(drain.until_ms));
+    Some(match layout.drain_progress(node, drain.goal) {
+        Some(progress) if drain.until_ms == u64::MAX => format!("{goal}: {progress}"),
+        Some(progress) => format!("{goal} until {until}: {progress}"),
+        None if drain.goal == DrainGoal::Empty => "empty: done".to_owned(),
+        None => format!("{goal} until {until}: done"),
+    })
+}

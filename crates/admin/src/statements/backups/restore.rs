@@ -1,0 +1,227 @@
+//! `RESTORE`, `EXPLAIN RESTORE`, `UNDO RESTORE`, and the forced recovery from an archive.
+
+mod finding;
+mod preparing;
+mod syntax;
+
+use super::point::{RestorePoint, shown};
+use crate::error::AdminError;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, StatementResult, float, int, text};
+use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use crate::statements::{StatementSpec, lookup, set_aside};
+use preparing::{PreparedRestore, prepare};
+use quorate_archive::planner::RestoreTarget;
+use quorate_backup::USUAL_REPLAY_RATE;
+use quorate_model::backups::{REPLACED, RESTORED_FROM};
+use quorate_model::{BackupCommand, Command, CommandError, CommandResult, DatabaseId, OperationKind};
+use std::sync::Arc;
+use syntax::{RestoreGoal, RestoreOrigin, RestoreRequest};
+
+pub const RESTORE: StatementSpec = StatementSpec {
+    words: &["RESTORE", "DATABASE"],
+    syntax: "RESTORE DATABASE s.d TO s.copy [AS OF point] [KEY 'k']; RESTORE DATABASE s.d IN PLACE [AS OF point] [KEY 'k']; \
+        RESTORE DATABASE s.d FROM ARCHIVE 'address' [FOLDER 'f'] [RECOVERY KEY 'AGE-SECRET-KEY-1…'] [TO s.copy | IN PLACE] [AS OF point]",
+    help: "makes a database from an archive; point: '2026-12-18 14:02:11+00', '5 minutes ago', LSN '0/3000148', \
+        NAME 'before_deploy', or by default LATEST; IN PLACE: the result takes the database's name, whose sessions end and \
+        whose data is kept as that of a dropped one; FROM ARCHIVE: from a store alone, and with its server if that is missing",
+    example: "RESTORE DATABASE shop.app TO shop.app_noon AS OF '2026-12-18 12:00:00+00'",
+    parse: |cursor| Ok(Arc::new(RunRestore(RestoreRequest::read(cursor, false)?))),
+};
+
+pub const RESTORE_DROPPED: StatementSpec = StatementSpec {
+    words: &["RESTORE", "DROPPED", "DATABASE"],
+    syntax: "RESTORE DROPPED DATABASE s.d [ID d7] [TO s.copy | IN PLACE] [AS OF point] [KEY 'k']",
+    help: "restores the last dropped database of that name from its archive, or the one with that id, also after its server was dropped",
+    example: "RESTORE DROPPED DATABASE shop.app",
+    parse: |cursor| Ok(Arc::new(RunRestore(RestoreRequest::read(cursor, true)?))),
+};
+
+pub const EXPLAIN: StatementSpec = StatementSpec {
+    words: &["EXPLAIN", "RESTORE"],
+    syntax: "EXPLAIN RESTORE [DROPPED] DATABASE s.d …",
+    help: "tells what that restore would fetch and how long it would take, or why it would be refused; FROM ARCHIVE takes an admin",
+    example: "EXPLAIN RESTORE DATABASE shop.app AS OF '5 minutes ago'",
+    parse: |cursor| {
+        let is_dropped = cursor.accept("DROPPED");
+        cursor.accept("DATABASE");
+        let mut request = RestoreRequest::read(cursor, is_dropped)?;
+        // Without a goal, only the source is asked about.
+        if request.goal == RestoreGoal::Unnamed && matches!(request.origin, RestoreOrigin::Named) {
+            request.goal = RestoreGoal::InPlace;
+        }
+        Ok(Arc::new(ExplainRestore(request)))
+    },
+};
+
+pub const UNDO: StatementSpec = StatementSpec {
+    words: &["UNDO", "RESTORE"],
+    syntax: "UNDO RESTORE DATABASE s.d",
+    help: "brings back the database that a restore in place has replaced, and keeps the restored one as a dropped database",
+    example: "UNDO RESTORE DATABASE shop.app",
+    parse: |cursor| {
+        cursor.accept("DATABASE");
+        Ok(Arc::new(UndoRestore(cursor.database()?)))
+    },
+};
+
+const EXPLAIN_COLUMNS: &[Column] = &[
+    text("folder", "The archive that is read, as in `SHOW BACKUPS`."),
+    text("as_of", "No later commit is included. NULL for a position or a name."),
+    text("lsn", "Where replay ends."),
+    text("base", "When the base backup ended."),
+    int("base_bytes", "The size of its files."),
+    int("log_bytes", "The log that is replayed."),
+    int("fetched_bytes", "What both take in the store."),
+    float("estimated_s", "Until the result takes writes, with its three copies."),
+    text("estimated_by", "`proof` if the rates are those of the database's last proof, else `defaults`."),
+    text("nodes", "Where it would be placed, the primary first."),
+];
+
+/// Bytes a second for the files of a base backup, from a store and from node to node.
+const USUAL_COPY_RATE: f64 = 150e6;
+/// Starts, the first barrier, and the entries of the map.
+const FIXED_S: f64 = 2.0;
+
+pub fn recover_from_archive(name: DatabaseName, key: Option<String>) -> Arc<dyn AdminStatement> {
+    let (origin, goal, point) =
+        (RestoreOrigin::Named, RestoreGoal::Recovery, RestorePoint::At(RestoreTarget::Latest));
+    Arc::new(RunRestore(RestoreRequest { name, origin, goal, point, key }))
+}
+
+#[derive(Debug)]
+struct RunRestore(RestoreRequest);
+
+#[async_trait::async_trait]
+impl AdminStatement for RunRestore {
+    fn columns(&self) -> &'static [Column] {
+        OPERATION_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (request, target) = (&self.0, self.0.target());
+        let tag = if request.goal == RestoreGoal::Recovery { "FORCE RECOVER" } else { "RESTORE DATABASE" };
+        let map = session.fresh_map().await;
+        if let Some((key, known)) =
+            request.key.as_ref().and_then(|key| Some((key, map.operation_keyed(key)?)))
+        {
+            if known.kind != OperationKind::RestoreDatabase || known.target != target.to_string() {
+                return Err(CommandError::KeyTaken { key: key.clone(), operation: known.id }.into());
+            }
+            return session
+                .operation_started(tag, CommandResult::Operation { id: known.id, database: known.database })
+                .await;
+        }
+        let PreparedRestore { command, .. } = prepare(session, request).await?;
+        let mut notices =
+            vec![format!("restoring {}", command.facts.get(RESTORED_FROM).map_or("", String::as_str))];
+        if let Some(server) = command.former_server.as_ref().map(|former| &former.server) {
+            notices.push(format!(
+                "server \"{}\" is created as the archive knows it, with the login \"{}\"",
+                server.name, server.admin
+            ));
+        }
+        if command.order.replaces.is_some() {
+            notices.push(format!("{target} stays as it is until the restore ends; UNDO RESTORE DATABASE {target} brings it back after that"));
+        }
+        let what = format!("restore database {} to {target}", request.name);
+        let command = Command::Backup(BackupCommand::Restore(Box::new(command)));
+        let applied = session.propose_once(&what, request.key.as_ref(), command).await?;
+        for notice in notices {
+            session.notice(notice).await;
+        }
+        session.operation_started(tag, applied).await
+    }
+}
+
+#[derive(Debug)]
+struct ExplainRestore(RestoreRequest);
+
+#[async_trait::async_trait]
+impl AdminStatement for ExplainRestore {
+    fn columns(&self) -> &'static [Column] {
+        EXPLAIN_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let PreparedRestore { command, source } = prepare(session, &self.0).await?;
+        let (found, map) = (&source.restore, session.context.map());
+        let (base_bytes, log_bytes) = (found.base_bytes, found.end.since(found.plan.base.start));
+        let proof = source
+            .record
+            .as_ref()
+            .and_then(|record| record.proof.as_ref())
+            .filter(|proof| proof.failure.is_none());
+        let replay_rate = proof.and_then(|proof| proof.replay_rate).unwrap_or(USUAL_REPLAY_RATE) as f64;
+        // A proof's time includes its replay, so this errs on the slow side.
+        let measured = proof.map(|proof| proof.bytes as f64 * 1_000.0 / proof.restore_ms.max(1) as f64);
+        let fetch_s = base_bytes as f64 / measured.unwrap_or(USUAL_COPY_RATE).max(1.0);
+        let seconds =
+            FIXED_S + fetch_s + log_bytes as f64 / replay_rate + base_bytes as f64 / USUAL_COPY_RATE;
+        let row = vec![
+            found.source.place.folder.as_str().into(),
+            found.as_of.map(shown).into(),
+            found.end.to_string().into(),
+            shown(found.plan.base.finished).into(),
+            base_bytes.into(),
+            log_bytes.into(),
+            (found.stored_base_bytes + found.plan.stored_log_bytes).into(),
+            seconds.ceil().into(),
+            if proof.is_some() { "proof" } else { "defaults" }.into(),
+            Vec::from_iter(command.placement.iter().map(|node| map.name_of(*node))).join(",").into(),
+        ];
+        Ok(StatementResult::Rows { tag: "EXPLAIN", columns: EXPLAIN_COLUMNS, rows: vec![row] })
+    }
+}
+
+#[derive(Debug)]
+struct UndoRestore(DatabaseName);
+
+#[async_trait::async_trait]
+impl AdminStatement for UndoRestore {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (map, name) = (super::source::current(session, "UNDO RESTORE").await?.0, &self.0);
+        let database = lookup::database(&map, name)?.id;
+        let Some(former) =
+            map.database_fact(database, REPLACED).and_then(|number| number.parse().ok()).map(DatabaseId)
+        else {
+            return Err(AdminError::new("55000", format!("{name} is not the result of a restore in place"))
+                .with_hint("CANCEL OPERATION stops one that still runs. After an undo, UNDROP DATABASE … AS opens the restored one."));
+        };
+        if !map.tenants.dropped.contains_key(&former) {
+            let hint = match map.databases.get(&former) {
+                Some(back) => format!("It is back as {}.", map.full_name(back)),
+                None => format!(
+                    "Unless its backups were purged or have expired: RESTORE DROPPED DATABASE {name} ID {former} IN PLACE."
+                ),
+            };
+            return Err(AdminError::new(
+                "55000",
+                format!("the data that {name} has replaced is not kept any more"),
+            )
+            .with_hint(hint));
+        }
+        set_aside::wait_until_set_aside(session, former).await;
+        let (coordinator, now_ms) = (session.context.node(), session.context.now_ms());
+        let by = format!("operator {}, by an undo", session.user);
+        let command = Command::Backup(BackupCommand::Undo { database, coordinator, by, now_ms });
+        session.propose(&format!("undo restore database {name}"), command).await?;
+        session
+            .notice(format!(
+                "the restored database is kept as the dropped database {database} (SHOW DROPPED)"
+            ))
+            .await;
+        set_aside::wait_until_back(session, former, &name.to_string()).await;
+        set_aside::wait_until_set_aside(session, database).await;
+        if session.context.map().databases.contains_key(&database) {
+            let text =
+                "sessions may still commit to the restored data, until its drop in SHOW OPERATIONS is done";
+            session.warn(text.to_owned()).await;
+        }
+        Ok(StatementResult::Done("UNDO RESTORE"))
+    }
+}

@@ -1,0 +1,207 @@
+//! Finds the archive and the exact point that a restore means. It never settles for another.
+
+use super::syntax::{RestoreGoal, RestoreOrigin, RestoreRequest};
+use crate::error::AdminError;
+use crate::statement::StatementContext;
+use crate::statements::backups::point::{at_ms, shown};
+use crate::statements::backups::source::{self, ForeignArchive};
+use crate::statements::lookup;
+use quorate_archive::planner::{PlanRefusal, RestoreTarget};
+use quorate_backup::{ArchiveSource, Backups, DatabaseDescription, FoundRestore, SourceError};
+use quorate_model::PartitionMap;
+use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
+use std::collections::BTreeSet;
+
+pub struct FoundSource {
+    pub restore: FoundRestore,
+    pub description: DatabaseDescription,
+    /// If the map has it.
+    pub record: Option<ArchiveRecord>,
+}
+
+pub async fn find(
+    session: &StatementContext,
+    (map, backups): (&PartitionMap, &Backups),
+    request: &RestoreRequest,
+) -> Result<FoundSource, AdminError> {
+    let target = request.point.target(session.context.now_ms());
+    if let RestoreOrigin::Foreign(foreign) = &request.origin {
+        let restore =
+            backups.find(&foreign_sources(backups, request, foreign, &target).await?, &target).await?;
+        warn_if_cut_short(session, &restore).await;
+        return Ok(FoundSource {
+            description: backups.description(&restore.source).await?,
+            restore,
+            record: None,
+        });
+    }
+    let ids = archives_meant(map, request, &target)?;
+    source::wait_until_finished(session, &ids).await;
+    let map = session.context.map();
+    let records = Vec::from_iter(ids.iter().filter_map(|id| map.backups.get(*id)));
+    let sources = Vec::from_iter(records.iter().map(|record| ArchiveSource::of(record)));
+    let written =
+        records.iter().find(|record| record.life == ArchiveLife::Written).map(|record| record.id.database);
+    let (mut found, mut flushed_ms) = (None, None);
+    if matches!(target, RestoreTarget::Time(_) | RestoreTarget::Lsn(_)) {
+        found = Some(backups.find(&sources, &target).await);
+    }
+    // The archive is up to a second behind, and of an idle database it is a minute before it can prove that it is not.
+    let may_be_too_new = |found: &Result<_, SourceError>| matches!(found, Err(SourceError::Refused(_)));
+    let has_primary = request.goal != RestoreGoal::Recovery;
+    if let Some(database) = written.filter(|_| has_primary && found.as_ref().is_none_or(may_be_too_new)) {
+        match backups.flush(database).await {
+            Ok(ms) => (found, flushed_ms) = (None, Some(ms)),
+            Err(why) => {
+                session.warn(format!("the last commits may be missing from the archive: {why}")).await
+            }
+        }
+    }
+    let restore = match found {
+        Some(found) => found?,
+        None => backups.find(&sources, &target).await?,
+    };
+    match flushed_ms {
+        Some(ms) if restore.is_cut_short && restore.as_of < Some(at_ms(ms)) => {
+            return Err(SourceError::Refused(PlanRefusal::GapBeforeLatest(restore.end)).into());
+        }
+        Some(_) => {}
+        None => warn_if_cut_short(session, &restore).await,
+    }
+    let record =
+        records.iter().find(|record| record.place == restore.source.place).map(|record| (*record).clone());
+    if target == RestoreTarget::Latest && written.is_none() && restore.source.complete_until.is_none() {
+        session.warn("the archive has ended, and may lack the last commits before that".to_owned()).await;
+    }
+    let database = record
+        .as_ref()
+        .filter(|record| !source::is_dropped(&map, record))
+        .and_then(|record| map.databases.get(&record.id.database));
+    let description = match database.and_then(|database| DatabaseDescription::of(&map, database)) {
+        Some(description) => description,
+        None => backups.description(&restore.source).await?,
+    };
+    Ok(FoundSource { restore, description, record })
+}
+
+async fn warn_if_cut_short(session: &StatementContext, restore: &FoundRestore) {
+    if restore.is_cut_short {
+        let until = restore.as_of.map(|time| format!(", at {}", shown(time))).unwrap_or_default();
+        session
+            .warn(format!(
+                "the archive ends at {}{until}; later log was begun, and is not there",
+                restore.end
+            ))
+            .await;
+    }
+}
+
+/// In the order in which they are tried.
+fn archives_meant(
+    map: &PartitionMap,
+    request: &RestoreRequest,
+    target: &RestoreTarget,
+) -> Result<Vec<ArchiveId>, AdminError> {
+    let (name, mut dropped) = (&request.name, source::of_dropped(map, &request.name));
+    let mut records = Vec::new();
+    if let RestoreOrigin::Dropped(id) = &request.origin {
+        dropped.retain(|record| id.as_ref().is_none_or(|id| *id == record.id.database.to_string()));
+        if dropped.is_empty() {
+            let id = id.as_ref().map(|id| format!(" with the id {id}")).unwrap_or_default();
+            return Err(AdminError::new(
+                "3D000",
+                format!("no archive of a dropped database \"{name}\"{id} is kept"),
+            )
+            .with_hint(
+                "SHOW BACKUPS lists those that are. Of another cluster, use RESTORE DATABASE … FROM ARCHIVE.",
+            ));
+        }
+    } else {
+        let database = lookup::database(map, name).map_err(|error| match dropped.is_empty() {
+            true if error
+                .hint
+                .as_ref()
+                .is_some_and(|hint| hint.starts_with("Did") || hint.starts_with("It was")) =>
+            {
+                error
+            }
+            true => error.with_hint("For a database of another cluster, add FROM ARCHIVE with its address."),
+            false => error.with_hint(format!("It was dropped. RESTORE DROPPED DATABASE {name} restores it.")),
+        })?;
+        records = source::of_database(map, database);
+        // A position or the latest means nothing in another database. A time or a name may be from before a restore.
+        let is_own = matches!(target, RestoreTarget::Latest | RestoreTarget::Lsn(_));
+        // A former server of the same name may have been another customer's.
+        dropped.retain(|record| !is_own && record.server_id == database.server);
+        // One that had the name at that time comes first: after an undrop, this database's archive spans its absence.
+        let had_name = |record: &mut &ArchiveRecord| match (target, &record.life) {
+            (RestoreTarget::Time(time), ArchiveLife::Ended { at_ms: ms, .. }) => *time <= at_ms(*ms),
+            _ => false,
+        };
+        dropped.extract_if(.., had_name).for_each(|record| records.insert(0, record));
+    }
+    records.extend(dropped);
+    // With an id, that database is meant, and not whichever had the name.
+    if let RestoreTarget::Time(time) = target
+        && !matches!(request.origin, RestoreOrigin::Dropped(Some(_)))
+    {
+        let ms = u64::try_from(time.timestamp_millis()).unwrap_or(0);
+        let is_undone = records.extract_if(.., |record| record.was_absent(ms)).count() > 0;
+        // An archive of other times would only be refused with its own earliest or latest, which misleads.
+        let is_of_other_times = |record: &&ArchiveRecord| {
+            let from_ms = record.contents.as_ref().and_then(|contents| contents.from_ms);
+            matches!(record.life, ArchiveLife::Ended { at_ms, .. } if at_ms < ms)
+                || from_ms.map_or(record.life == ArchiveLife::Written, |from_ms| from_ms > ms)
+        };
+        if is_undone && records.iter().all(is_of_other_times) {
+            let message = format!("at that time {name} was the result of a restore that has been undone");
+            return Err(AdminError::new("55000", message).with_hint(
+                "If that result was undropped, restore it by its new name. SHOW BACKUPS lists all.",
+            ));
+        }
+    }
+    if records.is_empty() {
+        return Err(source::no_archive(&name.to_string()));
+    }
+    Ok(records.iter().map(|record| record.id).collect())
+}
+
+/// The one that reaches furthest first.
+async fn foreign_sources(
+    backups: &Backups,
+    request: &RestoreRequest,
+    foreign: &ForeignArchive,
+    target: &RestoreTarget,
+) -> Result<Vec<ArchiveSource>, AdminError> {
+    let (name, mut sources, mut clusters) = (&request.name, Vec::new(), BTreeSet::new());
+    let found = backups
+        .discover(&foreign.address, Some((&name.server, &name.database)), foreign.key.as_ref())
+        .await?;
+    let found = Vec::from_iter(
+        found.into_iter().filter(|(folder, _)| foreign.folder.as_ref().is_none_or(|wanted| wanted == folder)),
+    );
+    let (count, folders) =
+        (found.len(), Vec::from_iter(found.iter().map(|(folder, _)| folder.clone())).join(", "));
+    for (_, source) in found {
+        let (source, mut until) = (source?, None);
+        if count > 1 {
+            clusters.insert(backups.description(&source).await?.cluster);
+            until = backups.branches(&source).await?.iter().find_map(|branch| branch.until());
+        }
+        sources.push((until, source));
+    }
+    let hint = "SHOW RESTORE POINTS FROM ARCHIVE lists what the store holds.";
+    if count == 0 {
+        return Err(AdminError::new("3D000", format!("the store holds no such archive of \"{name}\""))
+            .with_hint(hint));
+    }
+    // One without a base backup may be the successor of the others.
+    let has_unknown_end =
+        *target == RestoreTarget::Latest && sources.iter().any(|(until, _)| until.is_none());
+    if clusters.len() > 1 || count > 1 && (has_unknown_end || matches!(target, RestoreTarget::Lsn(_))) {
+        let message = format!("the store holds several databases \"{name}\": {folders}");
+        return Err(AdminError::new("55000", message).with_hint(format!("Choose one with FOLDER. {hint}")));
+    }
+    sources.sort_by_key(|(until, _)| std::cmp::Reverse(*until));
+    Ok(sources.into_iter().map(|(_, source)| source).collect())
+}

@@ -1,0 +1,181 @@
+//! `SHOW RESTORE POINTS`: what the stores hold now.
+
+use super::point::{at_ms, shown};
+use super::source::{self, ForeignArchive};
+use crate::error::AdminError;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, ResultRow, ResultValue, StatementResult, int, text};
+use crate::statement::{AdminStatement, StatementContext};
+use crate::statements::{StatementSpec, lookup};
+use quorate_backup::{ArchiveSource, Backups, SourceBranch, windows};
+use quorate_model::PartitionMap;
+use quorate_model::backups::NamedPoint;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SHOW", "RESTORE", "POINTS"],
+    syntax: "SHOW RESTORE POINTS [s.d] [FROM ARCHIVE 'address' [RECOVERY KEY 'AGE-SECRET-KEY-1…']]",
+    help: "lists the intervals that can be restored, the gaps between them, and named points, by reading the stores; \
+        FROM ARCHIVE takes an admin, and lists what a store holds of any cluster",
+    example: "SHOW RESTORE POINTS shop.app",
+    parse: |cursor| {
+        let is_foreign =
+            |cursor: &crate::language::cursor::TokenCursor<'_>| cursor.peek_word() == Some("from");
+        let name =
+            if cursor.peek().is_none() || is_foreign(cursor) { None } else { Some(cursor.database()?) };
+        let foreign = if cursor.accept("FROM") { Some(ForeignArchive::read(cursor)?) } else { None };
+        Ok(Arc::new(ShowPoints { name, foreign }))
+    },
+};
+
+const COLUMNS: &[Column] = &[
+    text("server", "The logical server."),
+    text("database", "The database."),
+    text("kind", "interval, gap or point."),
+    text("from", "The first time of an interval, the last before a gap, or that of a point."),
+    text(
+        "until",
+        "The last time of an interval, or the first after a gap. NULL until a base backup ends the gap.",
+    ),
+    text(
+        "from_lsn",
+        "The first position of an interval, where the lost log of a gap begins, or that of a point.",
+    ),
+    text("until_lsn", "Where the interval or the lost log ends."),
+    int("bases", "The base backups in an interval."),
+    int("stored_bytes", "What the interval's log and base backups take in the store."),
+    text("name", "Of a point."),
+    text("folder", "The archive, as in `SHOW BACKUPS`."),
+    text("branch", "Each forced recovery begins one."),
+];
+
+#[derive(Debug)]
+struct ShowPoints {
+    name: Option<DatabaseName>,
+    foreign: Option<ForeignArchive>,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowPoints {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (map, backups, mut rows) = (session.fresh_map().await, source::backups(session)?, Vec::new());
+        let sources = match &self.foreign {
+            Some(foreign) => self.in_store(session, &backups, foreign).await?,
+            None => self.in_map(&map, &backups).await?,
+        };
+        for (source, points) in &sources {
+            match backups.branches(source).await {
+                Ok(branches) => {
+                    branches.iter().rev().for_each(|branch| rows.extend(rows_of(source, branch, points)))
+                }
+                Err(error) if sources.len() == 1 => return Err(error.into()),
+                Err(error) => session.warn(format!("{} is left out: {error}", source.place.folder)).await,
+            }
+        }
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+impl ShowPoints {
+    async fn in_map(
+        &self,
+        map: &PartitionMap,
+        backups: &Backups,
+    ) -> Result<Vec<(ArchiveSource, Vec<NamedPoint>)>, AdminError> {
+        let mut records = Vec::from_iter(map.backups.all().filter(|record| !record.is_deleting()));
+        if let Some(name) = &self.name {
+            let database = map.database_named(&name.server, &name.database);
+            records = database.into_iter().flat_map(|database| source::of_database(map, database)).collect();
+            records.extend(source::of_dropped(map, name));
+            records.reverse();
+            if records.is_empty() {
+                return Err(lookup::database(map, name)
+                    .err()
+                    .unwrap_or_else(|| source::no_archive(&name.to_string())));
+            }
+            if let Some(database) = database
+                .filter(|database| map.backups.written(database.id).is_some_and(|record| !record.is_failing))
+            {
+                // The rows tell how far it has come.
+                let _ = backups.flush(database.id).await;
+            }
+        }
+        let named = |record: &quorate_model::backups::ArchiveRecord| {
+            let database =
+                map.databases.get(&record.id.database).filter(|_| !source::is_dropped(map, record));
+            let name = database.map_or(&record.name, |database| &database.name).clone();
+            (ArchiveSource { name, ..ArchiveSource::of(record) }, record.points.clone())
+        };
+        Ok(records.into_iter().map(named).collect())
+    }
+
+    async fn in_store(
+        &self,
+        session: &StatementContext,
+        backups: &Backups,
+        foreign: &ForeignArchive,
+    ) -> Result<Vec<(ArchiveSource, Vec<NamedPoint>)>, AdminError> {
+        let (named, mut sources) =
+            (self.name.as_ref().map(|name| (&*name.server, &*name.database)), Vec::new());
+        for (folder, found) in backups.discover(&foreign.address, named, foreign.key.as_ref()).await? {
+            match found {
+                _ if foreign.folder.as_ref().is_some_and(|wanted| *wanted != folder) => {}
+                Ok(source) => sources.push((source, Vec::new())),
+                Err(error) => session.warn(format!("{folder} is left out: {error}")).await,
+            }
+        }
+        if sources.is_empty() {
+            session
+                .notice("no archive that can be read was found; give the address as it was set".to_owned())
+                .await;
+        }
+        Ok(sources)
+    }
+}
+
+fn rows_of(source: &ArchiveSource, branch: &SourceBranch, points: &[NamedPoint]) -> Vec<ResultRow> {
+    let row = |kind: &str, values: [ResultValue; 7]| {
+        let names = [&*source.server, &source.name, kind].map(Into::into);
+        names.into_iter().chain(values).chain([&*source.place.folder, &branch.name].map(Into::into)).collect()
+    };
+    let mut rows = Vec::new();
+    for window in windows(&branch.catalogue) {
+        let [from_lsn, until_lsn] = [window.log.start, window.log.end].map(|lsn| lsn.to_string().into());
+        let [bases, bytes] = [window.bases as u64, window.stored_bytes]
+            .map(|number| (!window.is_gap).then_some(number).into());
+        let values = [
+            shown(window.from).into(),
+            window.until.map(shown).into(),
+            from_lsn,
+            until_lsn,
+            bases,
+            bytes,
+            ResultValue::Null,
+        ];
+        rows.push(row(if window.is_gap { "gap" } else { "interval" }, values));
+        let is_within = |point: &&NamedPoint| {
+            window.log.start <= point.lsn && point.lsn <= window.log.end && branch.has_point(point.lsn)
+        };
+        for NamedPoint { name, at_ms: ms, lsn } in points.iter().filter(is_within).filter(|_| !window.is_gap)
+        {
+            use ResultValue::Null;
+            rows.push(row(
+                "point",
+                [
+                    shown(at_ms(*ms)).into(),
+                    Null,
+                    lsn.to_string().into(),
+                    Null,
+                    Null,
+                    Null,
+                    name.as_str().into(),
+                ],
+            ));
+        }
+    }
+    rows
+}

@@ -1,0 +1,39 @@
+//! `CANCEL OPERATION`: rolls back a running operation.
+
+use super::StatementSpec;
+use crate::error::AdminError;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use quorate_model::{Command, OperationId};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["CANCEL", "OPERATION"],
+    syntax: "CANCEL OPERATION id",
+    help: "rolls an operation back; not possible for a drop, or once a switchover has paused sessions",
+    example: "CANCEL OPERATION op7",
+    parse: |cursor| Ok(Arc::new(CancelOperation { id: cursor.operation()? })),
+};
+
+#[derive(Debug)]
+struct CancelOperation {
+    id: OperationId,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for CancelOperation {
+    fn columns(&self) -> &'static [Column] {
+        OPERATION_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let command = Command::CancelOperation {
+            operation: self.id,
+            attempt: None,
+            because: None,
+            now_ms: session.context.now_ms(),
+        };
+        let applied = session.propose(&format!("cancel operation {}", self.id), command).await?;
+        session.operation_started("CANCEL OPERATION", applied).await
+    }
+}

@@ -1,0 +1,69 @@
+//! `CHECK CLUSTER`: has every node examine its machine and its ways to the others.
+
+use super::StatementSpec;
+use crate::checks::{NodeFindings, judge};
+use crate::error::AdminError;
+use crate::fleet::inspect_all;
+use crate::inspection::{Inspected, Inspection};
+use crate::result::{Column, StatementResult, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::NodeId;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["CHECK", "CLUSTER"],
+    syntax: "CHECK CLUSTER",
+    help: "checks the ports between the nodes, their clocks, flushes, /dev/shm, cgroups and versions",
+    example: "CHECK CLUSTER",
+    parse: |_| Ok(Arc::new(CheckCluster)),
+};
+
+const COLUMNS: &[Column] = &[
+    text(
+        "check",
+        "nodes, tcp, udp, clocks, flush, /dev/shm, cgroups, quorate, postgres, collations or access.",
+    ),
+    text("result", "ok; or warning or failed, with a row for each finding."),
+    text("detail", "What was found."),
+    text("hint", "What to do, or NULL."),
+];
+
+#[derive(Debug)]
+struct CheckCluster;
+
+#[async_trait::async_trait]
+impl AdminStatement for CheckCluster {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (context, map, round) = (session.context.as_ref(), session.context.map(), rand::random());
+        let timed = |node: NodeId| async move {
+            let asked_ms = context.now_ms();
+            let Inspected::Vitals(vitals) = context.inspect(node, Inspection::Vitals).await? else {
+                return None;
+            };
+            Some((node, (asked_ms..=context.now_ms(), vitals)))
+        };
+        let examination =
+            |answer| if let Inspected::Examination(found) = answer { Some(found) } else { None };
+        let (vitals, examinations, throttles) = tokio::join!(
+            futures::future::join_all(map.nodes.keys().copied().map(timed)),
+            inspect_all(context, Inspection::Examine { round }, examination),
+            context.throttles(false)
+        );
+        let heard = |answer| if let Inspected::Arrivals(nodes) = answer { Some(nodes) } else { None };
+        let arrivals = inspect_all(context, Inspection::Arrivals { round }, heard).await;
+        let found = NodeFindings {
+            vitals: vitals.into_iter().flatten().collect(),
+            examinations,
+            arrivals,
+            throttles,
+        };
+        let rows = judge(&map, &found).into_iter();
+        let rows =
+            rows.map(|row| vec![row.check.into(), row.result.into(), row.detail.into(), row.hint.into()]);
+        Ok(StatementResult::Rows { tag: "CHECK", columns: COLUMNS, rows: rows.collect() })
+    }
+}

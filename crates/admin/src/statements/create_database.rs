@@ -1,0 +1,174 @@
+//! `CREATE DATABASE`: records the database and its placement. The coordinator builds the replicas.
+
+use super::{StatementSpec, lookup, objective};
+use crate::error::AdminError;
+use crate::fleet;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use quorate_fleet::{NewDatabase, PlacementError, SpecialNeeds, Strictness};
+use quorate_model::objective::as_facts;
+use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
+use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
+use quorate_model::{Command, Facts, NodeId, PartitionMap, Release, TenantCommand, needs};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["CREATE", "DATABASE"],
+    syntax: "CREATE DATABASE s.d [SET (tier = 'basic', name = value, …)] [KEY 'k']",
+    help: "creates a database with three replicas in different fault domains, on nodes with room for its objective",
+    example: "CREATE DATABASE shop.app KEY 'deploy-42'",
+    parse: |cursor| {
+        let name = cursor.database()?;
+        let objective = if cursor.accept("SET") { objective::values(cursor, true)? } else { Facts::new() };
+        Ok(Arc::new(CreateDatabase { name, objective, key: cursor.key()? }))
+    },
+};
+
+/// The primary and two secondaries.
+const COPIES: usize = 3;
+
+#[derive(Debug)]
+pub struct CreateDatabase {
+    pub name: DatabaseName,
+    pub objective: Facts,
+    pub key: Option<String>,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for CreateDatabase {
+    fn columns(&self) -> &'static [Column] {
+        OPERATION_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let (placement, facts) = if lookup::is_repeated(&map, self.key.as_ref()) {
+            (Vec::new(), None)
+        } else {
+            lookup::server(&map, &self.name.server)?;
+            self.place(session, &map, &SpecialNeeds::default()).await?
+        };
+        let facts = if self.objective.is_empty() {
+            facts
+        } else {
+            objective::require_release(&map)?;
+            Some(facts.into_iter().flatten().chain(as_facts(&self.objective)).collect())
+        };
+        let (server, name) = (self.name.server.clone(), self.name.database.clone());
+        let now_ms = session.context.now_ms();
+        let is_served = map.all_understand(Release::V0_7);
+        let is_new = || is_served.then(|| (IS_NEW.to_owned(), "yes".to_owned()));
+        let command = match facts.map(|facts: Facts| facts.into_iter().chain(is_new()).collect()) {
+            facts if is_served && name == SERVER_DATABASE => {
+                let facts = facts.unwrap_or_default();
+                Command::Tenant(TenantCommand::Create { server, name, placement, now_ms, facts })
+            }
+            Some(facts) => Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts },
+            None => Command::CreateDatabase { server, name, placement, now_ms },
+        };
+        let what = format!("create database {}", self.name);
+        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        let map = session.context.map();
+        objective::warn_of_gaps(
+            session,
+            &map,
+            &Vec::from_iter(map.database_named(&self.name.server, &self.name.database)),
+        )
+        .await;
+        session.operation_started("CREATE DATABASE", applied).await
+    }
+}
+
+impl CreateDatabase {
+    pub async fn place(
+        &self,
+        session: &StatementContext,
+        map: &PartitionMap,
+        special: &SpecialNeeds,
+    ) -> Result<(Vec<NodeId>, Option<Facts>), AdminError> {
+        let layout = session.layout(map).await;
+        let inherited = map.server_named(&self.name.server).map(|server| map.server_objective(server.id));
+        let objective = map.layered(inherited.unwrap_or_default(), &self.objective);
+        let promised = NewDatabase { copies: COPIES, objective, strictness: Strictness::All };
+        // The map has the last word on promises, and refuses with the numbers.
+        let unpromised = NewDatabase { strictness: Strictness::DiskOnly, ..promised.clone() };
+        let anywhere = layout.place_anywhere(&promised).or_else(|_| layout.place_anywhere(&unpromised));
+        let anywhere = anywhere.map_err(|error| self.no_place(error))?;
+        // During an upgrade from 0.2 the majors are unknown: the primary's node chooses one, and records it later.
+        let usable = session.context.usable_nodes();
+        let is_unknown =
+            !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none());
+        if is_unknown && special.needs.is_empty() && special.template.is_none() && special.restored.is_none()
+        {
+            return Ok((anywhere, None));
+        }
+        let placed = [promised, unpromised].iter().find_map(|new| layout.place_on_tested_major(new, special));
+        let unplaced = || self.unmet(map, &usable, special).unwrap_or_else(|| self.no_major(map, &usable));
+        let (major, nodes) = placed.ok_or_else(unplaced)?;
+        let collations = |node| map.node_collations(node, major).unwrap_or_default().to_owned();
+        for &node in &nodes[1..] {
+            let (expected, found) = (collations(nodes[0]), collations(node));
+            if found != expected {
+                let (database, node) = (self.name.to_string(), lookup::node_name(map, node));
+                session.warn_of([CollationMismatch { database, expected, node, found }]).await;
+            }
+        }
+        let facts = map.facts_of_database_on(nodes[0], major);
+        Ok((nodes, facts))
+    }
+
+    fn no_place(&self, PlacementError { found, lacks_disk, why }: PlacementError) -> AdminError {
+        let name = &self.name;
+        let message = format!(
+            "there is no place for {name}: {COPIES} nodes in different fault domains are needed, {found} are usable; {why}"
+        );
+        match lacks_disk {
+            true => AdminError::new("53100", message).with_hint(fleet::DISK_HINT),
+            false => AdminError::new("53000", message)
+                .with_hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks."),
+        }
+    }
+
+    fn unmet(
+        &self,
+        map: &PartitionMap,
+        usable: &BTreeSet<NodeId>,
+        special: &SpecialNeeds,
+    ) -> Option<AdminError> {
+        let lacks = |node: NodeId, need: &str| {
+            map.offered_majors(node).is_some_and(|all| all.iter().all(|major| map.lacks(node, *major, need)))
+        };
+        let lacking = special
+            .needs
+            .iter()
+            .find_map(|need| Some((need, usable.iter().find(|node| lacks(**node, need))?)));
+        if let Some((need, node)) = lacking {
+            let (name, need, node) = (&self.name, needs::describe(need), map.name_of(*node));
+            return Some(AdminError::new("42809", format!("{name} needs {need}, which node {node} lacks")).with_hint(
+                "Have it installed on all nodes. For most languages LOCALE_PROVIDER icu LOCALE 'de-DE' needs nothing.",
+            ));
+        }
+        special.template.map(|_| {
+            AdminError::new("53000", format!("there is no place for {} beside its template", self.name))
+                .with_hint(
+                    "The node of the template's primary must take a copy, and each node needs room for one.",
+                )
+        })
+    }
+
+    fn no_major(&self, map: &PartitionMap, usable: &BTreeSet<NodeId>) -> AdminError {
+        let offer = |node: &NodeId| {
+            let majors = postgres::list(map.offered_majors(*node).unwrap_or_default());
+            format!("{}: {majors}", lookup::node_name(map, *node))
+        };
+        let offers = usable.iter().map(offer).collect::<Vec<_>>().join("; ");
+        let (name, (oldest, newest)) = (&self.name, TESTED_MAJORS.into_inner());
+        let message =
+            format!("{name} needs the same tested PostgreSQL major in {COPIES} fault domains ({offers})");
+        AdminError::new("0A000", message).with_hint(format!(
+            "Install one of {oldest} to {newest} on enough nodes, adjust pg_bin if it is set, and restart them."
+        ))
+    }
+}

@@ -1,0 +1,66 @@
+//! `DROP DATABASE`: ends its sessions and stops every replica.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use quorate_model::{Command, Release, TenantCommand};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["DROP", "DATABASE"],
+    syntax: "DROP DATABASE s.d [PURGE] [KEY 'k']",
+    help: "ends the database's sessions and sets its data aside for UNDROP DATABASE; PURGE deletes it at once, and its backups",
+    example: "DROP DATABASE shop.app",
+    parse: |cursor| {
+        Ok(Arc::new(DropDatabase {
+            name: cursor.database()?,
+            purges: cursor.accept("PURGE"),
+            key: cursor.key()?,
+        }))
+    },
+};
+
+#[derive(Debug)]
+struct DropDatabase {
+    name: DatabaseName,
+    purges: bool,
+    key: Option<String>,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for DropDatabase {
+    fn columns(&self) -> &'static [Column] {
+        OPERATION_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        lookup::target(&map, &self.name, self.key.as_deref())?;
+        let (server, name, now_ms) =
+            (self.name.server.clone(), self.name.database.clone(), session.context.now_ms());
+        let is_kept = map.all_understand(Release::V0_7) && !self.purges;
+        let command = if is_kept {
+            Command::Tenant(TenantCommand::Drop {
+                server,
+                name,
+                now_ms,
+                by: format!("operator {}", session.user),
+            })
+        } else {
+            Command::DropDatabase { server, name, now_ms }
+        };
+        let what = format!("drop database {}", self.name);
+        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        if is_kept {
+            let name = &self.name;
+            session
+                .notice(format!(
+                    "its data is kept for a time (SHOW DROPPED); UNDROP DATABASE {name} brings it back"
+                ))
+                .await;
+        }
+        session.operation_started("DROP DATABASE", applied).await
+    }
+}

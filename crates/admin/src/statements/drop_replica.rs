@@ -1,0 +1,65 @@
+//! `DROP REPLICA`: deletes a quarantined replica. The coordinator manages all others.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::{Command, CommandError, DatabaseChange, ReplicaId};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["DROP", "REPLICA"],
+    syntax: "DROP REPLICA s.d r5",
+    help: "deletes a replica that a forced recovery quarantined",
+    example: "DROP REPLICA shop.app r5",
+    parse: |cursor| Ok(Arc::new(DropReplica { name: cursor.database()?, replica: cursor.replica()? })),
+};
+
+#[derive(Debug)]
+struct DropReplica {
+    name: DatabaseName,
+    replica: ReplicaId,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for DropReplica {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        // The coordinator may change the record concurrently, so a conflict is retried.
+        for _ in 1..TRIES {
+            match self.try_drop(session).await {
+                Err(stale) if stale.code == STALE => {}
+                other => return other,
+            }
+        }
+        self.try_drop(session).await
+    }
+}
+
+const TRIES: u32 = 10;
+/// The SQLSTATE of a failed compare-and-set on the record's version.
+const STALE: &str = "40001";
+
+impl DropReplica {
+    async fn try_drop(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let database = lookup::database(&map, &self.name)?;
+        if !database.replicas.contains_key(&self.replica) {
+            return Err(CommandError::NoSuchReplica(self.replica).into());
+        }
+        if !database.is_quarantined(self.replica) {
+            let message = format!("{} is not quarantined: it belongs to {}", self.replica, self.name);
+            return Err(
+                AdminError::new("55000", message).with_hint("MOVE REPLICA moves a replica to another node.")
+            );
+        }
+        let change = DatabaseChange::DropReplica { replica: self.replica };
+        let command = Command::Reconfigure { database: database.id, version: database.version, change };
+        session.propose(&format!("drop replica {} of {}", self.replica, self.name), command).await?;
+        Ok(StatementResult::Done("DROP REPLICA"))
+    }
+}

@@ -1,0 +1,67 @@
+//! `DROP SERVER`: removes a tenant that has no databases left.
+
+use super::{StatementSpec, backups, lookup};
+use crate::error::AdminError;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::unstored_end::UnstoredEnd;
+use quorate_model::{Command, CommandError, PartitionMap};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["DROP", "SERVER"],
+    syntax: "DROP SERVER s",
+    help: "removes a logical server that has no databases, with its roles and the data of its dropped databases, but not their backups",
+    example: "DROP SERVER shop",
+    parse: |cursor| Ok(Arc::new(DropServer { name: cursor.name("the name of a server")? })),
+};
+
+#[derive(Debug)]
+struct DropServer {
+    name: String,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for DropServer {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.current_map().await?;
+        let server = lookup::server(&map, &self.name)?;
+        if let Some(database) = map.databases_of(server).next() {
+            return Err(AdminError::from(CommandError::ServerNotEmpty(self.name.clone()))
+                .with_hint(format!("Begin with DROP DATABASE {}.", map.full_name(database))));
+        }
+        let dropped = |map: &PartitionMap| {
+            let kept = map.tenants.dropped.values().filter(|kept| kept.record.server == server);
+            Vec::from_iter(kept.map(|kept| kept.record.id))
+        };
+        let checked = dropped(&map);
+        let unstored = backups::unstored_logs(session, &checked).await;
+        if !dropped(&session.context.map()).iter().all(|id| checked.contains(id)) {
+            let message = format!("another database of {} has been dropped meanwhile", self.name);
+            return Err(AdminError::new("40001", message).with_hint("Repeat the statement."));
+        }
+        if let Some(log) = unstored.iter().find(|log| log.end == UnstoredEnd::Whole) {
+            let message = format!("the backups of {} lack its last commits", log.name);
+            let which = format!("DATABASE {} ID {}", log.name, log.id);
+            return Err(AdminError::new("55000", message).with_hint(format!(
+                "Within a minute of the drop, try again. Else UNDROP {which}, and drop it again once it has all its \
+                 copies and SHOW BACKUPS shows it as ok. PURGE {which} KEEP BACKUPS gives them up."
+            )));
+        }
+        let command = Command::DropServer { name: self.name.clone() };
+        session.propose(&format!("drop server {}", self.name), command).await?;
+        if let Some(purged) = super::dropped::names(&map, |kept| kept.record.server == server) {
+            session
+                .notice(format!(
+                    "its dropped databases are purged with it, except for their backups: {purged}"
+                ))
+                .await;
+        }
+        backups::warn_of_unstored(session, unstored).await;
+        Ok(StatementResult::Done("DROP SERVER"))
+    }
+}

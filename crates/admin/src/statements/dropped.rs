@@ -1,0 +1,209 @@
+//! `SHOW DROPPED`, `UNDROP DATABASE` and `PURGE DATABASE`.
+
+use super::set_aside::{wait_until_back, wait_until_set_aside};
+use super::{StatementSpec, backups, lookup};
+use crate::error::AdminError;
+use crate::language::cursor::{DatabaseName, TokenCursor};
+use crate::result::{Column, StatementResult, text};
+use crate::statement::{AdminStatement, StatementContext};
+use crate::timestamp::iso8601;
+use quorate_fleet::{FleetSetting, FleetSettings};
+use quorate_model::backups::REPLACED;
+use quorate_model::tenants::DroppedDatabase;
+use quorate_model::{BackupCommand, Command, DatabaseId, PartitionMap, TenantCommand};
+use std::sync::Arc;
+
+pub const SHOW: StatementSpec = StatementSpec {
+    words: &["SHOW", "DROPPED"],
+    syntax: "SHOW DROPPED",
+    help: "lists the dropped databases whose data is kept, the latest first",
+    example: "SHOW DROPPED",
+    parse: |_| Ok(Arc::new(ShowDropped)),
+};
+
+pub const UNDROP: StatementSpec = StatementSpec {
+    words: &["UNDROP", "DATABASE"],
+    syntax: "UNDROP DATABASE s.d [ID d7] [AS name]",
+    help: "brings the last dropped database of that name back, or the one with that id, and waits until it takes logins",
+    example: "UNDROP DATABASE shop.app AS app_before",
+    parse: |cursor| {
+        let choice = DroppedChoice::read(cursor)?;
+        let name = if cursor.accept("AS") {
+            cursor.name("a name without its server")?
+        } else {
+            choice.name.database.clone()
+        };
+        Ok(Arc::new(UndropDatabase { choice, name }))
+    },
+};
+
+pub const PURGE: StatementSpec = StatementSpec {
+    words: &["PURGE", "DATABASE"],
+    syntax: "PURGE DATABASE s.d [ID d7] [KEEP BACKUPS]",
+    help: "deletes the data and the backups of all dropped databases of that name, or of the one with that id",
+    example: "PURGE DATABASE shop.app",
+    parse: |cursor| {
+        let (choice, keeps_backups) = (DroppedChoice::read(cursor)?, cursor.accept("KEEP"));
+        if keeps_backups {
+            cursor.keyword("BACKUPS")?;
+        }
+        Ok(Arc::new(PurgeDatabase(choice, keeps_backups)))
+    },
+};
+
+const COLUMNS: &[Column] = &[
+    text("server", "The logical server."),
+    text("database", "Its name when it was dropped."),
+    text("id", "Tells those of one name apart."),
+    text("dropped", "When it was dropped."),
+    text("by", "The tenant's role, or the operator."),
+    text("until", "When it is purged, unless a disk needs the room before."),
+    text("nodes", "The nodes that hold its data."),
+];
+
+/// Databases that a notice names.
+const MAX_NAMED: usize = 10;
+
+/// `None` if none is meant.
+pub fn names(map: &PartitionMap, is_meant: impl Fn(&DroppedDatabase) -> bool) -> Option<String> {
+    let all = Vec::from_iter(map.tenants.dropped_by_age().into_iter().filter(|kept| is_meant(kept)));
+    let more = (all.len() > MAX_NAMED).then(|| format!("{} more", all.len() - MAX_NAMED));
+    let names = all.iter().take(MAX_NAMED).map(|kept| map.full_name(&kept.record)).chain(more);
+    (!all.is_empty()).then(|| Vec::from_iter(names).join(", "))
+}
+
+#[derive(Debug)]
+struct DroppedChoice {
+    name: DatabaseName,
+    id: Option<String>,
+}
+
+impl DroppedChoice {
+    fn read(cursor: &mut TokenCursor<'_>) -> Result<DroppedChoice, AdminError> {
+        let name = cursor.database()?;
+        let id = if cursor.accept("ID") {
+            Some(cursor.name("an id from SHOW DROPPED, such as d7")?)
+        } else {
+            None
+        };
+        Ok(DroppedChoice { name, id })
+    }
+
+    /// At least one, the latest first.
+    fn find(&self, map: &PartitionMap) -> Result<Vec<DatabaseId>, AdminError> {
+        lookup::server(map, &self.name.server)?;
+        let records = map.tenants.dropped_by_age().into_iter().map(|kept| &kept.record);
+        let named =
+            records.filter(|record| map.full_name(record) == self.name.to_string()).map(|record| record.id);
+        let found = Vec::from_iter(
+            named.filter(|id| self.id.as_ref().is_none_or(|wanted| *wanted == id.to_string())),
+        );
+        if found.is_empty() {
+            let id = self.id.as_ref().map(|id| format!(" with the id {id}")).unwrap_or_default();
+            return Err(AdminError::new(
+                "3D000",
+                format!("no dropped database \"{}\"{id} is kept", self.name),
+            )
+            .with_hint("SHOW DROPPED lists those that are."));
+        }
+        Ok(found)
+    }
+}
+
+#[derive(Debug)]
+struct ShowDropped;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowDropped {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let keep_ms = u64::from(FleetSettings::of(&map)[FleetSetting::KeepDropped]) * 1_000;
+        let row = |DroppedDatabase { record, at_ms, by, .. }: &DroppedDatabase| {
+            let server =
+                map.servers.get(&record.server).map(|server| server.name.clone()).unwrap_or_default();
+            let nodes =
+                Vec::from_iter(record.replicas.values().map(|replica| map.name_of(replica.node))).join(",");
+            let (name, id) = (record.name.clone(), record.id.to_string());
+            [server, name, id, iso8601(*at_ms), by.clone(), iso8601(at_ms + keep_ms), nodes]
+                .map(Into::into)
+                .into()
+        };
+        let rows = map.tenants.dropped_by_age().into_iter().map(row).collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+#[derive(Debug)]
+struct UndropDatabase {
+    choice: DroppedChoice,
+    name: String,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for UndropDatabase {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let database = self.choice.find(&*session.current_map().await?)?[0];
+        wait_until_set_aside(session, database).await;
+        let (name, coordinator, now_ms) =
+            (self.name.clone(), session.context.node(), session.context.now_ms());
+        let command = Command::Tenant(TenantCommand::Undrop { database, name, coordinator, now_ms });
+        let what = format!("undrop database {}", self.choice.name);
+        session.propose(&what, command).await.map_err(|error| match error.code {
+            "42P04" => error.with_hint("Choose another name with AS."),
+            _ => error,
+        })?;
+        wait_until_back(session, database, &format!("{}.{}", self.choice.name.server, self.name)).await;
+        Ok(StatementResult::Done("UNDROP DATABASE"))
+    }
+}
+
+#[derive(Debug)]
+struct PurgeDatabase(DroppedChoice, bool);
+
+#[async_trait::async_trait]
+impl AdminStatement for PurgeDatabase {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (map, what) = (session.current_map().await?, format!("purge database {}", self.0.name));
+        let mut archives = backups::of_dropped(&map, &self.0.name);
+        archives.retain(|record| self.0.id.as_ref().is_none_or(|id| *id == record.id.database.to_string()));
+        let (kept, name) = (self.0.find(&map), &self.0.name);
+        let mut unstored = Vec::new();
+        if self.1 {
+            archives.clear();
+            unstored = backups::unstored_logs(session, kept.as_deref().unwrap_or_default()).await;
+        }
+        let successor = map.database_named(&name.server, &name.database).filter(|_| self.0.id.is_none());
+        if !archives.is_empty()
+            && successor.is_some_and(|database| map.database_fact(database.id, REPLACED).is_some())
+        {
+            let message = format!("these backups hold all times of {name} before it was restored in place");
+            return Err(AdminError::new("55000", message)
+                .with_hint("Add KEEP BACKUPS to free only the nodes' disks, or an ID of SHOW BACKUPS to delete those too."));
+        }
+        if !archives.is_empty() {
+            let (archives, now_ms) =
+                (archives.iter().map(|record| record.id).collect(), session.context.now_ms());
+            session.propose(&what, Command::Backup(BackupCommand::Delete { archives, now_ms })).await?;
+            session
+                .notice("its backups are deleted too; SHOW BACKUPS lists them as purged meanwhile".to_owned())
+                .await;
+        }
+        if kept.is_ok() || archives.is_empty() {
+            session.propose(&what, Command::Tenant(TenantCommand::Purge(kept?))).await?;
+        }
+        backups::warn_of_unstored(session, unstored).await;
+        Ok(StatementResult::Done("PURGE DATABASE"))
+    }
+}

@@ -1,0 +1,84 @@
+//! `EXPLAIN FAILOVER`: which replica could become primary, and what prevents a failover.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, ResultRow, StatementResult, boolean, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::{PartitionMap, ReplicaId};
+use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["EXPLAIN", "FAILOVER"],
+    syntax: "EXPLAIN FAILOVER s.d",
+    help: "shows which replica could become primary now, and what prevents a failover",
+    example: "EXPLAIN FAILOVER shop.app",
+    parse: |cursor| Ok(Arc::new(ExplainFailover { name: cursor.database()? })),
+};
+
+const COLUMNS: &[Column] = &[
+    text("replica", "The replica's id."),
+    text("node", "Its node."),
+    text("role", "Its role in the database."),
+    text("state", "Its state."),
+    text("position", "The epoch and LSN at which its WAL ends. NULL if unknown."),
+    text("counts_in", "The configurations in which it counts: current, previous or both."),
+    text("would_cover", "The smallest sets of replicas, including this one, that suffice for a failover."),
+    boolean("could_lead", "Whether it is the primary, or would become it if the primary were lost now."),
+    text("why", "The explanation."),
+];
+
+#[derive(Debug)]
+struct ExplainFailover {
+    name: DatabaseName,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for ExplainFailover {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (has_leader, map) = (session.catch_up_or_warn().await, session.context.map());
+        let database = lookup::database(&map, &self.name)?;
+        let reports = session.context.reports().await.into_iter().map(|r| (r.replica, r)).collect();
+        let explanation = explain(&FailoverQuery { map: &map, database, reports: &reports });
+        for sentence in explanation.summary {
+            session.notice(sentence).await;
+        }
+        if !has_leader {
+            session
+                .notice("but nothing fails over until the nodes have a majority and a leader".to_owned())
+                .await;
+        }
+        if let Some(warning) = session.layout(&map).await.lack_of_place(database) {
+            session.warn(warning).await;
+        }
+        session.warn_of(map.collation_mismatches(database)).await;
+        let rows = explanation.rows.into_iter().map(|r| row(&map, r)).collect();
+        Ok(StatementResult::Rows { tag: "EXPLAIN", columns: COLUMNS, rows })
+    }
+}
+
+fn row(map: &PartitionMap, row: explain::FailoverRow) -> ResultRow {
+    let covers: Vec<String> = row.would_cover.iter().map(set).collect();
+    vec![
+        row.replica.to_string().into(),
+        lookup::node_name(map, row.node).into(),
+        row.role.into(),
+        row.state.into(),
+        row.position.map(|p| format!("{} {}", p.epoch, p.lsn)).into(),
+        row.counts_in.join(",").into(),
+        covers.join(" | ").into(),
+        row.could_lead.into(),
+        row.why.into(),
+    ]
+}
+
+fn set(replicas: &BTreeSet<ReplicaId>) -> String {
+    let names: Vec<String> = replicas.iter().map(ReplicaId::to_string).collect();
+    names.join("+")
+}

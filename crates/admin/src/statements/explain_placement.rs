@@ -1,0 +1,46 @@
+//! `EXPLAIN PLACEMENT`: the rules of placement, and whether a database keeps them.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, StatementResult, boolean, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_fleet::RuleVerdict;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["EXPLAIN", "PLACEMENT"],
+    syntax: "EXPLAIN PLACEMENT s.d",
+    help: "lists the rules of placement, whether the database keeps them, and why one cannot be mended",
+    example: "EXPLAIN PLACEMENT shop.app",
+    parse: |cursor| Ok(Arc::new(ExplainPlacement { name: cursor.database()? })),
+};
+
+const COLUMNS: &[Column] = &[
+    text("rule", "copies, fault domains, disk, promises, update domains, collations, balance or spread."),
+    text("kind", "hard if no step may break it, otherwise soft."),
+    boolean("kept", "Whether it holds now."),
+    text("detail", "The facts for each copy's node, and what becomes of a rule that is broken."),
+];
+
+#[derive(Debug)]
+struct ExplainPlacement {
+    name: DatabaseName,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for ExplainPlacement {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let database = lookup::database(&map, &self.name)?;
+        let row = |RuleVerdict { rule, is_hard, is_kept, detail }| {
+            vec![rule.into(), if is_hard { "hard" } else { "soft" }.into(), is_kept.into(), detail.into()]
+        };
+        let rows = session.layout(&map).await.explain_placement(database).into_iter().map(row).collect();
+        Ok(StatementResult::Rows { tag: "EXPLAIN", columns: COLUMNS, rows })
+    }
+}

@@ -1,0 +1,66 @@
+//! `FAILPOINT`, `SHOW FAILPOINTS`: for tests of coordinator failures, on nodes with failpoints enabled.
+
+use super::StatementSpec;
+use crate::error::AdminError;
+use crate::result::{Column, StatementResult, text};
+use crate::statement::{AdminStatement, StatementContext};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["FAILPOINT"],
+    syntax: "FAILPOINT 'name' 'action'",
+    // Not for operators: see `coordinator::failpoint`.
+    help: "",
+    example: "",
+    parse: |cursor| {
+        let name = cursor.text("the name of a point, in quotes")?;
+        Ok(Arc::new(Failpoint { name, action: cursor.text("an action, in quotes")? }))
+    },
+};
+
+#[derive(Debug)]
+struct Failpoint {
+    name: String,
+    action: String,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for Failpoint {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        session
+            .context
+            .failpoint(&self.name, &self.action)
+            .map_err(|reason| AdminError::new("55000", reason))?;
+        Ok(StatementResult::Done("FAILPOINT"))
+    }
+}
+
+pub const SHOW: StatementSpec = StatementSpec {
+    words: &["SHOW", "FAILPOINTS"],
+    syntax: "SHOW FAILPOINTS",
+    help: "",
+    example: "",
+    parse: |_| Ok(Arc::new(ShowFailpoints)),
+};
+
+const COLUMNS: &[Column] = &[text("name", "A failpoint that this process has passed.")];
+
+/// The points that this daemon passed.
+#[derive(Debug)]
+struct ShowFailpoints;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowFailpoints {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let rows = session.context.failpoints_passed().into_iter().map(|name| vec![name.into()]).collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}

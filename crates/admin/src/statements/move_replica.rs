@@ -1,0 +1,93 @@
+//! `MOVE REPLICA`: builds a replica on another node, then drops the old one.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::fleet;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
+use quorate_fleet::Objection;
+use quorate_model::{Command, DatabaseId, NodeId, PartitionMap};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["MOVE", "REPLICA"],
+    syntax: "MOVE REPLICA s.d FROM node TO node [KEY 'k']",
+    help: "builds a replica on another node, then drops the one it replaces",
+    example: "MOVE REPLICA shop.app FROM n1 TO n4",
+    parse: |cursor| {
+        let name = cursor.database()?;
+        cursor.keyword("FROM")?;
+        let from = cursor.name("the name of a node")?;
+        cursor.keyword("TO")?;
+        let to = cursor.name("the name of a node")?;
+        Ok(Arc::new(MoveReplica { name, from, to, key: cursor.key()? }))
+    },
+};
+
+#[derive(Debug)]
+struct MoveReplica {
+    name: DatabaseName,
+    from: String,
+    to: String,
+    key: Option<String>,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for MoveReplica {
+    fn columns(&self) -> &'static [Column] {
+        OPERATION_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let database = lookup::target(&map, &self.name, self.key.as_deref())?;
+        let from = lookup::node(&map, &self.from)?.id;
+        let to = lookup::node(&map, &self.to)?.id;
+        if !lookup::is_repeated(&map, self.key.as_ref()) {
+            self.check_target(session, &map, database, from, to).await?;
+            if let Some(missing) = map.missing_on(database, to) {
+                let message = format!("{} needs {missing}, which node \"{}\" lacks", self.name, self.to);
+                return Err(AdminError::new("55000", message).with_hint(
+                    "Install it there. For a major, restart the daemon too; SHOW NODES shows which nodes have it.",
+                ));
+            }
+            session.warn_of(map.collation_mismatch(lookup::database(&map, &self.name)?, to)).await;
+        }
+        let command = Command::BeginMove { database, from, to, now_ms: session.context.now_ms() };
+        let what = format!("move replica {}", self.name);
+        let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
+        // libpq expects the row count directly behind MOVE, and psql complains otherwise.
+        session.operation_started("MOVE", applied).await
+    }
+}
+
+impl MoveReplica {
+    async fn check_target(
+        &self,
+        session: &StatementContext,
+        map: &PartitionMap,
+        database: DatabaseId,
+        from: NodeId,
+        to: NodeId,
+    ) -> Result<(), AdminError> {
+        let name = &self.to;
+        if !session.context.usable_nodes().contains(&to) {
+            return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
+                .with_hint("SHOW NODES shows which nodes are."));
+        }
+        let Some((objection, why)) = session.layout(map).await.move_objection(database, from, to) else {
+            return Ok(());
+        };
+        let (code, hint) = match objection {
+            Objection::Impaired => ("53100", "SHOW NODES shows what is wrong with it."),
+            Objection::Disk => ("53100", fleet::DISK_HINT),
+            Objection::Promise => ("53400", "SHOW NODES shows what each node promises."),
+            Objection::Drained => ("55000", "UNDRAIN NODE opens it again."),
+            // The map refuses the others.
+            _ => return Ok(()),
+        };
+        Err(AdminError::new(code, format!("node \"{name}\" cannot take a new replica: {why}"))
+            .with_hint(hint))
+    }
+}

@@ -1,0 +1,133 @@
+//! `CREATE`, `ALTER` and `DROP OPERATOR`, and `SHOW OPERATORS`: the people who use the admin port.
+
+use super::StatementSpec;
+use super::passwords::Password;
+use crate::error::AdminError;
+use crate::language::cursor::TokenCursor;
+use crate::result::{Column, StatementResult, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::access::Operator;
+use quorate_model::{AccessCommand, Command, OperatorRole};
+use std::sync::Arc;
+
+const NAME: &str = "the name of an operator";
+
+pub const CREATE: StatementSpec = StatementSpec {
+    words: &["CREATE", "OPERATOR"],
+    syntax: "CREATE OPERATOR name ROLE viewer | operator | admin PASSWORD 'p'",
+    help: "creates a login for the admin port of every node",
+    example: "CREATE OPERATOR maria ROLE operator PASSWORD 'secret'",
+    parse: |cursor| {
+        let name = cursor.name(NAME)?;
+        cursor.keyword("ROLE")?;
+        let role = read_role(cursor)?;
+        cursor.keyword("PASSWORD")?;
+        Ok(Arc::new(OperatorChange::Create(name, role, Password::read(cursor)?)))
+    },
+};
+
+pub const ALTER: StatementSpec = StatementSpec {
+    words: &["ALTER", "OPERATOR"],
+    syntax: "ALTER OPERATOR name [ROLE role] [PASSWORD 'p']",
+    help: "changes an operator at once, and a new password ends their sessions at the next statement. Everybody may \
+        change their own password",
+    example: "ALTER OPERATOR maria ROLE admin",
+    parse: |cursor| {
+        let name = cursor.name(NAME)?;
+        let role = cursor.accept("ROLE").then(|| read_role(cursor)).transpose()?;
+        let password = cursor.accept("PASSWORD").then(|| Password::read(cursor)).transpose()?;
+        if role.is_none() && password.is_none() {
+            return Err(cursor.unexpected(&["ROLE", "PASSWORD"]));
+        }
+        Ok(Arc::new(OperatorChange::Alter(name, role, password)))
+    },
+};
+
+pub const DROP: StatementSpec = StatementSpec {
+    words: &["DROP", "OPERATOR"],
+    syntax: "DROP OPERATOR name",
+    help: "removes an operator, whose sessions end at their next statement",
+    example: "DROP OPERATOR maria",
+    parse: |cursor| Ok(Arc::new(OperatorChange::Drop(cursor.name(NAME)?))),
+};
+
+pub const SHOW: StatementSpec = StatementSpec {
+    words: &["SHOW", "OPERATORS"],
+    syntax: "SHOW OPERATORS",
+    help: "lists who may log in to this admin port",
+    example: "SHOW OPERATORS",
+    parse: |_| Ok(Arc::new(ShowOperators)),
+};
+
+fn read_role(cursor: &mut TokenCursor<'_>) -> Result<OperatorRole, AdminError> {
+    let role = OperatorRole::ALL.into_iter().find(|role| cursor.accept(role.name()));
+    role.ok_or_else(|| cursor.unexpected(&OperatorRole::ALL.map(OperatorRole::name)))
+}
+
+#[derive(Debug)]
+enum OperatorChange {
+    Create(String, OperatorRole, Password),
+    Alter(String, Option<OperatorRole>, Option<Password>),
+    Drop(String),
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for OperatorChange {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (Self::Create(name, ..) | Self::Alter(name, ..) | Self::Drop(name)) = self;
+        let map = session.map_of_0_7("an operator").await?;
+        if *name == session.file_user && !map.access.operators.contains_key(name) {
+            return Err(AdminError::new("42602", format!("\"{name}\" is the login of this node's file"))
+                .with_hint("Its password is in admin.password_file, which is read at the start."));
+        }
+        let name = name.clone();
+        let (tag, command) = match self {
+            Self::Create(_, role, password) => {
+                let operator = Operator { role: *role, verifier: password.verifier(session) };
+                ("CREATE OPERATOR", AccessCommand::CreateOperator { name, operator })
+            }
+            Self::Alter(_, role, password) => {
+                let verifier = password.as_ref().map(|password| password.verifier(session));
+                ("ALTER OPERATOR", AccessCommand::AlterOperator { name, role: *role, verifier })
+            }
+            Self::Drop(_) => ("DROP OPERATOR", AccessCommand::DropOperator(name)),
+        };
+        session.propose(&tag.to_lowercase(), Command::Access(command)).await?;
+        // Logins and roles are read from this node's map.
+        session.fresh_map().await;
+        Ok(StatementResult::Done(tag))
+    }
+}
+
+const COLUMNS: &[Column] = &[
+    text("operator", "The login's name."),
+    text("role", "viewer, operator or admin."),
+    text("source", "cluster, or file for the login in the answering node's file."),
+];
+
+#[derive(Debug)]
+struct ShowOperators;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowOperators {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let of_map =
+            map.access.operators.iter().map(|(name, operator)| [name, operator.role.name(), "cluster"]);
+        let all =
+            [[session.file_user.as_str(), OperatorRole::Admin.name(), "file"]].into_iter().chain(of_map);
+        Ok(StatementResult::Rows {
+            tag: "SHOW",
+            columns: COLUMNS,
+            rows: all.map(|row| row.map(Into::into).into()).collect(),
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! Passwords in statements, and `ALTER SERVER … PASSWORD`.
+
+use crate::error::AdminError;
+use crate::language::cursor::TokenCursor;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::access::Verifier;
+use quorate_model::{AccessCommand, Command, PartitionMap};
+use std::fmt;
+use std::time::Duration;
+
+const MAX_PASSWORD_BYTES: usize = 1024;
+/// How long the statement waits for the server's databases.
+const PATIENCE: Duration = Duration::from_secs(8);
+/// Databases that a warning names.
+const MAX_NAMED: usize = 10;
+
+/// Redacted in `Debug` output.
+pub struct Password(String);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("…")
+    }
+}
+
+impl Password {
+    /// Reads what follows the keyword.
+    pub fn read(cursor: &mut TokenCursor<'_>) -> Result<Password, AdminError> {
+        let password = cursor.text("the password in single quotes")?;
+        if password.is_empty() || password.len() > MAX_PASSWORD_BYTES {
+            return Err(AdminError::new("22023", format!("a password has 1 to {MAX_PASSWORD_BYTES} bytes")));
+        }
+        Ok(Password(password))
+    }
+
+    pub fn verifier(&self, session: &StatementContext) -> Verifier {
+        Verifier(session.context.scram_verifier(&self.0))
+    }
+}
+
+#[derive(Debug)]
+pub struct SetServerPassword {
+    pub server: String,
+    pub password: Password,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for SetServerPassword {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let server = &self.server;
+        super::lookup::server(&*session.map_of_0_7("ALTER SERVER … PASSWORD").await?, server)?;
+        let command =
+            AccessCommand::SetPassword { server: server.clone(), verifier: self.password.verifier(session) };
+        session.propose(&format!("alter server {server} password"), Command::Access(command)).await?;
+        session.fresh_map().await;
+        let mut watch = session.context.map_watch();
+        let _ = tokio::time::timeout(PATIENCE, watch.wait_for(|map| pending(map, server).is_empty()))
+            .await
+            .is_ok();
+        let pending = pending(&session.context.map(), server).join(", ");
+        if !pending.is_empty() {
+            session
+                .warn(format!("{pending} will get the password as soon as a commit is possible there"))
+                .await;
+        }
+        session
+            .notice(format!("sessions that have logged in go on; KILL SESSIONS OF {server} ends them"))
+            .await;
+        Ok(StatementResult::Done("ALTER SERVER"))
+    }
+}
+
+fn pending(map: &PartitionMap, server: &str) -> Vec<String> {
+    let server = map.server_named(server).map(|server| server.id);
+    let due = map
+        .access
+        .passwords
+        .keys()
+        .filter(|id| map.is_password_due(**id))
+        .filter_map(|id| map.databases.get(id));
+    due.filter(|database| Some(database.server) == server)
+        .take(MAX_NAMED)
+        .map(|database| map.full_name(database))
+        .collect()
+}

@@ -1,0 +1,146 @@
+//! `PAUSE`, `RESUME` and `RECONNECT`.
+
+use super::session_control;
+use crate::error::AdminError;
+use crate::language::cursor::{DatabaseName, TokenCursor};
+use crate::language::lexer::AdminToken;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, StatementContext};
+use crate::statements::{StatementSpec, lookup};
+use quorate_model::DatabaseId;
+use quorate_proxy::SessionControl;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+pub const PAUSE: StatementSpec = StatementSpec {
+    words: &["PAUSE"],
+    syntax: "PAUSE [s.d]",
+    help: "makes this node's clients wait, and returns when none has a server connection any more",
+    example: "PAUSE shop.app",
+    parse: |cursor| parse(cursor, ProxyOrder::Pause),
+};
+
+pub const RESUME: StatementSpec = StatementSpec {
+    words: &["RESUME"],
+    syntax: "RESUME [s.d]",
+    help: "ends the pause of that database, or else all pauses",
+    example: "RESUME shop.app",
+    parse: |cursor| parse(cursor, ProxyOrder::Resume),
+};
+
+pub const RECONNECT: StatementSpec = StatementSpec {
+    words: &["RECONNECT"],
+    syntax: "RECONNECT [s.d]",
+    help: "replaces this node's server connections: idle ones at once, others when their transaction ends",
+    example: "RECONNECT shop.app",
+    parse: |cursor| parse(cursor, ProxyOrder::Reconnect),
+};
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug)]
+enum ProxyOrder {
+    Pause,
+    Resume,
+    Reconnect,
+}
+
+#[derive(Debug)]
+struct OrderProxy {
+    order: ProxyOrder,
+    name: Option<DatabaseName>,
+}
+
+fn parse(cursor: &mut TokenCursor<'_>, order: ProxyOrder) -> Result<Arc<dyn AdminStatement>, AdminError> {
+    let name = match cursor.peek().map(|lexeme| &lexeme.token) {
+        None => None,
+        // To PgBouncer's tools, the name that SHOW DATABASES gives is one word.
+        Some(AdminToken::Quoted(whole)) if whole.contains('.') => {
+            cursor.skip();
+            whole
+                .split_once('.')
+                .map(|(server, database)| DatabaseName { server: server.into(), database: database.into() })
+        }
+        Some(_) => Some(cursor.database()?),
+    };
+    Ok(Arc::new(OrderProxy { order, name }))
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for OrderProxy {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (control, map) = (session_control(session)?, session.context.map());
+        let database =
+            self.name.as_ref().map(|name| lookup::database(&map, name)).transpose()?.map(|found| found.id);
+        Ok(StatementResult::Done(match self.order {
+            ProxyOrder::Pause => pause(session, &control, database).await.map(|()| "PAUSE")?,
+            ProxyOrder::Resume => resume(&control, database).map(|()| "RESUME")?,
+            ProxyOrder::Reconnect => {
+                control.reconnect_here(database);
+                "RECONNECT"
+            }
+        }))
+    }
+}
+
+/// Takes a pause back that has not come about, also when its statement is cancelled.
+struct UnfinishedPause<'a>(&'a SessionControl, Option<Option<DatabaseId>>);
+
+impl Drop for UnfinishedPause<'_> {
+    fn drop(&mut self) {
+        self.1.map(|database| self.0.resume_here(database));
+    }
+}
+
+async fn pause(
+    session: &StatementContext,
+    control: &SessionControl,
+    database: Option<DatabaseId>,
+) -> Result<(), AdminError> {
+    let mut unfinished = UnfinishedPause(control, control.pause_here(database).then_some(database));
+    // The clients that have given their servers up must not run out of patience first.
+    let (began, limit) = (Instant::now(), Duration::from_secs(session.context.config().timings.hold_s) / 2);
+    loop {
+        sleep(LOOK_INTERVAL).await;
+        if !control.pauses_here().contains(&database) {
+            unfinished.1 = None;
+            return Err(AdminError::new("55000", "nothing is paused: another session has ended the pause"));
+        }
+        let concerned =
+            control.counts_here().into_iter().filter(|(id, _)| database.is_none_or(|one| one == *id));
+        let left: u64 = concerned.map(|(_, counts)| counts.with_server).sum();
+        if left == 0 {
+            unfinished.1 = None;
+            return Ok(());
+        }
+        if began.elapsed() > limit {
+            let message = format!(
+                "nothing is paused: after {} s, clients still have server connections ({left})",
+                limit.as_secs()
+            );
+            return Err(AdminError::new("55006", message).with_hint(
+                "They are in a transaction, or have state that no other server could take. SHOW SERVERS lists them.",
+            ));
+        }
+        // A session that had to keep its server may be free by now.
+        control.reconnect_here(database);
+    }
+}
+
+fn resume(control: &SessionControl, database: Option<DatabaseId>) -> Result<(), AdminError> {
+    let pauses = control.pauses_here();
+    if database.is_some() && pauses.contains(&None) {
+        return Err(AdminError::new("55000", "all databases are paused")
+            .with_hint("RESUME without a name ends that."));
+    }
+    let ended = pauses.into_iter().filter(|pause| database.is_none() || *pause == database);
+    match ended.filter(|pause| control.resume_here(*pause)).count() {
+        0 => Err(AdminError::new("55000", "there is no such pause at this node")),
+        _ => Ok(()),
+    }
+}

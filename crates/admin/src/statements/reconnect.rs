@@ -1,0 +1,45 @@
+//! `RECONNECT DATABASE`: replaces a database's server connections while its clients stay connected.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, StatementContext};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["RECONNECT", "DATABASE"],
+    syntax: "RECONNECT DATABASE s.d",
+    help: "replaces the database's server connections on all nodes: idle ones at once, others when their \
+           transaction ends",
+    example: "RECONNECT DATABASE shop.app",
+    parse: |cursor| Ok(Arc::new(Reconnect { name: cursor.database()? })),
+};
+
+#[derive(Debug)]
+struct Reconnect {
+    name: DatabaseName,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for Reconnect {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let database = lookup::database(&map, &self.name)?.id;
+        let silent = session.context.reconnect(database).await;
+        tracing::info!(user = %session.user, %database, ?silent, "server connections are replaced");
+        if !silent.is_empty() {
+            let names: Vec<_> = silent.into_iter().map(|node| lookup::node_name(&map, node)).collect();
+            let names = names.join(", ");
+            let message = format!(
+                "no answer from {names}: clients of a node that is alive keep their server connections there; repeat the statement"
+            );
+            session.notice(message).await;
+        }
+        Ok(StatementResult::Done("RECONNECT"))
+    }
+}

@@ -1,0 +1,130 @@
+//! `SET` and `SHOW` of PostgreSQL settings. Drivers send them; they have no effect here.
+
+use super::StatementSpec;
+use crate::error::AdminError;
+use crate::language::cursor::TokenCursor;
+use crate::result::{Column, StatementResult, text};
+use crate::statement::{AdminStatement, StatementContext};
+use std::sync::Arc;
+
+pub const SET: StatementSpec = StatementSpec {
+    words: &["SET"],
+    syntax: "SET",
+    help: "",
+    example: "",
+    parse: |cursor| ignore(cursor, "SET"),
+};
+pub const RESET: StatementSpec = StatementSpec {
+    words: &["RESET"],
+    syntax: "RESET",
+    help: "",
+    example: "",
+    parse: |cursor| ignore(cursor, "RESET"),
+};
+pub const DISCARD: StatementSpec = StatementSpec {
+    words: &["DISCARD"],
+    syntax: "DISCARD",
+    help: "",
+    example: "",
+    parse: |cursor| ignore(cursor, "DISCARD ALL"),
+};
+/// psycopg sends it after a `DROP` or an `ALTER`, and does not use the names again.
+pub const DEALLOCATE: StatementSpec = StatementSpec {
+    words: &["DEALLOCATE"],
+    syntax: "DEALLOCATE",
+    help: "",
+    example: "",
+    parse: |cursor| ignore(cursor, "DEALLOCATE"),
+};
+
+fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<Arc<dyn AdminStatement>, AdminError> {
+    while cursor.peek().is_some() {
+        cursor.skip();
+    }
+    Ok(Arc::new(Ignored(tag)))
+}
+
+#[derive(Debug)]
+struct Ignored(&'static str);
+
+#[async_trait::async_trait]
+impl AdminStatement for Ignored {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+        Ok(StatementResult::Done(self.0))
+    }
+}
+
+macro_rules! settings {
+    ($($name:ident = $value:expr),* $(,)?) => {
+        const SETTINGS: &[(&str, &str, &[Column])] =
+            &[$((stringify!($name), $value, &[text(stringify!($name), "The value.")])),*];
+    };
+}
+
+settings! {
+    server_version = crate::identity::SERVER_VERSION,
+    server_version_num = crate::identity::SERVER_VERSION_NUM,
+    server_encoding = "UTF8",
+    client_encoding = "UTF8",
+    standard_conforming_strings = "on",
+    integer_datetimes = "on",
+    is_superuser = "off",
+    transaction_isolation = "read committed",
+    default_transaction_isolation = "read committed",
+    transaction_read_only = "off",
+    default_transaction_read_only = "off",
+    in_hot_standby = "off",
+    search_path = "\"$user\", public",
+    datestyle = "ISO, MDY",
+    intervalstyle = "postgres",
+    timezone = "Etc/UTC",
+    statement_timeout = "0",
+    lock_timeout = "0",
+    idle_in_transaction_session_timeout = "0",
+    max_identifier_length = "63",
+    extra_float_digits = "1",
+}
+
+fn find(name: &str) -> Option<&'static (&'static str, &'static str, &'static [Column])> {
+    SETTINGS.iter().find(|(known, ..)| known.eq_ignore_ascii_case(name))
+}
+
+pub fn is_known(name: &str) -> bool {
+    find(name).is_some() || name == "transaction"
+}
+
+/// Reads the name that follows `SHOW`.
+pub fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
+    let mut name = cursor.name("a setting")?;
+    if name == "transaction" {
+        cursor.keyword("ISOLATION")?;
+        cursor.keyword("LEVEL")?;
+        name = "transaction_isolation".to_owned();
+    }
+    cursor.end()?;
+    let (_, value, columns) = find(&name).ok_or_else(|| {
+        AdminError::new("42704", format!("unrecognized configuration parameter \"{name}\""))
+    })?;
+    Ok(Arc::new(ShowSetting { columns, value }))
+}
+
+#[derive(Debug)]
+struct ShowSetting {
+    columns: &'static [Column],
+    value: &'static str,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowSetting {
+    fn columns(&self) -> &'static [Column] {
+        self.columns
+    }
+
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+        Ok(StatementResult::Rows { tag: "SHOW", columns: self.columns, rows: vec![vec![self.value.into()]] })
+    }
+}

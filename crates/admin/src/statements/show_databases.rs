@@ -1,0 +1,110 @@
+//! `SHOW DATABASES`: state and options of each database.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_fleet::Layout;
+use quorate_model::{Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, postgres};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SHOW", "DATABASES"],
+    syntax: "SHOW DATABASES",
+    help: "lists the databases with their state and options",
+    example: "SHOW DATABASES",
+    parse: |_| Ok(Arc::new(ShowDatabases)),
+};
+
+const COLUMNS: &[Column] = &[
+    text("server", "The logical server."),
+    text("database", "The database's name."),
+    text("phase", "creating, stable, joint, electing, promoting, switching, quorum lost or dropping."),
+    text("epoch", "The current epoch."),
+    text("primary", "The primary's node. NULL during an election."),
+    text("secondaries", "The nodes of the other voting replicas, comma-separated."),
+    int("k", "Secondaries that must acknowledge a commit."),
+    boolean("open", "Whether the primary accepts sessions."),
+    int("sessions", "Sessions at the primary. NULL without its report."),
+    int("size_bytes", "Size reported by the primary, up to 30 s old. NULL without its report."),
+    text("reads", "lease or confirm; see `ALTER DATABASE`."),
+    text("commits", "guarded or strict."),
+    text("outcomes", "tracked or untracked."),
+    text("pool_mode", "session or transaction."),
+    int("pool_size", "Limit of pooled server connections per node."),
+    int("postgres", "The PostgreSQL major. NULL until it is recorded."),
+    text("collations", "The collation library versions recorded for the database."),
+    text(
+        "warning",
+        "A lost replica that has no place, an untested major, or replicas on nodes with other collations. Otherwise NULL.",
+    ),
+];
+
+#[derive(Debug)]
+struct ShowDatabases;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowDatabases {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let (reports, layout) = tokio::join!(session.context.reports(), session.layout(&map));
+        let reports = reports.iter().map(|report| (report.replica, report)).collect();
+        let rows = map.databases.values().map(|d| row(&map, d, &reports, &layout)).collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+/// The primary, or the designated one during creation. `None` during an election.
+pub fn shown_primary(database: &Database) -> Option<ReplicaId> {
+    database.primary().or((database.phase == Phase::Creating).then_some(database.current.primary))
+}
+
+fn row(
+    map: &PartitionMap,
+    database: &Database,
+    reports: &BTreeMap<ReplicaId, &ReplicaReport>,
+    layout: &Layout<'_>,
+) -> ResultRow {
+    let name_of = |replica| database.node_of(replica).map(|n| lookup::node_name(map, n));
+    let primary = shown_primary(database);
+    let report = primary.and_then(|p| reports.get(&p));
+    let open = report.is_some_and(|r| is_open(database, r.gate));
+    let secondaries: Vec<String> =
+        database.current.members().filter(|r| Some(*r) != primary).filter_map(name_of).collect();
+    vec![
+        map.servers.get(&database.server).map(|s| s.name.as_str()).into(),
+        database.name.as_str().into(),
+        database.phase.name().into(),
+        database.epoch.to_string().into(),
+        primary.and_then(name_of).into(),
+        secondaries.join(",").into(),
+        database.current.k.into(),
+        ResultValue::Bool(open),
+        report.map(|r| r.sessions).into(),
+        report.map(|r| r.size_bytes).into(),
+        database.options.reads.name().into(),
+        database.options.commits.name().into(),
+        database.options.outcomes.name().into(),
+        database.options.pool_mode.name().into(),
+        u32::from(database.options.pool_size).into(),
+        map.database_major(database.id).into(),
+        map.database_collations(database.id).into(),
+        warning(map, database, layout).into(),
+    ]
+}
+
+fn warning(map: &PartitionMap, database: &Database, layout: &Layout<'_>) -> Option<String> {
+    let mut warnings = Vec::from_iter(layout.lack_of_place(database));
+    warnings.extend(map.database_major(database.id).and_then(postgres::untested));
+    warnings.extend(map.collation_mismatches(database).iter().map(ToString::to_string));
+    (!warnings.is_empty()).then(|| warnings.join("; "))
+}
+
+fn is_open(database: &Database, gate: GateReport) -> bool {
+    matches!(gate, GateReport::Open(epoch) if epoch.same_term(database.epoch))
+}

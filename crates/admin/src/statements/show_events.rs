@@ -1,0 +1,133 @@
+//! `SHOW EVENTS`: recent reconfigurations with their reasons and timings, and recent orders.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::result::ResultValue::Null;
+use crate::result::{Column, ResultRow, StatementResult, float, int, text};
+use crate::statement::{AdminStatement, StatementContext};
+use crate::timestamp::iso8601;
+use quorate_model::access::{OrderOutcome, OrderRecord};
+use quorate_model::{Event, PartitionMap, StepTime};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SHOW", "EVENTS"],
+    syntax: "SHOW EVENTS",
+    help: "lists recent reconfigurations with their reasons and the duration of each step, throttling, and the orders of operators",
+    example: "SHOW EVENTS",
+    parse: |_| Ok(Arc::new(ShowEvents)),
+};
+
+const COLUMNS: &[Column] = &[
+    int("id", "An increasing number."),
+    text("time", "ISO 8601 in UTC, by the clock of the recording node."),
+    text("database", "The database, as server.database. Empty for an order."),
+    text(
+        "event",
+        "created, failover, re-election, switchover, voter added, voter removed, replica lost, replica \
+         built, quorum lost, forced recovery, taken back, dropped, collations differ, throttled, unthrottled or order.",
+    ),
+    text("epoch", "The database's epoch at the event. Empty for an order."),
+    text("reason", "The cause, or the order's statement."),
+    text("reported_by", "The node that reported the cause or took the order, or NULL."),
+    text("from", "The replica that lost a role, such as the old primary, or NULL."),
+    text("to", "The replica that gained a role, or NULL."),
+    float("total_ms", "Sum of the steps, or the order's duration. NULL if nothing was timed."),
+    text("steps", "Each step with its duration."),
+    text("operator", "Who gave the order: a login, or a uid at the socket."),
+    text("client", "From which address, or socket."),
+    text(
+        "outcome",
+        "done, denied, interrupted, failed with the error, or the operation that it began and its state.",
+    ),
+];
+
+#[derive(Debug)]
+struct ShowEvents;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowEvents {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let events = map.events.iter().map(|event| (event.id, row(&map, event)));
+        let orders = map.access.orders.iter().map(|order| (order.id, order_row(&map, order)));
+        let mut rows = Vec::from_iter(events.chain(orders));
+        rows.sort_by_key(|(id, _)| *id);
+        let rows = rows.into_iter().map(|(_, row)| row).collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+fn row(map: &PartitionMap, event: &Event) -> ResultRow {
+    vec![
+        event.id.into(),
+        iso8601(event.at_ms).into(),
+        event.target.as_str().into(),
+        event.kind.name().into(),
+        event.epoch.to_string().into(),
+        event.reason.as_str().into(),
+        event.reported_by.map(|n| lookup::node_name(map, n)).into(),
+        event.from.map(|r| r.to_string()).into(),
+        event.to.map(|r| r.to_string()).into(),
+        total_ms(&event.steps).into(),
+        steps(&event.steps).into(),
+        Null,
+        Null,
+        Null,
+    ]
+}
+
+fn order_row(map: &PartitionMap, order: &OrderRecord) -> ResultRow {
+    let mut outcome = order.outcome.to_string();
+    if let OrderOutcome::Began(id) = order.outcome
+        && let Some(operation) = map.operations.get(&id)
+    {
+        outcome += &format!(": {}", operation.state.name());
+    }
+    vec![
+        order.id.into(),
+        iso8601(order.at_ms).into(),
+        "".into(),
+        "order".into(),
+        "".into(),
+        order.statement.as_str().into(),
+        map.name_of(order.node).into(),
+        Null,
+        Null,
+        (order.took_ms as f64).into(),
+        "".into(),
+        order.operator.as_str().into(),
+        order.client.as_str().into(),
+        outcome.into(),
+    ]
+}
+
+/// None for an event without measured steps.
+fn total_ms(steps: &[StepTime]) -> Option<f64> {
+    let micros: u64 = steps.iter().map(|s| s.micros).sum();
+    (!steps.is_empty()).then(|| (micros as f64 / 100.0).round() / 10.0)
+}
+
+fn steps(steps: &[StepTime]) -> String {
+    let parts: Vec<String> =
+        steps.iter().map(|s| format!("{} {:.1} ms", s.name, s.micros as f64 / 1000.0)).collect();
+    parts.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_shown_in_milliseconds() {
+        let times = [("detect", 12_080), ("fence", 3_200)]
+            .map(|(name, micros)| StepTime { name: name.to_owned(), micros });
+        assert_eq!(steps(&times), "detect 12.1 ms, fence 3.2 ms");
+        assert_eq!(total_ms(&times), Some(15.3));
+        assert_eq!((total_ms(&[]), steps(&[]).as_str()), (None, ""));
+    }
+}

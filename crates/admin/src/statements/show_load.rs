@@ -1,0 +1,210 @@
+//! `SHOW LOAD` and `SHOW ACTIVITY`: what machines and databases do right now. Neither asks for a majority.
+
+use super::StatementSpec;
+use super::show_nodes::replica_counts;
+use crate::context::AdminContext;
+use crate::error::AdminError;
+use crate::fleet::inspect_all;
+use crate::inspection::{Inspected, Inspection, NodeActivity, Room};
+use crate::result::{Column, ResultRow, StatementResult, float, int, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::{DatabaseId, InstanceRole, NodeId, NodeRecord, ReplicaReport};
+use quorate_proxy::SessionCounts;
+use quorate_proxy::Traffic;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub const LOAD: StatementSpec = StatementSpec {
+    words: &["SHOW", "LOAD"],
+    syntax: "SHOW LOAD",
+    help: "lists how much of each machine's processors, memory and disk is in use",
+    example: "SHOW LOAD",
+    parse: |_| Ok(Arc::new(ShowLoad)),
+};
+
+pub const ACTIVITY: StatementSpec = StatementSpec {
+    words: &["SHOW", "ACTIVITY"],
+    syntax: "SHOW ACTIVITY",
+    help: "watches the databases for a second, and lists the 1,000 busiest",
+    example: "SHOW ACTIVITY",
+    parse: |_| Ok(Arc::new(ShowActivity)),
+};
+
+const LOAD_COLUMNS: &[Column] = &[
+    text("node", "The node's name."),
+    text("state", "As in `SHOW NODES`."),
+    text("fault_domain", "From its configuration file."),
+    int("primaries", "Primaries on the node."),
+    int("secondaries", "Voting secondaries on the node."),
+    int("cpu_percent", "Of all its processors. This and the next three are NULL if it does not answer."),
+    int("memory_percent", "What is not available to new programs."),
+    int("disk_percent", "Of the replicas' disk, as `df` counts."),
+    int("uptime_s", "Since its daemon started."),
+];
+
+const ACTIVITY_COLUMNS: &[Column] = &[
+    text("server", "The logical server."),
+    text("database", "The database's name."),
+    float("transactions_per_s", "Of the clients of all nodes that answer."),
+    float(
+        "p99_ms",
+        "99 % of them took at most this long. It is the end of a class, and at most 10 s. NULL without any.",
+    ),
+    int("sessions", "Clients that are connected."),
+    int("waiting", "Those that wait for a server connection or for their turn."),
+    int(
+        "cpu_percent",
+        "Of one processor, used by the primary. NULL without its node's answer, like the next.",
+    ),
+    int("wal_bytes_per_s", "The log that it wrote."),
+    int("lag_bytes", "Of the secondary that is farthest behind."),
+    text("primary", "The primary's node. NULL during an election."),
+];
+
+const WATCHED_FOR: Duration = Duration::from_secs(1);
+const MAX_ROWS: usize = 1_000;
+
+#[derive(Debug)]
+struct ShowLoad;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowLoad {
+    fn columns(&self) -> &'static [Column] {
+        LOAD_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let read = |answer| if let Inspected::Vitals(vitals) = answer { Some(vitals) } else { None };
+        let vitals = inspect_all(session.context.as_ref(), Inspection::Vitals, read).await;
+        let (map, ring) = (session.context.map(), session.context.ring());
+        let used =
+            |room: Room| room.and_then(|(free, total)| (100 * total.saturating_sub(free)).checked_div(total));
+        let row = |node: &NodeRecord| {
+            let (vitals, (primaries, secondaries)) = (vitals.get(&node.id), replica_counts(&map, node.id));
+            let reserved =
+                map.node_fact(node.id, quorate_fleet::RESERVED_DISK_FACT).and_then(|text| text.parse().ok());
+            let usable = |(free, total): (u64, u64)| (free, total.saturating_sub(reserved.unwrap_or(0)));
+            vec![
+                node.name.as_str().into(),
+                ring.iter()
+                    .find(|row| row.node == node.id)
+                    .map_or("unknown", |row| row.state.as_str())
+                    .into(),
+                node.fault_domain.as_str().into(),
+                primaries.into(),
+                secondaries.into(),
+                vitals.and_then(|vitals| vitals.cpu_percent).into(),
+                vitals.and_then(|vitals| used(vitals.memory)).into(),
+                vitals.and_then(|vitals| used(vitals.disk.map(usable))).into(),
+                vitals.map(|vitals| vitals.uptime_s).into(),
+            ]
+        };
+        Ok(StatementResult::Rows {
+            tag: "SHOW",
+            columns: LOAD_COLUMNS,
+            rows: map.nodes.values().map(row).collect(),
+        })
+    }
+}
+
+#[derive(Debug)]
+struct ShowActivity;
+
+struct ActivitySample {
+    at: Instant,
+    nodes: BTreeMap<NodeId, NodeActivity>,
+    reports: Vec<ReplicaReport>,
+}
+
+impl ActivitySample {
+    async fn take(context: &dyn AdminContext) -> ActivitySample {
+        let read = |answer| if let Inspected::Activity(activity) = answer { Some(activity) } else { None };
+        let at = Instant::now();
+        let (nodes, reports) =
+            tokio::join!(inspect_all(context, Inspection::Activity, read), context.reports());
+        ActivitySample { at, nodes, reports }
+    }
+}
+
+#[derive(Default)]
+struct DatabaseActivity {
+    traffic: Traffic,
+    transactions_per_s: f64,
+    sessions: SessionCounts,
+    cpu_percent: Option<u64>,
+    wal_bytes_per_s: Option<u64>,
+    lag_bytes: Option<u64>,
+}
+
+/// A node counts if it has answered twice without a restart in between. Its own clock tells the time.
+fn compare(before: &ActivitySample, now: &ActivitySample) -> BTreeMap<DatabaseId, DatabaseActivity> {
+    let mut all = BTreeMap::<_, DatabaseActivity>::new();
+    for (node, now) in &now.nodes {
+        let Some(before) = before.nodes.get(node).filter(|before| before.uptime_ms < now.uptime_ms) else {
+            continue;
+        };
+        let passed_ms = now.uptime_ms - before.uptime_ms;
+        for (id, traffic) in &now.traffic {
+            let (of, new) = (
+                all.entry(*id).or_default(),
+                traffic.since(&before.traffic.get(id).copied().unwrap_or_default()),
+            );
+            of.traffic.add(&new);
+            of.transactions_per_s += new.transactions as f64 * 1e3 / passed_ms as f64;
+        }
+        now.sessions.iter().for_each(|(id, counts)| all.entry(*id).or_default().sessions.add(counts));
+        for (id, cpu_ms) in &now.cpu_ms {
+            let spent_ms = before.cpu_ms.get(id).map(|before| cpu_ms.saturating_sub(*before));
+            all.entry(*id).or_default().cpu_percent = spent_ms.map(|ms| 100 * ms / passed_ms);
+        }
+    }
+    let earlier = BTreeMap::from_iter(before.reports.iter().map(|report| (report.replica, report.flush_lsn)));
+    for report in &now.reports {
+        let of = all.entry(report.database).or_default();
+        match (report.role, earlier.get(&report.replica)) {
+            (InstanceRole::Primary, Some(was)) if was.0 > 0 => {
+                let seconds = (now.at - before.at).as_secs_f64();
+                of.wal_bytes_per_s = Some((report.flush_lsn.since(*was) as f64 / seconds) as u64);
+            }
+            (InstanceRole::Standby, _) => of.lag_bytes = of.lag_bytes.max(Some(report.lag_bytes)),
+            _ => {}
+        }
+    }
+    all
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowActivity {
+    fn columns(&self) -> &'static [Column] {
+        ACTIVITY_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let before = ActivitySample::take(session.context.as_ref()).await;
+        tokio::time::sleep_until(before.at + WATCHED_FOR).await;
+        let mut all = compare(&before, &ActivitySample::take(session.context.as_ref()).await);
+        let map = session.context.map();
+        let mut busiest =
+            Vec::from_iter(map.databases.values().map(|d| (d, all.remove(&d.id).unwrap_or_default())));
+        busiest.sort_by_key(|(_, of)| {
+            std::cmp::Reverse((of.traffic.transactions, of.cpu_percent, of.sessions.all()))
+        });
+        let rows = busiest.into_iter().take(MAX_ROWS).map(|(database, of)| -> ResultRow {
+            vec![
+                map.servers.get(&database.server).map(|server| server.name.as_str()).into(),
+                database.name.as_str().into(),
+                ((of.transactions_per_s * 10.0).round() / 10.0).into(),
+                of.traffic.transaction_percentile_us(99).map(|micros| micros as f64 / 1e3).into(),
+                of.sessions.all().into(),
+                of.sessions.waiting.into(),
+                of.cpu_percent.into(),
+                of.wal_bytes_per_s.into(),
+                of.lag_bytes.into(),
+                database.primary_node().map(|node| map.name_of(node)).into(),
+            ]
+        });
+        Ok(StatementResult::Rows { tag: "SHOW", columns: ACTIVITY_COLUMNS, rows: rows.collect() })
+    }
+}

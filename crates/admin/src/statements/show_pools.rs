@@ -1,0 +1,70 @@
+//! `SHOW POOLS`: how the clients of this node share server connections.
+
+use super::StatementSpec;
+use crate::context::PoolView;
+use crate::error::AdminError;
+use crate::result::{Column, StatementResult, int, text};
+use crate::statement::{AdminStatement, StatementContext};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SHOW", "POOLS"],
+    syntax: "SHOW POOLS",
+    help: "lists this node's connection pools, for databases with pool_mode = transaction",
+    example: "SHOW POOLS",
+    parse: |_| Ok(Arc::new(ShowPools)),
+};
+
+const COLUMNS: &[Column] = &[
+    text("server", "The logical server."),
+    text("database", "The database's name."),
+    int("size", "Limit of server connections."),
+    int("used", "Connections assigned to a client."),
+    int("idle", "Open connections without a client."),
+    int("waiting", "Clients waiting for a connection."),
+    int("longest_wait_ms", "How long the first of them has waited."),
+    int("pinned", "Clients that keep their connection between transactions."),
+    text("pinned_by", "Their reasons, with counts."),
+];
+
+#[derive(Debug)]
+struct ShowPools;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowPools {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        // Pools are local, so no read barrier is needed.
+        let map = session.context.map();
+        let row = |pool: PoolView| {
+            let database = map.databases.get(&pool.database);
+            let server = database.and_then(|d| map.servers.get(&d.server));
+            vec![
+                server.map(|s| s.name.as_str()).into(),
+                database.map(|d| d.name.as_str()).into(),
+                pool.size.into(),
+                pool.used.into(),
+                pool.idle.into(),
+                pool.waiting.into(),
+                pool.longest_ms.into(),
+                pool.pinned.len().into(),
+                reasons(&pool.pinned).into(),
+            ]
+        };
+        let rows = session.context.pools().into_iter().map(row).collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+/// Each reason once, with the number of clients that have it.
+fn reasons(pinned: &[String]) -> String {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for why in pinned {
+        *counts.entry(why).or_default() += 1;
+    }
+    counts.iter().map(|(why, count)| format!("{why} ({count})")).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,120 @@
+//! `SHOW REPLICAS`: every replica, as its node currently reports it.
+
+use super::show_databases::shown_primary;
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::result::{Column, ResultRow, StatementResult, int, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SHOW", "REPLICAS"],
+    syntax: "SHOW REPLICAS",
+    help: "lists every replica with its node, role, state, WAL position and process",
+    example: "SHOW REPLICAS",
+    parse: |_| Ok(Arc::new(ShowReplicas)),
+};
+
+const COLUMNS: &[Column] = &[
+    text("server", "The logical server."),
+    text("database", "The database's name."),
+    text("replica", "The replica's id, such as r5."),
+    text("node", "Its node."),
+    text("role", "primary, secondary or learner. Learners do not count towards quorums."),
+    text(
+        "state",
+        "Reported by its node: absent, building, starting, running, hung, stopped, divergent, rewinding, \
+         failed or impaired. From the map: incomplete, quarantined, down or unreachable.",
+    ),
+    text("epoch", "The epoch that it has promised. This and the next five are NULL without a report."),
+    text("flush_lsn", "The end of its flushed WAL."),
+    int("lag_bytes", "WAL bytes behind the last position received from the primary."),
+    int("pid", "The postmaster's process id, if it runs."),
+    text("data_directory", "Its data directory."),
+    text("socket", "The directory of its Unix socket."),
+    text("reason", "Why it is not running normally, or NULL."),
+];
+
+#[derive(Debug)]
+struct ShowReplicas;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowReplicas {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let reports = session.context.reports().await;
+        let rows = map
+            .databases
+            .values()
+            .flat_map(|d| d.replicas.iter().map(move |(id, replica)| (d, *id, replica)))
+            .map(|(d, id, replica)| row(&map, d, id, replica, reports.iter().find(|r| r.replica == id)))
+            .collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+fn role(database: &Database, replica: ReplicaId) -> &'static str {
+    if shown_primary(database) == Some(replica) {
+        "primary"
+    } else if database.members().contains(&replica) {
+        "secondary"
+    } else {
+        "learner"
+    }
+}
+
+/// Falls back to the map's state if there is no report.
+fn state(replica: &Replica, report: Option<&ReplicaReport>) -> &'static str {
+    match (report, replica.state) {
+        (_, ReplicaState::Quarantined) => "quarantined",
+        // It runs but does not count towards quorums yet.
+        (Some(report), ReplicaState::Incomplete { .. }) if report.is_healthy() => "incomplete",
+        (Some(report), _) => report.run.name(),
+        (None, ReplicaState::Incomplete { .. }) => "incomplete",
+        (None, ReplicaState::Down { .. }) => "down",
+        (None, ReplicaState::Up) => "unreachable",
+    }
+}
+
+/// Explains any state other than running.
+fn reason<'a>(replica: &Replica, report: Option<&'a ReplicaReport>) -> Option<&'a str> {
+    match (report, replica.state) {
+        (_, ReplicaState::Quarantined) => {
+            Some("it was given up by FORCE RECOVER; DROP REPLICA deletes what it holds")
+        }
+        (Some(report), ReplicaState::Incomplete { .. }) if report.is_healthy() => {
+            Some("it was rewound, and gets again what it had")
+        }
+        (Some(report), _) => report.run.reason(),
+        (None, _) => Some("its node does not answer"),
+    }
+}
+
+fn row(
+    map: &PartitionMap,
+    database: &Database,
+    id: ReplicaId,
+    replica: &Replica,
+    report: Option<&ReplicaReport>,
+) -> ResultRow {
+    vec![
+        map.servers.get(&database.server).map(|s| s.name.as_str()).into(),
+        database.name.as_str().into(),
+        id.to_string().into(),
+        lookup::node_name(map, replica.node).into(),
+        role(database, id).into(),
+        state(replica, report).into(),
+        report.map(|r| r.promise.to_string()).into(),
+        report.map(|r| r.flush_lsn.to_string()).into(),
+        report.map(|r| r.lag_bytes).into(),
+        report.and_then(|r| r.pid).into(),
+        report.map(|r| r.data_directory.as_str()).into(),
+        report.map(|r| r.socket.as_str()).into(),
+        reason(replica, report).into(),
+    ]
+}

@@ -1,0 +1,60 @@
+//! `SHOW SERVERS`: the tenants.
+
+use super::StatementSpec;
+use crate::error::AdminError;
+use crate::result::{Column, StatementResult, int, text};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_proxy::certificate::ClientAuthorities;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SHOW", "SERVERS"],
+    syntax: "SHOW SERVERS",
+    help: "lists the logical servers (tenants) with their logins and access rules",
+    example: "SHOW SERVERS",
+    parse: |_| Ok(Arc::new(ShowServers)),
+};
+
+const COLUMNS: &[Column] = &[
+    text("server", "The logical server's name."),
+    text("admin", "Its administrator's login."),
+    int("databases", "Number of its databases."),
+    text("allow", "Addresses that clients may connect from."),
+    text("client_auth", "What clients log in with: password, certificate, either or both."),
+    text("client_ca", "Names and expiry dates of the CAs for client certificates."),
+    text("tls", "Who must use TLS, by its own rule or the cluster's. A node's file may say otherwise."),
+    int("max_databases", "Up to how many databases its admin login may create more."),
+];
+
+#[derive(Debug)]
+struct ShowServers;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowServers {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.fresh_map().await;
+        let rows = map
+            .servers
+            .values()
+            .map(|s| {
+                let databases = map.databases.values().filter(|d| d.server == s.id).count();
+                let authorities = ClientAuthorities::parse(&s.client_ca).map(|a| a.names().join(", "));
+                vec![
+                    s.name.as_str().into(),
+                    s.admin.as_str().into(),
+                    databases.into(),
+                    s.allow.to_string().into(),
+                    s.client_auth.name().into(),
+                    authorities.unwrap_or_default().into(),
+                    map.tls_rule(None, Some(s.id)).name().into(),
+                    (map.tenants.max_databases_of(s.id) as usize).into(),
+                ]
+            })
+            .collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}

@@ -1,0 +1,134 @@
+//! `SHOW STATUS`: the cluster in one row, and a row for each thing that is unwell.
+
+use super::StatementSpec;
+use super::show_databases::shown_primary;
+use crate::error::AdminError;
+use crate::fleet::{inspect_all, survey};
+use crate::inspection::{Inspected, Inspection};
+use crate::result::ResultValue::Null;
+use crate::result::{Column, ResultRow, StatementResult, text};
+use crate::statement::{AdminStatement, StatementContext};
+use crate::unwell::{ClusterSurvey, Complaint, Severity};
+use quorate_fleet::Layout;
+use quorate_model::PartitionMap;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SHOW", "STATUS"],
+    syntax: "SHOW STATUS",
+    help: "sums the cluster up, and lists only the nodes and databases that are unwell, the worst first",
+    example: "SHOW STATUS",
+    parse: |_| Ok(Arc::new(ShowStatus)),
+};
+
+const COLUMNS: &[Column] = &[
+    text("subject", "cluster for the first row, then node or database."),
+    text("name", "Its name."),
+    text("severity", "ok, note, degraded, or critical if something cannot be written or changed."),
+    text("state", "A word or two, such as no majority, down, closed, stalled or throttled."),
+    text("primary", "A database's primary's node, or NULL."),
+    text("copies", "A database's working and wanted copies, as in 2/3."),
+    text("detail", "The cluster's size, what is wrong with a node, or what a database waits for."),
+];
+
+#[derive(Debug)]
+struct ShowStatus;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowStatus {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let context = session.context.as_ref();
+        // The first row says what other statements say in a warning.
+        let has_majority = session.catch_up().await;
+        let map = context.map();
+        let paused = |answer| if let Inspected::Pauses(pauses) = answer { Some(pauses) } else { None };
+        let ((observations, reports, disks, throttles), pauses) =
+            tokio::join!(survey(context, &map), inspect_all(context, Inspection::Pauses, paused));
+        let (layout, ring) = (Layout::of(&map, &observations), context.ring());
+        let reports = reports.into_values().flatten().map(|report| (report.replica, report)).collect();
+        let survey = ClusterSurvey {
+            map: &map,
+            layout: &layout,
+            ring: &ring,
+            reports: &reports,
+            disks: &disks,
+            throttles: &throttles,
+            pauses: &pauses,
+            has_majority,
+            replace_after_ms: context.config().timings.replace_after_s.saturating_mul(1_000),
+        };
+        let mut found = complaints(&survey);
+        found.sort_by_key(|(severity, _)| Reverse(*severity));
+        let leader = map.nodes.values().find(|node| context.raft_role(node.id) == "leader");
+        let (severity, state, detail) = match found.first().map(|(severity, _)| *severity) {
+            _ if !has_majority => {
+                let why = context
+                    .attendance()
+                    .await
+                    .shortfall()
+                    .unwrap_or_else(|| "waiting for a leader".to_owned());
+                let stale = format!("{why}. This is what {} knew last", context.config().name);
+                ("critical", "no majority", stale)
+            }
+            worst => {
+                let size =
+                    size(&map) + &leader.map(|node| format!(", leader {}", node.name)).unwrap_or_default();
+                match worst {
+                    None | Some(Severity::Note) => ("ok", "healthy", size),
+                    Some(worst) => (worst.name(), worst.name(), size),
+                }
+            }
+        };
+        let name = context.config().cluster_name.as_deref().unwrap_or("cluster");
+        let first =
+            vec!["cluster".into(), name.into(), severity.into(), state.into(), Null, Null, detail.into()];
+        let rows = [first].into_iter().chain(found.into_iter().map(|(_, row)| row)).collect();
+        Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
+    }
+}
+
+fn size(map: &PartitionMap) -> String {
+    let count = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
+    let domains = BTreeSet::from_iter(map.nodes.values().map(|node| &node.fault_domain)).len();
+    let (nodes, databases) = (count(map.nodes.len(), "node"), count(map.databases.len(), "database"));
+    format!("{nodes} in {}, {databases}", count(domains, "fault domain"))
+}
+
+fn complaints(survey: &ClusterSurvey<'_>) -> Vec<(Severity, ResultRow)> {
+    let row =
+        |subject: &str, name: String, of: Complaint, primary: Option<String>, copies: Option<String>| {
+            let (severity, state) = (of.severity.name().into(), of.state.into());
+            (
+                of.severity,
+                vec![
+                    subject.into(),
+                    name.into(),
+                    severity,
+                    state,
+                    primary.into(),
+                    copies.into(),
+                    of.detail.into(),
+                ],
+            )
+        };
+    let (map, mut rows) = (survey.map, Vec::new());
+    for node in map.nodes.values() {
+        rows.extend(
+            survey.of_node(node).into_iter().map(|of| row("node", node.name.clone(), of, None, None)),
+        );
+    }
+    for database in map.databases.values() {
+        let Some(complaint) = survey.of_database(database) else { continue };
+        let primary =
+            shown_primary(database).and_then(|id| database.node_of(id)).map(|node| map.name_of(node));
+        let copies = format!("{}/{}", survey.working_copies(database), database.copies);
+        rows.push(row("database", map.full_name(database), complaint, primary, Some(copies)));
+    }
+    rows
+}

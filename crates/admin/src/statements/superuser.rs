@@ -1,0 +1,65 @@
+//! `GRANT SUPERUSER`: one session as the daemon's role, for an emergency.
+
+use super::{StatementSpec, lookup, sessions};
+use crate::error::AdminError;
+use crate::language::cursor::DatabaseName;
+use crate::result::{Column, StatementResult, text};
+use crate::statement::{AdminStatement, StatementContext};
+use crate::timestamp::iso8601;
+use quorate_proxy::TICKET_LIFE;
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["GRANT", "SUPERUSER"],
+    syntax: "GRANT SUPERUSER ON s.d REASON 'why'",
+    help: "returns the address and password of one superuser session. Give it at the node of the database's primary",
+    example: "GRANT SUPERUSER ON shop.app REASON 'ticket 4711: a damaged index'",
+    parse: |cursor| {
+        cursor.keyword("ON")?;
+        let name = cursor.database()?;
+        cursor.keyword("REASON")?;
+        // It is recorded with the statement.
+        if cursor.text("the reason, in quotes")?.trim().is_empty() {
+            return Err(AdminError::new("22023", "the reason must not be empty"));
+        }
+        Ok(Arc::new(GrantSuperuser(name)))
+    },
+};
+
+const COLUMNS: &[Column] = &[
+    text("url", "For psql. Its password works once, and cannot be shown again."),
+    text("valid_until", "The latest time for the login, in UTC."),
+];
+
+#[derive(Debug)]
+struct GrantSuperuser(DatabaseName);
+
+#[async_trait::async_trait]
+impl AdminStatement for GrantSuperuser {
+    fn columns(&self) -> &'static [Column] {
+        COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (map, name) = (session.fresh_map().await, &self.0);
+        let database = lookup::database(&map, name)?;
+        let Some(node) = database.primary_node().and_then(|node| map.nodes.get(&node)) else {
+            return Err(AdminError::new("55000", format!("{name} has no primary now"))
+                .with_hint("See EXPLAIN FAILOVER."));
+        };
+        if node.id != session.context.node() {
+            let message =
+                format!("the primary of {name} is on {}, and no node opens another's instances", node.name);
+            return Err(AdminError::new("55000", message)
+                .with_hint(format!("Repeat the statement at {}.", node.admin)));
+        }
+        let password = sessions::control(session)?.issue_ticket(database.id, &session.user);
+        let url = format!("postgresql://quorate:{password}@{}/{name}", node.client);
+        let until = iso8601(session.context.now_ms() + TICKET_LIFE.as_millis() as u64);
+        Ok(StatementResult::Rows {
+            tag: "GRANT",
+            columns: COLUMNS,
+            rows: vec![vec![url.into(), until.into()]],
+        })
+    }
+}

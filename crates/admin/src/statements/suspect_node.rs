@@ -1,0 +1,34 @@
+//! `SUSPECT NODE`: injects a suspicion, to check that a false alarm is brief and ends no session.
+
+use super::{StatementSpec, lookup};
+use crate::error::AdminError;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, StatementContext};
+use std::sync::Arc;
+
+pub const SPEC: StatementSpec = StatementSpec {
+    words: &["SUSPECT", "NODE"],
+    syntax: "SUSPECT NODE node",
+    help: "treats a node as suspected, as a diagnostic: its healthy primaries are fenced and elected again",
+    example: "SUSPECT NODE n2",
+    parse: |cursor| Ok(Arc::new(SuspectNode { name: cursor.name("the name of a node")? })),
+};
+
+#[derive(Debug)]
+struct SuspectNode {
+    name: String,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for SuspectNode {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let node = lookup::node(&session.context.map(), &self.name)?.id;
+        tracing::info!(user = %session.user, %node, "suspected by an operator");
+        session.context.suspect(node).await?;
+        Ok(StatementResult::Done("SUSPECT NODE"))
+    }
+}

@@ -1,0 +1,55 @@
+//! The option `tls` of `ALTER CLUSTER` and `ALTER SERVER`.
+
+use super::{lookup, option};
+use crate::error::AdminError;
+use crate::language::cursor::TokenCursor;
+use crate::result::{Column, StatementResult};
+use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::access::TLS_SETTING;
+use quorate_model::{AccessCommand, Command, TlsRule};
+use std::sync::Arc;
+
+/// Parses what follows the option's name. Without a server it is the cluster's rule.
+pub fn parse(
+    cursor: &mut TokenCursor<'_>,
+    server: Option<String>,
+    reset: bool,
+) -> Result<Arc<dyn AdminStatement>, AdminError> {
+    const VALUES: &str = "'optional', 'remote', 'required' or 'bound'";
+    let rule = if reset { None } else { Some(option::named(cursor, TLS_SETTING, VALUES, TlsRule::named)?) };
+    Ok(Arc::new(SetTlsRule { server, rule }))
+}
+
+#[derive(Debug)]
+struct SetTlsRule {
+    server: Option<String>,
+    rule: Option<TlsRule>,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for SetTlsRule {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.map_of_0_7("a rule for TLS").await?;
+        let (tag, command) = match self.server.clone() {
+            Some(server) => {
+                lookup::server(&map, &server)?;
+                ("ALTER SERVER", Command::Access(AccessCommand::SetServerTls { server, rule: self.rule }))
+            }
+            // The default of a new cluster, not the silence of an old one.
+            None => {
+                let rule = self.rule.unwrap_or(TlsRule::Remote).name();
+                (
+                    "ALTER CLUSTER",
+                    Command::SetClusterSettings([(TLS_SETTING.to_owned(), rule.to_owned())].into()),
+                )
+            }
+        };
+        session.propose("set a rule for TLS", command).await?;
+        session.notice("the rule applies to new logins; SHOW SESSIONS tells who has no TLS".to_owned()).await;
+        Ok(StatementResult::Done(tag))
+    }
+}

@@ -1,0 +1,132 @@
+//! `CREATE TOKEN`, `SHOW TOKENS` and `DROP TOKEN`: the tokens with which machines join.
+
+use super::StatementSpec;
+use crate::error::AdminError;
+use crate::language::cursor::TokenCursor;
+use crate::removal::check_release;
+use crate::result::{Column, StatementResult, int, text};
+use crate::statement::{AdminStatement, StatementContext};
+use crate::timestamp::iso8601;
+use quorate_config::token::{DEFAULT_VALIDITY, parse_validity};
+use quorate_model::Command;
+use quorate_model::roster::token_id;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const CREATE: StatementSpec = StatementSpec {
+    words: &["CREATE", "TOKEN"],
+    syntax: "CREATE TOKEN [VALID '24h' | 'forever'] [USES n]",
+    help: "makes a token for `quorate join`, by default for 24 hours and any number of machines",
+    example: "CREATE TOKEN VALID '1h' USES 1",
+    parse: parse_create,
+};
+
+pub const SHOW: StatementSpec = StatementSpec {
+    words: &["SHOW", "TOKENS"],
+    syntax: "SHOW TOKENS",
+    help: "lists the join tokens that have not expired, without their secrets",
+    example: "SHOW TOKENS",
+    parse: |_| Ok(Arc::new(ShowTokens)),
+};
+
+pub const DROP: StatementSpec = StatementSpec {
+    words: &["DROP", "TOKEN"],
+    syntax: "DROP TOKEN id",
+    help: "revokes a join token, but not the nodes that have joined with it",
+    example: "DROP TOKEN t5f03a1c9",
+    parse: |cursor| Ok(Arc::new(DropToken { id: cursor.name("the id of a token")? })),
+};
+
+const ID: Column = text("id", "The token's id, for `DROP TOKEN`.");
+const CREATE_COLUMNS: &[Column] = &[text("token", "The secret token. It cannot be shown again."), ID];
+const SHOW_COLUMNS: &[Column] = &[
+    ID,
+    text("expires", "Its end, in UTC. NULL if it has none."),
+    int("uses_left", "Machines that may still join with it. NULL without a limit."),
+    text("created_by", "The login that made it, or init."),
+];
+
+fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
+    let valid = match cursor.accept("VALID") {
+        true => cursor.text("a time in quotes, as in '24h'")?,
+        false => DEFAULT_VALIDITY.to_owned(),
+    };
+    let valid = parse_validity(&valid).map_err(|why| AdminError::new("22023", why))?;
+    let uses = cursor.accept("USES").then(|| cursor.text_or_number("a number of machines")).transpose()?;
+    let uses = uses.map(|uses| {
+        let number = uses.parse().ok().filter(|number| *number > 0);
+        number.ok_or_else(|| AdminError::new("22023", format!("USES takes a number from 1 to {}", u32::MAX)))
+    });
+    Ok(Arc::new(CreateToken { valid, uses: uses.transpose()? }))
+}
+
+#[derive(Debug)]
+struct CreateToken {
+    valid: Option<Duration>,
+    uses: Option<u32>,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for CreateToken {
+    fn columns(&self) -> &'static [Column] {
+        CREATE_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        check_release(&*session.current_map().await?, None)?;
+        let token = session.context.generate_token();
+        let id = token_id(&token.hash());
+        let command = token.record(self.valid, self.uses, &session.user, session.context.now_ms());
+        session.propose(&format!("create token {id}"), command).await?;
+        let rows = vec![vec![token.reveal().into(), id.into()]];
+        Ok(StatementResult::Rows { tag: "CREATE TOKEN", columns: CREATE_COLUMNS, rows })
+    }
+}
+
+#[derive(Debug)]
+struct ShowTokens;
+
+#[async_trait::async_trait]
+impl AdminStatement for ShowTokens {
+    fn columns(&self) -> &'static [Column] {
+        SHOW_COLUMNS
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let (map, now_ms) = (session.fresh_map().await, session.context.now_ms());
+        let valid =
+            map.roster.tokens.iter().filter(|(_, token)| token.expires_ms.is_none_or(|end| end > now_ms));
+        let rows = valid.map(|(hash, token)| {
+            let expires = token.expires_ms.map(iso8601);
+            vec![
+                token_id(hash).into(),
+                expires.into(),
+                token.uses_left.into(),
+                token.created_by.as_str().into(),
+            ]
+        });
+        Ok(StatementResult::Rows { tag: "SHOW", columns: SHOW_COLUMNS, rows: rows.collect() })
+    }
+}
+
+#[derive(Debug)]
+struct DropToken {
+    id: String,
+}
+
+#[async_trait::async_trait]
+impl AdminStatement for DropToken {
+    fn columns(&self) -> &'static [Column] {
+        &[]
+    }
+
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+        let map = session.current_map().await?;
+        let Some(hash) = map.roster.tokens.keys().find(|hash| token_id(hash) == self.id) else {
+            // Not repeated in the message: it may be the secret instead of the id.
+            return Err(AdminError::new("42704", "no token has this id").with_hint("SHOW TOKENS lists them."));
+        };
+        session.propose(&format!("drop token {}", self.id), Command::DropToken(*hash)).await?;
+        Ok(StatementResult::Done("DROP TOKEN"))
+    }
+}

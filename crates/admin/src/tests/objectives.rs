@@ -1,0 +1,100 @@
+//! Objectives and tiers.
+
+use super::membership::refusal;
+use super::protocol::{Port, admin, port};
+use crate::AdminContext;
+use quorate_model::promises::{CORES_FACT, DISK_FACT};
+use quorate_model::*;
+use tokio_postgres::Client;
+
+/// Four nodes with two processors and 100 GB, and the server `s`.
+async fn cluster(version: &str) -> (Port, Client) {
+    let port = port().await;
+    for record in port.cluster.map().nodes.values() {
+        port.cluster
+            .apply(Command::RegisterNode(NodeRecord { version: version.to_owned(), ..record.clone() }))
+            .unwrap();
+        let machine = [(CORES_FACT, "2000"), (DISK_FACT, "107374182400")]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let facts =
+            postgres::node_facts(&[(15, "glibc".to_owned())], &[15]).into_iter().chain(machine).collect();
+        port.cluster.apply(Command::SetNodeFacts { node: record.id, facts }).unwrap();
+    }
+    let client = admin(&port).await;
+    client.batch_execute("CREATE SERVER s ADMIN u PASSWORD 'p'").await.unwrap();
+    (port, client)
+}
+
+async fn shown(client: &Client, statement: &str, columns: usize) -> Vec<String> {
+    let rows = client.query(statement, &[]).await.unwrap();
+    let text = |row: &tokio_postgres::Row| {
+        Vec::from_iter((0..columns).map(|at| row.get::<_, Option<&str>>(at).unwrap_or("-"))).join(" ")
+    };
+    rows.iter().map(text).collect()
+}
+
+#[tokio::test]
+async fn objectives_are_typed_in_many_ways_and_shown_with_their_source() {
+    let (_port, client) = cluster("0.5.0").await;
+    let statements = "create tier Small set (cpu = .05, storage = 1.5GB, sessions = 9); \
+        CREATE TIER copy LIKE small (sessions = unlimited); \
+        ALTER SERVER s SET (tier = 'COPY', log_rate = 10 MB/s); \
+        CREATE DATABASE s.d SET (transaction_age = '90 s') KEY 'k'; \
+        ALTER DATABASE s.d SET cpu_max = 1; \
+        ALTER TIER copy RESET (storage)";
+    client.batch_execute(statements).await.unwrap();
+    let expected = [
+        "s cpu 0.05 tier copy",
+        "s log_rate 10MB/s server",
+        "s.d cpu 0.05 tier copy",
+        "s.d cpu_max 1 database",
+        "s.d log_rate 10MB/s server",
+        "s.d transaction_age 1.5min database",
+    ];
+    assert_eq!(shown(&client, "SHOW OBJECTIVES", 4).await, expected);
+    assert_eq!(shown(&client, "SHOW THROTTLE", 5).await[0], "s.d cpu - 0.05 1");
+    assert!(shown(&client, "SHOW TIERS", 3).await.contains(&"small storage 1.5GB".to_owned()));
+    client
+        .batch_execute("ALTER SERVER s RESET ALL; ALTER DATABASE s.d RESET ALL; DROP TIER copy")
+        .await
+        .unwrap();
+    assert!(shown(&client, "SHOW OBJECTIVES", 1).await.is_empty());
+}
+
+#[tokio::test]
+async fn mistakes_are_refused_with_their_cause() {
+    let (_port, client) = cluster("0.5.0").await;
+    for (values, expected) in [
+        ("storage = 5", "22023 storage must be between 16MB and 1024TB, not 5B"),
+        ("storage = -1", "22023 \"-1\" is not a valid value for storage"),
+        ("transaction_age = 5", "22023 \"5\" is not a valid value for transaction_age"),
+        ("cpu = 1, cpu = 2", "42601 cpu is given twice"),
+        ("tier = gold", "42704 tier \"gold\" does not exist"),
+        ("tier = basic, cpu = 1", "22023 s: cpu = 1 is more than cpu_max = 0.5"),
+    ] {
+        assert_eq!(refusal(&client, &format!("ALTER SERVER s SET ({values})")).await, expected);
+    }
+    let (_port, client) = cluster("0.4.0").await;
+    for statement in
+        ["ALTER SERVER s SET (cpu = 1)", "CREATE DATABASE s.d SET (cpu = 1)", "CREATE TIER t", "DROP TIER t"]
+    {
+        assert!(refusal(&client, statement).await.starts_with("55000"), "{statement}");
+    }
+}
+
+#[tokio::test]
+async fn databases_go_where_their_promise_fits_until_none_is_left() {
+    let (_port, client) = cluster("0.5.0").await;
+    client.batch_execute("ALTER SERVER s SET (cpu = 1)").await.unwrap();
+    for name in ["a", "b", "c", "d"] {
+        client.batch_execute(&format!("CREATE DATABASE s.{name}")).await.unwrap();
+    }
+    let refused = refusal(&client, "CREATE DATABASE s.e").await;
+    assert!(
+        refused.starts_with("53000") && refused.contains("its limit is 1.6 (80 % of 2 processors)"),
+        "{refused}"
+    );
+    let nodes = client.query("SHOW NODES", &[]).await.unwrap();
+    assert_eq!(nodes[0].get::<_, &str>("promised"), "cpu 1.5 of 2, storage 0B of 100GB");
+    assert_eq!(nodes[1].get::<_, &str>("shares"), "none: read-only");
+}

@@ -1,0 +1,221 @@
+//! What is unwell in a cluster, and what it waits for. Pure.
+
+use super::context::RingRow;
+use super::timestamp::iso8601;
+use crate::inspection::NodePauses;
+use quorate_fleet::{Layout, follows};
+use quorate_governor::exchange::ThrottleReport;
+use quorate_model::backups::ArchiveRecord;
+use quorate_model::{
+    Database, DiskReport, DiskState, GateReport, NodeId, NodeRecord, PartitionMap, Phase, ReplicaId,
+    ReplicaReport, ReplicaState,
+};
+use quorate_reconfig_agent::decide::explain::{FailoverQuery, explain};
+use quorate_throttle::Mode;
+use std::collections::BTreeMap;
+
+/// From best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Worth knowing, like a drain.
+    Note,
+    Degraded,
+    /// Something cannot be written.
+    Critical,
+}
+
+impl Severity {
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Note => "note",
+            Severity::Degraded => "degraded",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Complaint {
+    pub severity: Severity,
+    pub state: &'static str,
+    pub detail: String,
+}
+
+fn complaint(severity: Severity, state: &'static str, detail: impl Into<String>) -> Complaint {
+    Complaint { severity, state, detail: detail.into() }
+}
+
+/// What the map knows to be wrong with the archive that a database writes: a state of `SHOW BACKUPS`, and why.
+pub fn of_archive(database: &Database, record: &ArchiveRecord) -> Option<(&'static str, String)> {
+    let contents = record.contents_of(database);
+    let open_gap =
+        contents.filter(|contents| contents.base.is_none()).and_then(|contents| contents.gaps.last());
+    let failed_base =
+        record.base_errand.error.as_ref().map(|error| format!("its last base backup failed {error}"));
+    if record.is_failing {
+        Some(("failing", "its log does not reach its archive".to_owned()))
+    } else if let Some(gap) = open_gap {
+        let why = failed_base.unwrap_or("a base backup is due".to_owned());
+        Some(("gap", format!("its archive lacks the log from {} to {}, and {why}", gap.from, gap.to)))
+    } else if let Some(why) = failed_base {
+        Some(("failing", why))
+    } else {
+        let why = record.proof.as_ref()?.failure.as_ref()?;
+        Some(("damaged", format!("its backup failed its last proof: {why}")))
+    }
+}
+
+/// The cluster as one node has just seen it.
+pub struct ClusterSurvey<'a> {
+    pub map: &'a PartitionMap,
+    pub layout: &'a Layout<'a>,
+    pub ring: &'a [RingRow],
+    pub reports: &'a BTreeMap<ReplicaId, ReplicaReport>,
+    pub disks: &'a BTreeMap<NodeId, Vec<DiskReport>>,
+    pub throttles: &'a BTreeMap<NodeId, ThrottleReport>,
+    pub pauses: &'a BTreeMap<NodeId, NodePauses>,
+    pub has_majority: bool,
+    pub replace_after_ms: u64,
+}
+
+impl ClusterSurvey<'_> {
+    pub fn of_node(&self, node: &NodeRecord) -> Vec<Complaint> {
+        let (map, id, mut all) = (self.map, node.id, Vec::new());
+        let seen = self.ring.iter().find(|row| row.node == id);
+        let is_suspect = seen.is_some_and(|row| row.state != "alive");
+        match self.disks.get(&id) {
+            None if is_suspect => {
+                let silent_s =
+                    seen.and_then(|row| row.last_heartbeat_ms).map(|ms| format!(" for {} s", ms / 1_000));
+                all.push(complaint(
+                    Severity::Degraded,
+                    if seen.is_some_and(|row| row.state == "down") { "down" } else { "suspect" },
+                    format!("it is silent{}", silent_s.unwrap_or_default()),
+                ));
+            }
+            None => all.push(complaint(
+                Severity::Degraded,
+                "unreachable",
+                "it does not answer; see quorate doctor",
+            )),
+            Some(_) if is_suspect => {
+                all.push(complaint(
+                    Severity::Degraded,
+                    "suspect",
+                    "its heartbeats do not arrive; see quorate doctor",
+                ));
+            }
+            Some(_) => {}
+        }
+        let unhealthy =
+            self.disks.get(&id).into_iter().flatten().filter(|disk| disk.state != DiskState::Healthy);
+        all.extend(unhealthy.map(|disk| complaint(Severity::Degraded, "short of disk", disk.to_string())));
+        let busy = self.throttles.get(&id).and_then(|report| report.condition.busy.clone());
+        all.extend(busy.map(|why| complaint(Severity::Degraded, "busy", why)));
+        for pause in self.pauses.get(&id).into_iter().flatten() {
+            let name = pause
+                .map_or(Some("all databases".to_owned()), |id| Some(map.full_name(map.databases.get(&id)?)));
+            let waits =
+                name.map(|name| format!("its clients of {name} wait for RESUME in its database pgbouncer"));
+            all.extend(waits.map(|waits| complaint(Severity::Degraded, "paused", waits)));
+        }
+        if map.is_leaving(id) {
+            all.push(complaint(Severity::Note, "leaving", super::removal::progress(self.layout, id)));
+        }
+        all.extend(super::fleet::drain_state(map, self.layout, id).map(|how| {
+            complaint(Severity::Note, if how.ends_with("done") { "drained" } else { "draining" }, how)
+        }));
+        all
+    }
+
+    /// The copies that a commit could reach now.
+    pub fn working_copies(&self, database: &Database) -> usize {
+        database.current.members().filter(|replica| self.works(database, *replica)).count()
+    }
+
+    fn works(&self, database: &Database, replica: ReplicaId) -> bool {
+        self.reports.get(&replica).is_some_and(|report| match replica == database.current.primary {
+            true => report.is_healthy(),
+            false => follows(database, &ReplicaReport { lag_bytes: 0, ..report.clone() }),
+        })
+    }
+
+    pub fn of_database(&self, database: &Database) -> Option<Complaint> {
+        let operation = database.operation.and_then(|id| self.map.operations.get(&id));
+        let doing = operation.map(|o| format!("{} ({}): {}", o.kind.name(), o.id, o.step));
+        if matches!(database.phase, Phase::Creating | Phase::Dropping | Phase::Switching { .. }) {
+            return Some(complaint(Severity::Note, database.phase.name(), doing.unwrap_or_default()));
+        }
+        let gate =
+            database.primary().and_then(|primary| self.reports.get(&primary)).map(|report| report.gate);
+        if !matches!(gate, Some(GateReport::Open(term)) if term.same_term(database.epoch)) {
+            return Some(complaint(Severity::Critical, "closed", self.why_closed(database)));
+        }
+        let voters = database.current.voters.iter().filter(|voter| self.works(database, **voter)).count();
+        if database.is_read_only() || voters < database.current.k as usize {
+            let state = if database.is_read_only() { "read-only" } else { "stalled" };
+            return Some(complaint(Severity::Critical, state, self.missing_copies(database)));
+        }
+        let verdicts = self.throttles.values().filter_map(|report| report.databases.get(&database.id));
+        let throttled = verdicts.flat_map(|of| &of.verdicts).max_by_key(|verdict| verdict.mode);
+        if let Some(verdict) = throttled.filter(|verdict| verdict.mode != Mode::None) {
+            let severity =
+                if verdict.mode < Mode::NoWrites { Severity::Degraded } else { Severity::Critical };
+            return Some(complaint(severity, "throttled", verdict.message()));
+        }
+        if self.working_copies(database) < database.copies as usize {
+            return Some(complaint(Severity::Degraded, "open", self.missing_copies(database)));
+        }
+        if let Some((_, detail)) =
+            self.map.backups.written(database.id).and_then(|record| of_archive(database, record))
+        {
+            return Some(complaint(Severity::Degraded, "open", format!("{detail}; see SHOW BACKUPS")));
+        }
+        doing.map(|doing| complaint(Severity::Note, "open", doing))
+    }
+
+    fn why_closed(&self, database: &Database) -> String {
+        if !self.has_majority {
+            return "a majority of nodes, for a failover".to_owned();
+        }
+        let explanation = explain(&FailoverQuery { map: self.map, database, reports: self.reports });
+        let name = self.map.full_name(database);
+        let silent = explanation.rows.iter().filter(|row| row.position.is_none());
+        let silent = Vec::from_iter(silent.map(|row| self.map.name_of(row.node)));
+        match database.phase {
+            Phase::QuorumLost { .. } if silent.is_empty() => {
+                format!("a forced recovery: quorate explain {name}")
+            }
+            Phase::QuorumLost { .. } => format!("{}: quorate explain {name}", silent.join(" or ")),
+            _ => format!("its failover: quorate explain {name}"),
+        }
+    }
+
+    fn missing_copies(&self, database: &Database) -> String {
+        let is_missing =
+            |id: &ReplicaId| !self.works(database, *id) || !database.current.members().any(|m| m == *id);
+        let describe = |id: ReplicaId| {
+            let (replica, name) = (database.replicas.get(&id)?, self.map.name_of(database.node_of(id)?));
+            let what = match self.reports.get(&id).map(|report| &report.run) {
+                None => name,
+                Some(run) if run.is_responsive() && run.reason().is_none() => {
+                    format!("the copy on {name} to catch up")
+                }
+                Some(run) => format!("the copy on {name} ({})", run.reason().unwrap_or(run.name())),
+            };
+            let is_replaced = self.has_majority && self.map.drain_goal(replica.node).is_none();
+            Some(match replica.state {
+                ReplicaState::Down { since_ms }
+                    if is_replaced && self.layout.lack_of_place(database).is_none() =>
+                {
+                    let at = iso8601(since_ms.saturating_add(self.replace_after_ms));
+                    format!("{what}, or a new copy from {} UTC", at.get(11..19)?)
+                }
+                _ => what,
+            })
+        };
+        let mut parts = Vec::from_iter(database.copies().filter(is_missing).filter_map(describe));
+        parts.extend(self.layout.lack_of_place(database).filter(|_| self.has_majority));
+        if parts.is_empty() { "a new copy".to_owned() } else { parts.join("; ") }
+    }
+}

@@ -1,0 +1,86 @@
+//! `quorate node`.
+
+use super::exit::{self, BAD_CONFIG};
+use super::remains::unfinished_marker;
+use clap::Args;
+use quorate_config::{Config, DEFAULT_PATH};
+use quorate_node::app::{self, FirstDatabase, Unstartable};
+use quorate_node::exclusive::ExclusiveUse;
+use quorate_node::restart::supervisor;
+use quorate_node::telemetry;
+use rustix::process::{Resource, Rlimit};
+use std::path::{Path, PathBuf};
+
+#[derive(Args)]
+pub struct NodeArgs {
+    /// Path of the node's TOML configuration file.
+    #[arg(long, env = "QUORATE_CONFIG", default_value = DEFAULT_PATH)]
+    config: PathBuf,
+    /// Create this logical server and database as soon as three fault domains run, if the cluster has never had one.
+    /// The login's password is taken from QUORATE_PASSWORD.
+    #[arg(long, env = "QUORATE_DATABASE", value_name = "SERVER.DATABASE")]
+    create_database: Option<String>,
+    /// The login of that server. Default: the server's name.
+    #[arg(long, env = "QUORATE_USER", value_name = "NAME")]
+    create_user: Option<String>,
+}
+
+pub fn run(args: NodeArgs) -> anyhow::Result<()> {
+    telemetry::init();
+    if let Some(seconds) = supervisor::first_trial() {
+        return supervise(seconds);
+    }
+    raise_descriptor_limit();
+    let config = load(&args.config).map_err(|error| exit::with(BAD_CONFIG, error))?;
+    let password = std::env::var("QUORATE_PASSWORD").ok();
+    let first = args
+        .create_database
+        .filter(|name| !name.is_empty())
+        .map(|name| FirstDatabase::new(&name, args.create_user.as_deref(), password.as_deref()));
+    let first = first.transpose().map_err(|error| exit::with(BAD_CONFIG, error))?;
+    let _held = ExclusiveUse::acquire(&config)?;
+    let outcome = control_runtime()?.block_on(app::run(config, first));
+    outcome.map_err(|error| if error.is::<Unstartable>() { exit::with(BAD_CONFIG, error) } else { error })
+}
+
+/// Its threads go before the instances, if permitted. They run Raft and answer for the node: were they to wait behind
+/// hundreds of backends, a busy node would count as lost, and its failovers would make others busier.
+fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    /// As far as the unit file's `LimitNICE` allows.
+    const AHEAD: i32 = 5;
+    let nice = rustix::process::getpriority_process(None).unwrap_or_default() - AHEAD;
+    let go_ahead = move || _ = rustix::process::setpriority_process(None, nice);
+    tokio::runtime::Builder::new_multi_thread().on_thread_start(go_ahead).enable_all().build()
+}
+
+/// Ends as the last daemon has, so that the service manager does what it would have done for that one.
+fn supervise(seconds: u32) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let status = runtime.block_on(supervisor::run(seconds))?;
+    match status.code().and_then(|code| u8::try_from(code).ok()) {
+        Some(0) => Ok(()),
+        Some(code) => Err(exit::with(code, "")),
+        None => anyhow::bail!("the daemon has ended ({status})"),
+    }
+}
+
+/// The configuration, or what to do if there is none.
+pub fn load(path: &Path) -> anyhow::Result<Config> {
+    if matches!(path.try_exists(), Ok(false)) {
+        let hint = match unfinished_marker(path).exists() {
+            true => "an init or join on this machine is unfinished; repeat that command",
+            false => "\"quorate init\" makes a cluster, and \"quorate join\" adds this machine to one",
+        };
+        anyhow::bail!("{} does not exist; hint: {hint}", path.display());
+    }
+    Ok(Config::load(path)?)
+}
+
+/// Raises the descriptor limit to its maximum, because each client needs a descriptor.
+pub fn raise_descriptor_limit() {
+    let limit = rustix::process::getrlimit(Resource::Nofile);
+    let wanted = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    if let Err(error) = rustix::process::setrlimit(Resource::Nofile, wanted) {
+        tracing::warn!(%error, "the limit of open descriptors could not be raised");
+    }
+}

@@ -1,0 +1,173 @@
+//! The commands that order something for one database, and follow the operation.
+
+use super::admin::{follow, run};
+use super::client::{AdminConnection, ClientArgs};
+use super::exit;
+use super::output::say;
+use anyhow::Context;
+use clap::Args;
+use quorate_admin::language::quote;
+use std::io::IsTerminal;
+
+/// A database's name as it was typed, and as a statement takes it.
+#[derive(Clone)]
+pub struct DatabaseArgument {
+    typed: String,
+    pub quoted: String,
+}
+
+pub fn database(text: &str) -> Result<DatabaseArgument, &'static str> {
+    let (server, database) = text.trim().split_once('.').ok_or("name it with its server, as in shop.app")?;
+    Ok(DatabaseArgument {
+        typed: text.trim().to_owned(),
+        quoted: format!("{}.{}", quote::name(server), quote::name(database)),
+    })
+}
+
+#[derive(Args)]
+pub struct OrderArgs {
+    /// As server.database.
+    #[arg(value_parser = database)]
+    database: DatabaseArgument,
+    /// Print the operation's id once it has begun, and do not follow it.
+    #[arg(long)]
+    detach: bool,
+    /// Makes the command safe to repeat: the same key follows the first operation.
+    #[arg(long)]
+    key: Option<String>,
+}
+
+#[derive(Args)]
+pub struct SwitchoverArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+    /// The node of the new primary. Default: that of a secondary that is ready.
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args)]
+pub struct MoveArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+    /// The node that gives its replica up.
+    #[arg(long, value_name = "NODE")]
+    from: String,
+    /// The node that gets one.
+    #[arg(long, value_name = "NODE")]
+    to: String,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args)]
+pub struct LossArgs {
+    #[command(flatten)]
+    order: OrderArgs,
+    /// The database's name once more, instead of being asked for it.
+    #[arg(long, value_name = "DATABASE")]
+    yes: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args)]
+pub struct RecoverArgs {
+    /// The node whose replica is to become the primary. Default: the most advanced that answers.
+    #[arg(long, value_name = "NODE")]
+    candidate: Option<String>,
+    #[command(flatten)]
+    loss: LossArgs,
+}
+
+#[derive(Args)]
+pub struct OperationArgs {
+    /// Its id, as in op7.
+    operation: String,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Args)]
+pub struct ExplainArgs {
+    /// As server.database.
+    #[arg(value_parser = database)]
+    database: DatabaseArgument,
+    /// Explain where its replicas are instead, as EXPLAIN PLACEMENT does.
+    #[arg(long)]
+    placement: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// ` WORD node`, or nothing.
+pub fn clause(word: &str, node: Option<&str>) -> String {
+    node.map(|node| format!(" {word} {}", quote::name(node.trim()))).unwrap_or_default()
+}
+
+impl OrderArgs {
+    /// The database's name stands between `before` and `after`.
+    async fn give(&self, client: &ClientArgs, before: &str, after: &str) -> anyhow::Result<()> {
+        let key = self.key.as_deref().map(|key| format!(" KEY {}", quote::text(key))).unwrap_or_default();
+        let connection = AdminConnection::open(client).await?;
+        let [begun] = connection.tables([&format!("{before} {}{after}{key}", self.database.quoted)]).await?;
+        let id = begun.rows.concat().pop().context("the node has named no operation")?;
+        let name = id.as_str().unwrap_or_default();
+        if self.detach {
+            return Ok(client.common.output.record(name, &[("operation", id.clone())])?);
+        }
+        follow(&connection, client, name).await
+    }
+}
+
+impl LossArgs {
+    fn confirm(&self, loss: &str) -> anyhow::Result<()> {
+        let name = &self.order.database.typed;
+        let mut typed = self.yes.clone().unwrap_or_default();
+        if self.yes.is_none() && std::io::stdin().is_terminal() {
+            say(&format!("{loss} Type {name} to go on:"));
+            std::io::stdin().read_line(&mut typed)?;
+        }
+        match typed.trim() == name {
+            true => Ok(()),
+            false => Err(exit::with(
+                exit::USAGE,
+                format!("nothing was changed; hint: {loss} Confirm with --yes {name}"),
+            )),
+        }
+    }
+}
+
+pub async fn switchover(SwitchoverArgs { order, to, client }: SwitchoverArgs) -> anyhow::Result<()> {
+    order.give(&client, "SWITCHOVER DATABASE", &clause("TO", to.as_deref())).await
+}
+
+pub async fn move_replica(MoveArgs { order, from, to, client }: MoveArgs) -> anyhow::Result<()> {
+    order.give(&client, "MOVE REPLICA", &(clause("FROM", Some(&from)) + &clause("TO", Some(&to)))).await
+}
+
+pub async fn drop_database(args: LossArgs) -> anyhow::Result<()> {
+    args.confirm("Its sessions will end. UNDROP DATABASE brings it back for a time.")?;
+    args.order.give(&args.client, "DROP DATABASE", "").await
+}
+
+pub async fn force_recover(RecoverArgs { candidate, loss }: RecoverArgs) -> anyhow::Result<()> {
+    loss.confirm("Commits that only the unreachable replicas have will be lost.")?;
+    let after = format!(" ACCEPT DATA LOSS{}", clause("CANDIDATE", candidate.as_deref()));
+    loss.order.give(&loss.client, "FORCE RECOVER DATABASE", &after).await
+}
+
+pub async fn wait(OperationArgs { operation, client }: OperationArgs) -> anyhow::Result<()> {
+    follow(&AdminConnection::open(&client).await?, &client, operation.trim()).await
+}
+
+pub async fn cancel(OperationArgs { operation, client }: OperationArgs) -> anyhow::Result<()> {
+    run(&client, &format!("CANCEL OPERATION {}", quote::text(operation.trim()))).await
+}
+
+pub async fn explain(ExplainArgs { database, placement, client }: ExplainArgs) -> anyhow::Result<()> {
+    run(&client, &format!("EXPLAIN {} {}", if placement { "PLACEMENT" } else { "FAILOVER" }, database.quoted))
+        .await
+}

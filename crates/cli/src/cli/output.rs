@@ -1,0 +1,177 @@
+//! How commands print. Results go to stdout; progress, warnings and errors go to stderr.
+
+use clap::{Args, ValueEnum};
+use comfy_table::{Table, presets};
+use serde_json::Value;
+use std::io::{self, ErrorKind, Write};
+
+#[derive(Args)]
+#[command(next_help_heading = "Common options")]
+pub struct OutputArgs {
+    /// The form of the result.
+    #[arg(short, long, value_enum, default_value = "table", ignore_case = true, value_name = "FORMAT")]
+    output: OutputFormat,
+    /// The same as --output json.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum OutputFormat {
+    Table,
+    Json,
+    Tsv,
+}
+
+/// A result with named columns.
+#[derive(Default)]
+pub struct OutputTable {
+    pub columns: Vec<String>,
+    pub rows: Vec<Vec<Value>>,
+}
+
+/// A row by the names of its columns.
+#[derive(Clone, Debug, Default)]
+pub struct OutputRecord(pub Vec<(String, Value)>);
+
+impl OutputTable {
+    pub fn records(&self) -> Vec<OutputRecord> {
+        let record =
+            |row: &Vec<Value>| OutputRecord(self.columns.iter().cloned().zip(row.iter().cloned()).collect());
+        self.rows.iter().map(record).collect()
+    }
+
+    pub fn to_json(&self) -> String {
+        render(self, OutputFormat::Json)
+    }
+
+    pub fn to_text(&self) -> String {
+        render(self, OutputFormat::Table)
+    }
+}
+
+impl OutputRecord {
+    fn value(&self, column: &str) -> Option<&Value> {
+        self.0.iter().find(|(name, _)| name == column).map(|(_, value)| value)
+    }
+
+    /// `-` for NULL.
+    pub fn text(&self, column: &str) -> &str {
+        self.value(column).and_then(Value::as_str).unwrap_or("-")
+    }
+
+    pub fn number(&self, column: &str) -> Option<f64> {
+        self.value(column)?.as_f64()
+    }
+}
+
+/// `41 s`, `3 min`, `12 d`
+pub fn age(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        7_200..172_800 => format!("{} h", seconds / 3_600),
+        _ => format!("{} d", seconds / 86_400),
+    }
+}
+
+impl OutputArgs {
+    pub fn is_for_people(&self) -> bool {
+        self.format() == OutputFormat::Table
+    }
+
+    fn format(&self) -> OutputFormat {
+        if self.json { OutputFormat::Json } else { self.output }
+    }
+
+    /// JSON is an array of objects on one line.
+    pub fn table(&self, table: &OutputTable) -> io::Result<()> {
+        print(&render(table, self.format()))
+    }
+
+    /// A single result: `text` for people, and for scripts one object or one row.
+    pub fn record(&self, text: &str, fields: &[(&str, Value)]) -> io::Result<()> {
+        let (columns, row): (Vec<_>, Vec<_>) =
+            fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).unzip();
+        match self.format() {
+            OutputFormat::Table => print(text),
+            OutputFormat::Json => print(&object(&columns, &row)),
+            OutputFormat::Tsv => self.table(&OutputTable { columns, rows: vec![row] }),
+        }
+    }
+}
+
+fn render(OutputTable { columns, rows }: &OutputTable, format: OutputFormat) -> String {
+    let text = |value: &Value, null: &str| match value {
+        Value::Null => null.to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    match format {
+        OutputFormat::Json => {
+            format!("[{}]", rows.iter().map(|row| object(columns, row)).collect::<Vec<_>>().join(","))
+        }
+        OutputFormat::Tsv => {
+            let field = |value| {
+                text(value, "")
+                    .replace('\\', "\\\\")
+                    .replace('\t', "\\t")
+                    .replace('\n', "\\n")
+                    .replace('\r', "\\r")
+            };
+            let lines = rows.iter().map(|row| row.iter().map(field).collect::<Vec<_>>().join("\t"));
+            [columns.join("\t")].into_iter().chain(lines).collect::<Vec<_>>().join("\n")
+        }
+        OutputFormat::Table => {
+            // No borders, so that it can be pasted.
+            let mut table = Table::new();
+            table.load_preset(presets::NOTHING).set_header(columns.iter().map(|name| name.to_uppercase()));
+            for row in rows {
+                table.add_row(row.iter().map(|value| printable(&text(value, "-"))));
+            }
+            table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 2)));
+            table.trim_fmt()
+        }
+    }
+}
+
+/// Keeps the order of the columns.
+fn object(columns: &[String], row: &[Value]) -> String {
+    let fields =
+        columns.iter().zip(row).map(|(name, value)| format!("{}:{value}", Value::from(name.as_str())));
+    format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+}
+
+/// What others have written must not control the terminal.
+pub fn printable(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && c != '\n', " ")
+}
+
+/// A reader that has seen enough, such as `head`, is no error.
+pub fn print(text: &str) -> io::Result<()> {
+    super::progress::clear();
+    writeln!(io::stdout(), "{text}")
+        .or_else(|e| if e.kind() == ErrorKind::BrokenPipe { Ok(()) } else { Err(e) })
+}
+
+pub fn say(text: &str) {
+    super::progress::clear();
+    quorate_node::telemetry::print_line(&printable(text));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_format_keeps_a_value_in_its_field() {
+        let rows = vec![vec!["a\tb\u{1b}".into(), 7.into()], vec!["\"".into(), Value::Null]];
+        let table = OutputTable { columns: vec!["node".into(), "k".into()], rows };
+        assert_eq!(render(&table, OutputFormat::Table), "NODE  K\na b   7\n\"     -");
+        assert_eq!(render(&table, OutputFormat::Tsv), "node\tk\na\\tb\u{1b}\t7\n\"\t");
+        assert_eq!(
+            render(&table, OutputFormat::Json),
+            r#"[{"node":"a\tb\u001b","k":7},{"node":"\"","k":null}]"#
+        );
+    }
+}

@@ -1,0 +1,142 @@
+//! Checks before a join that the peer ports pass TCP and UDP in both directions, with every node that runs. Blocked UDP
+//! would otherwise show only later, as nodes that suspect each other.
+
+use super::applicant::{JoinError, JoiningMachine, most_telling};
+use super::output::say;
+use anyhow::{Context, bail};
+use futures::{StreamExt, TryStreamExt};
+use quorate_config::Config;
+use quorate_node::address;
+use quorate_node::enrolment::wire::{EnrolmentResponse, JoinStep, MemberOutline};
+use quorate_ring::port_check;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+const CHECKS_AT_ONCE: usize = 16;
+const DATAGRAM_PAUSE: Duration = Duration::from_millis(50);
+/// For what a node has sent before its response.
+const ARRIVAL_LIMIT: Duration = Duration::from_secs(1);
+const MAX_ARRIVALS: usize = 65_536;
+const MAX_CONNECTIONS: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Protocol {
+    Tcp,
+    Udp,
+}
+
+type Arrivals = BTreeSet<(Protocol, Vec<u8>)>;
+
+pub async fn check_ports(
+    machine: &JoiningMachine,
+    config: &Config,
+    members: Vec<&MemberOutline>,
+) -> anyhow::Result<()> {
+    let listen = config.listen.peer;
+    let opened =
+        async { std::io::Result::Ok((TcpListener::bind(listen).await?, UdpSocket::bind(listen).await?)) };
+    let (tcp, udp) = opened.await.with_context(|| format!("the peer port {listen} cannot be opened"))?;
+    let arrivals = watch::Sender::default();
+    let checks = futures::stream::iter(members)
+        .map(|member| check(machine, config, member, arrivals.subscribe()))
+        .buffered(CHECKS_AT_ONCE)
+        .try_for_each(async |line| {
+            say(&line);
+            Ok(())
+        });
+    tokio::select! {
+        checked = checks => checked,
+        never = receive(tcp, udp, &arrivals) => match never {},
+    }
+}
+
+/// Other traffic arrives too if this machine has the address of the node that it replaces.
+async fn receive(tcp: TcpListener, udp: UdpSocket, arrivals: &watch::Sender<Arrivals>) -> Infallible {
+    let length = port_check::datagram(&[0; 16]).len();
+    let (mut buffer, mut connections) = (vec![0; length + 1], JoinSet::new());
+    loop {
+        let arrival = tokio::select! {
+            received = udp.recv(&mut buffer) => received.ok().map(|read| (Protocol::Udp, buffer[..read].to_vec())),
+            Some(read) = connections.join_next() => read.ok().flatten(),
+            accepted = tcp.accept(), if connections.len() < MAX_CONNECTIONS => {
+                connections.spawn(async move {
+                    let mut bytes = vec![0; length];
+                    timeout(ARRIVAL_LIMIT, accepted.ok()?.0.read_exact(&mut bytes)).await.ok()?.ok()?;
+                    Some((Protocol::Tcp, bytes))
+                });
+                None
+            }
+        };
+        if let Some(arrival) = arrival.filter(|(_, bytes)| bytes.len() == length) {
+            arrivals.send_if_modified(|all| all.len() < MAX_ARRIVALS && all.insert(arrival));
+        }
+    }
+}
+
+/// Returns the line that tells the result.
+async fn check(
+    machine: &JoiningMachine,
+    config: &Config,
+    member: &MemberOutline,
+    mut arrivals: watch::Receiver<Arrivals>,
+) -> anyhow::Result<String> {
+    let (name, theirs, ours) = (&member.record.name, &member.record.peer, config.peer_address());
+    if !member.answers {
+        return Ok(format!("ports: {name} is not running and was not checked"));
+    }
+    let nonce = rand::random();
+    let datagram = port_check::datagram(&nonce);
+    let sending = async {
+        let to = address::resolve(theirs, machine.listen).await.ok();
+        loop {
+            // From a port of its own: a firewall would let a reply to the node's datagram pass.
+            if let Some(to) = to
+                && let Ok(socket) = UdpSocket::bind(address::any_like(to)).await
+            {
+                let _ = socket.send_to(&datagram, to).await;
+            }
+            sleep(DATAGRAM_PAUSE).await;
+        }
+    };
+    let answer = tokio::select! {
+        answer = machine.ask(theirs, JoinStep::CheckPorts { address: ours.to_string(), nonce }) => answer,
+        never = sending => never,
+    };
+    let (tcp_error, udp_arrived) = match answer.map(|reply| reply.response) {
+        Ok(EnrolmentResponse::Ports { tcp_error, udp_arrived }) => (tcp_error, udp_arrived),
+        Err(JoinError::Call(_, error)) => {
+            bail!(
+                "this machine does not reach {name} at {theirs} by TCP: {error}; hint: open that port for TCP and UDP"
+            )
+        }
+        Err(error) => return Err(most_telling(&[error])),
+        Ok(_) => bail!("{name} has given an unexpected answer"),
+    };
+    let mut has_arrived = async |protocol| {
+        let expected = (protocol, datagram.clone());
+        timeout(ARRIVAL_LIMIT, arrivals.wait_for(|all| all.contains(&expected))).await.is_ok()
+    };
+    if tcp_error.is_some() || !has_arrived(Protocol::Tcp).await {
+        bail!(
+            "{name} does not reach this machine at {ours} by TCP: {}; hint: open that port for TCP and UDP, or give the right address with --advertise",
+            tcp_error.as_deref().unwrap_or("another machine or program answers there")
+        );
+    }
+    if !udp_arrived {
+        bail!(
+            "this machine does not reach {name} at {theirs} by UDP; hint: open that port for UDP as well as TCP"
+        );
+    }
+    if !has_arrived(Protocol::Udp).await {
+        bail!(
+            "{name} does not reach this machine at {ours} by UDP; hint: open that port for UDP as well as TCP"
+        );
+    }
+    Ok(format!("ports: {name} at {theirs} and this machine at {ours} reach each other by TCP and UDP"))
+}

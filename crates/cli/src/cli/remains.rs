@@ -1,0 +1,72 @@
+//! Finds what an earlier cluster has left on a machine. `init` and `join` never overwrite it.
+
+use anyhow::bail;
+use quorate_config::Config;
+use quorate_node::directory::stored::StoredMembers;
+use std::path::{Path, PathBuf};
+
+/// Exists from the first write of `init` or `join`, and becomes the configuration file with the last. While it exists,
+/// the files beside it are that command's own.
+pub fn unfinished_marker(config: &Path) -> PathBuf {
+    let mut path = config.as_os_str().to_owned();
+    path.push(".unfinished");
+    path.into()
+}
+
+/// Whether `command` was interrupted here. Refuses if the other one was. The marker's first word tells which.
+pub fn check_unfinished(config: &Path, command: &str) -> anyhow::Result<bool> {
+    let marker = unfinished_marker(config);
+    let Ok(text) = std::fs::read_to_string(&marker) else { return Ok(false) };
+    match text.split_whitespace().nth(1) {
+        Some(other) if other != command => bail!(
+            "\"quorate {other}\" is unfinished on this machine; hint: repeat it, or delete {} and the keys beside it to start anew",
+            marker.display()
+        ),
+        _ => Ok(true),
+    }
+}
+
+/// Refuses a machine that has a configuration file.
+pub fn check_unconfigured(path: &Path) -> anyhow::Result<()> {
+    if !path.exists() {
+        return Ok(());
+    }
+    let Ok(config) = Config::load(path) else {
+        bail!("{} exists already; hint: move it away if this machine is to start anew", path.display())
+    };
+    let cluster = config
+        .cluster_name
+        .or(config.cluster)
+        .map_or("a cluster".to_owned(), |name| format!("cluster {name}"));
+    bail!(
+        "this machine is node {} of {cluster} already ({}); hint: start it with \"systemctl start quorate\". To use the \
+         machine anew, remove the node from its cluster, then delete that file, the keys beside it and the contents of {}",
+        config.name,
+        path.display(),
+        config.data_dir.display()
+    )
+}
+
+/// Refuses data and keys that the new node would take for its own. A map is allowed if an unfinished command made it.
+pub fn check_empty(config: &Config, is_resumed: bool) -> anyhow::Result<()> {
+    let has_entries = |path: &Path| std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
+    let data = &config.data_dir;
+    // A daemon has run there if it has left its pid.
+    let is_own_map = is_resumed && !data.join("pid").exists();
+    if has_entries(&data.join("replicas")) || (has_entries(&data.join("map")) && !is_own_map) {
+        let id = std::fs::read_to_string(data.join("replicas/cluster")).ok().map(|id| id.trim().to_owned());
+        let name = StoredMembers::load(data).cluster_name.or(id);
+        bail!(
+            "{} holds the data of {}; hint: move or delete its contents if they are no longer needed, or give another --data-dir",
+            data.display(),
+            name.map_or("another cluster".to_owned(), |name| format!("cluster {name}"))
+        );
+    }
+    let keys = [&config.cluster_key_file, &config.admin.password_file].into_iter().find(|path| path.exists());
+    match keys.or(Some(&config.tls_dir).filter(|directory| has_entries(directory))) {
+        Some(path) if !is_resumed => {
+            bail!("{} is left from another cluster; hint: move or delete it", path.display())
+        }
+        _ => Ok(()),
+    }
+}

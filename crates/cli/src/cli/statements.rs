@@ -1,0 +1,81 @@
+//! What the command line takes from the admin port's table of statements.
+
+use super::client::ClientArgs;
+use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Subcommand, error::ErrorKind};
+use quorate_admin::statements::spec_of;
+
+/// Each is the `SHOW` of that name.
+const SHOWN: [&str; 14] = [
+    "nodes",
+    "servers",
+    "databases",
+    "dropped",
+    "replicas",
+    "operations",
+    "events",
+    "ring",
+    "throttle",
+    "balance",
+    "plan",
+    "sessions",
+    "load",
+    "activity",
+];
+
+/// A statement's line of `SHOW HELP`, for the command that gives it.
+pub fn about(words: &str) -> String {
+    let help = spec_of(&Vec::from_iter(words.split(' '))).map_or("", |spec| spec.help);
+    let (first, rest) = help.split_at_checked(1).unwrap_or_default();
+    format!("{}{rest} ({words})", first.to_uppercase())
+}
+
+pub struct ShowCommand {
+    pub statement: String,
+    pub client: ClientArgs,
+}
+
+fn statement(command: &str) -> String {
+    format!("SHOW {}", command.to_uppercase())
+}
+
+impl FromArgMatches for ShowCommand {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
+        let (name, matches) = matches.subcommand().ok_or_else(|| Error::new(ErrorKind::MissingSubcommand))?;
+        Ok(ShowCommand { statement: statement(name), client: ClientArgs::from_arg_matches(matches)? })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
+        ShowCommand::from_arg_matches(matches).map(|new| *self = new)
+    }
+}
+
+impl Subcommand for ShowCommand {
+    fn augment_subcommands(command: Command) -> Command {
+        command.subcommands(
+            SHOWN.map(|name| ClientArgs::augment_args(Command::new(name)).about(about(&statement(name)))),
+        )
+    }
+
+    fn augment_subcommands_for_update(command: Command) -> Command {
+        ShowCommand::augment_subcommands(command)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        SHOWN.contains(&name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn every_command_finds_its_statement() {
+        for command in crate::cli::Cli::command().get_subcommands() {
+            assert!(
+                command.get_about().is_some_and(|about| !about.to_string().starts_with(' ')),
+                "{command}"
+            );
+        }
+    }
+}

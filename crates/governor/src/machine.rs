@@ -1,0 +1,166 @@
+//! What the machine has, and how hard it is pressed.
+
+use super::board::Board;
+use parking_lot::Mutex;
+use quorate_config::ThrottleConfig;
+use quorate_model::Facts;
+use quorate_model::promises::{CORES_FACT, DISK_FACT, MEMORY_FACT};
+use quorate_reconfig_agent::instance::DiskSpace;
+use quorate_throttle::process::kilobytes;
+use rustix::fs::{Mode, OFlags};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+const PROBE_EVERY: Duration = Duration::from_millis(250);
+const PROBE_FILE: &str = ".flush-probe";
+/// A flush that takes longer counts again for each such time.
+const FLUSH_DEADLINE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Default)]
+pub struct Readings {
+    /// Free and total bytes of the replicas' disk, and of memory.
+    pub disk: Option<(u64, u64)>,
+    pub memory: Option<(u64, u64)>,
+    /// Since the last reading: flushes of one page, and by how much this process's timers were late.
+    pub flush_ms: Vec<u64>,
+    pub late_ms: Vec<u64>,
+    /// The time in which some process waited for a disk.
+    pub io_percent: Option<u64>,
+    pub cpu_percent: Option<u64>,
+}
+
+pub fn millicores(config: &ThrottleConfig) -> u64 {
+    let found = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    1_000 * config.processors.map_or_else(found, u64::from)
+}
+
+/// What promises are checked against.
+pub fn facts(config: &ThrottleConfig, replicas_dir: &Path) -> Facts {
+    let disk =
+        replicas_dir.ancestors().find_map(|there| DiskSpace::of(there).ok()).map(|space| space.total_bytes);
+    let all = [
+        (CORES_FACT, Some(millicores(config))),
+        (MEMORY_FACT, memory().map(|(_, total)| total)),
+        (DISK_FACT, disk),
+        (
+            quorate_fleet::RESERVED_DISK_FACT,
+            replicas_dir.ancestors().find_map(|there| DiskSpace::reserved_bytes(there).ok()),
+        ),
+    ];
+    all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.to_string()))).collect()
+}
+
+/// Available and total bytes.
+pub fn memory() -> Option<(u64, u64)> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    kilobytes(&text, "MemAvailable:").zip(kilobytes(&text, "MemTotal:"))
+}
+
+/// The share of the last ten seconds in which some process waited for `cpu`, `io` or `memory`.
+pub fn pressure_percent(resource: &str) -> Option<f64> {
+    let text = std::fs::read_to_string(format!("/proc/pressure/{resource}")).ok()?;
+    text.strip_prefix("some avg10=")?.split(' ').next()?.parse().ok()
+}
+
+fn io_percent() -> Option<u64> {
+    pressure_percent("io").map(|percent| percent as u64)
+}
+
+/// Free and total bytes of the file system that parallel queries use.
+pub fn shared_memory() -> Option<(u64, u64)> {
+    DiskSpace::of(Path::new("/dev/shm")).ok().map(|space| (space.free_bytes, space.total_bytes))
+}
+
+/// Between two readings of [`cpu_ticks`].
+pub fn cpu_percent(before: (u64, u64), now: (u64, u64)) -> Option<u64> {
+    let idle = (100 * now.0.saturating_sub(before.0)).checked_div(now.1.saturating_sub(before.1))?;
+    Some(100u64.saturating_sub(idle))
+}
+
+/// Idle and total ticks of all processors.
+pub fn cpu_ticks() -> Option<(u64, u64)> {
+    let text = std::fs::read_to_string("/proc/stat").ok()?;
+    let ticks: Vec<u64> =
+        text.split_whitespace().skip(1).take(8).map_while(|field| field.parse().ok()).collect();
+    Some((ticks.get(3)? + ticks.get(4)?, ticks.iter().sum()))
+}
+
+pub struct Sensors {
+    replicas_dir: PathBuf,
+    probed: Arc<Mutex<Readings>>,
+    ticks: Mutex<Option<(u64, u64)>>,
+    _probes: AbortOnDropHandle<((), ())>,
+}
+
+impl Sensors {
+    pub fn new(replicas_dir: PathBuf, board: Arc<Board>) -> Sensors {
+        let probed: Arc<Mutex<Readings>> = Arc::default();
+        let probes = futures::future::join(
+            probe_flushes(replicas_dir.clone(), Arc::clone(&board), Arc::clone(&probed)),
+            probe_timers(board, Arc::clone(&probed)),
+        );
+        Sensors {
+            replicas_dir,
+            probed,
+            ticks: Mutex::default(),
+            _probes: AbortOnDropHandle::new(tokio::spawn(probes)),
+        }
+    }
+
+    pub async fn read(&self) -> Readings {
+        let directory = self.replicas_dir.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            (DiskSpace::of(&directory).ok(), memory(), io_percent(), cpu_ticks())
+        });
+        let (space, memory, io_percent, ticks) = read.await.unwrap_or_default();
+        let before = std::mem::replace(&mut *self.ticks.lock(), ticks);
+        Readings {
+            disk: space.map(|space| (space.free_bytes, space.total_bytes)),
+            memory,
+            io_percent,
+            cpu_percent: before.zip(ticks).and_then(|(before, now)| cpu_percent(before, now)),
+            ..std::mem::take(&mut *self.probed.lock())
+        }
+    }
+}
+
+async fn probe_timers(board: Arc<Board>, probed: Arc<Mutex<Readings>>) {
+    loop {
+        let due = Instant::now() + PROBE_EVERY;
+        sleep(PROBE_EVERY).await;
+        if board.attention().has_objectives {
+            probed.lock().late_ms.push(due.elapsed().as_millis() as u64);
+        }
+    }
+}
+
+async fn probe_flushes(path: PathBuf, board: Arc<Board>, probed: Arc<Mutex<Readings>>) {
+    loop {
+        sleep(PROBE_EVERY).await;
+        if !board.config.cycle || !board.attention().has_objectives {
+            continue;
+        }
+        let path = path.clone();
+        let mut flushing = tokio::task::spawn_blocking(move || flush(&path));
+        let took = loop {
+            match timeout(FLUSH_DEADLINE, &mut flushing).await {
+                Ok(took) => break took.ok().flatten(),
+                Err(_) => probed.lock().flush_ms.push(FLUSH_DEADLINE.as_millis() as u64),
+            }
+        };
+        probed.lock().flush_ms.extend(took);
+    }
+}
+
+/// Does what a commit does, and returns the milliseconds, rounded up. The disk's monitor reports failures.
+pub fn flush(replicas_dir: &Path) -> Option<u64> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = rustix::fs::open(replicas_dir.join(PROBE_FILE), flags, Mode::RUSR | Mode::WUSR).ok()?;
+    let began = std::time::Instant::now();
+    rustix::io::pwrite(&file, &[0; 8192], 0).ok()?;
+    rustix::fs::fdatasync(&file).ok()?;
+    Some(began.elapsed().as_micros().div_ceil(1_000) as u64)
+}

@@ -1,0 +1,133 @@
+//! Measures a replica's files, for its quota and for the disk's cycle.
+
+use super::{PACE, WatchRound, Watched};
+use crate::files::FileSizes;
+use quorate_clock::unix_ms;
+use quorate_model::{Lsn, Term};
+use quorate_throttle::cycle::pressure::of_quota;
+use quorate_throttle::{Level, Resource, Verdict};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const FASTEST_PACE: Duration = Duration::from_millis(5);
+/// No database is expected to grow by more in a millisecond.
+const FASTEST_BYTES_PER_MS: u64 = 512 << 10;
+/// It takes about this long to stop a statement, so a growing database is stopped that much earlier.
+const LEAD_MS: u64 = 30;
+/// Even a database that seems idle is measured: a vacuum shrinks it, and unlogged tables write no log.
+const IDLE_PACE: Duration = Duration::from_secs(5);
+/// For how long new log counts as growth after its directory has grown.
+const LOG_GROWS_FOR: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub struct SizeWatch {
+    measured: Option<(Instant, Option<Lsn>)>,
+    was_complete: bool,
+    took: Duration,
+    bytes_per_ms: u64,
+    log_grew: Option<Instant>,
+    /// With the time at which its level began.
+    verdict: Option<(Verdict, Instant)>,
+}
+
+impl SizeWatch {
+    /// Returns the pause until the next step.
+    pub async fn step(&mut self, watched: &Watched, round: &WatchRound) -> Duration {
+        let quota = round.tenant.objective.get(Term::Storage);
+        if quota.is_none() && round.attention.space_every.is_none() {
+            if self.verdict.is_some() {
+                watched.board.post_quota(round.tenant.database, None);
+            }
+            *self = SizeWatch::default();
+            return PACE;
+        }
+        let position = watched.log_position(&round.tenant);
+        let is_idle = |(at, before): (Instant, _)| {
+            at.elapsed() < IDLE_PACE && before == position && round.gate.requests().0 == 0
+        };
+        if self.measured.is_some_and(is_idle) {
+            self.bytes_per_ms = 0;
+        } else {
+            self.measure(watched, position).await;
+        }
+        let size = watched.files.lock().database;
+        self.judge(watched, round, size, quota);
+        let is_open = round.tenant.is_primary
+            && self.verdict.as_ref().is_none_or(|(verdict, _)| verdict.level != Level::Hard);
+        let until_quota = quota
+            .filter(|_| is_open)
+            .map(|quota| Duration::from_millis(quota.saturating_sub(size) / FASTEST_BYTES_PER_MS));
+        let pause = until_quota.into_iter().chain(round.attention.space_every).fold(PACE, Duration::min);
+        // A database with very many files must not keep a processor busy.
+        pause.max(FASTEST_PACE).max(3 * self.took)
+    }
+
+    async fn measure(&mut self, watched: &Watched, position: Option<Lsn>) {
+        let data = watched.instance.paths().data.clone();
+        let timed = move || {
+            let began = std::time::Instant::now();
+            (FileSizes::of(&data), began.elapsed())
+        };
+        let Ok((now, took)) = tokio::task::spawn_blocking(timed).await else { return };
+        // The least of recent times, because one that was preempted says nothing about the number of files.
+        self.took = if self.measured.is_some() {
+            took.min(self.took + self.took / 8 + Duration::from_micros(10))
+        } else {
+            took
+        };
+        let before = std::mem::replace(&mut *watched.files.lock(), now.clone());
+        let (mut grown, last) = (0, self.measured.replace((Instant::now(), position)));
+        let was_complete = std::mem::replace(&mut self.was_complete, watched.instance.is_complete());
+        // A copy that is being built grows without its tenant's doing.
+        if let Some((at, _)) = last.filter(|_| was_complete) {
+            grown = (now.database + now.temp).saturating_sub(before.database + before.temp);
+            let rate =
+                now.database.saturating_sub(before.database) / (at.elapsed().as_millis() as u64).max(1);
+            self.bytes_per_ms = self.bytes_per_ms.midpoint(rate);
+            self.log_grew = (now.log > before.log).then(Instant::now).or(self.log_grew);
+        }
+        watched.report(|usage| {
+            usage.grown_bytes += grown;
+            usage.log_grows = self.log_grew.is_some_and(|at| at.elapsed() < LOG_GROWS_FOR);
+            usage.shown.insert(Resource::DatabaseSize, now.database);
+        });
+    }
+
+    fn judge(&mut self, watched: &Watched, round: &WatchRound, size: u64, quota: Option<u64>) {
+        let config = &watched.board.config;
+        let before = self.verdict.as_ref().filter(|(verdict, _)| Some(verdict.share) == quota);
+        let is_serving = before.is_some_and(|(verdict, since)| {
+            verdict.level == Level::Hard && since.elapsed().as_secs() < config.cycle_s
+        });
+        let expected = size + self.bytes_per_ms * LEAD_MS;
+        let level =
+            quota.and_then(|quota| of_quota(expected, quota, before.map(|(verdict, _)| verdict.level)));
+        let level = if is_serving { Some(Level::Hard) } else { level };
+        let going_on = before.filter(|(verdict, _)| Some(verdict.level) == level);
+        let now = level.zip(quota).map(|(level, share)| {
+            let (since_ms, since) =
+                going_on.map_or_else(|| (unix_ms(), Instant::now()), |(verdict, at)| (verdict.since_ms, *at));
+            let (database, node, resource) =
+                (round.tenant.name.clone(), String::new(), Resource::DatabaseSize);
+            let mode = resource.mode(level);
+            (
+                Verdict {
+                    database,
+                    node,
+                    resource,
+                    level,
+                    mode,
+                    used: size,
+                    share,
+                    since_ms,
+                    retry_s: config.cycle_s,
+                },
+                since,
+            )
+        });
+        if now != self.verdict {
+            watched.board.post_quota(round.tenant.database, now.as_ref().map(|(verdict, _)| verdict.clone()));
+            self.verdict = now;
+        }
+    }
+}
