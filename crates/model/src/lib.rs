@@ -7,44 +7,21 @@
 //! `HashMap`), because each replica of the map must compute the same bytes.
 
 pub mod access;
-mod access_rules;
-pub mod allow;
 mod apply;
 mod authorship;
 pub mod availability;
-mod backup_queries;
 pub mod backups;
-pub mod capacity;
 pub mod command;
-pub mod configuration;
-pub mod database;
-mod database_table;
-pub mod disk;
-pub mod epoch;
 pub mod event;
 pub mod facts;
-pub mod fleet;
 pub mod ids;
-pub mod lease;
-pub mod lsn;
 pub mod map;
-pub mod needs;
-pub mod node;
-pub mod objective;
-pub mod operation;
-pub mod position;
-pub mod postgres;
-pub mod promises;
+mod nodes;
+mod queries;
 pub mod release;
-pub mod report;
-pub mod roles;
-pub mod roster;
-pub mod server;
+mod replication;
 pub mod shared;
-mod tenant_queries;
 pub mod tenants;
-pub mod unstored_end;
-pub mod upgrade;
 
 pub use access::{AccessCommand, OperatorRole, TlsRule};
 pub use allow::{AllowError, AllowList};
@@ -57,7 +34,6 @@ pub use database::{
     Commits, DEFAULT_POOL_SIZE, Database, DatabaseOption, DatabaseOptions, OutcomeTracking, Phase, PoolMode,
     Reads, Replica, ReplicaState,
 };
-pub use database_table::DatabaseTable;
 pub use disk::{DiskContent, DiskReport, DiskState};
 pub use epoch::Epoch;
 pub use event::{Event, EventKind, StepTime};
@@ -68,11 +44,16 @@ pub use lease::LeaseTargets;
 pub use lsn::{Lsn, Timeline};
 pub use map::PartitionMap;
 pub use node::NodeRecord;
+pub use nodes::{disk, fleet, node, roster};
 pub use objective::{Objective, ObjectiveOwner, Objectives, Term, Unit};
 pub use operation::{Operation, OperationKind, OperationState, OperationStep};
 pub use position::{HistoryEntry, Position, Relation};
+pub use queries::{capacity, needs, postgres, promises, unstored_end, upgrade};
 pub use release::Release;
+pub use replication::DatabaseTable;
+pub use replication::{configuration, database, epoch, lease, lsn, operation, position, report};
 pub use report::{GateReport, InstanceRole, ReplicaReport, RunState};
 pub use roster::Roster;
 pub use server::{ClientAuth, Server, ServerOption};
 pub use tenants::TenantCommand;
+pub use tenants::{allow, objective, roles, server};

@@ -6,148 +6,64 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// Crates of the workspace, each with those it may depend on. Names without the `quorate-` prefix.
-const LAYERS: &[(&str, &[&str])] = &[
+const LAYERS: &[(&str, &str)] = &[
     // Checks wire and disk types in the tests of the crates that have some.
-    ("recorded", &[]),
-    ("clock", &[]),
-    ("model", &[]),
-    ("pg-files", &["model"]),
-    ("transport", &["model", "recorded"]),
-    ("ring", &["clock", "model", "recorded"]),
-    ("throttle", &["model"]),
-    ("fleet", &["model"]),
-    ("partition-map", &["model", "transport", "recorded"]),
-    ("reconfig-agent", &["clock", "model", "pg-files", "transport", "fleet", "recorded"]),
-    ("archive", &["model", "pg-files", "recorded"]),
-    ("backup", &["clock", "model", "transport", "partition-map", "reconfig-agent", "archive", "recorded"]),
-    ("sql", &["recorded"]),
-    ("proxy", &["clock", "model", "transport", "throttle", "sql", "recorded"]),
-    ("tenancy", &["clock", "model", "transport", "partition-map", "proxy", "recorded"]),
-    ("config", &["model", "transport", "recorded"]),
-    ("control", &["model", "transport", "partition-map", "ring", "reconfig-agent", "proxy"]),
-    (
-        "governor",
-        &[
-            "clock",
-            "model",
-            "transport",
-            "partition-map",
-            "throttle",
-            "fleet",
-            "reconfig-agent",
-            "proxy",
-            "config",
-            "recorded",
-        ],
-    ),
+    ("recorded", ""),
+    ("clock", ""),
+    ("model", ""),
+    ("pg-files", "model"),
+    ("transport", "model recorded"),
+    ("ring", "clock model recorded"),
+    ("throttle", "model"),
+    ("fleet", "model"),
+    ("partition-map", "model transport recorded"),
+    ("reconfig-agent", "clock model pg-files transport fleet recorded"),
+    ("archive", "model pg-files recorded"),
+    ("backup", "clock model transport partition-map reconfig-agent archive recorded"),
+    ("sql", "recorded"),
+    ("proxy", "clock model transport throttle sql recorded"),
+    ("tenancy", "clock model transport partition-map proxy recorded"),
+    ("config", "model transport recorded"),
+    ("control", "model transport partition-map ring reconfig-agent proxy"),
+    ("governor", "clock model transport partition-map throttle fleet reconfig-agent proxy config recorded"),
     (
         "admin",
-        &[
-            "model",
-            "transport",
-            "partition-map",
-            "throttle",
-            "fleet",
-            "reconfig-agent",
-            "archive",
-            "backup",
-            "proxy",
-            "config",
-            "governor",
-        ],
+        "model transport partition-map throttle fleet reconfig-agent archive backup proxy config governor",
     ),
     (
         "node",
-        &[
-            "backup",
-            "clock",
-            "fleet",
-            "model",
-            "transport",
-            "partition-map",
-            "ring",
-            "throttle",
-            "reconfig-agent",
-            "proxy",
-            "tenancy",
-            "config",
-            "control",
-            "governor",
-            "admin",
-            "recorded",
-        ],
+        "clock model transport ring throttle fleet partition-map reconfig-agent proxy tenancy backup \
+        config control governor admin recorded",
     ),
-    (
-        "quorate",
-        &[
-            "node",
-            "clock",
-            "model",
-            "transport",
-            "partition-map",
-            "ring",
-            "reconfig-agent",
-            "archive",
-            "proxy",
-            "config",
-            "admin",
-        ],
-    ),
+    ("quorate", "node clock model transport partition-map ring reconfig-agent archive proxy config admin"),
     // Runs the daemon's control plane in one process, on a simulated platform.
-    (
-        "sim",
-        &[
-            "clock",
-            "model",
-            "transport",
-            "ring",
-            "fleet",
-            "partition-map",
-            "reconfig-agent",
-            "proxy",
-            "control",
-        ],
-    ),
+    ("sim", "clock model transport ring fleet partition-map reconfig-agent proxy control"),
     // Runs the daemon's coordinator and planner against modelled nodes.
-    ("fleet-sim", &["model", "transport", "fleet", "reconfig-agent"]),
+    ("fleet-sim", "model transport fleet reconfig-agent"),
     // Looks at the daemon from outside, as its users do. One test plays a node that has gone wrong.
-    ("integration", &["model", "transport"]),
-    ("programs", &["integration"]),
+    ("integration", "model transport"),
+    ("programs", "integration"),
     // Runs the daemon's decisions inside models.
-    ("checker", &["clock", "model", "ring", "reconfig-agent"]),
-    ("xtask", &[]),
-    (FEATURES, &[]),
+    ("checker", "clock model ring reconfig-agent"),
+    ("xtask", ""),
+    (FEATURES, ""),
 ];
 
 /// The crate that unifies features. Every other depends on it, and it on every foreign crate.
 const FEATURES: &str = "features";
 
 /// Foreign crates that only one crate may name, so that replacing one stays a change of one crate.
-const CONFINED: &[(&str, &[&str])] = &[
-    ("openraft", &["partition-map"]),
-    ("redb", &["partition-map"]),
-    ("foca", &["ring"]),
-    ("object_store", &["archive"]),
-    ("age", &["archive"]),
-    ("pgwire", &["admin", "quorate"]),
-    ("axum", &["node"]),
-    ("clap", &["quorate", "integration", "programs", "checker", "sim", "fleet-sim"]),
-    ("stateright", &["checker"]),
-    (
-        "anyhow",
-        &[
-            "config",
-            "control",
-            "admin",
-            "node",
-            "quorate",
-            "integration",
-            "programs",
-            "sim",
-            "fleet-sim",
-            "xtask",
-        ],
-    ),
+const CONFINED: &[(&str, &str)] = &[
+    ("openraft", "partition-map"),
+    ("redb", "partition-map"),
+    ("foca", "ring"),
+    ("object_store", "archive"),
+    ("age", "archive"),
+    ("pgwire", "admin quorate"),
+    ("axum", "node"),
+    ("clap", "quorate integration programs checker sim fleet-sim"),
+    ("stateright", "checker"),
+    ("anyhow", "config control admin node quorate integration programs sim fleet-sim xtask"),
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -215,15 +131,15 @@ fn fault(edge: &Edge) -> Option<String> {
     if *is_member {
         return match LAYERS.iter().find(|(name, _)| name == from) {
             None => Some(format!("{from} has no layer: add it to xtask/src/check/crates.rs")),
-            Some((_, allowed)) if !allowed.contains(&to.as_str()) => {
-                Some(format!("{from} -> {to} (allowed: {})", allowed.join(", ")))
+            Some((_, allowed)) if !allowed.split(' ').any(|name| name == to) => {
+                Some(format!("{from} -> {to} (allowed: {allowed})"))
             }
             Some(_) => None,
         };
     }
     let (_, owners) = CONFINED.iter().find(|(name, _)| name == to)?;
-    (!owners.contains(&from.as_str()))
-        .then(|| format!("{from} -> {to} (only {} may name it)", owners.join(", ")))
+    (!owners.split(' ').any(|name| name == from))
+        .then(|| format!("{from} -> {to} (only these may name it: {owners})"))
 }
 
 #[cfg(test)]

@@ -1,5 +1,10 @@
 //! What belongs to logical servers beside their databases: roles, limits, and dropped databases. Since 0.7.
 
+pub mod allow;
+pub mod objective;
+pub mod roles;
+pub mod server;
+
 use crate::roles::{RoleChange, ServerRoles};
 use crate::shared::CopyOnWrite;
 use crate::{Database, DatabaseId, Facts, NodeId, ReplicaId, ServerId};
