@@ -4,8 +4,7 @@
 //! handshake therefore accepts any certificate whose key the client holds; chain and role are verified here
 //! later.
 
-use crate::codec::reply::ErrorReply;
-use quorate_model::ClientAuth;
+use quorate_model::{ClientAuth, SqlError};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
@@ -128,17 +127,16 @@ pub fn needs_password(
 
 impl BadCertificate {
     /// The error for the client, in PostgreSQL's wording.
-    pub fn reply(&self, role: &str) -> ErrorReply {
+    pub fn reply(&self, role: &str) -> SqlError {
         let hint = "Connect with TLS and with a certificate whose common name is the role (sslcert, sslkey), signed by a CA in the server's client_ca.";
         match self {
             BadCertificate::None => {
-                ErrorReply::fatal("28000", "connection requires a valid client certificate").hint(hint)
+                SqlError::login_refused("connection requires a valid client certificate").fatal().hint(hint)
             }
-            why => {
-                ErrorReply::fatal("28000", format!("certificate authentication failed for user \"{role}\""))
-                    .detail(format!("The certificate is not accepted: {why}."))
-                    .hint(hint)
-            }
+            why => SqlError::login_refused(format!("certificate authentication failed for user \"{role}\""))
+                .fatal()
+                .detail(format!("The certificate is not accepted: {why}."))
+                .hint(hint),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Resolves a client's names to a database, and a database to its primary. Pure.
 
-use crate::codec::reply::ErrorReply;
 use quorate_model::tenants::{BY_TENANT, SERVER_DATABASE};
-use quorate_model::{Database, DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId, Server, ServerId};
+use quorate_model::{
+    Database, DatabaseId, Epoch, NodeId, PartitionMap, Phase, ReplicaId, Server, ServerId, SqlError,
+};
 
 /// Logins that the daemon keeps for itself.
 pub use quorate_model::map::RESERVED_LOGINS;
@@ -36,9 +37,9 @@ pub enum RouteError {
 }
 
 impl RouteError {
-    pub fn reply(&self) -> ErrorReply {
+    pub fn reply(&self) -> SqlError {
         let code = if matches!(self, RouteError::Reserved(_)) { "28000" } else { "3D000" };
-        let reply = ErrorReply::fatal(code, self.to_string());
+        let reply = SqlError::new(code, self.to_string()).fatal();
         match self {
             RouteError::Unknown { server: Some(server), .. } => {
                 reply.hint(format!("Server \"{server}\" has no such database. Create it with CREATE DATABASE in its database postgres, or on the admin port."))

@@ -1,8 +1,7 @@
 //! The part of the node that acts for logical servers, as sessions see it.
 
-use crate::codec::reply::ErrorReply;
 use crate::route::Target;
-use quorate_model::ServerId;
+use quorate_model::{ServerId, SqlError};
 
 /// Messages for the client, as on the wire.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,7 +14,7 @@ pub struct ServerAnswer {
 #[async_trait::async_trait]
 pub trait ServerAgent: Send + Sync + 'static {
     /// Returns when the server's database `postgres` takes logins.
-    async fn make_server_database(&self, server: ServerId) -> Result<(), ErrorReply>;
+    async fn make_server_database(&self, server: ServerId) -> Result<(), SqlError>;
     /// `order` is the text of a [`DatabaseOrder`](crate::sql::server::DatabaseOrder).
     async fn carry_out(&self, by: Target, order: String) -> ServerAnswer;
     /// Takes the changes of roles and extensions that a session has committed to the map and to the other databases.

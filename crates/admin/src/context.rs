@@ -1,13 +1,14 @@
 //! The interface between the admin port and the daemon. Tests implement it with a fake cluster.
 
-use super::error::AdminError;
 use crate::attendance::Attendance;
 use crate::inspection::{Inspected, Inspection};
 use crate::restart::{ProgramStatus, RestartOrder};
 use quorate_config::Config;
 use quorate_config::token::JoinToken;
 use quorate_governor::exchange::ThrottleReport;
-use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
+use quorate_model::{
+    Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport, SqlError,
+};
 use quorate_partition_map::MapError;
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::rollout::CapacityReports;
@@ -58,9 +59,9 @@ pub trait AdminContext: Send + Sync + 'static {
     /// "leader", "follower", "learner" or "unknown".
     fn raft_role(&self, node: NodeId) -> String;
     /// Reports a node to the coordinator as suspected.
-    async fn suspect(&self, node: NodeId) -> Result<(), AdminError>;
+    async fn suspect(&self, node: NodeId) -> Result<(), SqlError>;
     /// Passes an order to a node of 0.6 or later.
-    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, AdminError>;
+    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, SqlError>;
     /// This node's file.
     fn config(&self) -> &Config;
     /// `None` if the node does not answer in time, or runs a version before 0.7.

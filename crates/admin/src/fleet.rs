@@ -1,13 +1,12 @@
 //! What the statements about the fleet and its leader share: asking the nodes, and some words.
 
 use super::context::AdminContext;
-use super::error::AdminError;
 use super::timestamp::iso8601;
 use crate::inspection::{Inspected, Inspection};
 use quorate_fleet::{Layout, Observations};
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap, Release};
+use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap, Release, SqlError};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_throttle::Resource;
 use std::collections::BTreeMap;
@@ -55,16 +54,16 @@ pub async fn inspect_all<T>(
     answers.into_iter().flatten().filter_map(|(node, answer)| Some((node, read(answer)?))).collect()
 }
 
-pub fn require_release(map: &PartitionMap, statement: &str) -> Result<(), AdminError> {
+pub fn require_release(map: &PartitionMap, statement: &str) -> Result<(), SqlError> {
     require(map, Release::V0_6, statement)
 }
 
-pub fn require(map: &PartitionMap, release: Release, statement: &str) -> Result<(), AdminError> {
+pub fn require(map: &PartitionMap, release: Release, statement: &str) -> Result<(), SqlError> {
     if map.all_understand(release) {
         return Ok(());
     }
-    Err(AdminError::new("55000", format!("{statement} needs release {release} or later on every node"))
-        .with_hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
+    Err(SqlError::wrong_state(format!("{statement} needs release {release} or later on every node"))
+        .hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
 }
 
 /// For the column of `SHOW NODES`.

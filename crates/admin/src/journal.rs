@@ -2,12 +2,11 @@
 
 use super::auth::AdminCaller;
 use super::context::AdminContext;
-use super::error::AdminError;
 use super::permission::one_line;
 use super::result::{ResultValue, StatementResult};
 use super::statement::OPERATION_COLUMNS;
 use quorate_model::access::{MAX_ORDERS, OrderOutcome, OrderRecord};
-use quorate_model::{AccessCommand, Command, OperationId, Release};
+use quorate_model::{AccessCommand, Command, OperationId, Release, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -91,7 +90,7 @@ impl Drop for JournalEntry {
     }
 }
 
-pub fn outcome(result: &Result<StatementResult, AdminError>) -> OrderOutcome {
+pub fn outcome(result: &Result<StatementResult, SqlError>) -> OrderOutcome {
     match result {
         Err(error) => OrderOutcome::Failed(one_line(&format!("{} {}", error.code, error.message))),
         Ok(StatementResult::Rows { columns, rows, .. }) if *columns == OPERATION_COLUMNS => {

@@ -8,7 +8,6 @@ pub mod attendance;
 pub mod auth;
 mod checks;
 pub mod context;
-mod error;
 pub mod fleet;
 mod identity;
 pub mod inspection;
@@ -32,7 +31,7 @@ pub mod walls;
 
 pub use auth::AdminLogin;
 pub use context::AdminContext;
-pub use error::AdminError;
+pub use quorate_model::SqlError as AdminError;
 pub use server::AdminServer;
 pub use statement::STALE_MAP;
 

@@ -1,9 +1,9 @@
 //! Tells whether the steps of a plan were carried out, from the operations that end while it is watched.
 
-use super::error::AdminError;
 use super::result::StatementResult;
 use quorate_model::{
-    DatabaseId, NodeId, Operation, OperationId, OperationKind, OperationState, PartitionMap, StepAction,
+    DatabaseId, NodeId, Operation, OperationId, OperationKind, OperationState, PartitionMap, SqlError,
+    StepAction,
 };
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ impl PlanOutcome {
         }
     }
 
-    pub fn verdict(mut self, map: &PartitionMap) -> Result<StatementResult, AdminError> {
+    pub fn verdict(mut self, map: &PartitionMap) -> Result<StatementResult, SqlError> {
         // A primary that never left need not return.
         self.open.retain(|(id, action, to)| {
             map.databases
@@ -66,7 +66,7 @@ impl PlanOutcome {
         let message = format!(
             "the plan has ended, but {count} of its steps failed, were skipped or were cancelled{failure}"
         );
-        Err(AdminError::new("55000", message)
-            .with_hint("SHOW NODES and SHOW OPERATIONS tell more. REBALANCE plans anew."))
+        Err(SqlError::wrong_state(message)
+            .hint("SHOW NODES and SHOW OPERATIONS tell more. REBALANCE plans anew."))
     }
 }

@@ -1,9 +1,8 @@
 //! The checks before a node is removed or replaced, and the words for its progress.
 
 use super::context::AdminContext;
-use super::error::AdminError;
 use quorate_fleet::Layout;
-use quorate_model::{Database, DrainGoal, NodeId, PartitionMap, Release};
+use quorate_model::{Database, DrainGoal, NodeId, PartitionMap, Release, SqlError};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::removal::last_safe_copy;
 use std::collections::BTreeSet;
@@ -12,15 +11,15 @@ use std::collections::BTreeSet;
 const MAX_NAMED: usize = 5;
 
 /// Refuses while a node could not read the commands of 0.4. `except` is never going to read the map again.
-pub fn check_release(map: &PartitionMap, except: Option<NodeId>) -> Result<(), AdminError> {
+pub fn check_release(map: &PartitionMap, except: Option<NodeId>) -> Result<(), SqlError> {
     let is_old =
         |id: NodeId| Some(id) != except && !map.is_leaving(id) && !map.understands(id, Release::V0_4);
     match map.nodes.values().find(|node| is_old(node.id)) {
-        Some(old) => Err(AdminError::new(
-            "55000",
-            format!("{} runs release {}, and this needs 0.4", old.name, old.version),
-        )
-        .with_hint("Upgrade every node first; SHOW NODES shows their versions.")),
+        Some(old) => Err(SqlError::wrong_state(format!(
+            "{} runs release {}, and this needs 0.4",
+            old.name, old.version
+        ))
+        .hint("Upgrade every node first; SHOW NODES shows their versions.")),
         None => Ok(()),
     }
 }
@@ -31,12 +30,12 @@ pub async fn check_removal(
     map: &PartitionMap,
     node: NodeId,
     layout: &Layout<'_>,
-) -> Result<Vec<String>, AdminError> {
+) -> Result<Vec<String>, SqlError> {
     let (attendance, reports, signers) =
         tokio::join!(context.attendance(), context.reports_by_node(), context.signers());
     let name = map.name_of(node);
     let refused = |why: String, hint: &str| {
-        Err(AdminError::new("55000", format!("{name} cannot be removed: {why}")).with_hint(hint))
+        Err(SqlError::wrong_state(format!("{name} cannot be removed: {why}")).hint(hint))
     };
     let runs = attendance.answering.contains(&node);
     check_release(map, Some(node).filter(|_| !runs))?;
@@ -86,24 +85,24 @@ pub async fn check_replacement(
     context: &dyn AdminContext,
     map: &PartitionMap,
     node: NodeId,
-) -> Result<(), AdminError> {
+) -> Result<(), SqlError> {
     if context.attendance().await.answering.contains(&node) {
         let name = map.name_of(node);
-        return Err(AdminError::new("55000", format!("{name} is running, so it is not replaced")).with_hint(
+        return Err(SqlError::wrong_state(format!("{name} is running, so it is not replaced")).hint(
             format!("stop it first, or join under another name and then run \"quorate remove {name}\""),
         ));
     }
     check_copies(map, node, &context.reports_by_node().await)
 }
 
-fn check_copies(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> Result<(), AdminError> {
+fn check_copies(map: &PartitionMap, node: NodeId, reports: &ReportsByNode) -> Result<(), SqlError> {
     let reason =
         |database| Some(format!("{} {}", map.full_name(database), last_safe_copy(database, node, reports)?));
     match listed(held(map, node).filter_map(reason).collect(), "; ") {
         Some(reasons) => {
             let message =
                 format!("{} may hold the last safe copy of a database: {reasons}", map.name_of(node));
-            Err(AdminError::new("55000", message).with_hint(
+            Err(SqlError::wrong_state( message).hint(
                 "EXPLAIN FAILOVER shows what the database waits for. Bring its replicas back, or give them up with \
                  FORCE RECOVER.",
             ))

@@ -6,9 +6,8 @@ use super::context::AdminContext;
 use super::identity::{DATABASE, PGBOUNCER_DATABASE};
 use super::journal::Journal;
 use super::session::AdminSessions;
-use quorate_model::TlsRule;
+use quorate_model::{SqlError, TlsRule};
 use quorate_proxy::DoorRules;
-use quorate_proxy::codec::reply::ErrorReply;
 use quorate_proxy::codec::startup::Startup;
 use quorate_proxy::door::{Claim, Door, LoginFailure, Opening, Visitor};
 use quorate_proxy::pipe::stream::Stream;
@@ -116,7 +115,8 @@ impl AdminServer {
     ) -> Result<(AdminCaller, OwnedSemaphorePermit), LoginFailure> {
         if startup.database != DATABASE && startup.database != PGBOUNCER_DATABASE {
             let error =
-                ErrorReply::fatal("3D000", format!("database \"{}\" does not exist", startup.database));
+                SqlError::unknown_database(format!("database \"{}\" does not exist", startup.database))
+                    .fatal();
             let hint = format!(
                 "The admin port has the databases \"{DATABASE}\" and \"{PGBOUNCER_DATABASE}\". Tenants' databases are reached at the client port."
             );
@@ -148,7 +148,8 @@ impl AdminServer {
             }
         };
         let full = |_| {
-            ErrorReply::fatal("53300", "the admin port has too many connections")
+            SqlError::too_many_connections("the admin port has too many connections")
+                .fatal()
                 .hint("Close some, or ask another node.")
         };
         tracing::debug!(user = caller.name, from = caller.client(), "admin connection");

@@ -2,13 +2,12 @@
 
 use super::auth::AdminCaller;
 use super::context::AdminContext;
-use super::error::AdminError;
 use super::identity::{PGBOUNCER_DATABASE, SERVER_VERSION};
 use super::journal::Journal;
 use super::parser::{self, ParsedStatement};
 use super::prepared::PreparedBytes;
 use super::result::{StatementResult, fields};
-use super::statement::{NOTICE_QUEUE, Notice, StatementContext};
+use super::statement::{NOTICE_QUEUE, StatementContext};
 use super::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec};
 use async_trait::async_trait;
 use futures::{Sink, SinkExt, StreamExt};
@@ -26,8 +25,8 @@ use pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
 use pgwire::messages::startup::SecretKey;
 use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion};
 use pgwire::tokio::server::{PgWireMessageServerCodec, process_error, process_message};
-use quorate_model::OperatorRole;
 use quorate_model::access::OrderOutcome;
+use quorate_model::{OperatorRole, SqlError};
 use quorate_proxy::codec::startup::Startup;
 use quorate_proxy::pipe::stream::Stream;
 use std::fmt::Debug;
@@ -106,9 +105,8 @@ impl AdminSessions {
                 Some(Ok(message)) => message,
             };
             if !prepared.admits(&message) {
-                let error =
-                    AdminError::new("54000", "this session has too many prepared statements and portals");
-                let error = error.with_hint("Close those that are not needed.").into_info("FATAL");
+                let error = SqlError::too_large("this session has too many prepared statements and portals");
+                let error = error_info(error.hint("Close those that are not needed.").fatal());
                 let _ = socket.send(PgWireBackendMessage::ErrorResponse(error.into())).await;
                 return;
             }
@@ -145,10 +143,8 @@ impl StatementHandler {
         let name = &self.caller.name;
         let Some(role) = self.caller.role(&self.context.map()) else {
             let error =
-                AdminError::new("28000", format!("operator \"{name}\" was dropped, or has a new password"));
-            return Err(PgWireError::UserError(Box::new(
-                error.with_hint("Log in again.").into_info("FATAL"),
-            )));
+                SqlError::login_refused(format!("operator \"{name}\" was dropped, or has a new password"));
+            return Err(user_error(error.hint("Log in again.").fatal()));
         };
         let needed = parsed.permission.role_for(name);
         let is_recorded = parsed.permission.is_order || role < needed;
@@ -161,7 +157,7 @@ impl StatementHandler {
                 role.name()
             );
             let error =
-                AdminError::new("42501", message).with_hint("An admin can change that with ALTER OPERATOR.");
+                SqlError::permission_denied(message).hint("An admin can change that with ALTER OPERATOR.");
             (OrderOutcome::Denied, Err(error))
         } else {
             let result = self.execute(client, parsed, role).await?;
@@ -170,7 +166,7 @@ impl StatementHandler {
         if let Some(entry) = entry {
             entry.end(outcome).await;
         }
-        Ok(result?)
+        result.map_err(user_error)
     }
 
     /// Sends the statement's notices as they arrive. The outer error is the connection's.
@@ -179,7 +175,7 @@ impl StatementHandler {
         client: &mut C,
         statement: &ParsedStatement,
         role: OperatorRole,
-    ) -> PgWireResult<Result<StatementResult, AdminError>>
+    ) -> PgWireResult<Result<StatementResult, SqlError>>
     where
         C: ClientInfo + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
@@ -193,27 +189,30 @@ impl StatementHandler {
         let result = loop {
             tokio::select! {
                 biased;
-                Some(notice) = waiting.recv() => client.send(notice.into_message()).await?,
+                Some(notice) = waiting.recv() => client.send(PgWireBackendMessage::NoticeResponse(error_info(notice).into())).await?,
                 result = &mut running => break result,
             }
         };
         while let Ok(notice) = waiting.try_recv() {
-            client.feed(notice.into_message()).await?;
+            client.feed(PgWireBackendMessage::NoticeResponse(error_info(notice).into())).await?;
         }
         Ok(result.unwrap_or_else(|_| {
-            Err(AdminError::new("57014", "the statement took longer than the admin port allows")
-                .with_hint("SHOW OPERATIONS shows what is still running."))
+            Err(SqlError::cancelled("the statement took longer than the admin port allows")
+                .hint("SHOW OPERATIONS shows what is still running."))
         }))
     }
 }
 
-impl Notice {
-    fn into_message(self) -> PgWireBackendMessage {
-        let mut info = ErrorInfo::new(self.severity.to_owned(), self.code.to_owned(), self.message);
-        info.severity_nonlocalized = Some(self.severity.to_owned());
-        info.hint = self.hint;
-        PgWireBackendMessage::NoticeResponse(info.into())
-    }
+fn error_info(error: SqlError) -> ErrorInfo {
+    let SqlError { severity, code, message, detail, hint, position } = error;
+    let mut info = ErrorInfo::new(severity.to_owned(), code.into_owned(), message);
+    info.severity_nonlocalized = Some(severity.to_owned());
+    (info.detail, info.hint, info.position) = (detail, hint, position.map(|at| at.to_string()));
+    info
+}
+
+fn user_error(error: SqlError) -> PgWireError {
+    PgWireError::UserError(Box::new(error_info(error)))
 }
 
 #[async_trait]
@@ -225,7 +224,7 @@ impl SimpleQueryHandler for StatementHandler {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let statements = parser::parse_in(self.table, query)?;
+        let statements = parser::parse_in(self.table, query).map_err(user_error)?;
         if statements.is_empty() {
             return Ok(vec![Response::EmptyQuery]);
         }
@@ -288,12 +287,14 @@ impl QueryParser for AdminQueryParser {
         C: ClientInfo + Unpin + Send + Sync,
     {
         if !types.is_empty() {
-            return Err(AdminError::new("0A000", "statements of the admin port take no parameters").into());
+            return Err(user_error(SqlError::not_supported(
+                "statements of the admin port take no parameters",
+            )));
         }
-        let mut statements = parser::parse_in(self.0, sql)?;
+        let mut statements = parser::parse_in(self.0, sql).map_err(user_error)?;
         if statements.len() > 1 {
             let message = "a prepared statement holds one statement";
-            return Err(AdminError::new("42601", message).into());
+            return Err(user_error(SqlError::syntax(message)));
         }
         Ok(statements.pop())
     }

@@ -1,12 +1,11 @@
 //! The trait that admin statements implement, and the context that they run in.
 
 use super::context::AdminContext;
-use super::error::AdminError;
 use super::fleet;
 use super::result::{Column, StatementResult};
 use quorate_fleet::Layout;
 use quorate_model::postgres::CollationMismatch;
-use quorate_model::{Command, CommandResult, OperationId, OperatorRole, PartitionMap, Release};
+use quorate_model::{Command, CommandResult, OperationId, OperatorRole, PartitionMap, Release, SqlError};
 use quorate_partition_map::MapError;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -24,16 +23,7 @@ pub const NOTICE_QUEUE: usize = 16;
 pub trait AdminStatement: Debug + Send + Sync {
     /// Empty if the result is only a command tag.
     fn columns(&self) -> &'static [Column];
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError>;
-}
-
-/// A NoticeResponse, sent while the statement runs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notice {
-    pub severity: &'static str,
-    pub code: &'static str,
-    pub message: String,
-    pub hint: Option<String>,
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError>;
 }
 
 /// The connection that a statement runs in.
@@ -43,7 +33,7 @@ pub struct StatementContext {
     pub role: OperatorRole,
     /// The login of this node's file.
     pub file_user: String,
-    pub notices: mpsc::Sender<Notice>,
+    pub notices: mpsc::Sender<SqlError>,
 }
 
 impl StatementContext {
@@ -70,7 +60,7 @@ impl StatementContext {
     }
 
     /// The map after a read barrier, for a statement that must not decide by a stale one.
-    pub async fn current_map(&self) -> Result<Arc<PartitionMap>, AdminError> {
+    pub async fn current_map(&self) -> Result<Arc<PartitionMap>, SqlError> {
         if !self.catch_up().await {
             return Err(self.explain(MapError::NoLeader).await);
         }
@@ -78,7 +68,7 @@ impl StatementContext {
     }
 
     /// [`StatementContext::current_map`] for a statement that release 0.6 cannot store.
-    pub async fn map_of_0_7(&self, statement: &str) -> Result<Arc<PartitionMap>, AdminError> {
+    pub async fn map_of_0_7(&self, statement: &str) -> Result<Arc<PartitionMap>, SqlError> {
         let map = self.current_map().await?;
         fleet::require(&map, Release::V0_7, statement).map(|()| map)
     }
@@ -93,9 +83,9 @@ impl StatementContext {
         self.context.attendance().await.shortfall().map(|text| format!(": {text}")).unwrap_or_default()
     }
 
-    async fn explain(&self, error: MapError) -> AdminError {
+    async fn explain(&self, error: MapError) -> SqlError {
         let is_unavailable = matches!(error, MapError::NoLeader | MapError::Timeout(_));
-        let mut error = AdminError::from(error);
+        let mut error = SqlError::from(error);
         if is_unavailable {
             error.message += &self.shortfall().await;
         }
@@ -108,7 +98,7 @@ impl StatementContext {
     }
 
     /// Proposes a command and writes the audit log line. `what` must not contain secrets.
-    pub async fn propose(&self, what: &str, command: Command) -> Result<CommandResult, AdminError> {
+    pub async fn propose(&self, what: &str, command: Command) -> Result<CommandResult, SqlError> {
         let result = match self.context.propose(command).await {
             Ok(applied) => Ok(applied),
             Err(error) => Err(self.explain(error).await),
@@ -128,7 +118,7 @@ impl StatementContext {
         what: &str,
         key: Option<&String>,
         command: Command,
-    ) -> Result<CommandResult, AdminError> {
+    ) -> Result<CommandResult, SqlError> {
         let command = match key {
             Some(key) => Command::Keyed { key: key.clone(), command: Box::new(command) },
             None => command,
@@ -137,21 +127,20 @@ impl StatementContext {
     }
 
     pub async fn notice(&self, message: String) {
-        self.send_notice(Notice { severity: "NOTICE", code: "00000", message, hint: None }).await;
+        self.send_notice(SqlError::notice(message)).await;
     }
 
     pub async fn warn(&self, message: String) {
-        self.send_notice(Notice { severity: "WARNING", code: "01000", message, hint: None }).await;
+        self.send_notice(SqlError::warning(message)).await;
     }
 
     pub async fn warn_of(&self, mismatches: impl IntoIterator<Item = CollationMismatch>) {
         for mismatch in mismatches {
-            let (message, hint) = (mismatch.to_string(), Some(mismatch.hint()));
-            self.send_notice(Notice { severity: "WARNING", code: "01000", message, hint }).await;
+            self.send_notice(SqlError::warning(mismatch.to_string()).hint(mismatch.hint())).await;
         }
     }
 
-    async fn send_notice(&self, notice: Notice) {
+    async fn send_notice(&self, notice: SqlError) {
         // Fails only if the client has disconnected.
         let _ = self.notices.send(notice).await;
     }
@@ -161,9 +150,9 @@ impl StatementContext {
         &self,
         tag: &'static str,
         applied: CommandResult,
-    ) -> Result<StatementResult, AdminError> {
+    ) -> Result<StatementResult, SqlError> {
         let CommandResult::Operation { id, .. } = applied else {
-            return Err(AdminError::new("XX000", format!("the map answered {tag} with {applied:?}")));
+            return Err(SqlError::internal(format!("the map answered {tag} with {applied:?}")));
         };
         let state = if tag == "CANCEL OPERATION" { "is being rolled back" } else { "has begun" };
         self.notice(format!("operation {id} {state}; WAIT OPERATION {id} follows it to its end")).await;

@@ -21,6 +21,7 @@ mod queries;
 pub mod release;
 mod replication;
 pub mod shared;
+mod sql_error;
 pub mod tenants;
 
 pub use access::{AccessCommand, OperatorRole, TlsRule};
@@ -55,5 +56,6 @@ pub use replication::{configuration, database, epoch, lease, lsn, operation, pos
 pub use report::{GateReport, InstanceRole, ReplicaReport, RunState};
 pub use roster::Roster;
 pub use server::{ClientAuth, Server, ServerOption};
+pub use sql_error::SqlError;
 pub use tenants::TenantCommand;
 pub use tenants::{allow, objective, roles, server};

@@ -1,6 +1,6 @@
 //! Errors of starting and using the map.
 
-use quorate_model::{ClusterId, CommandError};
+use quorate_model::{ClusterId, CommandError, SqlError};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -35,4 +35,22 @@ pub enum MapError {
     /// The map was shut down on this node.
     #[error("this node's copy of the partition map has stopped")]
     Stopped,
+}
+
+/// For operators.
+impl From<MapError> for SqlError {
+    fn from(error: MapError) -> Self {
+        match error {
+            MapError::Refused(refusal) => refusal.into(),
+            MapError::NoLeader => SqlError::unavailable(
+                "the nodes have no leader now, so nothing can be changed",
+            )
+            .hint("More than half of the map's voters must run and reach each other; SHOW NODES shows which do."),
+            MapError::Timeout(_) => SqlError::unknown_outcome(
+                "no answer came in time; the statement may or may not have been carried out",
+            )
+            .hint("SHOW OPERATIONS and SHOW DATABASES show the outcome."),
+            other => SqlError::unavailable( other.to_string()),
+        }
+    }
 }

@@ -2,12 +2,11 @@
 
 use crate::context::Tenancy;
 use crate::creation::Creation;
+use crate::errors::Outcome;
 use crate::orders::OrderRun;
 use crate::requests::{PATIENCE, TenancyRequest};
-use crate::told::{Outcome, Told};
 use quorate_model::tenants::SERVER_DATABASE;
-use quorate_model::{DatabaseId, Release, ServerId};
-use quorate_proxy::codec::reply::ErrorReply;
+use quorate_model::{DatabaseId, Release, ServerId, SqlError};
 use quorate_proxy::route::Target;
 use quorate_proxy::sql::server::{DatabaseOrder, OrderSyntaxError};
 use quorate_proxy::{ServerAgent, ServerAnswer};
@@ -29,7 +28,8 @@ impl TenancyAgent {
         work: impl FnOnce(Arc<Tenancy>) -> F,
     ) -> Outcome {
         let ended = self.runtime.spawn(work(self.tenancy.clone())).await;
-        let unknown = || Told::new("08007", "the statement was interrupted, and may have taken effect");
+        let unknown =
+            || SqlError::unknown_outcome("the statement was interrupted, and may have taken effect");
         let mut outcome = ended.unwrap_or_else(|_| Outcome { warnings: Vec::new(), error: Some(unknown()) });
         outcome.warnings.truncate(MAX_WARNINGS);
         outcome
@@ -41,9 +41,9 @@ fn begin(
     tenancy: &Tenancy,
     server: ServerId,
     by: Option<(String, DatabaseId)>,
-) -> Result<OrderRun<'_>, Told> {
+) -> Result<OrderRun<'_>, SqlError> {
     let server = tenancy.map().servers.get(&server).cloned();
-    let server = server.ok_or_else(|| Told::new("3D000", "the logical server has been dropped"))?;
+    let server = server.ok_or_else(|| SqlError::unknown_database("the logical server has been dropped"))?;
     let (user, database) = by.unzip();
     Ok(OrderRun {
         tenancy,
@@ -56,18 +56,21 @@ fn begin(
 
 #[async_trait::async_trait]
 impl ServerAgent for TenancyAgent {
-    async fn make_server_database(&self, server: ServerId) -> Result<(), ErrorReply> {
+    async fn make_server_database(&self, server: ServerId) -> Result<(), SqlError> {
         let making = self.run(|tenancy| async move {
             Outcome { warnings: Vec::new(), error: make_server_database(&tenancy, server).await.err() }
         });
-        making.await.error.map_or(Ok(()), |error| Err(error.into_fatal()))
+        making
+            .await
+            .error
+            .map_or(Ok(()), |error| Err(SqlError { code: SqlError::UNAVAILABLE.into(), ..error }.fatal()))
     }
 
     async fn carry_out(&self, by: Target, order: String) -> ServerAnswer {
         let working = self.run(|tenancy| async move {
             let order = DatabaseOrder::parse(&order).map_err(|OrderSyntaxError(at)| {
                 let at = at.map_or("at end of input".to_owned(), |token| format!("at or near \"{token}\""));
-                Told::new("42601", format!("syntax error {at}"))
+                SqlError::syntax(format!("syntax error {at}"))
             });
             match order
                 .and_then(|order| Ok((begin(&tenancy, by.server, Some((by.user, by.database)))?, order)))
@@ -89,10 +92,12 @@ impl ServerAgent for TenancyAgent {
     }
 }
 
-async fn make_server_database(tenancy: &Tenancy, server: ServerId) -> Result<(), Told> {
+async fn make_server_database(tenancy: &Tenancy, server: ServerId) -> Result<(), SqlError> {
     match begin(tenancy, server, None)?.create(SERVER_DATABASE, Creation::default()).await {
         // Another login was first.
-        Err(error) if error.code == "42P04" => return tenancy.current_map().await.map(drop),
+        Err(error) if error.code == SqlError::DUPLICATE_DATABASE => {
+            return tenancy.current_map().await.map(drop);
+        }
         made => made?,
     }
     // The others describe themselves for its list. Those that do not now will later.
@@ -109,8 +114,8 @@ async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -> Ou
     if tenancy.map().servers.get(&by.server).is_none_or(|server| server.admin != by.user) {
         mentioned.clear();
     }
-    let later = |whom: &str, why: Told| {
-        Told::new("01000", format!("the change has not reached {whom} yet"))
+    let later = |whom: &str, why: SqlError| {
+        SqlError::warning(format!("the change has not reached {whom} yet"))
             .detail(why.message)
             .hint("It follows by itself.")
     };
@@ -131,7 +136,7 @@ async fn spread(tenancy: &Tenancy, by: Target, mut mentioned: Vec<String>) -> Ou
             Ok(other) => outcome
                 .warnings
                 .extend(other.warnings.into_iter().map(|told| told.detail(format!("In database {name}.")))),
-            Err(error) if error.code == "3D000" => {}
+            Err(error) if error.code == SqlError::UNKNOWN_DATABASE => {}
             Err(error) => outcome.warnings.push(later(&format!("database \"{name}\""), error)),
         }
     }

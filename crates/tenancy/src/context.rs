@@ -1,9 +1,9 @@
 //! What the parts of this crate share.
 
-use crate::told::Told;
+use crate::errors::from_map;
 use parking_lot::Mutex;
 use quorate_model::{
-    Command, CommandResult, Database, DatabaseId, Epoch, Facts, NodeId, PartitionMap, tenants,
+    Command, CommandResult, Database, DatabaseId, Epoch, Facts, NodeId, PartitionMap, SqlError, tenants,
 };
 use quorate_partition_map::MapHandle;
 use quorate_proxy::{Gates, SessionControl};
@@ -22,7 +22,7 @@ pub trait Placer: Send + Sync + 'static {
         name: &str,
         needs: Vec<String>,
         template: Option<DatabaseId>,
-    ) -> Result<(Vec<NodeId>, Facts), Told>;
+    ) -> Result<(Vec<NodeId>, Facts), SqlError>;
 }
 
 pub struct TenancyParts {
@@ -45,7 +45,7 @@ pub struct LookState {
     pub seen: Option<(Signature, Instant)>,
     pub inside_at: Option<Instant>,
     /// A drop that a look took back before its session asked.
-    pub refusal: Option<(Told, Instant)>,
+    pub refusal: Option<(SqlError, Instant)>,
 }
 
 /// What the map says of a database. A change calls for a look.
@@ -82,14 +82,14 @@ impl Tenancy {
         self.parts.map.last_known()
     }
 
-    pub async fn current_map(&self) -> Result<Arc<PartitionMap>, Told> {
-        self.parts.map.read_barrier().await?;
+    pub async fn current_map(&self) -> Result<Arc<PartitionMap>, SqlError> {
+        self.parts.map.read_barrier().await.map_err(from_map)?;
         Ok(self.map())
     }
 
     /// This node's map shows the result, unless the leader was lost just then.
-    pub async fn propose(&self, command: Command) -> Result<CommandResult, Told> {
-        let applied = self.parts.map.propose(command).await?;
+    pub async fn propose(&self, command: Command) -> Result<CommandResult, SqlError> {
+        let applied = self.parts.map.propose(command).await.map_err(from_map)?;
         let _ = self.parts.map.read_barrier().await;
         Ok(applied)
     }

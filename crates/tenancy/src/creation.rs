@@ -1,8 +1,7 @@
 //! What the options of `CREATE DATABASE` ask for. Pure.
 
-use crate::told::Told;
 use quorate_model::tenants::{CREATION_OPTIONS, DEFAULT_CTYPE, OPTION_PREFIX};
-use quorate_model::{Facts, needs};
+use quorate_model::{Facts, SqlError, needs};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -16,11 +15,12 @@ pub struct Creation {
 }
 
 impl Creation {
-    pub fn of(given: BTreeMap<String, String>) -> Result<Creation, Told> {
+    pub fn of(given: BTreeMap<String, String>) -> Result<Creation, SqlError> {
         let (mut creation, mut locale) = (Creation::default(), None);
         for (option, value) in given {
             let is_true = ["true", "on", "1"].iter().any(|word| value.eq_ignore_ascii_case(word));
-            let unsupported = || Told::new("0A000", format!("option \"{option}\" cannot be {value:?} here"));
+            let unsupported =
+                || SqlError::not_supported(format!("option \"{option}\" cannot be {value:?} here"));
             match option.as_str() {
                 "owner" => creation.owner = Some(value),
                 "template" => {
@@ -29,8 +29,9 @@ impl Creation {
                 "locale" => locale = Some(value),
                 "connection_limit" => {
                     let limit = value.parse::<i32>().ok().filter(|limit| *limit >= -1);
-                    let limit = limit
-                        .ok_or_else(|| Told::new("22023", format!("invalid connection limit: {value}")))?;
+                    let limit = limit.ok_or_else(|| {
+                        SqlError::invalid_value(format!("invalid connection limit: {value}"))
+                    })?;
                     creation.later += &format!(" CONNECTION LIMIT {limit}");
                 }
                 "is_template" => creation.later += &format!(" IS_TEMPLATE {is_true}"),
@@ -46,7 +47,7 @@ impl Creation {
                 _ if CREATION_OPTIONS.contains(&option.as_str()) => {
                     drop(creation.options.insert(option, value))
                 }
-                _ => return Err(Told::new("42601", format!("option \"{option}\" not recognized"))),
+                _ => return Err(SqlError::syntax(format!("option \"{option}\" not recognized"))),
             }
         }
         let options = &mut creation.options;
@@ -95,7 +96,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn creation(options: &str) -> Result<Creation, Told> {
+    fn creation(options: &str) -> Result<Creation, SqlError> {
         let options = options.split(' ').filter_map(|option| option.split_once('='));
         Creation::of(options.map(|(option, value)| (option.to_owned(), value.to_owned())).collect())
     }

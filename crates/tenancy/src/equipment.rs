@@ -2,9 +2,10 @@
 //!
 //! Tenants can call them too, so they check everything themselves.
 
+use crate::errors::from_driver;
 use crate::roles::{ROLE_LENDER, foreign_role};
-use crate::told::Told;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
+use quorate_model::SqlError;
 use quorate_proxy::sql::server::{EXTENSION_FUNCTION, OFFERED_EXTENSIONS, ROLE_FUNCTION};
 use tokio_postgres::Client;
 
@@ -12,7 +13,7 @@ use tokio_postgres::Client;
 const EDITION: &str = "Quorate, edition 1";
 
 /// Installs what is missing in the client's database, and returns the extensions there.
-pub async fn equip(client: &Client, admin: &str) -> Result<Vec<String>, Told> {
+pub async fn equip(client: &Client, admin: &str) -> Result<Vec<String>, SqlError> {
     const STATE: &str = "SELECT current_setting('server_version_num')::int < 160000, \
         EXISTS (SELECT FROM pg_proc WHERE proname = 'quorate_extension' \
             AND pronamespace = 'information_schema'::regnamespace AND obj_description(oid, 'pg_proc') = $1), \
@@ -20,9 +21,12 @@ pub async fn equip(client: &Client, admin: &str) -> Result<Vec<String>, Told> {
         EXISTS (SELECT FROM pg_db_role_setting s JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) setting \
             WHERE datname = current_database() AND setrole = 0 AND setting LIKE 'compute_query_id=%'), \
         current_database()::text";
-    let state = client.query_one(STATE, &[&EDITION]).await?;
-    let (lends_roles, is_equipped, extensions): (bool, bool, Vec<String>) =
-        (state.try_get(0)?, state.try_get(1)?, state.try_get(2)?);
+    let state = client.query_one(STATE, &[&EDITION]).await.map_err(from_driver)?;
+    let (lends_roles, is_equipped, extensions): (bool, bool, Vec<String>) = (
+        state.try_get(0).map_err(from_driver)?,
+        state.try_get(1).map_err(from_driver)?,
+        state.try_get(2).map_err(from_driver)?,
+    );
     if !is_equipped {
         let mut sql = include_str!("equipment/extensions.sql").to_owned();
         if lends_roles {
@@ -42,11 +46,19 @@ pub async fn equip(client: &Client, admin: &str) -> Result<Vec<String>, Told> {
             ("{admin_text}", escape_literal(admin)),
             ("{admin}", escape_identifier(admin)),
         ];
-        client.batch_execute(&values.iter().fold(sql, |sql, (name, value)| sql.replace(name, value))).await?;
+        client
+            .batch_execute(&values.iter().fold(sql, |sql, (name, value)| sql.replace(name, value)))
+            .await
+            .map_err(from_driver)?;
     }
-    if extensions.iter().any(|name| name == "pg_stat_statements") && !state.try_get::<_, bool>(3)? {
-        let database = escape_identifier(state.try_get(4)?);
-        client.batch_execute(&format!("ALTER DATABASE {database} SET compute_query_id = on")).await?;
+    if extensions.iter().any(|name| name == "pg_stat_statements")
+        && !state.try_get::<_, bool>(3).map_err(from_driver)?
+    {
+        let database = escape_identifier(state.try_get(4).map_err(from_driver)?);
+        client
+            .batch_execute(&format!("ALTER DATABASE {database} SET compute_query_id = on"))
+            .await
+            .map_err(from_driver)?;
     }
     Ok(extensions)
 }

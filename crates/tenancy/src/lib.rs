@@ -13,6 +13,7 @@ mod agent;
 mod context;
 mod creation;
 mod equipment;
+mod errors;
 mod keeper;
 mod listing;
 mod look;
@@ -22,10 +23,9 @@ pub mod purge;
 mod requests;
 mod roles;
 mod service;
-mod told;
 
 pub use context::{Placer, TenancyParts};
-pub use told::Told;
+pub use quorate_model::SqlError as Told;
 
 use context::Tenancy;
 use quorate_transport::Service;

@@ -1,11 +1,11 @@
 //! One look at a database whose primary is on this node.
 
 use crate::context::{Signature, Tenancy, server_database};
-use crate::told::{Outcome, Told};
+use crate::errors::{Outcome, from_driver, from_json};
 use crate::{equipment, listing, passwords, roles};
 use quorate_model::needs::{self, NEEDS};
 use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW, SERVER_DATABASE};
-use quorate_model::{Command, DatabaseId, Facts, PartitionMap, Release};
+use quorate_model::{Command, DatabaseId, Facts, PartitionMap, Release, SqlError};
 use quorate_proxy::{Gate, GateConnection};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,9 +31,10 @@ pub async fn connect(
     id: DatabaseId,
     database: Option<&str>,
     user: Option<&str>,
-) -> Result<(Arc<Gate>, GateConnection), Told> {
-    let gate = tenancy.parts.gates.find(id).ok_or_else(|| Told::unavailable("the primary has moved"))?;
-    let session = gate.connect(database, user).await.map_err(Told::unavailable)?;
+) -> Result<(Arc<Gate>, GateConnection), SqlError> {
+    let gate = tenancy.parts.gates.find(id).ok_or_else(|| SqlError::unavailable("the primary has moved"))?;
+    let session =
+        gate.connect(database, user).await.map_err(|error| SqlError::unavailable(error.to_string()))?;
     // The database's own settings are the tenant's.
     session
         .client
@@ -41,21 +42,21 @@ pub async fn connect(
             "SET ROLE NONE; SET lock_timeout = '2s'; SET standard_conforming_strings = on; \
              SELECT set_config('transaction_timeout', '0', false) WHERE current_setting('transaction_timeout', true) <> '0'",
         )
-        .await?;
+        .await.map_err(from_driver)?;
     Ok((gate, session))
 }
 
-pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Result<Outcome, Told> {
+pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Result<Outcome, SqlError> {
     let state = tenancy.look_state(id);
     let mut state = state.lock().await;
     let (is_routine, is_session) =
         (matches!(reason, LookReason::Routine), matches!(reason, LookReason::Session(_)));
     let map = if is_routine { tenancy.map() } else { tenancy.current_map().await? };
     let database = map.databases.get(&id).filter(|_| map.all_understand(Release::V0_7));
-    let database = database.ok_or_else(|| Told::unavailable("the database is unknown here"))?;
+    let database = database.ok_or_else(|| SqlError::unavailable("the database is unknown here"))?;
     let admin = map.servers.get(&database.server).map_or("", |server| &server.admin);
     if database.is_read_only() {
-        return Err(Told::unavailable(format!("database \"{}\" is read-only", database.name)));
+        return Err(SqlError::unavailable(format!("database \"{}\" is read-only", database.name)));
     }
     let (gate, session) = connect(tenancy, id, None, None).await?;
     let mut described = listing::describe(&session.client, &database.name).await?;
@@ -63,7 +64,7 @@ pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Resu
         rename(&session, &*tenancy.current_map().await?, id).await?;
         described = listing::describe(&session.client, &database.name).await?;
     }
-    let described = described.ok_or_else(|| Told::unavailable("the database is being renamed"))?;
+    let described = described.ok_or_else(|| SqlError::unavailable("the database is being renamed"))?;
     // Roles first: what the owner does inside the database must not keep a role from being locked out.
     let mentioned =
         if let LookReason::Session(names) = reason { names.into_iter().collect() } else { BTreeSet::new() };
@@ -89,10 +90,10 @@ pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Resu
             .warnings
             .extend(listing::list(&session.client, &tenancy.map(), database.server, admin).await?);
     } else if server_database(&map, database).is_some() {
-        facts.insert(listing::LISTED.to_owned(), serde_json::to_string(&described)?);
+        facts.insert(listing::LISTED.to_owned(), serde_json::to_string(&described).map_err(from_json)?);
     }
     if session.was_cut_short() || !gate.vouches_for(&session).await {
-        return Err(Told::unavailable("the primary has moved"));
+        return Err(SqlError::unavailable("the primary has moved"));
     }
     let has_looked_inside = facts.contains_key(NEEDS);
     let was_read = !is_new && map.database_fact(id, HAS_KNOWN_PASSWORD).is_some();
@@ -109,7 +110,7 @@ pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Resu
     }
     state.seen = Some((Signature::of(&map, database), Instant::now()));
     if !has_password {
-        return Err(Told::unavailable("the admin login's password cannot be read or set"));
+        return Err(SqlError::unavailable("the admin login's password cannot be read or set"));
     }
     let refusal = state.refusal.take_if(|_| is_session);
     outcome.error = refusal.filter(|(_, at)| at.elapsed() < REFUSAL_LIFE).map(|(refusal, _)| refusal);
@@ -120,11 +121,11 @@ pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Resu
 ///
 /// `ALTER DATABASE` changes no more than this, but would refuse while a prepared transaction waits, which nobody could
 /// reach under the new name.
-async fn rename(session: &GateConnection, map: &PartitionMap, id: DatabaseId) -> Result<(), Told> {
+async fn rename(session: &GateConnection, map: &PartitionMap, id: DatabaseId) -> Result<(), SqlError> {
     const RENAME: &str = "UPDATE pg_database d SET datname = $1 WHERE oid = (SELECT min(oid) FROM pg_database \
             WHERE datname NOT IN (current_database(), 'template0', 'template1')) \
         AND NOT EXISTS (SELECT FROM pg_database WHERE datname = $1) \
         RETURNING (SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE datid = d.oid)";
     let Some(database) = map.databases.get(&id) else { return Ok(()) };
-    Ok(session.client.execute(RENAME, &[&database.name]).await.map(drop)?)
+    session.client.execute(RENAME, &[&database.name]).await.map(drop).map_err(from_driver)
 }

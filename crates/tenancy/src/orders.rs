@@ -4,7 +4,6 @@ use crate::context::Tenancy;
 use crate::creation::Creation;
 use crate::listing::Description;
 use crate::requests::{PATIENCE, TenancyRequest, is_in_service};
-use crate::told::Told;
 use postgres_protocol::escape::escape_identifier;
 use quorate_clock::unix_ms;
 use quorate_model::needs::NEEDS;
@@ -13,7 +12,7 @@ use quorate_model::tenants::{
 };
 use quorate_model::{
     Command, CommandResult, Database, DatabaseId, OperationId, OperationState, PartitionMap, Phase, Server,
-    TenantCommand,
+    SqlError, TenantCommand,
 };
 use quorate_proxy::SessionFilter;
 use quorate_proxy::sql::server::DatabaseOrder;
@@ -35,18 +34,17 @@ pub struct OrderRun<'a> {
     pub user: String,
     /// The session's, if it has one.
     pub database: Option<DatabaseId>,
-    pub warnings: Vec<Told>,
+    pub warnings: Vec<SqlError>,
 }
 
-fn missing(name: &str) -> Told {
-    Told::new("3D000", format!("database \"{name}\" does not exist"))
+fn missing(name: &str) -> SqlError {
+    SqlError::unknown_database(format!("database \"{name}\" does not exist"))
 }
 
 impl OrderRun<'_> {
-    pub async fn carry_out(&mut self, order: DatabaseOrder) -> Result<(), Told> {
+    pub async fn carry_out(&mut self, order: DatabaseOrder) -> Result<(), SqlError> {
         if !matches!(order, DatabaseOrder::Within(_)) && self.user != self.server.admin {
-            return Err(Told::new(
-                "42501",
+            return Err(SqlError::permission_denied(
                 "permission denied to create, drop, rename or give away a database",
             )
             .hint("Connect as the admin login of the logical server."));
@@ -54,13 +52,13 @@ impl OrderRun<'_> {
         match order {
             DatabaseOrder::Create { name, options } => {
                 if name == SERVER_DATABASE {
-                    return Err(Told::new("42P04", format!("database \"{name}\" already exists")));
+                    return Err(SqlError::duplicate_database(format!("database \"{name}\" already exists")));
                 }
                 self.create(&name, Creation::of(options)?).await?;
             }
             DatabaseOrder::Drop { name, if_exists, force } => match self.find(&name).await {
                 Err(error) if if_exists && error == missing(&name) => {
-                    self.warnings.push(Told::new("00000", format!("{}, skipping", error.message)));
+                    self.warnings.push(SqlError::notice(format!("{}, skipping", error.message)));
                     return Ok(());
                 }
                 found => self.drop(&found?, force).await?,
@@ -96,15 +94,15 @@ impl OrderRun<'_> {
     }
 
     /// Waits only briefly for a creation: a drop whose client has given up must not strike much later.
-    async fn find(&self, name: &str) -> Result<Database, Told> {
+    async fn find(&self, name: &str) -> Result<Database, SqlError> {
         timeout(2 * PATIENCE, self.find_when_settled(name)).await.unwrap_or_else(|_| {
-            Err(Told::new("55006", format!("database \"{name}\" is being created or dropped"))
+            Err(SqlError::in_use(format!("database \"{name}\" is being created or dropped"))
                 .hint("Try again later."))
         })
     }
 
     /// Waits for a creation or a drop that has begun.
-    async fn find_when_settled(&self, name: &str) -> Result<Database, Told> {
+    async fn find_when_settled(&self, name: &str) -> Result<Database, SqlError> {
         let mut map = self.tenancy.current_map().await?;
         let pending = map.database_named(&self.server.name, name).filter(|database| !is_in_service(database));
         if let Some(operation) = pending.and_then(|database| database.operation) {
@@ -117,27 +115,29 @@ impl OrderRun<'_> {
     }
 
     /// `None` if the map has forgotten it.
-    async fn end_of(&self, id: OperationId) -> Result<Option<OperationState>, Told> {
+    async fn end_of(&self, id: OperationId) -> Result<Option<OperationState>, SqlError> {
         let mut watch = self.tenancy.parts.map.watch();
         let is_over = |map: &std::sync::Arc<PartitionMap>| {
             map.last_id >= id.0 && map.operations.get(&id).is_none_or(|operation| operation.state.is_over())
         };
         match timeout(OPERATION_WAIT, watch.wait_for(is_over)).await {
             Ok(Ok(map)) => Ok(map.operations.get(&id).map(|operation| operation.state.clone())),
-            _ => {
-                Err(Told::new("08007", format!("operation {id} has not ended")).hint("It may still succeed."))
-            }
+            _ => Err(SqlError::unknown_outcome(format!("operation {id} has not ended"))
+                .hint("It may still succeed.")),
         }
     }
 
-    async fn operate(&self, command: TenantCommand) -> Result<(DatabaseId, Option<OperationState>), Told> {
+    async fn operate(
+        &self,
+        command: TenantCommand,
+    ) -> Result<(DatabaseId, Option<OperationState>), SqlError> {
         match self.tenancy.propose(Command::Tenant(command)).await? {
             CommandResult::Operation { id, database } => Ok((database, self.end_of(id).await?)),
-            other => Err(Told::new("XX000", format!("the map answered {other:?}"))),
+            other => Err(SqlError::internal(format!("the map answered {other:?}"))),
         }
     }
 
-    async fn ask(&mut self, database: DatabaseId, request: TenancyRequest) -> Result<(), Told> {
+    async fn ask(&mut self, database: DatabaseId, request: TenancyRequest) -> Result<(), SqlError> {
         self.warnings.extend(self.tenancy.ask(database, &request, Instant::now() + PATIENCE).await?.warnings);
         Ok(())
     }
@@ -146,20 +146,20 @@ impl OrderRun<'_> {
     async fn follow(&mut self, database: DatabaseId) {
         if let Err(error) = self.ask(database, TenancyRequest::Follow).await {
             self.warnings
-                .push(Told::new("01000", "the change does not show everywhere yet").detail(error.message));
+                .push(SqlError::warning("the change does not show everywhere yet").detail(error.message));
         }
     }
 
-    pub async fn create(&mut self, name: &str, creation: Creation) -> Result<(), Told> {
+    pub async fn create(&mut self, name: &str, creation: Creation) -> Result<(), SqlError> {
         match self.find_when_settled(name).await {
-            Ok(_) => return Err(Told::new("42P04", format!("database \"{name}\" already exists"))),
+            Ok(_) => return Err(SqlError::duplicate_database(format!("database \"{name}\" already exists"))),
             Err(error) if error != missing(name) => return Err(error),
             Err(_) => {}
         }
         let (map, server) = (self.tenancy.map(), self.server.name.clone());
         if let Some(owner) = creation.owner.as_ref().filter(|owner| !map.server_knows(self.server.id, owner))
         {
-            return Err(Told::new("42704", format!("role \"{owner}\" does not exist")));
+            return Err(SqlError::unknown_object(format!("role \"{owner}\" does not exist")));
         }
         let (mut facts, mut needs, mut template) = (creation.facts(), creation.needs(), None);
         if let Some(source) = &creation.template {
@@ -178,7 +178,7 @@ impl OrderRun<'_> {
         let libraries =
             BTreeSet::from_iter(placement.iter().filter_map(|node| map.node_collations(*node, major)));
         if creation.sorts_by_library() && libraries.len() > 1 {
-            return Err(Told::new("55000", "the nodes of this database would not sort alike")
+            return Err(SqlError::wrong_state("the nodes of this database would not sort alike")
                 .detail(format!("They have {}.", Vec::from_iter(libraries).join("; ")))
                 .hint("Leave the locale out, or have the same libraries installed on all nodes."));
         }
@@ -195,21 +195,23 @@ impl OrderRun<'_> {
             now_ms: unix_ms(),
             facts: first,
         };
-        let (database, end) = self.operate(create).await.map_err(|error| match error.code.as_str() {
-            "53400" => error.hint("Drop one, or ask the operator for ALTER SERVER … SET max_databases."),
+        let (database, end) = self.operate(create).await.map_err(|error| match &*error.code {
+            SqlError::LIMIT_REACHED => {
+                error.hint("Drop one, or ask the operator for ALTER SERVER … SET max_databases.")
+            }
             _ => error,
         })?;
         if !self.tenancy.map().databases.get(&database).is_some_and(is_in_service) {
             let why = end.as_ref().and_then(OperationState::error).unwrap_or("it was cancelled");
-            let told = |code, why| Told::new(code, format!("database \"{name}\" was not created: {why}"));
+            let told = |code, why| SqlError::new(code, format!("database \"{name}\" was not created: {why}"));
             return Err(match why.split_once(REFUSED_BY_POSTGRES) {
-                Some((_, why)) => told("22023", why),
-                None => told("58000", why).hint("Try again. If it fails again, tell the operator."),
+                Some((_, why)) => told(SqlError::INVALID_VALUE, why),
+                None => told(SqlError::SYSTEM, why).hint("Try again. If it fails again, tell the operator."),
             });
         }
         self.follow(database).await;
         let without =
-            |error: Told| error.detail(format!("Database \"{name}\" was created without that option."));
+            |error: SqlError| error.detail(format!("Database \"{name}\" was created without that option."));
         if !creation.later.is_empty() {
             let statement = format!("ALTER DATABASE {}{}", escape_identifier(name), creation.later);
             self.ask(database, TenancyRequest::Run { user: self.user.clone(), statement })
@@ -223,7 +225,7 @@ impl OrderRun<'_> {
         }
     }
 
-    async fn give_away(&mut self, database: DatabaseId, role: String) -> Result<(), Told> {
+    async fn give_away(&mut self, database: DatabaseId, role: String) -> Result<(), SqlError> {
         self.ask(database, TenancyRequest::SetOwner { role: role.clone() }).await?;
         // In PostgreSQL only a member gives a role a database, and so can still alter it and restore into it. It is
         // impossible if the role is the admin login or its member.
@@ -233,36 +235,36 @@ impl OrderRun<'_> {
         if let Some(error) =
             self.ask(database, request).await.err().filter(|error| error.code != impossible.code())
         {
-            let warning = Told::new("01000", "the admin login has not become a member of the new owner");
+            let warning = SqlError::warning("the admin login has not become a member of the new owner");
             self.warnings.push(warning.detail(error.message).hint(format!("Run {statement}.")));
         }
         self.follow(database).await;
         Ok(())
     }
 
-    async fn template(&self, name: &str, creation: &Creation) -> Result<DatabaseId, Told> {
+    async fn template(&self, name: &str, creation: &Creation) -> Result<DatabaseId, SqlError> {
         let source = self.find(name).await.map_err(|error| match error == missing(name) {
-            true => Told::new("3D000", format!("template {}", error.message)),
+            true => SqlError::unknown_database(format!("template {}", error.message)),
             false => error,
         })?;
         let has = self.tenancy.map().creation_options(source.id);
         let differs =
             |(option, value): &(&String, &String)| !has.contains(&(option.as_str(), (*value).clone()));
         if let Some((option, _)) = creation.options.iter().find(differs) {
-            return Err(Told::new("22023", format!("a copy keeps the {option} of its template"))
+            return Err(SqlError::invalid_value(format!("a copy keeps the {option} of its template"))
                 .hint("Leave the option out."));
         }
         if name == SERVER_DATABASE {
-            return Err(Told::new("0A000", format!("database \"{name}\" cannot be a template"))
+            return Err(SqlError::not_supported(format!("database \"{name}\" cannot be a template"))
                 .hint("Use template0."));
         }
         Ok(source.id)
     }
 
-    async fn drop(&mut self, database: &Database, force: bool) -> Result<(), Told> {
+    async fn drop(&mut self, database: &Database, force: bool) -> Result<(), SqlError> {
         if Description::of(&self.tenancy.map(), database.id).is_some_and(|described| described.datistemplate)
         {
-            return Err(Told::new("42809", "cannot drop a template database"));
+            return Err(SqlError::wrong_object_type("cannot drop a template database"));
         }
         self.check_other(database, "drop")?;
         let sessions = SessionFilter { database: Some(database.id), ..SessionFilter::default() };
@@ -276,21 +278,20 @@ impl OrderRun<'_> {
         self.operate(TenantCommand::Drop { server, name, now_ms: unix_ms(), by }).await.map(drop)
     }
 
-    fn check_other(&self, database: &Database, verb: &str) -> Result<(), Told> {
+    fn check_other(&self, database: &Database, verb: &str) -> Result<(), SqlError> {
         if database.name == SERVER_DATABASE {
-            return Err(Told::new(
-                "42501",
-                format!("permission denied to {verb} database \"{SERVER_DATABASE}\""),
-            ));
+            return Err(SqlError::permission_denied(format!(
+                "permission denied to {verb} database \"{SERVER_DATABASE}\""
+            )));
         }
         if Some(database.id) == self.database {
-            return Err(Told::new("55006", format!("cannot {verb} the currently open database"))
+            return Err(SqlError::in_use(format!("cannot {verb} the currently open database"))
                 .hint(format!("Connect to the database {SERVER_DATABASE}.")));
         }
         Ok(())
     }
 
-    async fn until_unused(&self, database: &Database, verb: &str) -> Result<(), Told> {
+    async fn until_unused(&self, database: &Database, verb: &str) -> Result<(), SqlError> {
         self.check_other(database, verb)?;
         let (filter, until) = (
             SessionFilter { database: Some(database.id), ..SessionFilter::default() },
@@ -303,10 +304,10 @@ impl OrderRun<'_> {
             }
             if Instant::now() >= until {
                 let force = if verb == "drop" { ", or use DROP DATABASE … WITH (FORCE)" } else { "" };
-                return Err(Told::new(
-                    "55006",
-                    format!("database \"{}\" is being accessed by other users", database.name),
-                )
+                return Err(SqlError::in_use(format!(
+                    "database \"{}\" is being accessed by other users",
+                    database.name
+                ))
                 .detail(format!("Other sessions that use it: {count}."))
                 .hint(format!("Close them{force}.")));
             }

@@ -1,9 +1,9 @@
 //! What is asked of the node of a database's primary (`Service::Tenancy`), and how it is reached.
 
 use crate::context::Tenancy;
-use crate::told::{Outcome, Told};
+use crate::errors::Outcome;
 use futures::StreamExt;
-use quorate_model::{Database, DatabaseId, Phase, ServerId};
+use quorate_model::{Database, DatabaseId, Phase, ServerId, SqlError};
 use quorate_transport::{CallError, Service, decode, encode};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -49,27 +49,35 @@ impl Tenancy {
         database: DatabaseId,
         request: &TenancyRequest,
         until: Instant,
-    ) -> Result<Outcome, Told> {
+    ) -> Result<Outcome, SqlError> {
         let body = encode(&(database, request));
         loop {
             let map = self.map();
             let record = map.databases.get(&database).filter(|record| record.phase != Phase::Dropping);
-            let record = record.ok_or_else(|| Told::new("3D000", "the database has been dropped"))?;
+            let record = record.ok_or_else(|| SqlError::unknown_database("the database has been dropped"))?;
             let left = until.saturating_duration_since(Instant::now());
             let error = match record.primary_node() {
-                None => Told::unavailable(format!("database \"{}\" is {}", record.name, record.phase.name())),
+                None => {
+                    SqlError::unavailable(format!("database \"{}\" is {}", record.name, record.phase.name()))
+                }
                 Some(node) => match self.parts.peers.call(node, Service::Tenancy, body.clone(), left).await {
-                    Ok(reply) => match decode::<Result<Outcome, Told>>(&reply).map_err(Told::unavailable)? {
-                        Err(error) if error.is_unavailable() => error,
-                        answer => return answer,
-                    },
-                    Err(CallError::Timeout(_)) => {
-                        return Err(Told::new(
-                            "08007",
-                            format!("database \"{}\" did not answer in time", record.name),
-                        ));
+                    Ok(reply) => {
+                        match decode::<Result<Outcome, SqlError>>(&reply)
+                            .map_err(|error| SqlError::unavailable(error.to_string()))?
+                        {
+                            Err(error) if error.code == SqlError::UNAVAILABLE => error,
+                            answer => return answer,
+                        }
                     }
-                    Err(_) => Told::unavailable(format!("database \"{}\" cannot be reached", record.name)),
+                    Err(CallError::Timeout(_)) => {
+                        return Err(SqlError::unknown_outcome(format!(
+                            "database \"{}\" did not answer in time",
+                            record.name
+                        )));
+                    }
+                    Err(_) => {
+                        SqlError::unavailable(format!("database \"{}\" cannot be reached", record.name))
+                    }
                 },
             };
             if Instant::now() + 2 * RETRY_PAUSE >= until {
@@ -86,7 +94,7 @@ impl Tenancy {
         but: DatabaseId,
         request: &TenancyRequest,
         patience: Duration,
-    ) -> Vec<(String, Result<Outcome, Told>)> {
+    ) -> Vec<(String, Result<Outcome, SqlError>)> {
         let (map, until) = (self.map(), Instant::now() + patience);
         let others = map.databases_of(server).filter(|other| other.id != but && is_in_service(other));
         let mut others =
@@ -106,7 +114,7 @@ mod tests {
     fn recorded_messages() {
         quorate_recorded::records!("tenancy-service")
             .postcard::<(DatabaseId, TenancyRequest)>("request")
-            .postcard::<Result<Outcome, Told>>("response")
+            .postcard::<Result<Outcome, SqlError>>("response")
             .check();
     }
 }

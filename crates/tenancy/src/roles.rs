@@ -11,14 +11,14 @@ mod steps;
 pub use held::{ROLE_LENDER, foreign_role, with_dependents};
 
 use crate::context::Tenancy;
+use crate::errors::{Outcome, from_driver};
 use crate::requests::TenancyRequest;
-use crate::told::{Outcome, Told};
 use changes::Baseline;
 use held::HeldRoles;
 use quorate_model::backups::RESTORED_FROM;
 use quorate_model::roles::RoleChange;
 use quorate_model::tenants::IS_NEW;
-use quorate_model::{Command, Database, TenantCommand};
+use quorate_model::{Command, Database, SqlError, TenantCommand};
 use quorate_partition_map::MapError;
 use quorate_proxy::{Gate, GateConnection};
 use std::collections::BTreeSet;
@@ -37,15 +37,15 @@ pub async fn follow(
     database: &Database,
     admin: &str,
     mentioned: &BTreeSet<String>,
-) -> Result<Outcome, Told> {
+) -> Result<Outcome, SqlError> {
     let (client, server, mut outcome) = (&session.client, database.server, Outcome::default());
     // What the tenant commits meanwhile stays unseen, and so is left to the next look.
-    client.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+    client.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ").await.map_err(from_driver)?;
     let mut held = HeldRoles::read(client, admin).await?;
     let stored: Option<Baseline> = held::load(client).await?;
     let mut baseline = stored.clone().unwrap_or_else(|| Baseline::first(&held, mentioned));
     if !gate.vouches_for(session).await {
-        return Err(Told::unavailable("the primary has moved"));
+        return Err(SqlError::unavailable("the primary has moved"));
     }
 
     // A restore may end between a change and its look. That change is old, and must not become the server's again.
@@ -58,7 +58,7 @@ pub async fn follow(
     if !roles.is_empty() {
         let question = TenancyRequest::Dependents { roles };
         for (other, answer) in tenancy.ask_others(server, database.id, &question, DEPENDENTS_PATIENCE).await {
-            for Told { message: role, .. } in answer.unwrap_or_default().warnings {
+            for SqlError { message: role, .. } in answer.unwrap_or_default().warnings {
                 outcome.warnings.extend(run(client, held.steps_to(&baseline.restoring(&role, &held))).await?);
                 held = HeldRoles::read(client, admin).await?;
                 outcome.error = Some(kept_role(&role, &other));
@@ -69,10 +69,9 @@ pub async fn follow(
     let roles_now = || tenancy.map().tenants.roles.get(&server).cloned().unwrap_or_default();
     let mut changes = changes_in(&held);
     outcome.warnings.extend(changes::withhold_excess(&mut changes, &roles_now()).into_iter().map(|role| {
-        Told::new(
-            "01000",
-            format!("the settings or the password of role \"{role}\" are too long for its server"),
-        )
+        SqlError::warning(format!(
+            "the settings or the password of role \"{role}\" are too long for its server"
+        ))
         .detail(format!(
             "Settings may take {} bytes. The server keeps what it had.",
             changes::MAX_SETTING_BYTES
@@ -84,16 +83,16 @@ pub async fn follow(
         match tenancy.parts.map.propose(Command::Tenant(command)).await {
             Ok(quorate_model::CommandResult::Version(version)) => baseline.version = version,
             Err(refusal @ (MapError::Refused(_) | MapError::TooLarge(_))) => {
-                outcome.warnings.push(Told::new(
-                    "01000",
-                    format!("the change of roles stays in this database: {refusal}"),
-                ));
+                outcome.warnings.push(SqlError::warning(format!(
+                    "the change of roles stays in this database: {refusal}"
+                )));
                 unpublished = changes;
             }
             other => {
-                return Err(other
-                    .err()
-                    .map_or_else(|| Told::unavailable("the map's answer is unknown"), Told::unavailable));
+                return Err(other.err().map_or_else(
+                    || SqlError::unavailable("the map's answer is unknown"),
+                    |error| SqlError::unavailable(error.to_string()),
+                ));
             }
         }
     }
@@ -111,12 +110,12 @@ pub async fn follow(
     if stored.as_ref() != Some(&baseline) {
         held::store(client, &baseline, stored.is_none()).await?;
     }
-    client.batch_execute("COMMIT").await?;
+    client.batch_execute("COMMIT").await.map_err(from_driver)?;
     Ok(outcome)
 }
 
-fn kept_role(role: &str, database: &str) -> Told {
-    Told::new("2BP01", format!("role \"{role}\" cannot be dropped because some objects depend on it"))
+fn kept_role(role: &str, database: &str) -> SqlError {
+    SqlError::has_dependents(format!("role \"{role}\" cannot be dropped because some objects depend on it"))
         .detail(format!(
             "They are in database {database}. The role is back; all else that the transaction did stays."
         ))
@@ -124,7 +123,7 @@ fn kept_role(role: &str, database: &str) -> Told {
 }
 
 /// Returns a warning for each step that PostgreSQL refuses. The others must not wait for it.
-async fn run(client: &Client, steps: Vec<RoleStep>) -> Result<Vec<Told>, Told> {
+async fn run(client: &Client, steps: Vec<RoleStep>) -> Result<Vec<SqlError>, SqlError> {
     let attempt =
         async |sql: &str| match client.batch_execute(&format!("SAVEPOINT step; {sql}; RELEASE step")).await {
             Ok(()) => Ok(None),
@@ -133,11 +132,11 @@ async fn run(client: &Client, steps: Vec<RoleStep>) -> Result<Vec<Told>, Told> {
                 if [Some(&SqlState::LOCK_NOT_AVAILABLE), Some(&SqlState::INTERNAL_ERROR)]
                     .contains(&error.code()) =>
             {
-                Err(Told::unavailable("a transaction there is changing roles"))
+                Err(SqlError::unavailable("a transaction there is changing roles"))
             }
             Err(error) => {
-                client.batch_execute("ROLLBACK TO step; RELEASE step").await?;
-                Ok(Some(Told::from(error).message))
+                client.batch_execute("ROLLBACK TO step; RELEASE step").await.map_err(from_driver)?;
+                Ok(Some(from_driver(error).message))
             }
         };
     // Names that belong to another role, or to none.
@@ -153,7 +152,7 @@ async fn run(client: &Client, steps: Vec<RoleStep>) -> Result<Vec<Told>, Told> {
             None => false,
         };
         if !(is_replaced && kind == StepKind::Grant) {
-            warnings.push(Told::new("01000", format!("role \"{role}\" is not as at the server: {why}")));
+            warnings.push(SqlError::warning(format!("role \"{role}\" is not as at the server: {why}")));
         }
     }
     Ok(warnings)

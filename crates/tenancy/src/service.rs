@@ -1,14 +1,14 @@
 //! Answers a [`TenancyRequest`] at the node of the primary.
 
 use crate::context::Tenancy;
+use crate::errors::{Outcome, from_driver, from_server};
 use crate::look::{LookReason, connect, look};
 use crate::requests::{PATIENCE, TenancyRequest};
 use crate::roles;
-use crate::told::{Outcome, Told};
 use bytes::Bytes;
 use postgres_protocol::escape::escape_identifier;
 use quorate_model::map::RESERVED_LOGINS;
-use quorate_model::{DatabaseId, NodeId};
+use quorate_model::{DatabaseId, NodeId, SqlError};
 use quorate_proxy::sql::server::{RewriteContext, rewrite};
 use quorate_transport::{Handler, RpcError, decode, encode};
 use std::sync::Arc;
@@ -20,11 +20,11 @@ impl Handler for TenancyService {
     async fn call(&self, _: NodeId, body: Bytes) -> Result<Bytes, RpcError> {
         let (database, request) = decode(&body)?;
         let answer = tokio::time::timeout(2 * PATIENCE, answer(&self.0, database, request)).await;
-        Ok(encode(&answer.unwrap_or_else(|_| Err(Told::unavailable("the database does not answer")))))
+        Ok(encode(&answer.unwrap_or_else(|_| Err(SqlError::unavailable("the database does not answer")))))
     }
 }
 
-async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> Result<Outcome, Told> {
+async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> Result<Outcome, SqlError> {
     let (user, statement) = match request {
         TenancyRequest::Publish { mentioned } => {
             return look(tenancy, id, LookReason::Session(mentioned)).await;
@@ -34,7 +34,7 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
             let (_, session) = connect(tenancy, id, None, None).await?;
             let found = roles::with_dependents(&session.client, &roles).await?;
             return Ok(Outcome {
-                warnings: found.into_iter().map(|role| Told::new("2BP01", role)).collect(),
+                warnings: found.into_iter().map(SqlError::has_dependents).collect(),
                 error: None,
             });
         }
@@ -44,10 +44,11 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
     // A node gets no more than its clients could.
     let role = user.as_ref().unwrap_or(&statement);
     if RESERVED_LOGINS.contains(&role.as_str()) || role.contains('\0') {
-        return Err(Told::new("42939", format!("role name \"{role}\" is reserved")));
+        return Err(SqlError::reserved_name(format!("role name \"{role}\" is reserved")));
     }
     let map = tenancy.current_map().await?;
-    let database = map.databases.get(&id).ok_or_else(|| Told::unavailable("the database is unknown here"))?;
+    let database =
+        map.databases.get(&id).ok_or_else(|| SqlError::unavailable("the database is unknown here"))?;
     let name = &database.name;
     let (session, statement) = match &user {
         Some(user) => {
@@ -60,11 +61,11 @@ async fn answer(tenancy: &Tenancy, id: DatabaseId, request: TenancyRequest) -> R
         }
     };
     // The extended protocol takes only one statement.
-    session.client.execute_typed(&statement, &[]).await?;
+    session.client.execute_typed(&statement, &[]).await.map_err(from_driver)?;
     if session.was_cut_short() {
-        return Err(Told::unavailable("the commit did not reach a second copy"));
+        return Err(SqlError::unavailable("the commit did not reach a second copy"));
     }
-    Ok(Outcome { warnings: session.take_warnings().iter().map(Told::from).collect(), error: None })
+    Ok(Outcome { warnings: session.take_warnings().iter().map(from_server).collect(), error: None })
 }
 
 /// What the proxy would have made of the statement in a session of that database.

@@ -1,75 +1,13 @@
 //! Builds messages and reads the fields of PostgreSQL's errors and notices.
 
 use super::header::c_string;
+use quorate_model::SqlError;
 
-/// An ErrorResponse. Texts are safe to show: no addresses, paths or secrets.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ErrorReply {
-    pub severity: &'static str,
-    pub code: &'static str,
-    pub message: String,
-    pub detail: Option<String>,
-    pub hint: Option<String>,
-}
-
-impl ErrorReply {
-    /// An error after which the session goes on.
-    pub fn error(code: &'static str, message: impl Into<String>) -> Self {
-        ErrorReply { severity: "ERROR", code, message: message.into(), detail: None, hint: None }
-    }
-
-    /// An error that ends the session.
-    pub fn fatal(code: &'static str, message: impl Into<String>) -> Self {
-        ErrorReply { severity: "FATAL", ..Self::error(code, message) }
-    }
-
-    pub fn detail(mut self, text: impl Into<String>) -> Self {
-        self.detail = Some(text.into());
-        self
-    }
-
-    pub fn hint(mut self, text: impl Into<String>) -> Self {
-        self.hint = Some(text.into());
-        self
-    }
-
-    pub fn write(&self, out: &mut Vec<u8>) {
-        let start = begin(out, b'E');
-        let fields = [
-            (b'S', Some(self.severity)),
-            (b'V', Some(self.severity)),
-            (b'C', Some(self.code)),
-            (b'M', Some(self.message.as_str())),
-            (b'D', self.detail.as_deref()),
-            (b'H', self.hint.as_deref()),
-        ];
-        for (field, text) in fields {
-            if let Some(text) = text {
-                out.push(field);
-                put_c_string(out, text.as_bytes());
-            }
-        }
-        out.push(0);
-        end(out, start);
-    }
-
-    pub fn bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(256);
-        self.write(&mut out);
-        out
-    }
-
-    /// As a NoticeResponse, which has the same fields.
-    pub fn notice_bytes(&self) -> Vec<u8> {
-        let mut out = self.bytes();
-        out[0] = b'N';
-        out
-    }
-}
+pub use quorate_model::SqlError as ErrorReply;
 
 /// PostgreSQL's wording.
-pub fn cancelled() -> ErrorReply {
-    ErrorReply::error("57014", "canceling statement due to user request")
+pub fn cancelled() -> SqlError {
+    SqlError::cancelled("canceling statement due to user request")
 }
 
 /// Starts a message; [`end`] sets its length.
@@ -197,7 +135,7 @@ mod tests {
 
     #[test]
     fn an_error_has_its_fields() {
-        let bytes = ErrorReply::fatal("57P01", "a\0b").hint("do x").bytes();
+        let bytes = SqlError::shutdown("a\0b").fatal().hint("do x").bytes();
         let header = super::super::header::peek(&bytes).unwrap().unwrap();
         assert_eq!(header.total, bytes.len());
         assert_eq!(field(&bytes[5..], b'M'), Some(&b"ab"[..]));

@@ -3,11 +3,12 @@
 use super::Door;
 use super::visitor::{ClientChannel, LoginFailure, Visitor, crowded};
 use crate::codec::balancer;
-use crate::codec::reply::{ErrorReply, negotiate_version};
+use crate::codec::reply::negotiate_version;
 use crate::codec::startup::{BadStartup, NEWEST_MINOR, Packet, Startup, body_length, parse};
 use crate::config::MAX_STARTUP_PACKETS;
 use crate::pipe::stream::{Stream, StreamSocket};
 use crate::tls::ALPN;
+use quorate_model::SqlError;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,7 +34,7 @@ enum NextPacket {
 
 impl From<BadStartup> for LoginFailure {
     fn from(bad: BadStartup) -> Self {
-        ErrorReply::fatal(bad.sqlstate(), bad.to_string()).into()
+        SqlError::new(bad.sqlstate(), bad.to_string()).fatal().into()
     }
 }
 
@@ -137,7 +138,7 @@ impl Door {
                 }
             }
         }
-        Err(ErrorReply::fatal("08P01", "too many packets before the startup packet").into())
+        Err(SqlError::protocol_violation("too many packets before the startup packet").fatal().into())
     }
 
     async fn take_tls(
@@ -177,10 +178,10 @@ async fn read_balancer_header(
 ) -> Result<Option<SocketAddr>, LoginFailure> {
     let missing = || {
         warn();
-        ErrorReply::fatal(
-            "08P01",
+        SqlError::protocol_violation(
             "a connection from a load balancer must begin with a PROXY header of version 2",
         )
+        .fatal()
         .hint("Turn on send-proxy-v2 there, or take this address out of the node's listen.balancers.")
     };
     // A client that comes directly may send less than a head, and then wait.

@@ -3,7 +3,7 @@
 use super::Door;
 use super::visitor::{LoginFailure, Visitor};
 use crate::codec::header::{HEADER_BYTES, c_string};
-use crate::codec::reply::{ErrorReply, authentication};
+use crate::codec::reply::authentication;
 use crate::config::MAX_SASL_BYTES;
 use crate::pipe::stream::Stream;
 use crate::scram::{ChannelBindingMode, Exchange, MECHANISM, MECHANISM_PLUS, ScramError, ScramVerifier};
@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt;
 use metrics::counter;
 use quorate_clock::boot_now;
-use quorate_model::{ServerId, TlsRule};
+use quorate_model::{ServerId, SqlError, TlsRule};
 use quorate_throttle::{LoginAttempt, LoginPace};
 use quorate_transport::places::origin;
 use std::time::Duration;
@@ -62,10 +62,10 @@ impl Door {
             self.has_failures.notify_one();
         }
         let LoginPace::After(pause) = pace else {
-            let error = ErrorReply::fatal(
-                "53400",
-                format!("too many logins as \"{role}\" have failed from this address"),
-            );
+            let error = SqlError::limit_reached(format!(
+                "too many logins as \"{role}\" have failed from this address"
+            ))
+            .fatal();
             return Err(error
                 .hint("Stop the clients there that have a wrong password, and retry after 10 seconds.")
                 .into());
@@ -75,11 +75,12 @@ impl Door {
         }
         let Some(proof) = proof else {
             let error =
-                ErrorReply::fatal("28P01", format!("password authentication failed for user \"{role}\""));
+                SqlError::wrong_password(format!("password authentication failed for user \"{role}\""))
+                    .fatal();
             let hint = server.map(
                 |_| "Check the user name, the password, and that the database is of the user's logical server.",
             );
-            return Err(ErrorReply { hint: hint.map(str::to_owned), ..error }.into());
+            return Err(SqlError { hint: hint.map(str::to_owned), ..error }.into());
         };
         visitor.while_placed(ask(client, SASL_FINAL, proof.as_bytes())).await
     }
@@ -93,10 +94,11 @@ async fn exchange(
     rule: TlsRule,
 ) -> Result<Option<String>, LoginFailure> {
     let fail = |error: ScramError| match error {
-        ScramError::Downgraded | ScramError::OtherChannel => ErrorReply::fatal("28000", error.to_string())
+        ScramError::Downgraded | ScramError::OtherChannel => SqlError::login_refused(error.to_string())
+            .fatal()
             .detail("The client saw a different certificate than this server presented.")
             .hint("Check whether a proxy or an attacker intercepts TLS between them."),
-        other => ErrorReply::fatal("08P01", other.to_string()),
+        other => SqlError::protocol_violation(other.to_string()).fatal(),
     };
     let mut mechanisms = Vec::with_capacity(64);
     if end_point.is_some() {
@@ -107,19 +109,20 @@ async fn exchange(
     mechanisms.extend_from_slice(&[0, 0]);
     ask(client, SASL, &mechanisms).await?;
     let first = password_message(client).await?;
-    let malformed = || ErrorReply::fatal("08P01", "malformed SCRAM message");
+    let malformed = || SqlError::protocol_violation("malformed SCRAM message").fatal();
     let (mechanism, rest) = c_string(&first).ok_or_else(malformed)?;
     let channel = match end_point {
         Some(end_point) if mechanism == MECHANISM_PLUS => ChannelBindingMode::Bound(end_point),
         _ if mechanism != MECHANISM => {
-            return Err(ErrorReply::fatal(
-                "08P01",
+            return Err(SqlError::protocol_violation(
                 "client selected an invalid SASL authentication mechanism",
             )
+            .fatal()
             .into());
         }
         _ if rule == TlsRule::Bound => {
-            let error = ErrorReply::fatal("28000", "channel binding is required")
+            let error = SqlError::login_refused("channel binding is required")
+                .fatal()
                 .detail("The rule in force is tls = 'bound'.");
             return Err(error
                 .hint("Connect with channel_binding=require. The server needs an RSA or ECDSA certificate.")
@@ -155,7 +158,7 @@ async fn password_message(client: &mut Stream) -> Result<Vec<u8>, LoginFailure> 
     client.read_exact(&mut header).await?;
     let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
     if header[0] != b'p' || !(4..=MAX_SASL_BYTES).contains(&length) {
-        return Err(ErrorReply::fatal("08P01", "expected SASL response").into());
+        return Err(SqlError::protocol_violation("expected SASL response").fatal().into());
     }
     let mut body = vec![0; length - 4];
     client.read_exact(&mut body).await?;

@@ -1,7 +1,6 @@
 //! A connection that has not logged in yet.
 
-use crate::codec::reply::ErrorReply;
-use quorate_model::TlsRule;
+use quorate_model::{SqlError, TlsRule};
 use quorate_transport::places::Place;
 use rustls::pki_types::CertificateDer;
 use std::net::{IpAddr, SocketAddr};
@@ -34,9 +33,9 @@ pub struct ClientChannel {
 #[derive(Debug)]
 pub struct LoginFailure(pub Vec<u8>);
 
-impl From<ErrorReply> for LoginFailure {
-    fn from(reply: ErrorReply) -> Self {
-        LoginFailure(ErrorReply { severity: "FATAL", ..reply }.bytes())
+impl From<SqlError> for LoginFailure {
+    fn from(reply: SqlError) -> Self {
+        LoginFailure(reply.fatal().bytes())
     }
 }
 
@@ -47,7 +46,7 @@ impl From<std::io::Error> for LoginFailure {
 }
 
 pub(super) fn crowded() -> LoginFailure {
-    let error = ErrorReply::fatal("53300", "too many clients are logging in to this node");
+    let error = SqlError::too_many_connections("too many clients are logging in to this node").fatal();
     error.hint("Retry after 10 seconds, or at another node.").into()
 }
 
@@ -60,11 +59,12 @@ impl Visitor {
         self.channel.encrypted
     }
 
-    pub fn check_tls(&self, rule: TlsRule) -> Result<(), ErrorReply> {
+    pub fn check_tls(&self, rule: TlsRule) -> Result<(), SqlError> {
         if self.channel.encrypted || rule.admits_plaintext(self.is_loopback) {
             return Ok(());
         }
-        Err(ErrorReply::fatal("28000", "this connection is not encrypted, and TLS is required")
+        Err(SqlError::login_refused("this connection is not encrypted, and TLS is required")
+            .fatal()
             .detail(format!("The rule in force is tls = '{}'.", rule.name()))
             .hint("Connect with sslmode=require, or better verify-full."))
     }
@@ -83,6 +83,7 @@ impl Visitor {
         step: impl Future<Output = Result<T, LoginFailure>>,
     ) -> Result<T, LoginFailure> {
         let outcome = tokio::time::timeout_at(self.deadline, self.while_placed(step)).await;
-        outcome.unwrap_or_else(|_| Err(ErrorReply::fatal("08P01", "the login took too long").into()))
+        outcome
+            .unwrap_or_else(|_| Err(SqlError::protocol_violation("the login took too long").fatal().into()))
     }
 }

@@ -2,21 +2,18 @@
 
 use super::queries::{GateQueries, GateQueryError};
 use super::{Gate, OpenGate};
-use crate::codec::reply::ErrorReply;
 use crate::session_handle::{Activity, SessionHandle};
 use crate::sql::access::{Access, DataAccess};
-use quorate_model::Term;
+use quorate_model::{SqlError, Term};
 use quorate_throttle::{ThrottleError, Verdict, cgroup, process};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_postgres::types::Type;
 
-impl From<&Verdict> for ErrorReply {
-    fn from(verdict: &Verdict) -> Self {
-        let ThrottleError { sqlstate, message, detail, hint } = verdict.error();
-        ErrorReply::error(sqlstate, message).detail(detail).hint(hint)
-    }
+pub fn throttled(verdict: &Verdict) -> SqlError {
+    let ThrottleError { sqlstate, message, detail, hint } = verdict.error();
+    SqlError::new(sqlstate, message).detail(detail).hint(hint)
 }
 
 /// One of the tenant's backends or parallel workers.
@@ -159,7 +156,7 @@ impl Gate {
                 if !terminates && (session.activity() != *request || !request.is_busy()) {
                     continue;
                 }
-                session.interrupt((!terminates).then_some(*request), ErrorReply::from(verdict).bytes());
+                session.interrupt((!terminates).then_some(*request), throttled(verdict).bytes());
             } else if !terminates {
                 continue;
             }

@@ -23,7 +23,7 @@ mod quorum_checks;
 mod registry;
 mod shared_checks;
 
-pub use activity::{BackendActivity, BackendInterruption, InstanceActivity};
+pub use activity::{BackendActivity, BackendInterruption, InstanceActivity, throttled};
 pub use census::{LocalSession, LocalSessions};
 pub use definitions::read_catalog;
 pub use permit::SessionPermit;

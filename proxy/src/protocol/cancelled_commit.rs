@@ -4,7 +4,8 @@
 //! gate replaces the warning by error 40003, drops the rest of the reply, and holds ReadyForQuery until a
 //! barrier has put the session's writes on a quorum.
 
-use crate::codec::reply::{ErrorReply, field};
+use crate::codec::reply::field;
+use quorate_model::SqlError;
 
 /// The function that warns; not localised, unlike the message.
 const WAIT_ROUTINE: &str = "SyncRepWaitForLSN";
@@ -94,8 +95,8 @@ pub fn is_cancelled_wait_routine(routine: &str) -> bool {
     routine == WAIT_ROUTINE
 }
 
-fn unknown_completion() -> ErrorReply {
-    ErrorReply::error("40003", "the wait for the commit's quorum was cancelled")
+fn unknown_completion() -> SqlError {
+    SqlError::unknown_completion( "the wait for the commit's quorum was cancelled")
         .detail("The transaction has committed on the primary, but it was not known to be on a second copy when the wait ended; it may be lost if the primary is lost.")
         .hint("Ask the database whether the change is there before repeating it: the next answer of this session is given only after everything before it is on a quorum.")
 }

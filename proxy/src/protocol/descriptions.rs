@@ -10,7 +10,8 @@
 //! An inserted Describe always follows a Parse, whose number tells which replies are the proxy's.
 
 use crate::codec::header::{HEADER_BYTES, c_string};
-use crate::codec::reply::{ErrorReply, amended, message, put_c_string};
+use crate::codec::reply::{amended, message, put_c_string};
+use quorate_model::SqlError;
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -209,7 +210,7 @@ impl Descriptions {
             return None;
         }
         self.replies = Replies::Others;
-        let error = ErrorReply::error("0A000", "cached plan must not change result type").bytes();
+        let error = SqlError::not_supported("cached plan must not change result type").bytes();
         // asyncpg and JDBC prepare the statement anew if the error names this routine.
         Some(amended(&error[HEADER_BYTES..], &[(b'F', b"plancache.c"), (b'R', b"RevalidateCachedQuery")]))
     }

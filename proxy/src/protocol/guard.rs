@@ -6,9 +6,10 @@
 use super::prepared::PreparedStatements;
 use crate::codec::frontend::{bound_count, bound_value};
 use crate::codec::header::c_string;
-use crate::codec::reply::{ErrorReply, begin, end, put_c_string};
+use crate::codec::reply::{begin, end, put_c_string};
 use crate::sql::guard::{self, TextFlags};
 use crate::sql::{self, Catalog};
+use quorate_model::SqlError;
 use std::sync::LazyLock;
 
 /// Replaces a refused statement. The server's error quotes it.
@@ -115,8 +116,8 @@ pub fn refused_message(tag: u8, body: &[u8]) -> Vec<u8> {
 }
 
 /// The error for a refused statement.
-pub fn refusal(severity: &'static str) -> ErrorReply {
-    let mut reply = ErrorReply::error("0A000", "synchronous_commit cannot be changed here")
+pub fn refusal(severity: &'static str) -> SqlError {
+    let mut reply = SqlError::not_supported( "synchronous_commit cannot be changed here")
         .detail("Every commit is acknowledged only when a second copy has it; a statement that could turn this off is refused.")
         .hint("Leave synchronous_commit as it is. SHOW synchronous_commit is allowed.");
     reply.severity = severity;

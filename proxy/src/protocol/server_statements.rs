@@ -2,9 +2,10 @@
 
 use crate::codec::gate_message::GATE_MESSAGE_TAG;
 use crate::codec::header::{HEADER_BYTES, peek};
-use crate::codec::reply::{ErrorReply, amended, command_complete, field, fields, ready_for_query};
+use crate::codec::reply::{amended, command_complete, field, fields, ready_for_query};
 use crate::server_agent::ServerAnswer;
 use crate::sql::server::{BY_ITSELF, NOTICE_PREFIX, ServerRewrite};
+use quorate_model::SqlError;
 use std::collections::BTreeSet;
 
 /// Names that a session remembers until its transaction ends.
@@ -123,7 +124,7 @@ impl ServerReplies {
         if let Some((tag, Some(_))) = self.announced.take()
             && field(body, b'C') == Some(b"2D000")
         {
-            let error = ErrorReply::error("25001", format!("{tag} cannot run inside a transaction block"));
+            let error = SqlError::in_transaction(format!("{tag} cannot run inside a transaction block"));
             return ServerReply::Other(error.hint(BY_ITSELF).bytes());
         }
         // The client has sent none of the code that the context would show, with its password.
@@ -167,10 +168,7 @@ mod tests {
     use super::*;
 
     fn notice(mark: u64, hint: &str) -> Vec<u8> {
-        ErrorReply::error("00000", format!("{NOTICE_PREFIX}{mark}"))
-            .detail("DROP DATABASE")
-            .hint(hint)
-            .notice_bytes()
+        SqlError::notice(format!("{NOTICE_PREFIX}{mark}")).detail("DROP DATABASE").hint(hint).bytes()
     }
 
     #[test]
@@ -180,7 +178,7 @@ mod tests {
         assert_eq!(state.on_server_message(&done, &[]), ServerReply::Same);
         assert_eq!(state.on_server_message(&notice(7, "78"), &[]), ServerReply::Other(Vec::new()));
         assert_eq!(state.on_server_message(&done, &[]), ServerReply::Wait(ServerTask::Order("x".into())));
-        let error = ErrorReply::error("3D000", "no").bytes();
+        let error = SqlError::unknown_database("no").bytes();
         state.answer = Some(ServerAnswer { notices: Vec::new(), error: Some(error.clone()) });
         assert_eq!(state.on_server_message(&done, &[]), ServerReply::Other(error));
         assert_eq!(state.on_server_message(&command_complete("INSERT 0 1"), &[]), ServerReply::Unsound);
@@ -199,7 +197,7 @@ mod tests {
             state.on_server_message(&commit, &idle),
             ServerReply::Wait(ServerTask::Spread(Vec::new()))
         );
-        let error = Some(ErrorReply::error("2BP01", "no").bytes());
+        let error = Some(SqlError::has_dependents("no").bytes());
         state.answer = Some(ServerAnswer { notices: Vec::new(), error });
         let ServerReply::Other(told) = state.on_server_message(&commit, &idle) else { panic!() };
         assert!(told[0] == b'N' && told.ends_with(&commit));

@@ -3,9 +3,9 @@
 
 use super::tests::{QUERY, relay};
 use super::*;
-use crate::codec::reply::ErrorReply;
 use crate::pipe::buffer::BUFFER_BYTES;
 use crate::pipe::simulated::MemoryStream;
+use quorate_model::SqlError;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::mpsc;
@@ -144,7 +144,7 @@ fn the_relays_own_replies_do_not_pile_up() {
         let mut relay = Relay::new(RelaySide::Entry, client, Arc::default());
         // In a lost block, the relay answers every Sync itself.
         relay.tracker.set_status(b'T');
-        relay.abort_with(ErrorReply::error("40001", "lost").bytes());
+        relay.abort_with(SqlError::retry("lost").bytes());
         until_asleep(&mut relay).await;
         assert!((BUFFER_BYTES..2 * BUFFER_BYTES).contains(&relay.down.unsent().len()));
     });

@@ -2,7 +2,7 @@
 
 use super::Relay;
 use crate::codec::header::{HEADER_BYTES, Header};
-use crate::codec::reply::ErrorReply;
+use crate::gate::throttled;
 use crate::protocol::restriction::{ReplyFate, Restriction};
 use quorate_throttle::Mode;
 use std::pin::Pin;
@@ -34,7 +34,7 @@ impl Relay {
         let verdict = throttle.allowance.verdict();
         let mode = verdict.as_ref().map_or(Mode::None, |verdict| verdict.mode);
         if let Some(verdict) = &verdict {
-            throttle.mode_error = ErrorReply::from(verdict).bytes();
+            throttle.mode_error = throttled(verdict).bytes();
         }
         let is_still = self.tracker.is_quiet() && !self.tracker.expects_own_reply() && !self.up.has_unsent();
         match &mut throttle.restriction {

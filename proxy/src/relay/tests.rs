@@ -3,10 +3,10 @@
 use super::sockets::try_read;
 use super::*;
 use crate::codec::gate_message::{GateMessage, StreamEnd};
-use crate::codec::reply::ErrorReply;
 use crate::protocol::begin;
 use crate::protocol::requests::LossEffect;
 use crate::protocol::restore::prelude;
+use quorate_model::SqlError;
 use quorate_transport::LocalStream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -142,7 +142,7 @@ async fn a_block_that_its_server_refuses_is_lost_with_what_followed() {
         if !waits {
             gets(&mut server, &[&begin::AHEAD[..], QUERY].concat()).await;
         }
-        let why = ErrorReply::error("57014", "canceling statement due to user request").bytes();
+        let why = SqlError::cancelled("canceling statement due to user request").bytes();
         server.write_all(&why).await.unwrap();
         let (mut relay, event) = timeout(Duration::from_secs(10), running).await.unwrap().unwrap();
         assert!(matches!(&event, RelayEvent::ServerLost(why) if why.contains("user request")), "{event:?}");

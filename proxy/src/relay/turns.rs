@@ -7,7 +7,8 @@ use super::Relay;
 use super::log_rate::Writer;
 use super::throttle::NO_TURN_TEXT;
 use crate::codec::header::{HEADER_BYTES, Header, c_string, peek};
-use crate::codec::reply::{ErrorReply, cancelled, message, put_c_string};
+use crate::codec::reply::{cancelled, message, put_c_string};
+use crate::gate::throttled;
 use crate::protocol::commit_outcome::StatementKind;
 use crate::protocol::executed::PROXY_NAME_PREFIX;
 use crate::sql::access::{Access, DataAccess};
@@ -130,7 +131,7 @@ impl Relay {
         if is_cancelled {
             throttle.refusal = Some((cancelled().bytes(), false));
         } else if throttle.turn.is_none() && is_whole && !is_urgent && !self.draining {
-            throttle.refusal = Some((ErrorReply::from(&reached(Level::Hard)).bytes(), false));
+            throttle.refusal = Some((throttled(&reached(Level::Hard)).bytes(), false));
         } else if throttle.turn.is_none() {
             throttle.turn = Some(lane.overdraw());
         }

@@ -5,14 +5,14 @@ use super::primary_watcher::{AttachError, ClientError, PrimaryWatcher};
 use crate::backend::{BackendConnection, connect};
 use crate::codec::gate_message::{GATE_MESSAGE_TAG, GateHandshake, GateMessage, understands};
 use crate::codec::header::{HEADER_BYTES, c_string};
-use crate::codec::reply::{ErrorReply, field};
+use crate::codec::reply::field;
 use crate::config::{ATTACH_DEADLINE, GATE_WAIT, MAX_GREETING_BYTES};
 use crate::gate::SessionPermit;
 use crate::pipe::buffer::{MessageBuffer, NextMessage};
 use crate::pipe::stream::Stream;
 use crate::route::{Primary, Target};
 use crate::session_handle::{BackendId, SessionHandle};
-use quorate_model::Epoch;
+use quorate_model::{Epoch, SqlError};
 use quorate_transport::encode;
 use std::sync::Arc;
 use tokio::io::AsyncReadExt;
@@ -214,7 +214,8 @@ fn take(message: &[u8], answer: &mut ServerGreeting) -> Result<bool, AttachError
         b'Z' => return Ok(true),
         b'R' if body == [0; 4] => {}
         b'R' => {
-            let error = ErrorReply::fatal("28000", "the server asks the node for a password")
+            let error = SqlError::login_refused("the server asks the node for a password")
+                .fatal()
                 .hint("The instance's pg_hba.conf was changed; it must use the method peer.");
             return Err(AttachError::Refused(error.into()));
         }

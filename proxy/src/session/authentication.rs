@@ -5,7 +5,6 @@ use super::context::ProxyContext;
 use super::primary_watcher::PrimaryWatcher;
 use super::tickets::{SUPERUSER, SuperuserTicket};
 use crate::certificate::needs_password;
-use crate::codec::reply::ErrorReply;
 use crate::codec::startup::Startup;
 use crate::config::{LOOKUPS_AT_ONCE, MAX_WAITING_LOGINS};
 use crate::door::{Claim, LoginFailure, Visitor};
@@ -17,7 +16,7 @@ use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::scram::ScramVerifier;
 use quorate_model::roles::PASSWORD;
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
-use quorate_model::{DatabaseId, PartitionMap, Release, ServerId};
+use quorate_model::{DatabaseId, PartitionMap, Release, ServerId, SqlError};
 use rustls::pki_types::UnixTime;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -55,7 +54,7 @@ pub async fn authenticate(
     if let Some(ticket) = ticket {
         shared.door.check_password(&mut relay.client, visitor, claim(ticket.verifier.clone())).await?;
         if !shared.tickets.use_up(target.database, &ticket) {
-            return Err(ErrorReply::fatal("28000", "this password has been used").into());
+            return Err(SqlError::login_refused("this password has been used").fatal().into());
         }
         return Ok(Authenticated { target, defaults: String::new(), operator: Some(ticket.operator) });
     }
@@ -72,10 +71,11 @@ pub async fn authenticate(
     visitor.deadline += asked.elapsed();
     let is_proved = proved == Some(target.server) && record.as_ref().is_some_and(|record| !record.expired);
     if needs_password && proved.is_some() && !is_proved {
-        return Err(ErrorReply::fatal(
-            "28P01",
-            format!("password authentication failed for user \"{}\"", target.user),
-        )
+        return Err(SqlError::wrong_password(format!(
+            "password authentication failed for user \"{}\"",
+            target.user
+        ))
+        .fatal()
         .into());
     }
     if needs_password && !is_proved {
@@ -83,7 +83,7 @@ pub async fn authenticate(
         let usable = record.as_ref().filter(|r| !r.expired).and_then(|r| ScramVerifier::parse(&stored(r)?));
         shared.door.check_password(&mut relay.client, visitor, claim(usable)).await?;
     }
-    let missing = || ErrorReply::fatal("28000", format!("role \"{}\" does not exist", target.user));
+    let missing = || SqlError::login_refused(format!("role \"{}\" does not exist", target.user)).fatal();
     let record = record.ok_or_else(missing)?;
     check_role(&record, &target)?;
     Ok(Authenticated { target, defaults: record.settings, operator: None })
@@ -136,14 +136,15 @@ fn due_verifier(shared: &ProxyContext, target: &Target) -> Option<String> {
 }
 
 /// PostgreSQL's login errors for this role.
-fn check_role(record: &RoleRecord, target: &Target) -> Result<(), ErrorReply> {
+fn check_role(record: &RoleRecord, target: &Target) -> Result<(), SqlError> {
     if !record.may_log_in {
         let message = format!("role \"{}\" is not permitted to log in", target.user);
-        return Err(ErrorReply::fatal("28000", message).hint("ALTER ROLE … LOGIN permits it."));
+        return Err(SqlError::login_refused(message).fatal().hint("ALTER ROLE … LOGIN permits it."));
     }
     if !record.may_connect {
         let message = format!("permission denied for database \"{}\"", target.name);
-        return Err(ErrorReply::fatal("42501", message)
+        return Err(SqlError::permission_denied(message)
+            .fatal()
             .detail("User does not have CONNECT privilege.")
             .hint("The admin login can give it with GRANT CONNECT ON DATABASE."));
     }
@@ -155,9 +156,10 @@ fn admissible(
     shared: &ProxyContext,
     visitor: &Visitor,
     startup: &Startup,
-) -> Result<(Target, Option<SuperuserTicket>), ErrorReply> {
+) -> Result<(Target, Option<SuperuserTicket>), SqlError> {
     if startup.replication {
-        return Err(ErrorReply::fatal("0A000", "replication connections are not available to clients")
+        return Err(SqlError::not_supported("replication connections are not available to clients")
+            .fatal()
             .detail("Copies of a database are made and fed by the cluster itself.")
             .hint("Connect without the replication parameter."));
     }
@@ -187,13 +189,13 @@ fn check_server(
     id: ServerId,
     user: &str,
     visitor: &Visitor,
-) -> Result<bool, ErrorReply> {
+) -> Result<bool, SqlError> {
     let map = shared.map.borrow();
     let Some(server) = map.servers.get(&id) else { return Ok(true) };
     if !server.allow.admits(visitor.ip()) {
         let from =
             visitor.ip().map_or_else(|| "an unknown address".to_owned(), |address| address.to_string());
-        return Err(ErrorReply::fatal("28000", format!("no access from {from}"))
+        return Err(SqlError::login_refused( format!("no access from {from}")).fatal()
             .detail("The logical server admits clients from the addresses of its list only.")
             .hint("Connect from another address, or change the list: ALTER SERVER s SET allow = '…' on the admin port."));
     }
@@ -206,13 +208,13 @@ fn check_server(
 
 /// Fetches the role from the primary. Few of a database's logins do so at a time, so that thousands that wait for a hung
 /// one cost the nodes no more than a few.
-async fn role(shared: &ProxyContext, target: &Target) -> Result<Option<RoleRecord>, ErrorReply> {
+async fn role(shared: &ProxyContext, target: &Target) -> Result<Option<RoleRecord>, SqlError> {
     let until = Instant::now() + shared.config.hold;
     let mut follow = PrimaryWatcher::for_stranger(shared, target, until);
     let turns = shared.lookups(target.database);
     // Each holds a place at the door, and the clients of other databases may share its address.
     if Arc::strong_count(&turns) > MAX_WAITING_LOGINS * shared.config.workers.max(1) {
-        let error = ErrorReply::fatal("53300", "too many logins are waiting for this database");
+        let error = SqlError::too_many_connections("too many logins are waiting for this database").fatal();
         return Err(error.hint("Retry after 10 seconds."));
     }
     let _turn = timeout_at(until, turns.acquire()).await.map_err(|_| follow.too_late())?;

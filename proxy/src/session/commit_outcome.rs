@@ -3,13 +3,13 @@
 use super::context::ProxyContext;
 use super::primary_watcher::PrimaryWatcher;
 use super::{ClientSession, Flow, aborted, stopping};
-use crate::codec::reply::ErrorReply;
 use crate::gate::queries::XactStatus;
 use crate::protocol::requests::Committing;
 use crate::protocol::session_state::PERHAPS;
 use crate::route::{Primary, Target};
 use crate::rpc::{ProxyRequest, ProxyResponse};
 use metrics::counter;
+use quorate_model::SqlError;
 use std::fmt::Display;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ impl ProxyContext {
     /// The outcome of a transaction that was committing at `from`. Retries up to `until`.
     async fn query_xact_status(&self, target: &Target, from: Primary, id: u64, until: Instant) -> Resolution {
         let mut follow = PrimaryWatcher::new(self, target, until);
-        let unknown = |error: ErrorReply| {
+        let unknown = |error: SqlError| {
             Resolution::Unknown(
                 [Some(error.message), error.detail].into_iter().flatten().collect::<Vec<_>>().join(". "),
             )
@@ -104,7 +104,7 @@ impl ClientSession {
         let error = unknown(why, reason);
         match kept {
             None if self.relay.handle.is_killed() => {
-                self.ends_with_server(ErrorReply { severity: "FATAL", ..error }).await;
+                self.ends_with_server(error.fatal()).await;
                 Flow::End
             }
             None => {
@@ -113,7 +113,8 @@ impl ClientSession {
             }
             Some(kept) => {
                 let detail = error.detail.clone().unwrap_or_default();
-                let error = ErrorReply { severity: "FATAL", ..error }
+                let error = error
+                    .fatal()
                     .detail(format!("{detail} The session also {}, which cannot be moved.", had(&kept)));
                 self.ends_with_server(error).await;
                 Flow::End
@@ -123,7 +124,8 @@ impl ClientSession {
 
     /// Ends the session because its state cannot be restored.
     pub(super) async fn lost_state(&mut self, why: &str, kept: &str) -> Flow {
-        let error = ErrorReply::fatal("57P01", format!("the session's server is gone: {why}"))
+        let error = SqlError::shutdown(format!("the session's server is gone: {why}"))
+            .fatal()
             .detail(format!("The session {} on it, which cannot be moved.", had(kept)))
             .hint("Connect again and recreate the session's state.");
         self.ends_with_server(error).await;
@@ -139,14 +141,14 @@ fn had(kept: &str) -> String {
     }
 }
 
-fn unknown(why: impl Display, reason: Option<String>) -> ErrorReply {
+fn unknown(why: impl Display, reason: Option<String>) -> SqlError {
     let mut detail =
         "The outcome of the statement that was running is unknown: it may have been committed or not."
             .to_owned();
     if let Some(reason) = reason {
         detail += &format!(" {}.", reason.trim_end_matches('.'));
     }
-    ErrorReply::error("08007", format!("the session's server is gone: {why}"))
+    SqlError::unknown_outcome(format!("the session's server is gone: {why}"))
         .detail(detail)
         .hint("Ask the database whether the change is there before repeating it.")
 }

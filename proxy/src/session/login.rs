@@ -7,10 +7,11 @@ use super::context::ProxyContext;
 use super::pooling::PoolMember;
 use super::primary_watcher::{ClientError, PrimaryWatcher};
 use super::restore::{RestoreError, restore};
-use crate::codec::reply::{AUTHENTICATION_OK, ErrorReply, backend_key, parameter_status, ready_for_query};
+use crate::codec::reply::{AUTHENTICATION_OK, backend_key, parameter_status, ready_for_query};
 use crate::codec::startup::Startup;
 use crate::config::ATTACH_DEADLINE;
 use crate::door::{LoginFailure, Opening, Visitor};
+use crate::gate::throttled;
 use crate::pipe::stream::Stream;
 use crate::pool::PoolReply;
 use crate::protocol::restore::settings;
@@ -22,8 +23,8 @@ use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::session_facts::SessionFacts;
 use crate::session_handle::SessionHandle;
 use quorate_clock::{boot_now, unix_ms};
-use quorate_model::Release;
 use quorate_model::map::MAX_NAME;
+use quorate_model::{Release, SqlError};
 use quorate_throttle::Verdict;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -117,12 +118,13 @@ async fn log_in(
     let account = if operator.is_some() { Default::default() } else { target.server };
     shared.logins.admit(account, Duration::from_nanos(boot_now())).map_err(|too_fast| {
         let wait = too_fast.wait.as_millis() + 1;
-        ErrorReply::fatal(too_fast.sqlstate(), too_fast.to_string()).hint(format!(
+        SqlError::new(too_fast.sqlstate(), too_fast.to_string()).fatal().hint(format!(
             "Retry after {wait} milliseconds, and keep connections open instead of making new ones."
         ))
     })?;
     let permit = shared.admission.admit(account).map_err(|full| {
-        ErrorReply::fatal(full.sqlstate(), format!("too many connections for {}", full.scope))
+        SqlError::new(full.sqlstate(), format!("too many connections for {}", full.scope))
+            .fatal()
             .detail(format!("The limit is {} sessions.", full.limit))
             .hint("Close idle connections or retry later.")
     })?;
@@ -138,7 +140,7 @@ async fn log_in(
     if let Some(verdict) = verdict {
         drop((permit, entry, counted));
         let _ = timeout(THROTTLED_PAUSE, relay.client_gone()).await;
-        return Err(ErrorReply::from(&verdict).into());
+        return Err(throttled(&verdict).into());
     }
     counted.admitted();
 
@@ -205,16 +207,15 @@ async fn log_in(
 }
 
 /// Applies a pooled client's startup settings. A rejected value is the client's error.
-async fn start_with(attached: &mut Attached, start: &SessionSettings) -> Result<(), ErrorReply> {
+async fn start_with(attached: &mut Attached, start: &SessionSettings) -> Result<(), SqlError> {
     let mut all = Vec::new();
     settings(&start.missing_at(&SessionSettings::default()).unwrap_or_default(), &mut all);
     match restore(&mut attached.server.stream, &mut attached.answer, &all).await {
         Ok(_) => Ok(()),
-        Err(RestoreError::Refused { why, .. }) => Err(ErrorReply::fatal("22023", why)),
-        Err(RestoreError::Lost) => {
-            Err(ErrorReply::fatal("57P03", "the server was lost while the session began")
-                .hint("Connect again."))
-        }
+        Err(RestoreError::Refused { why, .. }) => Err(SqlError::invalid_value(why).fatal()),
+        Err(RestoreError::Lost) => Err(SqlError::unavailable("the server was lost while the session began")
+            .fatal()
+            .hint("Connect again.")),
     }
 }
 
@@ -229,7 +230,8 @@ async fn first_server(
 ) -> Result<Attached, ClientError> {
     let Some(member) = member else { return shared.attach(slot, target, parameters, until).await };
     let full = || {
-        ErrorReply::fatal("53300", "the pool of this database on this node is in use")
+        SqlError::too_many_connections("the pool of this database on this node is in use")
+            .fatal()
             .hint("Retry later; see SHOW POOLS on the admin port of this node.")
     };
     let mut place = match shared.request_permit(target, member) {
@@ -252,7 +254,7 @@ async fn count_at_gate(
     shared: &ProxyContext,
     target: &Target,
     session: u64,
-) -> Result<Option<Verdict>, ErrorReply> {
+) -> Result<Option<Verdict>, SqlError> {
     let question = |node| {
         let (database, role, name) = (target.database, target.user.clone(), target.name.clone());
         let map = shared.map.borrow();

@@ -24,7 +24,7 @@ use crate::backend::abandoned::AbandonedBackend;
 use crate::cancel::CancelKey;
 use crate::codec::gate_message::{GateMessage, StreamEnd};
 use crate::codec::header::HEADER_BYTES;
-use crate::codec::reply::{ErrorReply, amended, cancelled, command_complete, field, ready_for_query};
+use crate::codec::reply::{amended, cancelled, command_complete, field, ready_for_query};
 use crate::config::{FINAL_REPORT_WAIT, FINAL_WRITE_DEADLINE, LISTEN_PAUSE, RETRY_PAUSE};
 use crate::gate::{GateView, LocalSession};
 use crate::pool::PoolReply;
@@ -40,6 +40,7 @@ use context::ProxyContext;
 use pooling::PoolMember;
 use primary_watcher::ClientError;
 use quorate_clock::boot_now;
+use quorate_model::SqlError;
 use quorate_throttle::Permit;
 use registry::Registration;
 use restore::{RestoreError, restore};
@@ -87,8 +88,9 @@ enum Flow {
     End,
 }
 
-pub(crate) fn stopping() -> ErrorReply {
-    ErrorReply::fatal("57P01", "terminating connection due to administrator command")
+pub(crate) fn stopping() -> SqlError {
+    SqlError::shutdown("terminating connection due to administrator command")
+        .fatal()
         .detail("The node that this client is connected to is being stopped.")
         .hint("Connect to another node of the cluster.")
 }
@@ -163,7 +165,7 @@ impl ClientSession {
                 // After a half-close the client still reads the remaining output.
                 RelayEvent::ClientClosed => Flow::End,
                 RelayEvent::ClientMalformed(why) => {
-                    Box::pin(self.fatal(ErrorReply::fatal("08P01", why))).await;
+                    Box::pin(self.fatal(SqlError::protocol_violation(why).fatal())).await;
                     Flow::End
                 }
             };
@@ -385,7 +387,7 @@ impl ClientSession {
     }
 
     /// Fails the waiting request. A client that only listens has none, so the attach is retried.
-    async fn refused(&mut self, error: ErrorReply) -> Flow {
+    async fn refused(&mut self, error: SqlError) -> Flow {
         if !self.relay.has_no_request() {
             self.relay.abort_with(error.bytes());
             return Flow::Continue;
@@ -411,12 +413,12 @@ impl ClientSession {
     }
 
     /// Sends a fatal error if the stream allows it.
-    async fn fatal(&mut self, error: ErrorReply) {
+    async fn fatal(&mut self, error: SqlError) {
         self.end_with(&error.bytes()).await;
     }
 
     /// Ends the session after its backend. PostgreSQL's exit message takes precedence over `error`.
-    async fn ends_with_server(&mut self, error: ErrorReply) {
+    async fn ends_with_server(&mut self, error: SqlError) {
         let said = std::mem::take(&mut self.relay.backend_exit.withheld);
         let last = match said.split_at_checked(HEADER_BYTES) {
             None => error.bytes(),
@@ -428,9 +430,10 @@ impl ClientSession {
             }
             // PostgreSQL sent only a warning, but drivers expect an error.
             Some((_, body)) => {
-                let code = if field(body, b'C') == Some(b"57P02") { "57P02" } else { error.code };
+                let code =
+                    if field(body, b'C') == Some(b"57P02") { SqlError::CRASH.into() } else { error.code };
                 let message = String::from_utf8_lossy(field(body, b'M').unwrap_or_default()).into_owned();
-                let error = ErrorReply { code, message, ..error };
+                let error = SqlError { code, message, ..error };
                 [said, error.bytes()].concat()
             }
         };
@@ -470,17 +473,17 @@ impl ClientSession {
     }
 }
 
-fn not_rebuilt(what: &str, why: &str) -> ErrorReply {
-    ErrorReply::fatal(
-        "57P01",
-        format!("the session's server is gone, and {what} could not be restored on the new one"),
-    )
+fn not_rebuilt(what: &str, why: &str) -> SqlError {
+    SqlError::shutdown(format!(
+        "the session's server is gone, and {what} could not be restored on the new one"
+    ))
+    .fatal()
     .detail(format!("Reason: {why}"))
     .hint("Connect again and recreate the session's state.")
 }
 
-fn aborted(why: &str) -> ErrorReply {
-    ErrorReply::error("40001", format!("the transaction was lost with its server: {why}"))
+fn aborted(why: &str) -> SqlError {
+    SqlError::retry(format!("the transaction was lost with its server: {why}"))
         .detail("Nothing of it has been committed.")
         .hint("Retry the transaction.")
 }

@@ -6,7 +6,6 @@ use super::primary_watcher::{ClientError, PrimaryWatcher};
 use super::restore::{RestoreError, restore};
 use super::{ClientSession, Flow, cancelled, not_rebuilt, stopping, wait_cancelled};
 use crate::backend::BackendConnection;
-use crate::codec::reply::ErrorReply;
 use crate::config::{ATTACH_DEADLINE, RETRY_PAUSE, WAIT_NOTICE_DELAY};
 use crate::pool::idle_server::{IdleServer, IdleState};
 use crate::pool::{PoolKey, PoolReply, PoolTicket, PoolWaiter, ServerPermit};
@@ -19,7 +18,7 @@ use crate::protocol::statement_cache::ServerStatements;
 use crate::route::{Primary, Target};
 use crate::session_handle::SessionHandle;
 use crate::sql::TextAnalysis;
-use quorate_model::PoolMode;
+use quorate_model::{PoolMode, SqlError};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -300,8 +299,7 @@ impl ClientSession {
         let mut place = match line {
             PoolReply::Place(place) => place,
             PoolReply::Full => {
-                let error = ErrorReply::error(
-                    "53300",
+                let error = SqlError::too_many_connections(
                     "too many clients of this logical server wait for a server connection",
                 )
                 .detail("The pool of its database on this node is in use.")
@@ -374,13 +372,13 @@ impl ClientSession {
                 QueueResult::Late if patient_until == until => return Err(self.not_served().await),
                 QueueResult::Late => {
                     told = true;
-                    let notice = ErrorReply {
+                    let notice = SqlError {
                         severity: "NOTICE",
-                        ..ErrorReply::error("01000", "waiting for a server connection")
+                        ..SqlError::warning("waiting for a server connection")
                     }
                     .detail("All server connections of the pool of this database on this node are in use.")
                     .hint("Long transactions hold them; see SHOW POOLS on the admin port of this node.");
-                    self.relay.down.insert(&notice.notice_bytes());
+                    self.relay.down.insert(&notice.bytes());
                     self.flush_to_client().await;
                 }
             }
@@ -413,7 +411,7 @@ impl ClientSession {
     }
 
     async fn not_served(&mut self) -> Flow {
-        let error = ErrorReply::error("53300", "no server connection of the pool has become free in time")
+        let error = SqlError::too_many_connections( "no server connection of the pool has become free in time")
             .detail(format!("The request waited for {} seconds.", self.shared.config.hold.as_secs()))
             .hint("Long transactions hold the pool; see SHOW POOLS on the admin port of this node, or let more share: ALTER DATABASE s.d SET pool_size = n.");
         self.refused(error).await

@@ -1,11 +1,10 @@
 //! Waits for a database to have an open primary, and notices when it moves.
 
 use super::context::{ProxyContext, WaitPermit, WaitQueueFull};
-use crate::codec::reply::ErrorReply;
 use crate::config::RETRY_PAUSE;
 use crate::route::{Primary, PrimaryLocation, Target, locate_primary, phase_of};
 use crate::rpc::{ProxyRequest, ProxyResponse};
-use quorate_model::{DatabaseId, NodeId, PartitionMap, ServerId};
+use quorate_model::{DatabaseId, NodeId, PartitionMap, ServerId, SqlError};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -21,7 +20,7 @@ pub enum AttachError {
 /// The error for a client that gets no backend.
 #[derive(Clone, Debug)]
 pub enum ClientError {
-    Proxy(ErrorReply),
+    Proxy(SqlError),
     /// A fatal ErrorResponse, unchanged.
     Postgres(Vec<u8>),
 }
@@ -30,14 +29,14 @@ impl ClientError {
     /// The message for a client whose session ends with it.
     pub fn fatal(self) -> Vec<u8> {
         match self {
-            ClientError::Proxy(reply) => ErrorReply { severity: "FATAL", ..reply }.bytes(),
+            ClientError::Proxy(reply) => reply.fatal().bytes(),
             ClientError::Postgres(bytes) => bytes,
         }
     }
 }
 
-impl From<ErrorReply> for ClientError {
-    fn from(reply: ErrorReply) -> Self {
+impl From<SqlError> for ClientError {
+    fn from(reply: SqlError) -> Self {
         ClientError::Proxy(reply)
     }
 }
@@ -79,7 +78,7 @@ impl<'a> PrimaryWatcher<'a> {
         &mut self,
         question: impl Fn(NodeId) -> ProxyRequest,
         read: impl Fn(ProxyResponse) -> Option<T>,
-    ) -> Result<T, ErrorReply> {
+    ) -> Result<T, SqlError> {
         loop {
             let primary = self.primary().await?;
             let reply = tokio::select! {
@@ -102,14 +101,14 @@ impl<'a> PrimaryWatcher<'a> {
     }
 
     /// Waits until the map knows a primary.
-    pub async fn primary(&mut self) -> Result<Primary, ErrorReply> {
+    pub async fn primary(&mut self) -> Result<Primary, SqlError> {
         loop {
             match self.locate() {
                 PrimaryLocation::At { node, replica, epoch } => {
                     return Ok(Primary::new(node, replica, epoch));
                 }
                 PrimaryLocation::Gone => {
-                    return Err(ErrorReply::fatal("3D000", "the database was dropped").hint(
+                    return Err(SqlError::unknown_database("the database was dropped").fatal().hint(
                         "If it was restored in place, connect again. Else connect to another database.",
                     ));
                 }
@@ -139,7 +138,7 @@ impl<'a> PrimaryWatcher<'a> {
     }
 
     /// Pauses before the next attempt.
-    pub async fn again(&mut self, why: String) -> Result<(), ErrorReply> {
+    pub async fn again(&mut self, why: String) -> Result<(), SqlError> {
         self.why = why;
         self.begin_hold()?;
         if Instant::now() >= self.until {
@@ -151,7 +150,7 @@ impl<'a> PrimaryWatcher<'a> {
         Ok(())
     }
 
-    fn begin_hold(&mut self) -> Result<(), ErrorReply> {
+    fn begin_hold(&mut self) -> Result<(), SqlError> {
         if self.held.is_none() && !self.is_stranger {
             let held = self.shared.hold(self.server).map_err(|crowded| {
                 let whose = match crowded {
@@ -160,15 +159,14 @@ impl<'a> PrimaryWatcher<'a> {
                         "too many clients of this logical server wait for their databases on this node"
                     }
                 };
-                ErrorReply::error("53200", whose)
-                    .hint("Retry the request after 10 seconds, or at another node.")
+                SqlError::out_of_memory(whose).hint("Retry the request after 10 seconds, or at another node.")
             })?;
             self.held = Some(held);
         }
         Ok(())
     }
 
-    pub fn too_late(&self) -> ErrorReply {
+    pub fn too_late(&self) -> SqlError {
         let phase = phase_of(&self.map.borrow(), self.database);
         let mut detail = format!("The database is {phase}");
         if !self.why.is_empty() {
@@ -181,6 +179,6 @@ impl<'a> PrimaryWatcher<'a> {
             }
             _ => "Retry the request after 10 seconds; see SHOW DATABASES and SHOW EVENTS on the admin port.",
         };
-        ErrorReply::error("57P03", "the database has no open primary now").detail(detail + ".").hint(hint)
+        SqlError::unavailable("the database has no open primary now").detail(detail + ".").hint(hint)
     }
 }

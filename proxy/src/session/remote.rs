@@ -5,7 +5,6 @@
 
 use crate::backend::connect;
 use crate::codec::gate_message::{EffectsReport, GateHandshake, GateMessage, StreamEnd, understands};
-use crate::codec::reply::ErrorReply;
 use crate::config::{FINAL_WRITE_DEADLINE, GATE_WAIT};
 use crate::gate::{Gate, GateView, Gates};
 use crate::pipe::stream::Stream;
@@ -14,9 +13,9 @@ use crate::session_handle::SessionHandle;
 use crate::sql::guard::hides_warnings;
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_model::NodeId;
 use quorate_model::map::{RESERVED_DATABASES, RESERVED_LOGINS};
 use quorate_model::tenants::{SERVER_DATABASE, maintenance_database};
+use quorate_model::{NodeId, SqlError};
 use quorate_transport::{PeerStream, StreamHandler};
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
@@ -44,10 +43,9 @@ impl GateServer {
         };
         if !is_tenants(&hello, self.gates.find(hello.database).as_deref()) {
             tracing::warn!(%from, database = %hello.database, "a session was refused: it asks for what is the daemon's");
-            let error = ErrorReply::fatal(
-                "28000",
-                "this role or database is reserved for the daemon of its own node",
-            );
+            let error =
+                SqlError::login_refused("this role or database is reserved for the daemon of its own node")
+                    .fatal();
             return crate::door::end(stream, &error.bytes()).await;
         }
         let relay = match self.gates.find(hello.database) {

@@ -6,9 +6,9 @@
 use super::primary_watcher::PrimaryWatcher;
 use super::tickets::SUPERUSER;
 use super::{ClientSession, Flow};
-use crate::codec::reply::ErrorReply;
 use crate::protocol::backend_exit::{SIGNALLED_IN_COMMIT, is_by_signal};
 use crate::rpc::{ProxyRequest, ProxyResponse};
+use quorate_model::SqlError;
 use tokio::time::Instant;
 
 impl ClientSession {
@@ -35,7 +35,7 @@ impl ClientSession {
     pub(super) async fn end_as_killed(&mut self) -> Flow {
         let mut last = std::mem::take(&mut self.relay.backend_exit.withheld);
         if !is_by_signal(&last) {
-            let mut error = ErrorReply::fatal("57P01", "terminating connection due to administrator command");
+            let mut error = SqlError::shutdown("terminating connection due to administrator command").fatal();
             if self.relay.handle.activity().is_busy() {
                 error = error.detail("The outcome of the statement that was running is unknown.");
             }

@@ -2,9 +2,8 @@
 
 use super::lexer::{AdminToken, Lexeme};
 use super::suggest::closest;
-use crate::error::AdminError;
 use quorate_model::operation::MAX_KEY;
-use quorate_model::{OperationId, ReplicaId};
+use quorate_model::{OperationId, ReplicaId, SqlError};
 
 /// `server.database`
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,12 +54,12 @@ impl<'a> TokenCursor<'a> {
         found
     }
 
-    pub fn keyword(&mut self, keyword: &str) -> Result<(), AdminError> {
+    pub fn keyword(&mut self, keyword: &str) -> Result<(), SqlError> {
         if self.accept(keyword) { Ok(()) } else { Err(self.unexpected(&[keyword])) }
     }
 
     /// A name: an unquoted word or a quoted one.
-    pub fn name(&mut self, what: &str) -> Result<String, AdminError> {
+    pub fn name(&mut self, what: &str) -> Result<String, SqlError> {
         let name = match self.peek().map(|l| &l.token) {
             Some(AdminToken::Word(name) | AdminToken::Quoted(name)) => name.clone(),
             _ => return Err(self.expected(what)),
@@ -69,18 +68,18 @@ impl<'a> TokenCursor<'a> {
         Ok(name)
     }
 
-    pub fn database(&mut self) -> Result<DatabaseName, AdminError> {
+    pub fn database(&mut self) -> Result<DatabaseName, SqlError> {
         let server = self.name("a database as server.database")?;
         if self.peek().map(|l| &l.token) != Some(&AdminToken::Symbol('.')) {
             let hint = format!("A database is named with its server, as in SERVER.{server}");
-            return Err(self.expected("\".\" and the database's name").with_hint(hint));
+            return Err(self.expected("\".\" and the database's name").hint(hint));
         }
         self.skip();
         let database = self.name("the database's name")?;
         Ok(DatabaseName { server, database })
     }
 
-    pub fn text(&mut self, what: &str) -> Result<String, AdminError> {
+    pub fn text(&mut self, what: &str) -> Result<String, SqlError> {
         let Some(AdminToken::Text(text)) = self.peek().map(|l| &l.token) else {
             return Err(self.expected(what));
         };
@@ -89,7 +88,7 @@ impl<'a> TokenCursor<'a> {
     }
 
     /// `'7'` or `7`, or any other text in quotes.
-    pub fn text_or_number(&mut self, what: &str) -> Result<String, AdminError> {
+    pub fn text_or_number(&mut self, what: &str) -> Result<String, SqlError> {
         if let Some(AdminToken::Number(number)) = self.peek().map(|l| &l.token) {
             let number = number.to_string();
             self.skip();
@@ -99,7 +98,7 @@ impl<'a> TokenCursor<'a> {
     }
 
     /// A value in quotes, a word, or a number with its decimals and its unit, as in `1.5GB` or `10 MB/s`.
-    pub fn quantity(&mut self, what: &str) -> Result<String, AdminError> {
+    pub fn quantity(&mut self, what: &str) -> Result<String, SqlError> {
         let is_part = |lexeme: &&Lexeme| {
             matches!(
                 lexeme.token,
@@ -122,7 +121,7 @@ impl<'a> TokenCursor<'a> {
     }
 
     /// `7`, `op7` or either in quotes.
-    pub fn operation(&mut self) -> Result<OperationId, AdminError> {
+    pub fn operation(&mut self) -> Result<OperationId, SqlError> {
         let id = match self.peek().map(|l| &l.token) {
             Some(AdminToken::Number(id)) => Some(*id),
             Some(AdminToken::Word(text) | AdminToken::Text(text) | AdminToken::Quoted(text)) => {
@@ -136,14 +135,14 @@ impl<'a> TokenCursor<'a> {
     }
 
     /// `KEY 'k'`, if it comes next: the client's idempotency key.
-    pub fn key(&mut self) -> Result<Option<String>, AdminError> {
+    pub fn key(&mut self) -> Result<Option<String>, SqlError> {
         if !self.accept("KEY") {
             return Ok(None);
         }
         let key = self.text("the key, in quotes")?;
         // Checked while parsing, because a placement error would hide it later.
         if key.is_empty() || key.len() > MAX_KEY {
-            return Err(AdminError::new("42602", format!("a key has 1 to {MAX_KEY} bytes")));
+            return Err(SqlError::invalid_name(format!("a key has 1 to {MAX_KEY} bytes")));
         }
         Ok(Some(key))
     }
@@ -152,7 +151,7 @@ impl<'a> TokenCursor<'a> {
         self.peek().map(|l| &l.token) == Some(&AdminToken::Symbol(symbol))
     }
 
-    pub fn symbol(&mut self, symbol: char) -> Result<(), AdminError> {
+    pub fn symbol(&mut self, symbol: char) -> Result<(), SqlError> {
         if !self.is_symbol(symbol) {
             return Err(self.expected(&format!("\"{symbol}\"")));
         }
@@ -161,7 +160,7 @@ impl<'a> TokenCursor<'a> {
     }
 
     /// `r5`, bare or in quotes.
-    pub fn replica(&mut self) -> Result<ReplicaId, AdminError> {
+    pub fn replica(&mut self) -> Result<ReplicaId, SqlError> {
         let id = match self.peek().map(|l| &l.token) {
             Some(AdminToken::Word(text) | AdminToken::Text(text) | AdminToken::Quoted(text)) => {
                 ReplicaId::from_standby_name(text)
@@ -173,7 +172,7 @@ impl<'a> TokenCursor<'a> {
         Ok(id)
     }
 
-    pub fn end(&self) -> Result<(), AdminError> {
+    pub fn end(&self) -> Result<(), SqlError> {
         match self.peek() {
             None => Ok(()),
             Some(_) => Err(self.syntax_error(String::new())),
@@ -186,26 +185,26 @@ impl<'a> TokenCursor<'a> {
     }
 
     /// A syntax error at the next token that lists the `expected` keywords.
-    pub fn unexpected(&self, expected: &[&str]) -> AdminError {
+    pub fn unexpected(&self, expected: &[&str]) -> SqlError {
         let found = self.peek().map_or("", |l| l.raw.as_str());
         let hint = match closest(found, expected.iter().copied()) {
             Some(word) => format!("Did you mean {word}?"),
             None => format!("Expected {}.", one_of(expected)),
         };
-        self.syntax_error(String::new()).with_hint(hint)
+        self.syntax_error(String::new()).hint(hint)
     }
 
-    fn expected(&self, what: &str) -> AdminError {
+    fn expected(&self, what: &str) -> SqlError {
         self.syntax_error(format!(": expected {what}"))
     }
 
-    fn syntax_error(&self, rest: String) -> AdminError {
+    fn syntax_error(&self, rest: String) -> SqlError {
         let place = match self.peek() {
             Some(Lexeme { token: AdminToken::Text(_), .. }) => "at or near a quoted text".to_owned(),
             Some(lexeme) => format!("at or near \"{}\"", lexeme.raw),
             None => "at end of input".to_owned(),
         };
-        AdminError::syntax(format!("syntax error {place}{rest}"), self.at())
+        SqlError::syntax(format!("syntax error {place}{rest}")).at(self.at())
     }
 }
 
@@ -215,4 +214,10 @@ fn one_of(words: &[&str]) -> String {
         [word] => (*word).to_owned(),
         [first @ .., last] => format!("{} or {last}", first.join(", ")),
     }
+}
+
+pub fn not_sql(position: usize) -> SqlError {
+    SqlError::not_supported("this is the admin port: it accepts admin statements, not SQL")
+        .at(position)
+        .hint("SHOW HELP lists the statements. SQL goes to the client port of any node.")
 }

@@ -1,7 +1,7 @@
 //! Splits a query into names, numbers, strings and symbols, skipping SQL comments. Positions count characters
 //! from 1, as in PostgreSQL.
 
-use crate::error::AdminError;
+use quorate_model::SqlError;
 
 /// Longest query text the admin port reads, in bytes.
 pub const MAX_QUERY_BYTES: usize = 64 * 1024;
@@ -28,9 +28,9 @@ pub struct Lexeme {
 }
 
 /// Reads a whole query text; `;` comes out as a symbol.
-pub fn lex(query: &str) -> Result<Vec<Lexeme>, AdminError> {
+pub fn lex(query: &str) -> Result<Vec<Lexeme>, SqlError> {
     if query.len() > MAX_QUERY_BYTES {
-        return Err(AdminError::new("54000", format!("a statement is at most {MAX_QUERY_BYTES} bytes long")));
+        return Err(SqlError::too_large(format!("a statement is at most {MAX_QUERY_BYTES} bytes long")));
     }
     let chars: Vec<char> = query.chars().collect();
     let mut lexer = Lexer { chars: &chars, next: 0 };
@@ -52,7 +52,7 @@ impl Lexer<'_> {
     }
 
     /// Skips white space and comments; false at the end.
-    fn skip_blanks(&mut self) -> Result<bool, AdminError> {
+    fn skip_blanks(&mut self) -> Result<bool, SqlError> {
         loop {
             match (self.peek(0), self.peek(1)) {
                 (None, _) => return Ok(false),
@@ -69,7 +69,7 @@ impl Lexer<'_> {
     }
 
     /// Block comments nest, as in PostgreSQL.
-    fn skip_block_comment(&mut self) -> Result<(), AdminError> {
+    fn skip_block_comment(&mut self) -> Result<(), SqlError> {
         let start = self.next + 1;
         let mut depth = 0usize;
         loop {
@@ -86,12 +86,12 @@ impl Lexer<'_> {
                     }
                 }
                 (Some(_), _) => self.next += 1,
-                (None, _) => return Err(AdminError::syntax("unterminated comment", start)),
+                (None, _) => return Err(SqlError::syntax("unterminated comment").at(start)),
             }
         }
     }
 
-    fn lexeme(&mut self) -> Result<Lexeme, AdminError> {
+    fn lexeme(&mut self) -> Result<Lexeme, SqlError> {
         let start = self.next;
         let token = match self.chars[start] {
             '\'' => AdminToken::Text(self.quoted('\'', "unterminated quoted text")?),
@@ -110,7 +110,7 @@ impl Lexer<'_> {
         Ok(Lexeme { token, at: start + 1, raw })
     }
 
-    fn quoted(&mut self, quote: char, unterminated: &str) -> Result<String, AdminError> {
+    fn quoted(&mut self, quote: char, unterminated: &str) -> Result<String, SqlError> {
         let start = self.next + 1;
         let mut text = String::new();
         self.next += 1;
@@ -128,12 +128,12 @@ impl Lexer<'_> {
                     text.push(c);
                     self.next += 1;
                 }
-                (None, _) => return Err(AdminError::syntax(unterminated, start)),
+                (None, _) => return Err(SqlError::syntax(unterminated).at(start)),
             }
         }
     }
 
-    fn number(&mut self) -> Result<AdminToken, AdminError> {
+    fn number(&mut self) -> Result<AdminToken, SqlError> {
         let start = self.next;
         while self.peek(0).is_some_and(|c| c.is_ascii_digit()) {
             self.next += 1;
@@ -142,7 +142,7 @@ impl Lexer<'_> {
         digits
             .parse()
             .map(AdminToken::Number)
-            .map_err(|_| AdminError::syntax(format!("number \"{digits}\" is too large"), start + 1))
+            .map_err(|_| SqlError::syntax(format!("number \"{digits}\" is too large")).at(start + 1))
     }
 
     /// Names of servers and databases may hold `-`, which means nothing else here; two of them begin a comment.

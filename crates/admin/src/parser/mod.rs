@@ -1,12 +1,12 @@
 //! Parses a query into statements. The parser is hand-written so that errors have a position and a
 //! suggestion. The whole query is parsed before any statement runs.
 
-use crate::error::AdminError;
-use crate::language::cursor::TokenCursor;
+use crate::language::cursor::{TokenCursor, not_sql};
 use crate::language::lexer::{self, AdminToken, Lexeme};
 use crate::permission::{Permission, recorded_text};
 use crate::statement::AdminStatement;
 use crate::statements::{PGBOUNCER_STATEMENTS, STATEMENTS, StatementSpec, settings};
+use quorate_model::SqlError;
 use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -31,22 +31,22 @@ impl Deref for ParsedStatement {
 }
 
 /// Returns no statements if the query has only white space and comments.
-pub fn parse(query: &str) -> Result<Vec<ParsedStatement>, AdminError> {
+pub fn parse(query: &str) -> Result<Vec<ParsedStatement>, SqlError> {
     parse_in(STATEMENTS, query)
 }
 
 /// Like [`parse`], by another table of statements.
-pub fn parse_in(table: &[StatementSpec], query: &str) -> Result<Vec<ParsedStatement>, AdminError> {
+pub fn parse_in(table: &[StatementSpec], query: &str) -> Result<Vec<ParsedStatement>, SqlError> {
     let lexemes = lexer::lex(query)?;
     let statements: Vec<&[Lexeme]> =
         lexemes.split(|l| l.token == AdminToken::Symbol(';')).filter(|l| !l.is_empty()).collect();
     if statements.len() > MAX_STATEMENTS {
-        return Err(AdminError::new("54000", format!("a query holds at most {MAX_STATEMENTS} statements")));
+        return Err(SqlError::too_large(format!("a query holds at most {MAX_STATEMENTS} statements")));
     }
     let parsed = |lexemes| {
         let statement = parse_one(table, TokenCursor::new(lexemes)).map_err(|error| {
             match parse_one(PGBOUNCER_STATEMENTS, TokenCursor::new(lexemes)) {
-                Ok(_) => error.with_hint("That is a statement of the database pgbouncer, on this same port."),
+                Ok(_) => error.hint("That is a statement of the database pgbouncer, on this same port."),
                 Err(_) => error,
             }
         })?;
@@ -58,7 +58,7 @@ pub fn parse_in(table: &[StatementSpec], query: &str) -> Result<Vec<ParsedStatem
 fn parse_one(
     table: &[StatementSpec],
     mut cursor: TokenCursor<'_>,
-) -> Result<Arc<dyn AdminStatement>, AdminError> {
+) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let mut candidates: Vec<&StatementSpec> = table.iter().collect();
     let mut depth = 0;
     loop {
@@ -83,7 +83,7 @@ fn parse_one(
     }
 }
 
-fn unknown_statement(cursor: &TokenCursor<'_>, candidates: &[&StatementSpec], depth: usize) -> AdminError {
+fn unknown_statement(cursor: &TokenCursor<'_>, candidates: &[&StatementSpec], depth: usize) -> SqlError {
     let mut expected: Vec<&str> =
         candidates.iter().filter(|s| !s.help.is_empty()).map(|s| s.words[depth]).collect();
     let mut seen = BTreeSet::new();
@@ -91,7 +91,7 @@ fn unknown_statement(cursor: &TokenCursor<'_>, candidates: &[&StatementSpec], de
     let error = cursor.unexpected(&expected);
     let is_sql = depth == 0 && cursor.peek_word().is_some_and(|w| SQL_WORDS.contains(&w));
     if is_sql {
-        return AdminError::not_sql(cursor.at());
+        return not_sql(cursor.at());
     }
     error
 }

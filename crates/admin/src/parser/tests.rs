@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 
-fn refused(query: &str) -> AdminError {
+fn refused(query: &str) -> SqlError {
     match parse(query) {
         Ok(_) => panic!("{query} was taken"),
         Err(error) => error,
@@ -56,7 +56,7 @@ fn errors_have_a_position_and_a_suggestion() {
         ("SELECT * FROM pg_class", "0A000", 8, "SHOW HELP"),
     ] {
         let error = refused(query);
-        assert_eq!((error.code, error.position), (code, Some(position)), "{query}: {error:?}");
+        assert_eq!((&*error.code, error.position), (code, Some(position)), "{query}: {error:?}");
         assert!(error.hint.as_deref().unwrap_or_default().contains(hint), "{query}: {error:?}");
     }
     assert_eq!(refused("SHOW NODES NOW").position, Some(12));

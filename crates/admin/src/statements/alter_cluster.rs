@@ -1,12 +1,11 @@
 //! `ALTER CLUSTER`: the PostgreSQL settings that are equal in all instances.
 
 use super::{StatementSpec, backups, fleet_settings, option, tls_rule};
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::backups::settings::ArchiveOwner;
-use quorate_model::{ClusterSetting, Release};
+use quorate_model::{ClusterSetting, Release, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -43,7 +42,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     },
 };
 
-fn read_value(cursor: &mut TokenCursor<'_>, setting: ClusterSetting) -> Result<u32, AdminError> {
+fn read_value(cursor: &mut TokenCursor<'_>, setting: ClusterSetting) -> Result<u32, SqlError> {
     let range = setting.range();
     option::value(cursor, "a whole number in that range", |text| {
         let value = text.parse().ok().filter(|value| range.contains(value));
@@ -65,10 +64,10 @@ impl AdminStatement for AlterCluster {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         if !session.fresh_map().await.all_understand(Release::V0_3) {
-            return Err(AdminError::new("55000", "ALTER CLUSTER needs release 0.3 or later on every node")
-                .with_hint("SHOW NODES lists the versions. Finish the upgrade first."));
+            return Err(SqlError::wrong_state("ALTER CLUSTER needs release 0.3 or later on every node")
+                .hint("SHOW NODES lists the versions. Finish the upgrade first."));
         }
         let what = match self.value {
             Some(value) => format!("alter cluster set {} = {value}", self.setting.name()),

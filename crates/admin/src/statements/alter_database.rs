@@ -3,12 +3,13 @@
 use super::objective::{self, SetObjective};
 use super::refresh_collation::RefreshCollation;
 use super::{StatementSpec, backups, lookup, option};
-use crate::error::AdminError;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::backups::settings::ArchiveOwner;
-use quorate_model::{Command, Commits, DatabaseOption, ObjectiveOwner, OutcomeTracking, PoolMode, Reads};
+use quorate_model::{
+    Command, Commits, DatabaseOption, ObjectiveOwner, OutcomeTracking, PoolMode, Reads, SqlError,
+};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -55,7 +56,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     },
 };
 
-fn read(cursor: &mut TokenCursor<'_>) -> Result<DatabaseOption, AdminError> {
+fn read(cursor: &mut TokenCursor<'_>) -> Result<DatabaseOption, SqlError> {
     if cursor.accept("COMMITS") {
         let named = |value: &str| Commits::named(value).map(DatabaseOption::Commits);
         return option::named(cursor, "commits", "'guarded' or 'strict'", named);
@@ -98,7 +99,7 @@ impl AdminStatement for AlterDatabase {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         lookup::database(&*session.fresh_map().await, &self.name)?;
         let command = Command::SetOption {
             server: self.name.server.clone(),

@@ -3,12 +3,11 @@
 use super::objective::{self, SetObjective};
 use super::passwords::{Password, SetServerPassword};
 use super::{StatementSpec, backups, lookup, max_databases, option, tls_rule};
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::backups::settings::ArchiveOwner;
-use quorate_model::{AllowList, ClientAuth, Command, ObjectiveOwner, ServerOption};
+use quorate_model::{AllowList, ClientAuth, Command, ObjectiveOwner, ServerOption, SqlError};
 use quorate_proxy::certificate::ClientAuthorities;
 use std::sync::Arc;
 
@@ -66,7 +65,7 @@ pub const SPEC: StatementSpec = StatementSpec {
     },
 };
 
-fn read(cursor: &mut TokenCursor<'_>) -> Result<ServerOption, AdminError> {
+fn read(cursor: &mut TokenCursor<'_>) -> Result<ServerOption, SqlError> {
     if cursor.accept("ALLOW") {
         return option::value(cursor, "'all', or addresses and networks with commas between them", |text| {
             AllowList::parse(text).map(ServerOption::Allow).map_err(|error| error.to_string())
@@ -106,7 +105,7 @@ impl AdminStatement for AlterServer {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         lookup::server(&*session.fresh_map().await, &self.name)?;
         let command = Command::SetServerOption { server: self.name.clone(), option: self.option.clone() };
         session.propose(&format!("alter server {} set {}", self.name, self.option), command).await?;

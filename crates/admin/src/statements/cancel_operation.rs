@@ -1,10 +1,9 @@
 //! `CANCEL OPERATION`: rolls back a running operation.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::{Command, OperationId};
+use quorate_model::{Command, OperationId, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -26,7 +25,7 @@ impl AdminStatement for CancelOperation {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let command = Command::CancelOperation {
             operation: self.id,
             attempt: None,

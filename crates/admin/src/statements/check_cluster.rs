@@ -2,12 +2,11 @@
 
 use super::StatementSpec;
 use crate::checks::{NodeFindings, judge};
-use crate::error::AdminError;
 use crate::fleet::inspect_all;
 use crate::inspection::{Inspected, Inspection};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::NodeId;
+use quorate_model::{NodeId, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -37,7 +36,7 @@ impl AdminStatement for CheckCluster {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (context, map, round) = (session.context.as_ref(), session.context.map(), rand::random());
         let timed = |node: NodeId| async move {
             let asked_ms = context.now_ms();

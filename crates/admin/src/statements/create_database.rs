@@ -1,7 +1,6 @@
 //! `CREATE DATABASE`: records the database and its placement. The coordinator builds the replicas.
 
 use super::{StatementSpec, lookup, objective};
-use crate::error::AdminError;
 use crate::fleet;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
@@ -10,7 +9,7 @@ use quorate_fleet::{NewDatabase, PlacementError, SpecialNeeds, Strictness};
 use quorate_model::objective::as_facts;
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
-use quorate_model::{Command, Facts, NodeId, PartitionMap, Release, TenantCommand, needs};
+use quorate_model::{Command, Facts, NodeId, PartitionMap, Release, SqlError, TenantCommand, needs};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -42,7 +41,7 @@ impl AdminStatement for CreateDatabase {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let (placement, facts) = if lookup::is_repeated(&map, self.key.as_ref()) {
             (Vec::new(), None)
@@ -87,7 +86,7 @@ impl CreateDatabase {
         session: &StatementContext,
         map: &PartitionMap,
         special: &SpecialNeeds,
-    ) -> Result<(Vec<NodeId>, Option<Facts>), AdminError> {
+    ) -> Result<(Vec<NodeId>, Option<Facts>), SqlError> {
         let layout = session.layout(map).await;
         let inherited = map.server_named(&self.name.server).map(|server| map.server_objective(server.id));
         let objective = map.layered(inherited.unwrap_or_default(), &self.objective);
@@ -119,15 +118,15 @@ impl CreateDatabase {
         Ok((nodes, facts))
     }
 
-    fn no_place(&self, PlacementError { found, lacks_disk, why }: PlacementError) -> AdminError {
+    fn no_place(&self, PlacementError { found, lacks_disk, why }: PlacementError) -> SqlError {
         let name = &self.name;
         let message = format!(
             "there is no place for {name}: {COPIES} nodes in different fault domains are needed, {found} are usable; {why}"
         );
         match lacks_disk {
-            true => AdminError::new("53100", message).with_hint(fleet::DISK_HINT),
-            false => AdminError::new("53000", message)
-                .with_hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks."),
+            true => SqlError::disk_full(message).hint(fleet::DISK_HINT),
+            false => SqlError::no_resources(message)
+                .hint("SHOW NODES shows which nodes are alive, their fault domains, and full disks."),
         }
     }
 
@@ -136,7 +135,7 @@ impl CreateDatabase {
         map: &PartitionMap,
         usable: &BTreeSet<NodeId>,
         special: &SpecialNeeds,
-    ) -> Option<AdminError> {
+    ) -> Option<SqlError> {
         let lacks = |node: NodeId, need: &str| {
             map.offered_majors(node).is_some_and(|all| all.iter().all(|major| map.lacks(node, *major, need)))
         };
@@ -146,19 +145,18 @@ impl CreateDatabase {
             .find_map(|need| Some((need, usable.iter().find(|node| lacks(**node, need))?)));
         if let Some((need, node)) = lacking {
             let (name, need, node) = (&self.name, needs::describe(need), map.name_of(*node));
-            return Some(AdminError::new("42809", format!("{name} needs {need}, which node {node} lacks")).with_hint(
+            return Some(SqlError::wrong_object_type( format!("{name} needs {need}, which node {node} lacks")).hint(
                 "Have it installed on all nodes. For most languages LOCALE_PROVIDER icu LOCALE 'de-DE' needs nothing.",
             ));
         }
         special.template.map(|_| {
-            AdminError::new("53000", format!("there is no place for {} beside its template", self.name))
-                .with_hint(
-                    "The node of the template's primary must take a copy, and each node needs room for one.",
-                )
+            SqlError::no_resources(format!("there is no place for {} beside its template", self.name)).hint(
+                "The node of the template's primary must take a copy, and each node needs room for one.",
+            )
         })
     }
 
-    fn no_major(&self, map: &PartitionMap, usable: &BTreeSet<NodeId>) -> AdminError {
+    fn no_major(&self, map: &PartitionMap, usable: &BTreeSet<NodeId>) -> SqlError {
         let offer = |node: &NodeId| {
             let majors = postgres::list(map.offered_majors(*node).unwrap_or_default());
             format!("{}: {majors}", lookup::node_name(map, *node))
@@ -167,7 +165,7 @@ impl CreateDatabase {
         let (name, (oldest, newest)) = (&self.name, TESTED_MAJORS.into_inner());
         let message =
             format!("{name} needs the same tested PostgreSQL major in {COPIES} fault domains ({offers})");
-        AdminError::new("0A000", message).with_hint(format!(
+        SqlError::not_supported( message).hint(format!(
             "Install one of {oldest} to {newest} on enough nodes, adjust pg_bin if it is set, and restart them."
         ))
     }

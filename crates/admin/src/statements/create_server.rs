@@ -2,10 +2,9 @@
 
 use super::StatementSpec;
 use super::passwords::Password;
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::Command;
+use quorate_model::{Command, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -35,7 +34,7 @@ impl AdminStatement for CreateServer {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let verifier = self.password.verifier(session).0;
         let command = Command::CreateServer { name: self.name.clone(), admin: self.admin.clone(), verifier };
         session.propose(&format!("create server {}", self.name), command).await?;

@@ -2,14 +2,13 @@
 //! session.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::fleet::require_release;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_fleet::Layout;
-use quorate_model::{Command, DrainGoal, FleetCommand, NodeId, PartitionMap};
+use quorate_model::{Command, DrainGoal, FleetCommand, NodeId, PartitionMap, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const LONGEST_DEADLINE: Duration = Duration::from_secs(30 * 24 * 3_600);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
+fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let name = cursor.name("the name of a node")?;
     let has_for = cursor.accept("FOR");
     let goal = match () {
@@ -56,8 +55,8 @@ fn parse_drain(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, 
     let deadline = deadline.map(|text| {
         let time = humantime::parse_duration(&text.trim().to_lowercase()).ok();
         time.filter(|time| (Duration::from_secs(1)..=LONGEST_DEADLINE).contains(time)).ok_or_else(|| {
-            AdminError::new("22023", format!("\"{text}\" is no deadline"))
-                .with_hint("Give a time from now between '1s' and '30d', as in '20m' or '2h'.")
+            SqlError::invalid_value(format!("\"{text}\" is no deadline"))
+                .hint("Give a time from now between '1s' and '30d', as in '20m' or '2h'.")
         })
     });
     // It is kept with the statement, in the record of orders.
@@ -69,11 +68,11 @@ fn outcome(tag: &'static str, name: &str, sentence: String) -> StatementResult {
     StatementResult::Rows { tag, columns: COLUMNS, rows: vec![vec![name.into(), sentence.into()]] }
 }
 
-fn refusal(what: String, obstacles: &[String], hint: &str) -> Result<(), AdminError> {
+fn refusal(what: String, obstacles: &[String], hint: &str) -> Result<(), SqlError> {
     if obstacles.is_empty() {
         return Ok(());
     }
-    Err(AdminError::new("55000", format!("{what}:\n  {}", obstacles.join("\n  "))).with_hint(hint))
+    Err(SqlError::wrong_state(format!("{what}:\n  {}", obstacles.join("\n  "))).hint(hint))
 }
 
 /// The fleet now, and what is in the way of stopping a node.
@@ -101,7 +100,7 @@ impl AdminStatement for CanStop {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.current_map().await?, &self.name);
         let (_, obstacles) = ask_stop(session, &map, lookup::node(&map, name)?.id).await;
         refusal(format!("{name} cannot stop now"), &obstacles, STOP_HINT)?;
@@ -123,7 +122,7 @@ impl AdminStatement for DrainNode {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.current_map().await?, &self.name);
         let node = lookup::node(&map, name)?.id;
         require_release(&map, "DRAIN NODE")?;
@@ -154,7 +153,7 @@ impl DrainNode {
         session: &StatementContext,
         map: &PartitionMap,
         node: NodeId,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), SqlError> {
         let what = || format!("{} is not drained, and nothing was changed", self.name);
         let is_up = session.context.usable_nodes().contains(&node);
         let (layout, obstacles) = ask_stop(session, map, node).await;
@@ -164,9 +163,7 @@ impl DrainNode {
                     "{} is drained to be empty, and would take replicas again after this drain",
                     self.name
                 );
-                return Err(
-                    AdminError::new("55000", message).with_hint("CAN STOP NODE tells whether it may stop.")
-                );
+                return Err(SqlError::wrong_state(message).hint("CAN STOP NODE tells whether it may stop."));
             }
             DrainGoal::Restart => {
                 refusal(what(), &obstacles, STOP_HINT)?;
@@ -184,7 +181,7 @@ impl DrainNode {
         if is_up { refusal(what(), &layout.drain_obstacles(node, self.goal), hint) } else { Ok(()) }
     }
 
-    async fn wait(&self, session: &StatementContext, node: NodeId) -> Result<String, AdminError> {
+    async fn wait(&self, session: &StatementContext, node: NodeId) -> Result<String, SqlError> {
         let (name, mut told, mut until_ms) = (&self.name, String::new(), 0);
         loop {
             // The map may be without a leader for a moment, and the drain goes on then.
@@ -192,15 +189,16 @@ impl DrainNode {
             match map.fleet.drains.get(&node).filter(|drain| drain.goal == self.goal) {
                 Some(drain) => until_ms = drain.until_ms,
                 None if told.is_empty() || session.context.now_ms() < until_ms => {
-                    return Err(AdminError::new("57014", format!("the drain of {name} was cancelled")));
+                    return Err(SqlError::cancelled(format!("the drain of {name} was cancelled")));
                 }
                 None => until_ms = 0,
             }
             if until_ms == 0 || session.context.now_ms() > until_ms.saturating_add(10_000) && !told.is_empty()
             {
                 let message = format!("the drain of {name} did not end before its deadline: {told}");
-                return Err(AdminError::new("57014", message)
-                    .with_hint("It is taken back. Repeat it with a later DEADLINE."));
+                return Err(
+                    SqlError::cancelled(message).hint("It is taken back. Repeat it with a later DEADLINE.")
+                );
             }
             let asked = tokio::time::Instant::now();
             let (layout, obstacles) = ask_stop(session, &map, node).await;
@@ -237,7 +235,7 @@ impl AdminStatement for Undrain {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.current_map().await?, &self.name);
         let node = lookup::node(&map, name)?.id;
         let notice = match map.drain_goal(node) {

@@ -1,11 +1,10 @@
 //! `DROP DATABASE`: ends its sessions and stops every replica.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::{Command, Release, TenantCommand};
+use quorate_model::{Command, Release, SqlError, TenantCommand};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -35,7 +34,7 @@ impl AdminStatement for DropDatabase {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         lookup::target(&map, &self.name, self.key.as_deref())?;
         let (server, name, now_ms) =

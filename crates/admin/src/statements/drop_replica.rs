@@ -1,11 +1,10 @@
 //! `DROP REPLICA`: deletes a quarantined replica. The coordinator manages all others.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, CommandError, DatabaseChange, ReplicaId};
+use quorate_model::{Command, CommandError, DatabaseChange, ReplicaId, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -28,11 +27,11 @@ impl AdminStatement for DropReplica {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // The coordinator may change the record concurrently, so a conflict is retried.
         for _ in 1..TRIES {
             match self.try_drop(session).await {
-                Err(stale) if stale.code == STALE => {}
+                Err(stale) if stale.code == SqlError::RETRY => {}
                 other => return other,
             }
         }
@@ -41,11 +40,9 @@ impl AdminStatement for DropReplica {
 }
 
 const TRIES: u32 = 10;
-/// The SQLSTATE of a failed compare-and-set on the record's version.
-const STALE: &str = "40001";
 
 impl DropReplica {
-    async fn try_drop(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn try_drop(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let database = lookup::database(&map, &self.name)?;
         if !database.replicas.contains_key(&self.replica) {
@@ -53,9 +50,7 @@ impl DropReplica {
         }
         if !database.is_quarantined(self.replica) {
             let message = format!("{} is not quarantined: it belongs to {}", self.replica, self.name);
-            return Err(
-                AdminError::new("55000", message).with_hint("MOVE REPLICA moves a replica to another node.")
-            );
+            return Err(SqlError::wrong_state(message).hint("MOVE REPLICA moves a replica to another node."));
         }
         let change = DatabaseChange::DropReplica { replica: self.replica };
         let command = Command::Reconfigure { database: database.id, version: database.version, change };

@@ -1,11 +1,10 @@
 //! `DROP SERVER`: removes a tenant that has no databases left.
 
 use super::{StatementSpec, backups, lookup};
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::unstored_end::UnstoredEnd;
-use quorate_model::{Command, CommandError, PartitionMap};
+use quorate_model::{Command, CommandError, PartitionMap, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -27,12 +26,12 @@ impl AdminStatement for DropServer {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let server = lookup::server(&map, &self.name)?;
         if let Some(database) = map.databases_of(server).next() {
-            return Err(AdminError::from(CommandError::ServerNotEmpty(self.name.clone()))
-                .with_hint(format!("Begin with DROP DATABASE {}.", map.full_name(database))));
+            return Err(SqlError::from(CommandError::ServerNotEmpty(self.name.clone()))
+                .hint(format!("Begin with DROP DATABASE {}.", map.full_name(database))));
         }
         let dropped = |map: &PartitionMap| {
             let kept = map.tenants.dropped.values().filter(|kept| kept.record.server == server);
@@ -42,12 +41,12 @@ impl AdminStatement for DropServer {
         let unstored = backups::unstored_logs(session, &checked).await;
         if !dropped(&session.context.map()).iter().all(|id| checked.contains(id)) {
             let message = format!("another database of {} has been dropped meanwhile", self.name);
-            return Err(AdminError::new("40001", message).with_hint("Repeat the statement."));
+            return Err(SqlError::retry(message).hint("Repeat the statement."));
         }
         if let Some(log) = unstored.iter().find(|log| log.end == UnstoredEnd::Whole) {
             let message = format!("the backups of {} lack its last commits", log.name);
             let which = format!("DATABASE {} ID {}", log.name, log.id);
-            return Err(AdminError::new("55000", message).with_hint(format!(
+            return Err(SqlError::wrong_state( message).hint(format!(
                 "Within a minute of the drop, try again. Else UNDROP {which}, and drop it again once it has all its \
                  copies and SHOW BACKUPS shows it as ok. PURGE {which} KEEP BACKUPS gives them up."
             )));

@@ -2,7 +2,6 @@
 
 use super::set_aside::{wait_until_back, wait_until_set_aside};
 use super::{StatementSpec, backups, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -10,7 +9,7 @@ use crate::timestamp::iso8601;
 use quorate_fleet::{FleetSetting, FleetSettings};
 use quorate_model::backups::REPLACED;
 use quorate_model::tenants::DroppedDatabase;
-use quorate_model::{BackupCommand, Command, DatabaseId, PartitionMap, TenantCommand};
+use quorate_model::{BackupCommand, Command, DatabaseId, PartitionMap, SqlError, TenantCommand};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
@@ -79,7 +78,7 @@ struct DroppedChoice {
 }
 
 impl DroppedChoice {
-    fn read(cursor: &mut TokenCursor<'_>) -> Result<DroppedChoice, AdminError> {
+    fn read(cursor: &mut TokenCursor<'_>) -> Result<DroppedChoice, SqlError> {
         let name = cursor.database()?;
         let id = if cursor.accept("ID") {
             Some(cursor.name("an id from SHOW DROPPED, such as d7")?)
@@ -90,7 +89,7 @@ impl DroppedChoice {
     }
 
     /// At least one, the latest first.
-    fn find(&self, map: &PartitionMap) -> Result<Vec<DatabaseId>, AdminError> {
+    fn find(&self, map: &PartitionMap) -> Result<Vec<DatabaseId>, SqlError> {
         lookup::server(map, &self.name.server)?;
         let records = map.tenants.dropped_by_age().into_iter().map(|kept| &kept.record);
         let named =
@@ -100,11 +99,11 @@ impl DroppedChoice {
         );
         if found.is_empty() {
             let id = self.id.as_ref().map(|id| format!(" with the id {id}")).unwrap_or_default();
-            return Err(AdminError::new(
-                "3D000",
-                format!("no dropped database \"{}\"{id} is kept", self.name),
-            )
-            .with_hint("SHOW DROPPED lists those that are."));
+            return Err(SqlError::unknown_database(format!(
+                "no dropped database \"{}\"{id} is kept",
+                self.name
+            ))
+            .hint("SHOW DROPPED lists those that are."));
         }
         Ok(found)
     }
@@ -119,7 +118,7 @@ impl AdminStatement for ShowDropped {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let keep_ms = u64::from(FleetSettings::of(&map)[FleetSetting::KeepDropped]) * 1_000;
         let row = |DroppedDatabase { record, at_ms, by, .. }: &DroppedDatabase| {
@@ -149,15 +148,15 @@ impl AdminStatement for UndropDatabase {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let database = self.choice.find(&*session.current_map().await?)?[0];
         wait_until_set_aside(session, database).await;
         let (name, coordinator, now_ms) =
             (self.name.clone(), session.context.node(), session.context.now_ms());
         let command = Command::Tenant(TenantCommand::Undrop { database, name, coordinator, now_ms });
         let what = format!("undrop database {}", self.choice.name);
-        session.propose(&what, command).await.map_err(|error| match error.code {
-            "42P04" => error.with_hint("Choose another name with AS."),
+        session.propose(&what, command).await.map_err(|error| match &*error.code {
+            SqlError::DUPLICATE_DATABASE => error.hint("Choose another name with AS."),
             _ => error,
         })?;
         wait_until_back(session, database, &format!("{}.{}", self.choice.name.server, self.name)).await;
@@ -174,7 +173,7 @@ impl AdminStatement for PurgeDatabase {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, what) = (session.current_map().await?, format!("purge database {}", self.0.name));
         let mut archives = backups::of_dropped(&map, &self.0.name);
         archives.retain(|record| self.0.id.as_ref().is_none_or(|id| *id == record.id.database.to_string()));
@@ -189,8 +188,8 @@ impl AdminStatement for PurgeDatabase {
             && successor.is_some_and(|database| map.database_fact(database.id, REPLACED).is_some())
         {
             let message = format!("these backups hold all times of {name} before it was restored in place");
-            return Err(AdminError::new("55000", message)
-                .with_hint("Add KEEP BACKUPS to free only the nodes' disks, or an ID of SHOW BACKUPS to delete those too."));
+            return Err(SqlError::wrong_state( message)
+                .hint("Add KEEP BACKUPS to free only the nodes' disks, or an ID of SHOW BACKUPS to delete those too."));
         }
         if !archives.is_empty() {
             let (archives, now_ms) =

@@ -1,11 +1,10 @@
 //! `EXPLAIN FAILOVER`: which replica could become primary, and what prevents a failover.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{PartitionMap, ReplicaId};
+use quorate_model::{PartitionMap, ReplicaId, SqlError};
 use quorate_reconfig_agent::decide::explain::{self, FailoverQuery, explain};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,7 +40,7 @@ impl AdminStatement for ExplainFailover {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (has_leader, map) = (session.catch_up_or_warn().await, session.context.map());
         let database = lookup::database(&map, &self.name)?;
         let reports = session.context.reports().await.into_iter().map(|r| (r.replica, r)).collect();

@@ -1,11 +1,11 @@
 //! `EXPLAIN PLACEMENT`: the rules of placement, and whether a database keeps them.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::RuleVerdict;
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -34,7 +34,7 @@ impl AdminStatement for ExplainPlacement {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let database = lookup::database(&map, &self.name)?;
         let row = |RuleVerdict { rule, is_hard, is_kept, detail }| {

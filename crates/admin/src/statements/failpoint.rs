@@ -1,9 +1,9 @@
 //! `FAILPOINT`, `SHOW FAILPOINTS`: for tests of coordinator failures, on nodes with failpoints enabled.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -30,11 +30,8 @@ impl AdminStatement for Failpoint {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
-        session
-            .context
-            .failpoint(&self.name, &self.action)
-            .map_err(|reason| AdminError::new("55000", reason))?;
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
+        session.context.failpoint(&self.name, &self.action).map_err(SqlError::wrong_state)?;
         Ok(StatementResult::Done("FAILPOINT"))
     }
 }
@@ -59,7 +56,7 @@ impl AdminStatement for ShowFailpoints {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let rows = session.context.failpoints_passed().into_iter().map(|name| vec![name.into()]).collect();
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })
     }

@@ -1,12 +1,11 @@
 //! `SHOW FLEET`, and the part of `ALTER CLUSTER` that changes its settings.
 
 use super::{StatementSpec, option};
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::{BALANCE_MODE, FleetSetting, FleetSettings};
-use quorate_model::{Command, Release};
+use quorate_model::{Command, Release, SqlError};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
@@ -32,7 +31,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub fn parse_change(
     cursor: &mut TokenCursor<'_>,
     reset: bool,
-) -> Result<Option<Arc<dyn AdminStatement>>, AdminError> {
+) -> Result<Option<Arc<dyn AdminStatement>>, SqlError> {
     let Some(name) = names().find(|name| cursor.accept(name)) else { return Ok(None) };
     let value = match FleetSetting::ALL.into_iter().find(|setting| setting.name() == name) {
         _ if reset => String::new(),
@@ -63,7 +62,7 @@ impl AdminStatement for AlterFleet {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, AlterFleet { name, value }) = (session.fresh_map().await, self);
         // Release 0.5 keeps these settings without knowing them, so a limit can be raised during the upgrade.
         if !map.all_understand(Release::V0_3) {
@@ -87,7 +86,7 @@ impl AdminStatement for ShowFleet {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let settings = FleetSettings::of(session.fresh_map().await.as_ref());
         let mode = if settings.is_automatic { "automatic" } else { "manual" };
         let first =

@@ -2,11 +2,10 @@
 //! acknowledged. `ACCEPT DATA LOSS` is mandatory to prevent accidents.
 
 use super::{StatementSpec, backups, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::Command;
+use quorate_model::{Command, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -46,7 +45,7 @@ impl AdminStatement for ForceRecover {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let database = lookup::target(&map, &self.name, self.key.as_deref())?;
         let candidate = match &self.candidate {

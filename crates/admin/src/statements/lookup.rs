@@ -1,18 +1,19 @@
 //! Resolves names in the map, with suggestions for unknown ones.
 
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::language::suggest::closest;
-use quorate_model::{CommandError, Database, DatabaseId, NodeId, NodeRecord, PartitionMap, ServerId};
+use quorate_model::{
+    CommandError, Database, DatabaseId, NodeId, NodeRecord, PartitionMap, ServerId, SqlError,
+};
 
-pub fn node<'m>(map: &'m PartitionMap, name: &str) -> Result<&'m NodeRecord, AdminError> {
+pub fn node<'m>(map: &'m PartitionMap, name: &str) -> Result<&'m NodeRecord, SqlError> {
     map.node_named(name).ok_or_else(|| {
         let names = map.nodes.values().map(|n| n.name.as_str());
         with_suggestion(CommandError::NoSuchNode(name.to_owned()), name, names)
     })
 }
 
-pub fn server(map: &PartitionMap, name: &str) -> Result<ServerId, AdminError> {
+pub fn server(map: &PartitionMap, name: &str) -> Result<ServerId, SqlError> {
     if let Some(server) = map.server_named(name) {
         return Ok(server.id);
     }
@@ -21,16 +22,16 @@ pub fn server(map: &PartitionMap, name: &str) -> Result<ServerId, AdminError> {
     if error.hint.is_some() {
         return Err(error);
     }
-    Err(error.with_hint("SHOW SERVERS lists them; CREATE SERVER makes one."))
+    Err(error.hint("SHOW SERVERS lists them; CREATE SERVER makes one."))
 }
 
-pub fn database<'m>(map: &'m PartitionMap, name: &DatabaseName) -> Result<&'m Database, AdminError> {
+pub fn database<'m>(map: &'m PartitionMap, name: &DatabaseName) -> Result<&'m Database, SqlError> {
     server(map, &name.server)?;
     map.database_named(&name.server, &name.database).ok_or_else(|| {
         let full = name.to_string();
         if map.tenants.dropped.values().any(|kept| map.full_name(&kept.record) == full) {
             let hint = format!("It was dropped. UNDROP DATABASE {full} brings it back; PURGE DATABASE {full} deletes its data.");
-            return AdminError::from(CommandError::NoSuchDatabase(full)).with_hint(hint);
+            return SqlError::from(CommandError::NoSuchDatabase(full)).hint(hint);
         }
         let names: Vec<String> = map.databases.values().map(|d| map.full_name(d)).collect();
         with_suggestion(CommandError::NoSuchDatabase(full.clone()), &full, names.iter().map(String::as_str))
@@ -39,7 +40,7 @@ pub fn database<'m>(map: &'m PartitionMap, name: &DatabaseName) -> Result<&'m Da
 
 /// The database that a statement targets. A repeated key resolves to the original target, which may have been
 /// dropped.
-pub fn target(map: &PartitionMap, name: &DatabaseName, key: Option<&str>) -> Result<DatabaseId, AdminError> {
+pub fn target(map: &PartitionMap, name: &DatabaseName, key: Option<&str>) -> Result<DatabaseId, SqlError> {
     let known = key.and_then(|k| map.operation_keyed(k)).filter(|o| o.target == name.to_string());
     match known {
         Some(operation) => Ok(operation.database),
@@ -52,14 +53,10 @@ pub fn is_repeated(map: &PartitionMap, key: Option<&String>) -> bool {
     key.is_some_and(|k| map.operation_keyed(k).is_some())
 }
 
-fn with_suggestion<'a>(
-    refusal: CommandError,
-    name: &str,
-    known: impl Iterator<Item = &'a str>,
-) -> AdminError {
-    let error = AdminError::from(refusal);
+fn with_suggestion<'a>(refusal: CommandError, name: &str, known: impl Iterator<Item = &'a str>) -> SqlError {
+    let error = SqlError::from(refusal);
     match closest(name, known) {
-        Some(near) => error.with_hint(format!("Did you mean \"{near}\"?")),
+        Some(near) => error.hint(format!("Did you mean \"{near}\"?")),
         None => error,
     }
 }

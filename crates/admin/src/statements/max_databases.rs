@@ -1,12 +1,11 @@
 //! The option `max_databases` of `ALTER SERVER`.
 
 use super::{lookup, option};
-use crate::error::AdminError;
 use crate::fleet;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, Release, TenantCommand};
+use quorate_model::{Command, Release, SqlError, TenantCommand};
 use std::sync::Arc;
 
 /// Parses what follows the option's name.
@@ -14,7 +13,7 @@ pub fn parse(
     cursor: &mut TokenCursor<'_>,
     server: String,
     reset: bool,
-) -> Result<Arc<dyn AdminStatement>, AdminError> {
+) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let number =
         |text: &str| text.trim().parse().map_err(|_| "max_databases is a whole number, 0 or more".to_owned());
     let limit = if reset { None } else { Some(option::value(cursor, "a whole number", number)?) };
@@ -33,7 +32,7 @@ impl AdminStatement for SetMaxDatabases {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, server) = (session.current_map().await?, self.server.clone());
         fleet::require(&map, Release::V0_7, "max_databases")?;
         lookup::server(&map, &server)?;

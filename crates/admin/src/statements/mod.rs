@@ -62,9 +62,9 @@ mod transaction;
 mod upgrade;
 mod wait_operation;
 
-use super::error::AdminError;
 use super::language::cursor::TokenCursor;
 use super::statement::AdminStatement;
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 /// The syntax, documentation and parser of a statement.
@@ -78,7 +78,7 @@ pub struct StatementSpec {
     /// A valid statement. The reference shows it, and parses it to find the columns.
     pub example: &'static str,
     /// Parses what follows the keywords.
-    pub parse: fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError>,
+    pub parse: fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError>,
 }
 
 /// The statement with these keywords.

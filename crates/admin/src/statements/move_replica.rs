@@ -1,13 +1,12 @@
 //! `MOVE REPLICA`: builds a replica on another node, then drops the old one.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::fleet;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::Objection;
-use quorate_model::{Command, DatabaseId, NodeId, PartitionMap};
+use quorate_model::{Command, DatabaseId, NodeId, PartitionMap, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -39,7 +38,7 @@ impl AdminStatement for MoveReplica {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let database = lookup::target(&map, &self.name, self.key.as_deref())?;
         let from = lookup::node(&map, &self.from)?.id;
@@ -48,7 +47,7 @@ impl AdminStatement for MoveReplica {
             self.check_target(session, &map, database, from, to).await?;
             if let Some(missing) = map.missing_on(database, to) {
                 let message = format!("{} needs {missing}, which node \"{}\" lacks", self.name, self.to);
-                return Err(AdminError::new("55000", message).with_hint(
+                return Err(SqlError::wrong_state( message).hint(
                     "Install it there. For a major, restart the daemon too; SHOW NODES shows which nodes have it.",
                 ));
             }
@@ -70,24 +69,23 @@ impl MoveReplica {
         database: DatabaseId,
         from: NodeId,
         to: NodeId,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), SqlError> {
         let name = &self.to;
         if !session.context.usable_nodes().contains(&to) {
-            return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
-                .with_hint("SHOW NODES shows which nodes are."));
+            return Err(SqlError::wrong_state(format!("node \"{name}\" is not alive"))
+                .hint("SHOW NODES shows which nodes are."));
         }
         let Some((objection, why)) = session.layout(map).await.move_objection(database, from, to) else {
             return Ok(());
         };
         let (code, hint) = match objection {
-            Objection::Impaired => ("53100", "SHOW NODES shows what is wrong with it."),
-            Objection::Disk => ("53100", fleet::DISK_HINT),
-            Objection::Promise => ("53400", "SHOW NODES shows what each node promises."),
-            Objection::Drained => ("55000", "UNDRAIN NODE opens it again."),
+            Objection::Impaired => (SqlError::DISK_FULL, "SHOW NODES shows what is wrong with it."),
+            Objection::Disk => (SqlError::DISK_FULL, fleet::DISK_HINT),
+            Objection::Promise => (SqlError::LIMIT_REACHED, "SHOW NODES shows what each node promises."),
+            Objection::Drained => (SqlError::WRONG_STATE, "UNDRAIN NODE opens it again."),
             // The map refuses the others.
             _ => return Ok(()),
         };
-        Err(AdminError::new(code, format!("node \"{name}\" cannot take a new replica: {why}"))
-            .with_hint(hint))
+        Err(SqlError::new(code, format!("node \"{name}\" cannot take a new replica: {why}")).hint(hint))
     }
 }

@@ -1,14 +1,13 @@
 //! `SET (…)` and `RESET (…)` of the statements that change an objective, and what they have to say about it.
 
 use super::lookup;
-use crate::error::AdminError;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::capacity::RESERVED_CONNECTIONS;
 use quorate_model::objective::{TIER, UNLIMITED};
 use quorate_model::{
-    ClusterSetting, Command, Database, Facts, ObjectiveOwner, PartitionMap, PoolMode, Release, Term,
+    ClusterSetting, Command, Database, Facts, ObjectiveOwner, PartitionMap, PoolMode, Release, SqlError, Term,
 };
 use std::collections::BTreeSet;
 
@@ -25,30 +24,29 @@ pub fn names(with_tier: bool) -> Vec<&'static str> {
 }
 
 /// `(name = value, …)`, or one pair without the parentheses.
-pub fn values(cursor: &mut TokenCursor<'_>, with_tier: bool) -> Result<Facts, AdminError> {
+pub fn values(cursor: &mut TokenCursor<'_>, with_tier: bool) -> Result<Facts, SqlError> {
     list(cursor, with_tier, |cursor, term| {
         cursor.symbol('=')?;
         let at = cursor.at();
         let Some(term) = term else {
             let name = cursor.text("the name of a tier").or_else(|_| cursor.name("the name of a tier"))?;
             let empty = || {
-                AdminError::new("22023", "the tier's name is empty")
-                    .with_position(at)
-                    .with_hint("RESET (tier) removes a tier.")
+                SqlError::invalid_value("the tier's name is empty")
+                    .at(at)
+                    .hint("RESET (tier) removes a tier.")
             };
             return Some(name.trim().to_lowercase()).filter(|name| !name.is_empty()).ok_or_else(empty);
         };
         let examples = term.unit().examples();
         let value = term.parse(&cursor.quantity(examples)?);
-        let value = value.map_err(|why| {
-            AdminError::new("22023", why).with_position(at).with_hint(format!("Expected {examples}."))
-        })?;
+        let value =
+            value.map_err(|why| SqlError::invalid_value(why).at(at).hint(format!("Expected {examples}.")))?;
         Ok(value.map_or(UNLIMITED.to_owned(), |value| value.to_string()))
     })
 }
 
 /// What follows RESET: `ALL`, `(name, …)` or one name.
-pub fn resets(cursor: &mut TokenCursor<'_>, with_tier: bool) -> Result<Facts, AdminError> {
+pub fn resets(cursor: &mut TokenCursor<'_>, with_tier: bool) -> Result<Facts, SqlError> {
     if cursor.accept("ALL") {
         return Ok(names(with_tier).into_iter().map(|name| (name.to_owned(), String::new())).collect());
     }
@@ -59,8 +57,8 @@ pub fn resets(cursor: &mut TokenCursor<'_>, with_tier: bool) -> Result<Facts, Ad
 fn list(
     cursor: &mut TokenCursor<'_>,
     with_tier: bool,
-    value: impl Fn(&mut TokenCursor<'_>, Option<Term>) -> Result<String, AdminError>,
-) -> Result<Facts, AdminError> {
+    value: impl Fn(&mut TokenCursor<'_>, Option<Term>) -> Result<String, SqlError>,
+) -> Result<Facts, SqlError> {
     let (names, mut values) = (names(with_tier), Facts::new());
     let is_list = cursor.symbol('(').is_ok();
     loop {
@@ -68,7 +66,7 @@ fn list(
         let name = names.iter().find(|name| cursor.accept(name)).ok_or_else(|| cursor.unexpected(&names))?;
         let term = Term::ALL.into_iter().find(|term| term.name() == *name);
         if values.insert((*name).to_owned(), value(cursor, term)?).is_some() {
-            return Err(AdminError::syntax(format!("{name} is given twice"), at));
+            return Err(SqlError::syntax(format!("{name} is given twice")).at(at));
         }
         if cursor.symbol(',').is_err() {
             break;
@@ -80,12 +78,12 @@ fn list(
     Ok(values)
 }
 
-pub fn require_release(map: &PartitionMap) -> Result<(), AdminError> {
+pub fn require_release(map: &PartitionMap) -> Result<(), SqlError> {
     if map.all_understand(Release::V0_5) {
         return Ok(());
     }
-    Err(AdminError::new("55000", "objectives and tiers need release 0.5 or later on every node")
-        .with_hint("SHOW NODES lists the versions. Finish the upgrade first."))
+    Err(SqlError::wrong_state("objectives and tiers need release 0.5 or later on every node")
+        .hint("SHOW NODES lists the versions. Finish the upgrade first."))
 }
 
 #[derive(Debug)]
@@ -100,7 +98,7 @@ impl AdminStatement for SetObjective {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let before = session.fresh_map().await;
         require_release(&before)?;
         let (tag, name) = match &self.owner {

@@ -2,12 +2,11 @@
 
 use super::StatementSpec;
 use super::passwords::Password;
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::Operator;
-use quorate_model::{AccessCommand, Command, OperatorRole};
+use quorate_model::{AccessCommand, Command, OperatorRole, SqlError};
 use std::sync::Arc;
 
 const NAME: &str = "the name of an operator";
@@ -59,7 +58,7 @@ pub const SHOW: StatementSpec = StatementSpec {
     parse: |_| Ok(Arc::new(ShowOperators)),
 };
 
-fn read_role(cursor: &mut TokenCursor<'_>) -> Result<OperatorRole, AdminError> {
+fn read_role(cursor: &mut TokenCursor<'_>) -> Result<OperatorRole, SqlError> {
     let role = OperatorRole::ALL.into_iter().find(|role| cursor.accept(role.name()));
     role.ok_or_else(|| cursor.unexpected(&OperatorRole::ALL.map(OperatorRole::name)))
 }
@@ -77,12 +76,12 @@ impl AdminStatement for OperatorChange {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (Self::Create(name, ..) | Self::Alter(name, ..) | Self::Drop(name)) = self;
         let map = session.map_of_0_7("an operator").await?;
         if *name == session.file_user && !map.access.operators.contains_key(name) {
-            return Err(AdminError::new("42602", format!("\"{name}\" is the login of this node's file"))
-                .with_hint("Its password is in admin.password_file, which is read at the start."));
+            return Err(SqlError::invalid_name(format!("\"{name}\" is the login of this node's file"))
+                .hint("Its password is in admin.password_file, which is read at the start."));
         }
         let name = name.clone();
         let (tag, command) = match self {
@@ -118,7 +117,7 @@ impl AdminStatement for ShowOperators {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let of_map =
             map.access.operators.iter().map(|(name, operator)| [name, operator.role.name(), "cluster"]);

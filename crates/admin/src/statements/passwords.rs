@@ -1,11 +1,10 @@
 //! Passwords in statements, and `ALTER SERVER … PASSWORD`.
 
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::Verifier;
-use quorate_model::{AccessCommand, Command, PartitionMap};
+use quorate_model::{AccessCommand, Command, PartitionMap, SqlError};
 use std::fmt;
 use std::time::Duration;
 
@@ -26,10 +25,10 @@ impl fmt::Debug for Password {
 
 impl Password {
     /// Reads what follows the keyword.
-    pub fn read(cursor: &mut TokenCursor<'_>) -> Result<Password, AdminError> {
+    pub fn read(cursor: &mut TokenCursor<'_>) -> Result<Password, SqlError> {
         let password = cursor.text("the password in single quotes")?;
         if password.is_empty() || password.len() > MAX_PASSWORD_BYTES {
-            return Err(AdminError::new("22023", format!("a password has 1 to {MAX_PASSWORD_BYTES} bytes")));
+            return Err(SqlError::invalid_value(format!("a password has 1 to {MAX_PASSWORD_BYTES} bytes")));
         }
         Ok(Password(password))
     }
@@ -51,7 +50,7 @@ impl AdminStatement for SetServerPassword {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let server = &self.server;
         super::lookup::server(&*session.map_of_0_7("ALTER SERVER … PASSWORD").await?, server)?;
         let command =

@@ -12,14 +12,14 @@ pub use pools::{CONFIG, DATABASES, LISTS, POOLS, VERSION};
 pub use stats::{STATS, STATS_AVERAGES, STATS_TOTALS};
 
 use crate::context::AdminContext;
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use quorate_proxy::SessionControl;
 
-fn session_control(session: &StatementContext) -> Result<SessionControl, AdminError> {
+fn session_control(session: &StatementContext) -> Result<SessionControl, SqlError> {
     session.context.session_control().ok_or_else(|| {
-        AdminError::new("57P03", "this node does not serve clients yet").with_hint("Its /healthz tells why.")
+        SqlError::unavailable("this node does not serve clients yet").hint("Its /healthz tells why.")
     })
 }
 
@@ -36,7 +36,7 @@ impl AdminStatement for LocalShow {
         self.columns
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let rows = (self.rows)(session.context.as_ref(), &session_control(session)?);
         Ok(StatementResult::Rows { tag: "SHOW", columns: self.columns, rows })
     }

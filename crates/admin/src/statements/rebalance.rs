@@ -1,7 +1,6 @@
 //! `REBALANCE` and the statements about its plan. The map's leader carries a plan out, so it goes on without the session.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::fleet::{observe, require_release};
 use crate::language::cursor::TokenCursor;
 use crate::plan_outcome::{PlanOutcome, goal_of};
@@ -10,7 +9,7 @@ use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::{Layout, PlanScope, StepDescription, StepProgress, plan};
 use quorate_model::disk::Size;
 use quorate_model::fleet::MAX_PLAN_STEPS;
-use quorate_model::{Command, FleetCommand, PartitionMap, PlanStep, StepAction};
+use quorate_model::{Command, FleetCommand, PartitionMap, PlanStep, SqlError, StepAction};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,7 +62,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// A plan outlasts a change of the leader, but nobody waits for a majority that stays away.
 const LEADERLESS_LIMIT_MS: u64 = 30_000;
 
-fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
+fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let server = cursor.accept("SERVER").then(|| cursor.name("the name of a server")).transpose()?;
     let node =
         (server.is_none() && cursor.accept("NODE")).then(|| cursor.name("the name of a node")).transpose()?;
@@ -102,7 +101,7 @@ impl AdminStatement for Rebalance {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let scope = self.scope(&map)?;
         if !self.is_dry {
@@ -111,7 +110,7 @@ impl AdminStatement for Rebalance {
                 let message = format!("{} steps of another plan are pending", map.fleet.plan.len());
                 let hint =
                     "SHOW PLAN lists them, WAIT REBALANCE follows them, and CANCEL REBALANCE drops them.";
-                return Err(AdminError::new("55000", message).with_hint(hint));
+                return Err(SqlError::wrong_state(message).hint(hint));
             }
         }
         let (seen, shared) = (observe(session.context.as_ref(), &map).await, map.clone());
@@ -121,7 +120,7 @@ impl AdminStatement for Rebalance {
             (before.describe(&steps), steps, layout.leftovers(scope))
         });
         let (descriptions, steps, leftovers) =
-            planning.await.map_err(|error| AdminError::new("XX000", format!("planning failed: {error}")))?;
+            planning.await.map_err(|error| SqlError::internal(format!("planning failed: {error}")))?;
         let swaps = steps.iter().filter(|step| step.action == StepAction::Swap).count();
         let copied = Size(descriptions.iter().map(|step| step.bytes).sum());
         let summary = format!("{swaps} swaps, and {} moves that copy {copied}", steps.len() - swaps);
@@ -147,7 +146,7 @@ impl AdminStatement for Rebalance {
 }
 
 impl Rebalance {
-    fn scope(&self, map: &PartitionMap) -> Result<PlanScope, AdminError> {
+    fn scope(&self, map: &PartitionMap) -> Result<PlanScope, SqlError> {
         if let Some(name) = &self.node {
             return Ok(PlanScope::Node(lookup::node(map, name)?.id));
         }
@@ -174,7 +173,7 @@ impl AdminStatement for ShowPlan {
         SHOW_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let layout = session.layout(&map).await;
         let progress = layout.plan_progress();
@@ -195,7 +194,7 @@ impl AdminStatement for WaitRebalance {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let mut map = session.current_map().await?;
         let (mut told, mut outcome) = (String::new(), PlanOutcome::awaiting(&map));
         let mut confirmed_ms = session.context.now_ms();
@@ -221,7 +220,7 @@ impl AdminStatement for WaitRebalance {
             match current {
                 Ok(_) => confirmed_ms = now_ms,
                 Err(error) if now_ms > confirmed_ms + LEADERLESS_LIMIT_MS => {
-                    return Err(error.with_hint("The plan goes on when the nodes have a leader again."));
+                    return Err(error.hint("The plan goes on when the nodes have a leader again."));
                 }
                 Err(_) => {}
             }
@@ -239,7 +238,7 @@ impl AdminStatement for CancelRebalance {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         // Only a cluster of release 0.6 has a plan.
         if !map.fleet.plan.is_empty() {

@@ -1,10 +1,10 @@
 //! `RECONNECT DATABASE`: replaces a database's server connections while its clients stay connected.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -27,7 +27,7 @@ impl AdminStatement for Reconnect {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let database = lookup::database(&map, &self.name)?.id;
         let silent = session.context.reconnect(database).await;

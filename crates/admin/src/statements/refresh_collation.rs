@@ -1,11 +1,10 @@
 //! `ALTER DATABASE … REFRESH COLLATION VERSION`: the operator states that the indexes fit the primary's libraries.
 
 use super::lookup;
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::Command;
+use quorate_model::{Command, SqlError};
 
 #[derive(Debug)]
 pub struct RefreshCollation(pub DatabaseName);
@@ -16,16 +15,15 @@ impl AdminStatement for RefreshCollation {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.fresh_map().await, &self.0);
         let database = lookup::database(&map, name)?;
         let primary = database.primary_node().zip(map.database_major(database.id));
         let facts =
             primary.and_then(|(node, major)| map.facts_of_database_on(node, major)).ok_or_else(|| {
-                AdminError::new("55000", format!("the collations of the primary of {name} are not known"))
-                    .with_hint(
-                        "The database needs a primary, and every node release 0.3 or later; see SHOW NODES.",
-                    )
+                SqlError::wrong_state(format!("the collations of the primary of {name} are not known")).hint(
+                    "The database needs a primary, and every node release 0.3 or later; see SHOW NODES.",
+                )
             })?;
         let command = Command::SetDatabaseFacts { database: database.id, facts };
         session.propose(&format!("alter database {name} refresh collation version"), command).await?;

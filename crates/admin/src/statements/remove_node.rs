@@ -1,11 +1,10 @@
 //! `REMOVE NODE` and `CANCEL REMOVAL`. The map's leader carries a removal out, so it goes on without the session.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::removal::{check_release, check_removal, progress};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, CommandError, NodeId, Operation, OperationKind, PartitionMap};
+use quorate_model::{Command, CommandError, NodeId, Operation, OperationKind, PartitionMap, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +49,7 @@ impl AdminStatement for RemoveNode {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let node = find(&map, &self.name)?;
         if !map.is_leaving(node) {
@@ -75,13 +74,13 @@ impl AdminStatement for RemoveNode {
 
 impl RemoveNode {
     /// Returns whether the end was seen.
-    async fn wait(&self, session: &StatementContext, node: NodeId) -> Result<bool, AdminError> {
+    async fn wait(&self, session: &StatementContext, node: NodeId) -> Result<bool, SqlError> {
         let mut told = String::new();
         // The local map may not show the beginning yet.
         let mut map = session.current_map().await?;
         while !map.roster.removed.contains(&node) {
             if !map.is_leaving(node) {
-                return Err(AdminError::new("57014", format!("the removal of {} was cancelled", self.name)));
+                return Err(SqlError::cancelled(format!("the removal of {} was cancelled", self.name)));
             }
             let now = progress(&session.layout(&map).await, node);
             if now != told {
@@ -109,7 +108,7 @@ impl AdminStatement for CancelRemoval {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let node = find(&map, &self.name)?;
         if !map.is_leaving(node) {
@@ -136,9 +135,9 @@ impl AdminStatement for CancelRemoval {
 }
 
 /// Suggests no similar name: that would propose to remove another node.
-fn find(map: &PartitionMap, name: &str) -> Result<NodeId, AdminError> {
+fn find(map: &PartitionMap, name: &str) -> Result<NodeId, SqlError> {
     map.member_or_joining(name).map(|record| record.id).ok_or_else(|| {
-        AdminError::from(CommandError::NoSuchNode(name.to_owned()))
-            .with_hint("It may have been removed already; SHOW NODES lists the members.")
+        SqlError::from(CommandError::NoSuchNode(name.to_owned()))
+            .hint("It may have been removed already; SHOW NODES lists the members.")
     })
 }

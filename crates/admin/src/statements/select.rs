@@ -1,18 +1,18 @@
 //! `SELECT` of a constant, which pools and drivers send as a liveness check.
 
 use super::StatementSpec;
-use crate::error::AdminError;
-use crate::language::cursor::TokenCursor;
+use crate::language::cursor::{TokenCursor, not_sql};
 use crate::language::lexer::AdminToken;
 use crate::result::{Column, ResultValue, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec =
     StatementSpec { words: &["SELECT"], syntax: "SELECT 1", help: "", example: "", parse };
 
-fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
-    let not_sql = AdminError::not_sql(cursor.at());
+fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
+    let not_sql = not_sql(cursor.at());
     let chosen = match cursor.peek().map(|l| &l.token) {
         Some(AdminToken::Number(number)) => Select::Value(INT, (*number).into()),
         Some(AdminToken::Text(value)) => Select::Value(TEXT, value.as_str().into()),
@@ -55,7 +55,7 @@ impl AdminStatement for Select {
         }
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let value = match self {
             Select::Value(_, value) => value.clone(),
             Select::User => session.user.as_str().into(),

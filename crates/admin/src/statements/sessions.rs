@@ -1,13 +1,12 @@
 //! `SHOW SESSIONS`, `KILL SESSION` and `KILL SESSIONS`: the clients of all nodes.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::permission::one_line;
 use crate::result::{Column, ResultRow, StatementResult, boolean, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
-use quorate_model::{NodeId, OperatorRole, PartitionMap};
+use quorate_model::{NodeId, OperatorRole, PartitionMap, SqlError};
 use quorate_proxy::{BackendFacts, SessionControl, SessionFacts, SessionFilter};
 use std::sync::Arc;
 
@@ -30,7 +29,7 @@ pub const KILL_ONE: StatementSpec = StatementSpec {
     example: "KILL SESSION 481516234200",
     parse: |cursor| {
         let id = cursor.text_or_number("the id of a session")?.trim().parse();
-        let id = id.map_err(|_| AdminError::new("22023", "the id of a session is a number"))?;
+        let id = id.map_err(|_| SqlError::invalid_value("the id of a session is a number"))?;
         Ok(Arc::new(KillSessions(SessionChoice { id: Some(id), ..SessionChoice::default() })))
     },
 };
@@ -76,7 +75,7 @@ struct SessionChoice {
 }
 
 impl SessionChoice {
-    fn read(cursor: &mut TokenCursor<'_>) -> Result<SessionChoice, AdminError> {
+    fn read(cursor: &mut TokenCursor<'_>) -> Result<SessionChoice, SqlError> {
         let server = Some(cursor.name("a server, or server.database")?);
         let database = cursor
             .is_symbol('.')
@@ -86,7 +85,7 @@ impl SessionChoice {
         Ok(SessionChoice { id: None, server, database, role })
     }
 
-    fn filter(&self, map: &PartitionMap) -> Result<SessionFilter, AdminError> {
+    fn filter(&self, map: &PartitionMap) -> Result<SessionFilter, SqlError> {
         let mut filter = SessionFilter { id: self.id, role: self.role.clone(), ..SessionFilter::default() };
         if let Some(server) = &self.server {
             lookup::server(map, server)?;
@@ -100,9 +99,8 @@ impl SessionChoice {
     }
 }
 
-pub fn control(session: &StatementContext) -> Result<SessionControl, AdminError> {
-    let starting =
-        || AdminError::new("57P03", "this node does not serve clients yet").with_hint("Ask another node.");
+pub fn control(session: &StatementContext) -> Result<SessionControl, SqlError> {
+    let starting = || SqlError::unavailable("this node does not serve clients yet").hint("Ask another node.");
     session.context.session_control().ok_or_else(starting)
 }
 
@@ -124,7 +122,7 @@ impl AdminStatement for ShowSessions {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // Sessions are not in the map, and matter most when it has no leader.
         let map = session.context.map();
         let listing = control(session)?.list(&self.0.filter(&map)?).await;
@@ -184,15 +182,15 @@ impl AdminStatement for KillSessions {
         KILL_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.context.map();
         let (killed, silent) = control(session)?.kill(&self.0.filter(&map)?).await;
         if self.0.id.is_none() || killed == 0 {
             warn_of_silent(session, &map, silent).await;
         }
         if let Some(id) = self.0.id.filter(|_| killed == 0) {
-            return Err(AdminError::new("42704", format!("session {id} does not exist"))
-                .with_hint("SHOW SESSIONS lists them."));
+            return Err(SqlError::unknown_object(format!("session {id} does not exist"))
+                .hint("SHOW SESSIONS lists them."));
         }
         Ok(StatementResult::Rows { tag: "KILL", columns: KILL_COLUMNS, rows: vec![vec![killed.into()]] })
     }

@@ -1,10 +1,10 @@
 //! `SET` and `SHOW` of PostgreSQL settings. Drivers send them; they have no effect here.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SET: StatementSpec = StatementSpec {
@@ -37,7 +37,7 @@ pub const DEALLOCATE: StatementSpec = StatementSpec {
     parse: |cursor| ignore(cursor, "DEALLOCATE"),
 };
 
-fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<Arc<dyn AdminStatement>, AdminError> {
+fn ignore(cursor: &mut TokenCursor<'_>, tag: &'static str) -> Result<Arc<dyn AdminStatement>, SqlError> {
     while cursor.peek().is_some() {
         cursor.skip();
     }
@@ -53,7 +53,7 @@ impl AdminStatement for Ignored {
         &[]
     }
 
-    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         Ok(StatementResult::Done(self.0))
     }
 }
@@ -98,7 +98,7 @@ pub fn is_known(name: &str) -> bool {
 }
 
 /// Reads the name that follows `SHOW`.
-pub fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
+pub fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let mut name = cursor.name("a setting")?;
     if name == "transaction" {
         cursor.keyword("ISOLATION")?;
@@ -107,7 +107,7 @@ pub fn parse(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, Ad
     }
     cursor.end()?;
     let (_, value, columns) = find(&name).ok_or_else(|| {
-        AdminError::new("42704", format!("unrecognized configuration parameter \"{name}\""))
+        SqlError::unknown_object(format!("unrecognized configuration parameter \"{name}\""))
     })?;
     Ok(Arc::new(ShowSetting { columns, value }))
 }
@@ -124,7 +124,7 @@ impl AdminStatement for ShowSetting {
         self.columns
     }
 
-    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         Ok(StatementResult::Rows { tag: "SHOW", columns: self.columns, rows: vec![vec![self.value.into()]] })
     }
 }

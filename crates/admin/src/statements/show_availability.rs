@@ -1,13 +1,12 @@
 //! `SHOW AVAILABILITY` and `SHOW INTERRUPTIONS`: when commits were possible, and when and why they were not.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::result::{Column, ResultRow, StatementResult, boolean, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_model::availability::{Interruption, MONTHS_KEPT, Month, MonthFigures};
-use quorate_model::{Database, EventKind, PartitionMap, Phase, Server};
+use quorate_model::{Database, EventKind, PartitionMap, Phase, Server, SqlError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -67,7 +66,7 @@ struct Scope {
 }
 
 impl Scope {
-    fn parse(cursor: &mut TokenCursor<'_>) -> Result<Scope, AdminError> {
+    fn parse(cursor: &mut TokenCursor<'_>) -> Result<Scope, SqlError> {
         let target = if cursor.accept("SERVER") {
             Target::Server(cursor.name("a server's name")?)
         } else if cursor.accept("DATABASE") {
@@ -82,18 +81,17 @@ impl Scope {
         }
         let typed = cursor.quantity("a month, as in '2026-03'")?;
         let month = Month::named(&typed).ok_or_else(|| {
-            AdminError::new("22023", format!("\"{typed}\" is not a month"))
-                .with_hint("Write it as in '2026-03'.")
+            SqlError::invalid_value(format!("\"{typed}\" is not a month")).hint("Write it as in '2026-03'.")
         })?;
         Ok(Scope { target, month: Some(month) })
     }
 
     /// The map and the time, if the month is known.
-    async fn read(&self, session: &StatementContext) -> Result<(Arc<PartitionMap>, u64), AdminError> {
+    async fn read(&self, session: &StatementContext) -> Result<(Arc<PartitionMap>, u64), SqlError> {
         let (map, now_ms) = (session.fresh_map().await, session.context.now_ms());
         if let Some(month) = self.month.filter(|month| Month::kept_at(now_ms).all(|kept| kept != *month)) {
             let hint = format!("The last {MONTHS_KEPT} months are kept, up to {}.", Month::of(now_ms));
-            return Err(AdminError::new("22023", format!("there are no figures for {month}")).with_hint(hint));
+            return Err(SqlError::invalid_value(format!("there are no figures for {month}")).hint(hint));
         }
         if !map.availability.is_measured() {
             session
@@ -107,7 +105,7 @@ impl Scope {
     }
 
     /// The chosen servers with their chosen databases, by name.
-    fn select<'m>(&self, map: &'m PartitionMap) -> Result<Vec<(&'m Server, Vec<&'m Database>)>, AdminError> {
+    fn select<'m>(&self, map: &'m PartitionMap) -> Result<Vec<(&'m Server, Vec<&'m Database>)>, SqlError> {
         let (server, databases) = match &self.target {
             Target::All => (None, map.databases.values().collect()),
             Target::Server(name) => {
@@ -137,7 +135,7 @@ impl AdminStatement for ShowAvailability {
         AVAILABILITY_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, now_ms) = self.0.read(session).await?;
         let months = match (self.0.month, &self.0.target) {
             (Some(month), _) => vec![month],
@@ -195,7 +193,7 @@ impl AdminStatement for ShowInterruptions {
         INTERRUPTION_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, now_ms) = self.0.read(session).await?;
         let mut all = Vec::new();
         for (server, databases) in self.0.select(&map)? {

@@ -1,10 +1,10 @@
 //! `SHOW BALANCE`: each node's load beside its even share.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::{Measure, NodeBalance};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -47,7 +47,7 @@ impl AdminStatement for ShowBalance {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let row = |node: NodeBalance| -> ResultRow {
             let load = |measure: Measure| node.loads[measure as usize];

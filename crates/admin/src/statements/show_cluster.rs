@@ -1,10 +1,9 @@
 //! `SHOW CLUSTER`: the cluster's settings, and how far they are applied.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{CapacityGoal, ClusterSetting, PartitionMap, ReplicaId};
+use quorate_model::{CapacityGoal, ClusterSetting, PartitionMap, ReplicaId, SqlError};
 use quorate_reconfig_agent::decide::rollout::{CapacityReports, RolloutStep, next_step};
 use std::sync::Arc;
 
@@ -34,7 +33,7 @@ impl AdminStatement for ShowCluster {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let reports = session.context.capacities().await;
         let rows = ClusterSetting::ALL.map(|setting| row(&map, &reports, setting)).into();

@@ -1,11 +1,12 @@
 //! `SHOW DATABASES`: state and options of each database.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, ResultValue, StatementResult, boolean, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::Layout;
-use quorate_model::{Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, postgres};
+use quorate_model::{
+    Database, GateReport, PartitionMap, Phase, ReplicaId, ReplicaReport, SqlError, postgres,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,7 +51,7 @@ impl AdminStatement for ShowDatabases {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let (reports, layout) = tokio::join!(session.context.reports(), session.layout(&map));
         let reports = reports.iter().map(|report| (report.replica, report)).collect();

@@ -1,13 +1,12 @@
 //! `SHOW EVENTS`: recent reconfigurations with their reasons and timings, and recent orders.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::result::ResultValue::Null;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_model::access::{OrderOutcome, OrderRecord};
-use quorate_model::{Event, PartitionMap, StepTime};
+use quorate_model::{Event, PartitionMap, SqlError, StepTime};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -51,7 +50,7 @@ impl AdminStatement for ShowEvents {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let events = map.events.iter().map(|event| (event.id, row(&map, event)));
         let orders = map.access.orders.iter().map(|order| (order.id, order_row(&map, order)));

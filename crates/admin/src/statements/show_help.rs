@@ -1,9 +1,9 @@
 //! `SHOW HELP`: lists the statement table.
 
 use super::{STATEMENTS, StatementSpec};
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -29,7 +29,7 @@ impl AdminStatement for ShowHelp {
         COLUMNS
     }
 
-    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         let listed = self.0.iter().filter(|s| !s.help.is_empty());
         let rows = listed
             .map(|s| vec![wrap(s.syntax, SYNTAX_WIDTH).into(), wrap(s.help, HELP_WIDTH).into()])

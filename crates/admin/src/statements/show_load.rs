@@ -3,12 +3,11 @@
 use super::StatementSpec;
 use super::show_nodes::replica_counts;
 use crate::context::AdminContext;
-use crate::error::AdminError;
 use crate::fleet::inspect_all;
 use crate::inspection::{Inspected, Inspection, NodeActivity, Room};
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{DatabaseId, InstanceRole, NodeId, NodeRecord, ReplicaReport};
+use quorate_model::{DatabaseId, InstanceRole, NodeId, NodeRecord, ReplicaReport, SqlError};
 use quorate_proxy::SessionCounts;
 use quorate_proxy::Traffic;
 use std::collections::BTreeMap;
@@ -75,7 +74,7 @@ impl AdminStatement for ShowLoad {
         LOAD_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let read = |answer| if let Inspected::Vitals(vitals) = answer { Some(vitals) } else { None };
         let vitals = inspect_all(session.context.as_ref(), Inspection::Vitals, read).await;
         let (map, ring) = (session.context.map(), session.context.ring());
@@ -181,7 +180,7 @@ impl AdminStatement for ShowActivity {
         ACTIVITY_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let before = ActivitySample::take(session.context.as_ref()).await;
         tokio::time::sleep_until(before.at + WATCHED_FOR).await;
         let mut all = compare(&before, &ActivitySample::take(session.context.as_ref()).await);

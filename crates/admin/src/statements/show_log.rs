@@ -1,13 +1,12 @@
 //! `SHOW LOG` and `SHOW FILES`: what lies on the nodes, read through any of them.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::inspection::{Inspected, Inspection};
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use futures::StreamExt;
-use quorate_model::{NodeId, PartitionMap, Release, ReplicaId};
+use quorate_model::{NodeId, PartitionMap, Release, ReplicaId, SqlError};
 use std::sync::Arc;
 
 pub const LOG: StatementSpec = StatementSpec {
@@ -41,14 +40,14 @@ const DEFAULT_LINES: usize = 100;
 const MAX_LINES: usize = 10_000;
 const NODES_AT_ONCE: usize = 16;
 
-fn parse_log(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
+fn parse_log(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let database = cursor.accept("OF").then(|| cursor.database()).transpose()?;
     let node = cursor.accept("NODE").then(|| cursor.name("the name of a node")).transpose()?;
     let lines = cursor.accept("LINES").then(|| cursor.text_or_number("a number of lines")).transpose()?;
     let lines =
         lines.map_or(Some(DEFAULT_LINES), |text| text.parse().ok()).filter(|n| (1..=MAX_LINES).contains(n));
     let lines =
-        lines.ok_or_else(|| AdminError::new("22023", format!("LINES is a number from 1 to {MAX_LINES}")))?;
+        lines.ok_or_else(|| SqlError::invalid_value(format!("LINES is a number from 1 to {MAX_LINES}")))?;
     Ok(Arc::new(ShowLog { database, node, lines }))
 }
 
@@ -65,7 +64,7 @@ impl AdminStatement for ShowLog {
         LOG_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.context.map();
         let mut sources: Vec<(NodeId, Option<ReplicaId>)> = match &self.database {
             Some(name) => {
@@ -77,8 +76,8 @@ impl AdminStatement for ShowLog {
             let only = lookup::node(&map, name)?.id;
             sources.retain(|(node, _)| *node == only);
             if sources.is_empty() {
-                return Err(AdminError::new("42704", format!("{name} has no replica of this database"))
-                    .with_hint("SHOW REPLICAS lists where they are."));
+                return Err(SqlError::unknown_object(format!("{name} has no replica of this database"))
+                    .hint("SHOW REPLICAS lists where they are."));
             }
         }
         let mut unanswered = sources.len();
@@ -105,9 +104,7 @@ impl AdminStatement for ShowLog {
             all.drain(..all.len().saturating_sub(self.lines));
         }
         if unanswered > 0 {
-            return Err(
-                AdminError::new("55000", "no log could be read").with_hint("Read it on that machine.")
-            );
+            return Err(SqlError::wrong_state("no log could be read").hint("Read it on that machine."));
         }
         Ok(StatementResult::Rows {
             tag: "SHOW",
@@ -145,12 +142,10 @@ impl AdminStatement for ShowFiles {
         FILE_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let node = lookup::node(&session.context.map(), &self.node)?.id;
         let Some(Inspected::Files(files)) = session.context.inspect(node, Inspection::Files).await else {
-            return Err(
-                AdminError::new("55000", silence(&session.context.map(), node)).with_hint("See SHOW NODES.")
-            );
+            return Err(SqlError::wrong_state(silence(&session.context.map(), node)).hint("See SHOW NODES."));
         };
         let rows = files.into_iter().map(|(name, text)| vec![name.into(), text.into()]).collect();
         Ok(StatementResult::Rows { tag: "SHOW", columns: FILE_COLUMNS, rows })

@@ -2,7 +2,6 @@
 
 use super::StatementSpec;
 use crate::context::RingRow;
-use crate::error::AdminError;
 use crate::fleet;
 use crate::removal::progress;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
@@ -12,7 +11,7 @@ use quorate_fleet::Layout;
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
 use quorate_model::promises::{CORES_FACT, DISK_FACT, Promised};
-use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, Unit, postgres};
+use quorate_model::{DiskReport, DiskState, NodeId, PartitionMap, SqlError, Unit, postgres};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -73,7 +72,7 @@ impl AdminStatement for ShowNodes {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let context = &session.context;
         let layout = async {

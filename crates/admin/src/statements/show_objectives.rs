@@ -1,11 +1,10 @@
 //! `SHOW OBJECTIVES` and `SHOW TIERS`: the values in force.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::objective::{BUILT_IN_TIERS, TIER};
-use quorate_model::{Facts, Objective, PartitionMap, Term};
+use quorate_model::{Facts, Objective, PartitionMap, SqlError, Term};
 use std::sync::Arc;
 
 pub const OBJECTIVES: StatementSpec = StatementSpec {
@@ -45,7 +44,7 @@ impl AdminStatement for ShowObjectives {
         if self.of_tiers { TIER_COLUMNS } else { OBJECTIVE_COLUMNS }
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let rows = if self.of_tiers { tiers(&map) } else { objectives(&map) };
         Ok(StatementResult::Rows { tag: "SHOW", columns: self.columns(), rows })

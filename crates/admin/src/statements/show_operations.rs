@@ -1,11 +1,10 @@
 //! `SHOW OPERATIONS`: running and recent operations.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
-use quorate_model::{Operation, PartitionMap};
+use quorate_model::{Operation, PartitionMap, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -42,7 +41,7 @@ impl AdminStatement for ShowOperations {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let rows = map.operations.values().map(|o| row(&map, o)).collect();
         Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows })

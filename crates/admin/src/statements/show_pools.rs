@@ -2,9 +2,9 @@
 
 use super::StatementSpec;
 use crate::context::PoolView;
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl AdminStatement for ShowPools {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // Pools are local, so no read barrier is needed.
         let map = session.context.map();
         let row = |pool: PoolView| {

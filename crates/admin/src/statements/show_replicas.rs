@@ -2,10 +2,9 @@
 
 use super::show_databases::shown_primary;
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState};
+use quorate_model::{Database, PartitionMap, Replica, ReplicaId, ReplicaReport, ReplicaState, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -45,7 +44,7 @@ impl AdminStatement for ShowReplicas {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let reports = session.context.reports().await;
         let rows = map

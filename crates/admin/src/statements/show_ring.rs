@@ -1,9 +1,9 @@
 //! `SHOW RING`: this node's view of the failure detector.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -33,7 +33,7 @@ impl AdminStatement for ShowRing {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         // No read barrier: this statement is needed most when there is no leader.
         let map = session.context.map();
         let name = |node| lookup::node_name(&map, node);

@@ -1,9 +1,9 @@
 //! `SHOW SERVERS`: the tenants.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use quorate_proxy::certificate::ClientAuthorities;
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ impl AdminStatement for ShowServers {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let rows = map
             .servers

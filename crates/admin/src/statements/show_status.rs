@@ -2,7 +2,6 @@
 
 use super::StatementSpec;
 use super::show_databases::shown_primary;
-use crate::error::AdminError;
 use crate::fleet::{inspect_all, survey};
 use crate::inspection::{Inspected, Inspection};
 use crate::result::ResultValue::Null;
@@ -10,7 +9,7 @@ use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::unwell::{ClusterSurvey, Complaint, Severity};
 use quorate_fleet::Layout;
-use quorate_model::PartitionMap;
+use quorate_model::{PartitionMap, SqlError};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +41,7 @@ impl AdminStatement for ShowStatus {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let context = session.context.as_ref();
         // The first row says what other statements say in a warning.
         let has_majority = session.catch_up().await;

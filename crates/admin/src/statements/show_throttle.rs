@@ -1,12 +1,11 @@
 //! `SHOW THROTTLE`: what each limited database uses, and who is throttled why.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_governor::exchange::ThrottleReport;
-use quorate_model::{Database, NodeId, PartitionMap, Release, Term};
+use quorate_model::{Database, NodeId, PartitionMap, Release, SqlError, Term};
 use quorate_throttle::{Resource, Verdict};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +47,7 @@ impl AdminStatement for ShowThrottle {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let reports = session.context.throttles(true).await;
         let silent = map

@@ -1,9 +1,9 @@
 //! `SHOW VERSION`: this daemon's version.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -25,7 +25,7 @@ impl AdminStatement for ShowVersion {
         COLUMNS
     }
 
-    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         Ok(StatementResult::Rows {
             tag: "SHOW",
             columns: COLUMNS,

@@ -1,11 +1,11 @@
 //! `GRANT SUPERUSER`: one session as the daemon's role, for an emergency.
 
 use super::{StatementSpec, lookup, sessions};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
+use quorate_model::SqlError;
 use quorate_proxy::TICKET_LIFE;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub const SPEC: StatementSpec = StatementSpec {
         cursor.keyword("REASON")?;
         // It is recorded with the statement.
         if cursor.text("the reason, in quotes")?.trim().is_empty() {
-            return Err(AdminError::new("22023", "the reason must not be empty"));
+            return Err(SqlError::invalid_value("the reason must not be empty"));
         }
         Ok(Arc::new(GrantSuperuser(name)))
     },
@@ -40,18 +40,20 @@ impl AdminStatement for GrantSuperuser {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.fresh_map().await, &self.0);
         let database = lookup::database(&map, name)?;
         let Some(node) = database.primary_node().and_then(|node| map.nodes.get(&node)) else {
-            return Err(AdminError::new("55000", format!("{name} has no primary now"))
-                .with_hint("See EXPLAIN FAILOVER."));
+            return Err(
+                SqlError::wrong_state(format!("{name} has no primary now")).hint("See EXPLAIN FAILOVER.")
+            );
         };
         if node.id != session.context.node() {
             let message =
                 format!("the primary of {name} is on {}, and no node opens another's instances", node.name);
-            return Err(AdminError::new("55000", message)
-                .with_hint(format!("Repeat the statement at {}.", node.admin)));
+            return Err(
+                SqlError::wrong_state(message).hint(format!("Repeat the statement at {}.", node.admin))
+            );
         }
         let password = sessions::control(session)?.issue_ticket(database.id, &session.user);
         let url = format!("postgresql://quorate:{password}@{}/{name}", node.client);

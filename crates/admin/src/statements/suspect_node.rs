@@ -1,9 +1,9 @@
 //! `SUSPECT NODE`: injects a suspicion, to check that a false alarm is brief and ends no session.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -25,7 +25,7 @@ impl AdminStatement for SuspectNode {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let node = lookup::node(&session.context.map(), &self.name)?.id;
         tracing::info!(user = %session.user, %node, "suspected by an operator");
         session.context.suspect(node).await?;

@@ -1,12 +1,11 @@
 //! `SWITCHOVER DATABASE`: makes a secondary the primary, without losing a commit or a session.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
 use quorate_fleet::Objection;
-use quorate_model::{Command, Term};
+use quorate_model::{Command, SqlError, Term};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -41,7 +40,7 @@ impl AdminStatement for Switchover {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let database = lookup::target(&map, &self.name, self.key.as_deref())?;
         let to = match &self.to {
@@ -52,8 +51,8 @@ impl AdminStatement for Switchover {
             && !session.context.usable_nodes().contains(&node)
             && !lookup::is_repeated(&map, self.key.as_ref())
         {
-            return Err(AdminError::new("55000", format!("node \"{name}\" is not alive"))
-                .with_hint("SHOW NODES shows which nodes are."));
+            return Err(SqlError::wrong_state(format!("node \"{name}\" is not alive"))
+                .hint("SHOW NODES shows which nodes are."));
         }
         // Without drains and promises the nodes need not be asked.
         let may_object = |node| {
@@ -65,7 +64,7 @@ impl AdminStatement for Switchover {
         {
             match session.layout(&map).await.primary_objection(database, node) {
                 Some((Objection::Drained, why)) => {
-                    return Err(AdminError::new("55000", why).with_hint("UNDRAIN NODE opens it again."));
+                    return Err(SqlError::wrong_state(why).hint("UNDRAIN NODE opens it again."));
                 }
                 Some((Objection::Promise, why)) => {
                     session.warn(format!("{why}; a primary moves on when it can")).await

@@ -2,11 +2,10 @@
 
 use super::StatementSpec;
 use super::objective::{self, SetObjective};
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, CommandError, Facts, ObjectiveOwner, Term};
+use quorate_model::{Command, CommandError, Facts, ObjectiveOwner, SqlError, Term};
 use std::sync::Arc;
 
 pub const CREATE: StatementSpec = StatementSpec {
@@ -46,7 +45,7 @@ pub const DROP: StatementSpec = StatementSpec {
     parse: |cursor| Ok(Arc::new(DropTier(tier(cursor)?))),
 };
 
-fn tier(cursor: &mut TokenCursor<'_>) -> Result<String, AdminError> {
+fn tier(cursor: &mut TokenCursor<'_>) -> Result<String, SqlError> {
     cursor.name("the name of a tier").map(|name| name.to_lowercase())
 }
 
@@ -63,7 +62,7 @@ impl AdminStatement for CreateTier {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         objective::require_release(&map)?;
         let like = self
@@ -92,7 +91,7 @@ impl AdminStatement for DropTier {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         objective::require_release(&*session.fresh_map().await)?;
         session.propose(&format!("drop tier {}", self.0), Command::DropTier(self.0.clone())).await?;
         Ok(StatementResult::Done("DROP TIER"))

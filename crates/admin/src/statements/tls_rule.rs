@@ -1,12 +1,11 @@
 //! The option `tls` of `ALTER CLUSTER` and `ALTER SERVER`.
 
 use super::{lookup, option};
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::access::TLS_SETTING;
-use quorate_model::{AccessCommand, Command, TlsRule};
+use quorate_model::{AccessCommand, Command, SqlError, TlsRule};
 use std::sync::Arc;
 
 /// Parses what follows the option's name. Without a server it is the cluster's rule.
@@ -14,7 +13,7 @@ pub fn parse(
     cursor: &mut TokenCursor<'_>,
     server: Option<String>,
     reset: bool,
-) -> Result<Arc<dyn AdminStatement>, AdminError> {
+) -> Result<Arc<dyn AdminStatement>, SqlError> {
     const VALUES: &str = "'optional', 'remote', 'required' or 'bound'";
     let rule = if reset { None } else { Some(option::named(cursor, TLS_SETTING, VALUES, TlsRule::named)?) };
     Ok(Arc::new(SetTlsRule { server, rule }))
@@ -32,7 +31,7 @@ impl AdminStatement for SetTlsRule {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.map_of_0_7("a rule for TLS").await?;
         let (tag, command) = match self.server.clone() {
             Some(server) => {

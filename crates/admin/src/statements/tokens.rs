@@ -1,15 +1,14 @@
 //! `CREATE TOKEN`, `SHOW TOKENS` and `DROP TOKEN`: the tokens with which machines join.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::removal::check_release;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_config::token::{DEFAULT_VALIDITY, parse_validity};
-use quorate_model::Command;
 use quorate_model::roster::token_id;
+use quorate_model::{Command, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,16 +45,16 @@ const SHOW_COLUMNS: &[Column] = &[
     text("created_by", "The login that made it, or init."),
 ];
 
-fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError> {
+fn parse_create(cursor: &mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let valid = match cursor.accept("VALID") {
         true => cursor.text("a time in quotes, as in '24h'")?,
         false => DEFAULT_VALIDITY.to_owned(),
     };
-    let valid = parse_validity(&valid).map_err(|why| AdminError::new("22023", why))?;
+    let valid = parse_validity(&valid).map_err(SqlError::invalid_value)?;
     let uses = cursor.accept("USES").then(|| cursor.text_or_number("a number of machines")).transpose()?;
     let uses = uses.map(|uses| {
         let number = uses.parse().ok().filter(|number| *number > 0);
-        number.ok_or_else(|| AdminError::new("22023", format!("USES takes a number from 1 to {}", u32::MAX)))
+        number.ok_or_else(|| SqlError::invalid_value(format!("USES takes a number from 1 to {}", u32::MAX)))
     });
     Ok(Arc::new(CreateToken { valid, uses: uses.transpose()? }))
 }
@@ -72,7 +71,7 @@ impl AdminStatement for CreateToken {
         CREATE_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         check_release(&*session.current_map().await?, None)?;
         let token = session.context.generate_token();
         let id = token_id(&token.hash());
@@ -92,7 +91,7 @@ impl AdminStatement for ShowTokens {
         SHOW_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, now_ms) = (session.fresh_map().await, session.context.now_ms());
         let valid =
             map.roster.tokens.iter().filter(|(_, token)| token.expires_ms.is_none_or(|end| end > now_ms));
@@ -120,11 +119,11 @@ impl AdminStatement for DropToken {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.current_map().await?;
         let Some(hash) = map.roster.tokens.keys().find(|hash| token_id(hash) == self.id) else {
             // Not repeated in the message: it may be the secret instead of the id.
-            return Err(AdminError::new("42704", "no token has this id").with_hint("SHOW TOKENS lists them."));
+            return Err(SqlError::unknown_object("no token has this id").hint("SHOW TOKENS lists them."));
         };
         session.propose(&format!("drop token {}", self.id), Command::DropToken(*hash)).await?;
         Ok(StatementResult::Done("DROP TOKEN"))

@@ -2,17 +2,17 @@
 //! rolled back.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
+use quorate_model::SqlError;
 use std::sync::Arc;
 
 const fn spec(words: &'static [&'static str], parse: Parse) -> StatementSpec {
     StatementSpec { words, syntax: words[0], help: "", example: "", parse }
 }
 
-type Parse = fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, AdminError>;
+type Parse = fn(&mut TokenCursor<'_>) -> Result<Arc<dyn AdminStatement>, SqlError>;
 
 pub const BEGIN: StatementSpec = spec(&["BEGIN"], |cursor| word(cursor, StatementResult::Begin));
 pub const START: StatementSpec =
@@ -24,10 +24,7 @@ pub const ROLLBACK: StatementSpec =
 pub const ABORT: StatementSpec = spec(&["ABORT"], |cursor| word(cursor, StatementResult::End("ROLLBACK")));
 
 /// Ignores transaction modes such as `ISOLATION LEVEL`.
-fn word(
-    cursor: &mut TokenCursor<'_>,
-    answer: StatementResult,
-) -> Result<Arc<dyn AdminStatement>, AdminError> {
+fn word(cursor: &mut TokenCursor<'_>, answer: StatementResult) -> Result<Arc<dyn AdminStatement>, SqlError> {
     while cursor.peek().is_some() {
         cursor.skip();
     }
@@ -43,7 +40,7 @@ impl AdminStatement for TransactionControl {
         &[]
     }
 
-    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, _session: &StatementContext) -> Result<StatementResult, SqlError> {
         Ok(self.0.clone())
     }
 }

@@ -1,14 +1,13 @@
 //! `SHOW UPGRADE`, `FINISH UPGRADE`, and the hidden `UPGRADE …` with which `quorate upgrade` takes its steps.
 
 use super::{StatementSpec, lookup};
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use crate::restart::{ProgramStatus, RestartOrder, TrialState};
 use crate::result::{Column, ResultRow, StatementResult, boolean, text};
 use crate::statement::{AdminStatement, StatementContext};
 use futures::future::join_all;
 use quorate_model::upgrade::{CLAIM_MS, end_claim, end_hold};
-use quorate_model::{DrainGoal, NodeRecord, PartitionMap, Release};
+use quorate_model::{DrainGoal, NodeRecord, PartitionMap, Release, SqlError};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
@@ -44,7 +43,7 @@ pub const STEP: StatementSpec = StatementSpec {
     },
 };
 
-fn read_order(cursor: &mut TokenCursor<'_>) -> Result<RestartOrder, AdminError> {
+fn read_order(cursor: &mut TokenCursor<'_>) -> Result<RestartOrder, SqlError> {
     let plain = [
         ("REPORT", RestartOrder::Report),
         ("EXTEND", RestartOrder::Extend),
@@ -57,7 +56,7 @@ fn read_order(cursor: &mut TokenCursor<'_>) -> Result<RestartOrder, AdminError> 
     cursor.keyword("TRY")?;
     let seconds = cursor.text_or_number("a number of seconds")?.parse();
     Ok(RestartOrder::Try {
-        seconds: seconds.map_err(|_| AdminError::new("22023", "TRY takes whole seconds"))?,
+        seconds: seconds.map_err(|_| SqlError::invalid_value("TRY takes whole seconds"))?,
     })
 }
 
@@ -89,7 +88,7 @@ impl AdminStatement for UpgradeStep {
         if matches!(self, UpgradeStep::Show | UpgradeStep::Order { .. }) { COLUMNS } else { &[] }
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let rows = |rows| Ok(StatementResult::Rows { tag: "SHOW", columns: COLUMNS, rows });
         match self {
             UpgradeStep::Show => {
@@ -124,30 +123,30 @@ async fn ask(
     session: &StatementContext,
     node: &NodeRecord,
     order: RestartOrder,
-) -> Result<ProgramStatus, AdminError> {
+) -> Result<ProgramStatus, SqlError> {
     if Release::of(&node.version) < Release::V0_6 {
-        return Err(AdminError::new("55000", format!("{} takes no orders before release 0.6", node.name))
-            .with_hint("quorate upgrade restarts it with --restart-command."));
+        return Err(SqlError::wrong_state(format!("{} takes no orders before release 0.6", node.name))
+            .hint("quorate upgrade restarts it with --restart-command."));
     }
     session.context.order_restart(node.id, order).await
 }
 
 /// The map, unless a command other than `own` has a claim.
-async fn unclaimed(session: &StatementContext, own: Option<&str>) -> Result<Arc<PartitionMap>, AdminError> {
+async fn unclaimed(session: &StatementContext, own: Option<&str>) -> Result<Arc<PartitionMap>, SqlError> {
     let map = session.current_map().await?;
     if map.upgrade_claimants(session.context.now_ms()).any(|id| Some(id) != own) {
         let hint =
             format!("Wait for its end. If it was killed, its claim lapses within {} s.", CLAIM_MS / 1000);
-        return Err(AdminError::new("55006", "another upgrade is running").with_hint(hint));
+        return Err(SqlError::in_use("another upgrade is running").hint(hint));
     }
     Ok(map)
 }
 
-async fn claim(session: &StatementContext, id: &str, hold: bool) -> Result<(), AdminError> {
+async fn claim(session: &StatementContext, id: &str, hold: bool) -> Result<(), SqlError> {
     let map = unclaimed(session, Some(id)).await?;
     session.context.propose(map.claim_upgrade(id, session.context.now_ms())).await?;
     let map = unclaimed(session, Some(id)).await;
-    if map.as_ref().is_err_and(|error| error.code == "55006") {
+    if map.as_ref().is_err_and(|error| error.code == SqlError::IN_USE) {
         session.context.propose(end_claim(id)).await?;
     }
     if let Some(command) = map?.hold_release().filter(|_| hold) {
@@ -156,7 +155,7 @@ async fn claim(session: &StatementContext, id: &str, hold: bool) -> Result<(), A
     Ok(())
 }
 
-async fn finish(session: &StatementContext) -> Result<(), AdminError> {
+async fn finish(session: &StatementContext) -> Result<(), SqlError> {
     let map = unclaimed(session, None).await?;
     let Some(held) = map.held_release() else { return Ok(()) };
     // A node on trial may yet go back, and would then not read the map.
@@ -172,14 +171,14 @@ async fn finish(session: &StatementContext) -> Result<(), AdminError> {
             Err(_) if Release::of(&node.version) <= held => continue,
             Err(error) => error.message,
         };
-        return Err(AdminError::new("55000", format!("a node may still go back: {why}")).with_hint(
+        return Err(SqlError::wrong_state(format!("a node may still go back: {why}")).hint(
             "Run quorate upgrade again, or wait until the node has gone back. Remove one that is lost.",
         ));
     }
     session.propose("finish upgrade", end_hold()).await.map(drop)
 }
 
-fn row(map: &PartitionMap, node: &NodeRecord, answer: Result<ProgramStatus, AdminError>) -> ResultRow {
+fn row(map: &PartitionMap, node: &NodeRecord, answer: Result<ProgramStatus, SqlError>) -> ResultRow {
     let status = answer.as_ref().ok();
     let installed = status.and_then(|status| status.installed.as_ref());
     let mut details = Vec::from_iter(answer.as_ref().err().map(|error| error.message.clone()));

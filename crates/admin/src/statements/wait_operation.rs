@@ -2,10 +2,9 @@
 //! leader changes.
 
 use super::StatementSpec;
-use crate::error::AdminError;
 use crate::result::{Column, StatementResult, float, text};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{CommandError, Operation, OperationId, OperationState, OperationStep};
+use quorate_model::{CommandError, Operation, OperationId, OperationState, OperationStep, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -33,7 +32,7 @@ impl AdminStatement for WaitOperation {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let mut watch = session.context.map_watch();
         session.fresh_map().await;
         let mut reported: Option<OperationStep> = None;
@@ -50,14 +49,14 @@ impl AdminStatement for WaitOperation {
                 return end;
             }
             if watch.changed().await.is_err() {
-                return Err(AdminError::new("57P01", "this node is shutting down"));
+                return Err(SqlError::shutdown("this node is shutting down"));
             }
         }
     }
 }
 
 /// The result, once the operation has ended.
-fn ended(operation: &Operation) -> Option<Result<StatementResult, AdminError>> {
+fn ended(operation: &Operation) -> Option<Result<StatementResult, SqlError>> {
     match &operation.state {
         OperationState::Running | OperationState::Cancelling { .. } => None,
         OperationState::Done => {
@@ -65,13 +64,17 @@ fn ended(operation: &Operation) -> Option<Result<StatementResult, AdminError>> {
             let row = vec![operation.id.to_string().into(), "done".into(), ms.into()];
             Some(Ok(StatementResult::Rows { tag: "WAIT", columns: COLUMNS, rows: vec![row] }))
         }
-        OperationState::Cancelled => Some(Err(AdminError::new(
-            "57014",
-            format!("{} of {} ({}) was cancelled", operation.kind.name(), operation.target, operation.id),
-        ))),
-        OperationState::Failed(reason) => Some(Err(AdminError::new(
-            "58000",
-            format!("{} of {} ({}) failed: {reason}", operation.kind.name(), operation.target, operation.id),
-        ))),
+        OperationState::Cancelled => Some(Err(SqlError::cancelled(format!(
+            "{} of {} ({}) was cancelled",
+            operation.kind.name(),
+            operation.target,
+            operation.id
+        )))),
+        OperationState::Failed(reason) => Some(Err(SqlError::system(format!(
+            "{} of {} ({}) failed: {reason}",
+            operation.kind.name(),
+            operation.target,
+            operation.id
+        )))),
     }
 }

@@ -4,10 +4,11 @@ use crate::attendance::Attendance;
 use crate::auth::tests::admin_login;
 use crate::context::{PoolView, RingRow};
 use crate::restart::{ProgramStatus, RestartOrder, TrialState};
-use crate::{AdminContext, AdminError, AdminServer};
+use crate::{AdminContext, AdminServer};
 use parking_lot::Mutex;
 use quorate_config::token::JoinToken;
 use quorate_governor::exchange::ThrottleReport;
+use quorate_model::SqlError;
 use quorate_model::*;
 use quorate_partition_map::MapError;
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
@@ -248,12 +249,12 @@ impl AdminContext for FakeCluster {
         if node == NodeId(1) { "leader" } else { "follower" }.to_owned()
     }
 
-    async fn suspect(&self, node: NodeId) -> Result<(), AdminError> {
+    async fn suspect(&self, node: NodeId) -> Result<(), SqlError> {
         self.suspected.lock().push(node);
         Ok(())
     }
 
-    async fn order_restart(&self, node: NodeId, _: RestartOrder) -> Result<ProgramStatus, AdminError> {
+    async fn order_restart(&self, node: NodeId, _: RestartOrder) -> Result<ProgramStatus, SqlError> {
         let state =
             if self.usable.lock().contains(&node) { TrialState::Settled } else { TrialState::OnTrial };
         Ok(ProgramStatus { state, postgres: "15.1".to_owned(), installed: None })

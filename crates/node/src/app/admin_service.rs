@@ -1,7 +1,6 @@
 //! The daemon's implementation of [`AdminContext`].
 
 use crate::address::{DEFAULT_PEER_PORT, HostPort};
-use crate::admin::AdminError;
 use crate::admin::context::{AdminContext, PoolView, RingRow};
 use crate::attendance::Attendance;
 use crate::config::Config;
@@ -13,7 +12,9 @@ use crate::restart::order::{ProgramStatus, RestartOrder};
 use crate::token::{JoinToken, MAX_ADDRESSES};
 use futures::future::BoxFuture;
 use quorate_backup::Backups;
-use quorate_model::{Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport};
+use quorate_model::{
+    Command, CommandResult, DatabaseId, DiskReport, NodeId, PartitionMap, ReplicaReport, SqlError,
+};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_proxy::{Gates, PoolRow, SessionControl};
 use quorate_reconfig_agent::agent::Agent;
@@ -187,24 +188,24 @@ impl AdminContext for AdminService {
         self.map.role_of(node).to_owned()
     }
 
-    async fn suspect(&self, node: NodeId) -> Result<(), AdminError> {
+    async fn suspect(&self, node: NodeId) -> Result<(), SqlError> {
         let leader = self.map.leadership().borrow().leader.ok_or(MapError::NoLeader)?;
         let body = encode(&AgentRequest::Doubt(node));
         self.peers
             .call(leader, Service::Agent, body, SUSPECT_DEADLINE)
             .await
             .map(|_| ())
-            .map_err(|e| AdminError::new("57P03", format!("the coordinator could not be reached: {e}")))
+            .map_err(|e| SqlError::unavailable(format!("the coordinator could not be reached: {e}")))
     }
 
-    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, AdminError> {
+    async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, SqlError> {
         let name = self.map().name_of(node);
         match super::requests::order_restart(&self.peers, node, order).await {
             Ok(answer) => answer.map_err(|why| {
-                AdminError::new("55000", format!("{name} refuses: {why}")).with_hint("See SHOW UPGRADE.")
+                SqlError::wrong_state(format!("{name} refuses: {why}")).hint("See SHOW UPGRADE.")
             }),
             Err(_) => {
-                Err(AdminError::new("08007", format!("{name} does not answer")).with_hint("See SHOW NODES."))
+                Err(SqlError::unknown_outcome(format!("{name} does not answer")).hint("See SHOW NODES."))
             }
         }
     }

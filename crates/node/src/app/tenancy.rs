@@ -7,10 +7,10 @@ use crate::admin::statements::create_database::CreateDatabase;
 use quorate_clock::unix_ms;
 use quorate_fleet::{FleetSetting, FleetSettings, SpecialNeeds};
 use quorate_model::disk::replica_disk;
-use quorate_model::{Command, DatabaseId, Facts, NodeId, TenantCommand};
+use quorate_model::{Command, DatabaseId, Facts, NodeId, SqlError, TenantCommand};
 use quorate_proxy::{Gates, SessionControl};
 use quorate_reconfig_agent::agent::DiskMonitor;
-use quorate_tenancy::{Placer, TenancyParts, Told, purge};
+use quorate_tenancy::{Placer, TenancyParts, purge};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -44,13 +44,13 @@ impl Placer for NodePlacer {
         name: &str,
         needs: Vec<String>,
         template: Option<DatabaseId>,
-    ) -> Result<(Vec<NodeId>, Facts), Told> {
+    ) -> Result<(Vec<NodeId>, Facts), SqlError> {
         let name = DatabaseName { server: server.to_owned(), database: name.to_owned() };
         let statement = CreateDatabase { name, objective: Facts::new(), key: None };
         let (session, map) = (StatementContext::of_daemon(self.0.clone(), "tenant"), self.0.map.last_known());
         match statement.place(&session, &map, &SpecialNeeds { needs, template, restored: None }).await {
             Ok((nodes, facts)) => Ok((nodes, facts.unwrap_or_default())),
-            Err(error) => Err(Told { hint: error.hint, ..Told::new(error.code, error.message) }),
+            Err(error) => Err(error),
         }
     }
 }

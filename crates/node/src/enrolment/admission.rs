@@ -7,12 +7,12 @@ use super::wire::{
     MemberOutline, Welcome,
 };
 use crate::address::{self, DEFAULT_PEER_PORT, HostPort};
-use crate::admin::{AdminContext, AdminError, removal};
+use crate::admin::{AdminContext, removal};
 use crate::config::Config;
 use EnrolmentRefusal::{Refused, Unavailable, Unfinished};
 use quorate_clock::unix_ms;
 use quorate_model::roster::{Applicant, Fingerprint, id_like, token_id};
-use quorate_model::{Command, CommandResult, NodeId, NodeRecord, PartitionMap};
+use quorate_model::{Command, CommandResult, NodeId, NodeRecord, PartitionMap, SqlError};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_ring::Ring;
 use quorate_ring::port_check::{self, PortCheckNonce};
@@ -180,6 +180,6 @@ impl Admission {
     }
 }
 
-fn refused(error: AdminError) -> EnrolmentRefusal {
+fn refused(error: SqlError) -> EnrolmentRefusal {
     Refused(error.hint.map_or(error.message.clone(), |hint| format!("{}; hint: {hint}", error.message)))
 }

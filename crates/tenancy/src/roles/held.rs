@@ -1,7 +1,8 @@
 //! The roles that an instance has.
 
-use crate::told::Told;
+use crate::errors::{from_driver, from_json};
 use postgres_protocol::escape::escape_literal;
+use quorate_model::SqlError;
 use quorate_model::roles::{MEMBER_OF, RoleFields};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -50,10 +51,11 @@ pub fn foreign_role(admin: &str) -> String {
 }
 
 impl HeldRoles {
-    pub async fn read(client: &Client, admin: &str) -> Result<HeldRoles, Told> {
+    pub async fn read(client: &Client, admin: &str) -> Result<HeldRoles, SqlError> {
         let sql = include_str!("held.sql").replace("{foreign}", &foreign_role(admin));
-        let row = client.query_one(&sql, &[&admin]).await?;
-        let mut all: Vec<HeldRole> = serde_json::from_str(row.try_get(0)?)?;
+        let row = client.query_one(&sql, &[&admin]).await.map_err(from_driver)?;
+        let mut all: Vec<HeldRole> =
+            serde_json::from_str(row.try_get(0).map_err(from_driver)?).map_err(from_json)?;
         let foreign = all.iter().filter(|role| role.is_foreign);
         let foreign = BTreeSet::from_iter(foreign.map(|role| format!("{MEMBER_OF}{}", role.name)));
         for HeldRole { name, fields, .. } in &mut all {
@@ -61,7 +63,7 @@ impl HeldRoles {
                 !foreign.contains(field) && (name != admin || !ATTRIBUTES.contains(&field.as_str()))
             });
         }
-        Ok(HeldRoles { all, admin: admin.to_owned(), has_grantors: row.try_get(1)? })
+        Ok(HeldRoles { all, admin: admin.to_owned(), has_grantors: row.try_get(1).map_err(from_driver)? })
     }
 
     pub fn with_oid(&self, oid: u32) -> Option<&HeldRole> {
@@ -74,30 +76,38 @@ impl HeldRoles {
 }
 
 /// Those of `roles` that own something or have privileges.
-pub async fn with_dependents(client: &Client, roles: &[String]) -> Result<Vec<String>, Told> {
+pub async fn with_dependents(client: &Client, roles: &[String]) -> Result<Vec<String>, SqlError> {
     const SQL: &str = "SELECT ARRAY(SELECT rolname::text FROM pg_roles r WHERE rolname = ANY ($1::text[]) AND EXISTS ( \
         SELECT FROM pg_shdepend WHERE (refclassid, refobjid) = ('pg_authid'::regclass, r.oid) \
         AND classid <> 'pg_auth_members'::regclass))";
-    Ok(client.query_one(SQL, &[&roles]).await?.try_get(0)?)
+    client.query_one(SQL, &[&roles]).await.and_then(|row| row.try_get(0)).map_err(from_driver)
 }
 
 /// From the one row of `quorate.roles`, which is replicated with the roles themselves.
-pub async fn load<T: DeserializeOwned>(client: &Client) -> Result<Option<T>, Told> {
+pub async fn load<T: DeserializeOwned>(client: &Client) -> Result<Option<T>, SqlError> {
     if !client
         .query_one("SELECT to_regclass('quorate.roles') IS NOT NULL", &[])
-        .await?
-        .try_get::<_, bool>(0)?
+        .await
+        .map_err(from_driver)?
+        .try_get::<_, bool>(0)
+        .map_err(from_driver)?
     {
         return Ok(None);
     }
-    let row = client.query_one("SELECT state FROM quorate.roles", &[]).await?;
-    Ok(Some(serde_json::from_str(row.try_get(0)?)?))
+    let row = client.query_one("SELECT state FROM quorate.roles", &[]).await.map_err(from_driver)?;
+    Ok(Some(serde_json::from_str(row.try_get(0).map_err(from_driver)?).map_err(from_json)?))
 }
 
-pub async fn store(client: &Client, state: &impl serde::Serialize, is_first: bool) -> Result<(), Told> {
+pub async fn store(client: &Client, state: &impl serde::Serialize, is_first: bool) -> Result<(), SqlError> {
     if is_first {
-        client.batch_execute("CREATE TABLE quorate.roles AS SELECT '' AS state").await?;
+        client
+            .batch_execute("CREATE TABLE quorate.roles AS SELECT '' AS state")
+            .await
+            .map_err(from_driver)?;
     }
-    client.execute("UPDATE quorate.roles SET state = $1", &[&serde_json::to_string(state)?]).await?;
+    client
+        .execute("UPDATE quorate.roles SET state = $1", &[&serde_json::to_string(state).map_err(from_json)?])
+        .await
+        .map_err(from_driver)?;
     Ok(())
 }

@@ -10,12 +10,11 @@ use super::sql::{SimValue, Sql, oid};
 use super::transactions::SimXactStatus;
 use crate::conditions::PlantedBug;
 use crate::wal::{PaymentId, TransactionId};
-use quorate_model::Epoch;
+use quorate_model::{Epoch, SqlError};
 use quorate_proxy::codec::header::{HEADER_BYTES, c_string, peek};
 use quorate_proxy::codec::reply::message;
 use quorate_proxy::codec::reply::{
-    AUTHENTICATION_OK, ErrorReply, backend_key, command_complete, parameter_status, put_c_string,
-    ready_for_query,
+    AUTHENTICATION_OK, backend_key, command_complete, parameter_status, put_c_string, ready_for_query,
 };
 use quorate_proxy::codec::startup::{Packet, body_length, parse};
 use std::collections::BTreeMap;
@@ -97,7 +96,7 @@ struct Backend {
 }
 
 /// A statement's rows and command tag, or its error.
-type Outcome = Result<(Vec<Vec<SimValue>>, &'static str), ErrorReply>;
+type Outcome = Result<(Vec<Vec<SimValue>>, &'static str), SqlError>;
 
 impl Backend {
     async fn run(mut self) {
@@ -170,7 +169,7 @@ impl Backend {
         self.flush().await
     }
 
-    fn fail(&mut self, error: &ErrorReply) {
+    fn fail(&mut self, error: &SqlError) {
         error.write(&mut self.out);
         if self.state.block == Block::Open {
             self.state.block = Block::Failed;
@@ -228,9 +227,9 @@ impl Backend {
         self.ready().await
     }
 
-    async fn extended(&mut self, tag: u8, body: &[u8]) -> Result<Result<(), ErrorReply>, BackendExit> {
+    async fn extended(&mut self, tag: u8, body: &[u8]) -> Result<Result<(), SqlError>, BackendExit> {
         let (first, rest) = c_string(body).unwrap_or_default();
-        let unknown = |what: &str| Ok(Err(ErrorReply::error("26000", format!("{what} does not exist"))));
+        let unknown = |what: &str| Ok(Err(SqlError::unknown_statement(format!("{what} does not exist"))));
         match tag {
             b'P' => {
                 let (text, _) = c_string(rest).ok_or(BackendExit)?;
@@ -293,14 +292,14 @@ impl Backend {
         let ends = matches!(sql, Sql::Commit | Sql::Rollback);
         if self.state.block == Block::Failed && !ends {
             let text = "current transaction is aborted, commands ignored until end of transaction block";
-            return Ok(Err(ErrorReply::error("25P02", text)));
+            return Ok(Err(SqlError::failed_transaction(text)));
         }
         let one = |value| Ok(Ok((vec![vec![value]], "SELECT 1")));
         match sql {
             Sql::Begin => self.state.block = Block::Open,
             Sql::Fails => {
                 self.state.block = Block::Open;
-                return Ok(Err(ErrorReply::error("3B001", "savepoint does not exist")));
+                return Ok(Err(SqlError::new("3B001", "savepoint does not exist")));
             }
             Sql::Rollback => {
                 self.roll_back();
@@ -318,12 +317,12 @@ impl Backend {
                 return Ok(Ok((Vec::new(), "UPDATE 0")));
             }
             Sql::Tune => {
-                return Ok(Err(ErrorReply::error("42501", "permission denied for view pg_settings")));
+                return Ok(Err(SqlError::permission_denied("permission denied for view pg_settings")));
             }
             Sql::Pay(payment) => {
                 if !self.server.takes_writes() {
                     let text = "cannot execute INSERT in a read-only transaction";
-                    return Ok(Err(ErrorReply::error("25006", text)));
+                    return Ok(Err(SqlError::new("25006", text)));
                 }
                 let begin = || self.server.transactions().begin();
                 self.state.transaction.get_or_insert_with(begin);
@@ -377,7 +376,7 @@ impl Backend {
             Some(SimXactStatus::Aborted) => SimValue::Text("aborted"),
             Some(SimXactStatus::InProgress) => SimValue::Text("in progress"),
             Some(SimXactStatus::InTheFuture) => {
-                return Err(ErrorReply::error("22023", "transaction ID is in the future"));
+                return Err(SqlError::invalid_value("transaction ID is in the future"));
             }
             None => SimValue::Null,
         };
@@ -385,18 +384,18 @@ impl Backend {
     }
 
     /// Commits an implicit transaction at the end of a request.
-    async fn commit_implicit(&mut self) -> Result<Result<(), ErrorReply>, BackendExit> {
+    async fn commit_implicit(&mut self) -> Result<Result<(), SqlError>, BackendExit> {
         if self.state.block == Block::None { self.commit().await } else { Ok(Ok(())) }
     }
 
-    async fn commit(&mut self) -> Result<Result<(), ErrorReply>, BackendExit> {
+    async fn commit(&mut self) -> Result<Result<(), SqlError>, BackendExit> {
         let payments = std::mem::take(&mut self.state.payments);
         let Some(transaction) = self.state.transaction.take() else { return Ok(Ok(())) };
         match self.server.pay(transaction, &payments, !self.state.asynchronous).await {
             Ok(()) => Ok(Ok(())),
             Err(NoResult::Refused) => {
                 self.server.transactions().end(transaction);
-                Ok(Err(ErrorReply::error("53100", "could not extend file: No space left on device")))
+                Ok(Err(SqlError::disk_full("could not extend file: No space left on device")))
             }
             Err(NoResult::Stopped) => {
                 // PostgreSQL sends this warning when a shutdown ends a wait for the quorum.

@@ -1,7 +1,6 @@
 //! `BACKUP DATABASE`, `VERIFY BACKUP` and `CREATE RESTORE POINT`: what an operator wants now instead of in its turn.
 
 use super::source;
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -10,7 +9,7 @@ use crate::timestamp::iso8601;
 use quorate_backup::Backups;
 use quorate_model::backups::{ArchiveLife, ArchiveNote, ArchiveRecord, ErrandKind, NamedPoint};
 use quorate_model::map::MAX_NAME;
-use quorate_model::{BackupCommand, Command, CommandResult, PartitionMap};
+use quorate_model::{BackupCommand, Command, CommandResult, PartitionMap, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -39,10 +38,9 @@ pub const CREATE_POINT: StatementSpec = StatementSpec {
     parse: |cursor| {
         let name = cursor.text("").or_else(|_| cursor.name("the restore point's name"))?;
         if !(1..=MAX_NAME).contains(&name.len()) || name.contains(char::is_control) {
-            return Err(AdminError::new(
-                "42602",
-                format!("a restore point's name has 1 to {MAX_NAME} bytes, on one line"),
-            ));
+            return Err(SqlError::invalid_name(format!(
+                "a restore point's name has 1 to {MAX_NAME} bytes, on one line"
+            )));
         }
         cursor.keyword("FOR")?;
         Ok(Arc::new(CreatePoint { name, database: cursor.database()? }))
@@ -66,7 +64,7 @@ async fn archive_of(
     session: &StatementContext,
     name: &DatabaseName,
     statement: &str,
-) -> Result<(ArchiveRecord, Backups), AdminError> {
+) -> Result<(ArchiveRecord, Backups), SqlError> {
     let (map, backups) = source::current(session, statement).await?;
     let id = lookup::database(&map, name)?.id;
     let is_arranged = |map: &Arc<PartitionMap>| {
@@ -82,9 +80,9 @@ async fn archive_of(
     Ok((source::written(&map, lookup::database(&map, name)?)?.clone(), backups))
 }
 
-fn unarchived(why: String) -> AdminError {
-    AdminError::new("58030", format!("the log does not reach the archive: {why}"))
-        .with_hint("See SHOW BACKUPS, and try again.")
+fn unarchived(why: String) -> SqlError {
+    SqlError::io(format!("the log does not reach the archive: {why}"))
+        .hint("See SHOW BACKUPS, and try again.")
 }
 
 #[derive(Debug)]
@@ -96,7 +94,7 @@ impl AdminStatement for RunErrand {
         if self.1 == ErrandKind::Base { BASE_COLUMNS } else { PROOF_COLUMNS }
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (RunErrand(name, kind), columns) = (self, self.columns());
         let tag = if *kind == ErrandKind::Base { "BACKUP DATABASE" } else { "VERIFY BACKUP" };
         let (record, backups) = archive_of(session, name, tag).await?;
@@ -109,7 +107,7 @@ impl AdminStatement for RunErrand {
         let CommandResult::Version(asked) =
             session.propose(&what, Command::Backup(BackupCommand::Ask(record.id, *kind))).await?
         else {
-            return Err(AdminError::new("XX000", "the map did not number the request"));
+            return Err(SqlError::internal("the map did not number the request"));
         };
         let record = self.wait(session, &backups, &record, asked).await?;
         let proof = record.proof.as_ref().filter(|_| *kind == ErrandKind::Proof);
@@ -124,7 +122,7 @@ impl AdminStatement for RunErrand {
                 ),
             };
         if let Some(failure) = failure {
-            return Err(AdminError::new("58030", failure).with_hint(hint));
+            return Err(SqlError::io(failure).hint(hint));
         }
         let base = record.contents.as_ref().and_then(|contents| contents.base);
         let row = match proof {
@@ -145,21 +143,21 @@ impl RunErrand {
         backups: &Backups,
         first: &ArchiveRecord,
         asked: u64,
-    ) -> Result<ArchiveRecord, AdminError> {
+    ) -> Result<ArchiveRecord, SqlError> {
         let (mut watch, mut told, mut due) =
             (session.context.map_watch(), String::new(), Instant::now() + TELL_EVERY);
         loop {
             let map = watch.borrow_and_update().clone();
             let record = map.backups.get(first.id).filter(|record| record.life == ArchiveLife::Written);
             let record = record.ok_or_else(|| {
-                AdminError::new("57014", format!("the archive of {} has ended meanwhile", self.0))
+                SqlError::cancelled(format!("the archive of {} has ended meanwhile", self.0))
             })?;
             if record.errand(self.1).answered >= asked {
                 return Ok(record.clone());
             }
             match timeout_at(due, watch.changed()).await {
                 Ok(Ok(())) => continue,
-                Ok(Err(_)) => return Err(AdminError::new("57P01", "this node is shutting down")),
+                Ok(Err(_)) => return Err(SqlError::shutdown("this node is shutting down")),
                 Err(_) => due = Instant::now() + TELL_EVERY,
             }
             let node = map.databases.get(&first.id.database).and_then(|database| database.primary_node());
@@ -185,23 +183,22 @@ impl AdminStatement for CreatePoint {
         POINT_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         const TAG: &str = "CREATE RESTORE POINT";
         let (record, backups) = archive_of(session, &self.database, TAG).await?;
         if let Some(known) = record.points.iter().find(|point| point.name == self.name) {
             let message =
                 format!("{} has a restore point of that name, from {}", self.database, iso8601(known.at_ms));
-            return Err(AdminError::new("42710", message).with_hint("Choose another name."));
+            return Err(SqlError::duplicate_object(message).hint("Choose another name."));
         }
         if record.contents.as_ref().and_then(|contents| contents.base).is_none() {
             let message =
                 format!("{} has no base backup yet, so the point could not be restored", self.database);
-            return Err(AdminError::new("55000", message)
-                .with_hint(format!("BACKUP DATABASE {} waits for one.", self.database)));
+            return Err(SqlError::wrong_state(message)
+                .hint(format!("BACKUP DATABASE {} waits for one.", self.database)));
         }
         let created = backups.create_point(record.id.database, &self.name).await;
-        let lsn = created
-            .map_err(|why| AdminError::new("57P03", why).with_hint("Try again, with another name."))?;
+        let lsn = created.map_err(|why| SqlError::unavailable(why).hint("Try again, with another name."))?;
         let point = NamedPoint { name: self.name.clone(), at_ms: session.context.now_ms(), lsn };
         let what = format!("create restore point for {}", self.database);
         session

@@ -1,10 +1,10 @@
 //! Reads the point of a restore, as people write it. Pure.
 
-use crate::error::AdminError;
 use crate::language::cursor::TokenCursor;
 use chrono::{DateTime, NaiveDateTime, TimeDelta};
 use quorate_archive::names::{Moment, moment};
 use quorate_archive::planner::RestoreTarget;
+use quorate_model::SqlError;
 
 pub const FORMS: &str =
     "Write AS OF '2026-12-18 14:02:11+00', '5 minutes ago', LSN '0/3000148', NAME 'before_deploy' or LATEST.";
@@ -17,7 +17,7 @@ pub enum RestorePoint {
 
 impl RestorePoint {
     /// Reads what follows `AS`.
-    pub fn read(cursor: &mut TokenCursor<'_>) -> Result<RestorePoint, AdminError> {
+    pub fn read(cursor: &mut TokenCursor<'_>) -> Result<RestorePoint, SqlError> {
         cursor.keyword("OF")?;
         if cursor.accept("LATEST") {
             return Ok(RestorePoint::At(RestoreTarget::Latest));
@@ -28,13 +28,11 @@ impl RestorePoint {
             )));
         }
         let (is_position, at) = (cursor.accept("LSN"), cursor.at());
-        let text = cursor.text("a point in quotes, or LATEST").map_err(|error| error.with_hint(FORMS))?;
+        let text = cursor.text("a point in quotes, or LATEST").map_err(|error| error.hint(FORMS))?;
         let point = parse(&text)
             .filter(|point| !is_position || matches!(point, RestorePoint::At(RestoreTarget::Lsn(_))));
         point.ok_or_else(|| {
-            AdminError::new("22007", format!("{text:?} is no time and no position"))
-                .with_position(at)
-                .with_hint(FORMS)
+            SqlError::invalid_time(format!("{text:?} is no time and no position")).at(at).hint(FORMS)
         })
     }
 

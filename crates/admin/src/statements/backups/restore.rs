@@ -5,7 +5,6 @@ mod preparing;
 mod syntax;
 
 use super::point::{RestorePoint, shown};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
@@ -14,7 +13,9 @@ use preparing::{PreparedRestore, prepare};
 use quorate_archive::planner::RestoreTarget;
 use quorate_backup::USUAL_REPLAY_RATE;
 use quorate_model::backups::{REPLACED, RESTORED_FROM};
-use quorate_model::{BackupCommand, Command, CommandError, CommandResult, DatabaseId, OperationKind};
+use quorate_model::{
+    BackupCommand, Command, CommandError, CommandResult, DatabaseId, OperationKind, SqlError,
+};
 use std::sync::Arc;
 use syntax::{RestoreGoal, RestoreOrigin, RestoreRequest};
 
@@ -98,7 +99,7 @@ impl AdminStatement for RunRestore {
         OPERATION_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (request, target) = (&self.0, self.0.target());
         let tag = if request.goal == RestoreGoal::Recovery { "FORCE RECOVER" } else { "RESTORE DATABASE" };
         let map = session.fresh_map().await;
@@ -143,7 +144,7 @@ impl AdminStatement for ExplainRestore {
         EXPLAIN_COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let PreparedRestore { command, source } = prepare(session, &self.0).await?;
         let (found, map) = (&source.restore, session.context.map());
         let (base_bytes, log_bytes) = (found.base_bytes, found.end.since(found.plan.base.start));
@@ -183,14 +184,14 @@ impl AdminStatement for UndoRestore {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (super::source::current(session, "UNDO RESTORE").await?.0, &self.0);
         let database = lookup::database(&map, name)?.id;
         let Some(former) =
             map.database_fact(database, REPLACED).and_then(|number| number.parse().ok()).map(DatabaseId)
         else {
-            return Err(AdminError::new("55000", format!("{name} is not the result of a restore in place"))
-                .with_hint("CANCEL OPERATION stops one that still runs. After an undo, UNDROP DATABASE … AS opens the restored one."));
+            return Err(SqlError::wrong_state( format!("{name} is not the result of a restore in place"))
+                .hint("CANCEL OPERATION stops one that still runs. After an undo, UNDROP DATABASE … AS opens the restored one."));
         };
         if !map.tenants.dropped.contains_key(&former) {
             let hint = match map.databases.get(&former) {
@@ -199,11 +200,10 @@ impl AdminStatement for UndoRestore {
                     "Unless its backups were purged or have expired: RESTORE DROPPED DATABASE {name} ID {former} IN PLACE."
                 ),
             };
-            return Err(AdminError::new(
-                "55000",
-                format!("the data that {name} has replaced is not kept any more"),
-            )
-            .with_hint(hint));
+            return Err(SqlError::wrong_state(format!(
+                "the data that {name} has replaced is not kept any more"
+            ))
+            .hint(hint));
         }
         set_aside::wait_until_set_aside(session, former).await;
         let (coordinator, now_ms) = (session.context.node(), session.context.now_ms());

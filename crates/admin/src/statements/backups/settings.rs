@@ -1,7 +1,6 @@
 //! The settings `archive…` of the cluster, a server or a database, and `SHOW ARCHIVE`.
 
 use super::source;
-use crate::error::AdminError;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -10,7 +9,7 @@ use quorate_archive::keys::public_key;
 use quorate_archive::store::address::{StoreAddress, StoreKind};
 use quorate_backup::Backups;
 use quorate_model::backups::settings::{ArchiveOwner, ArchivePolicy, ArchiveSetting, NONE};
-use quorate_model::{BackupCommand, Command, Facts, PartitionMap};
+use quorate_model::{BackupCommand, Command, Facts, PartitionMap, SqlError};
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -45,7 +44,7 @@ pub fn parse_change(
     cursor: &mut TokenCursor<'_>,
     owner: impl FnOnce() -> ArchiveOwner,
     reset: bool,
-) -> Result<Option<Arc<dyn AdminStatement>>, AdminError> {
+) -> Result<Option<Arc<dyn AdminStatement>>, SqlError> {
     let Some(setting) = ArchiveSetting::ALL.into_iter().find(|setting| cursor.accept(setting.name())) else {
         return Ok(None);
     };
@@ -53,8 +52,7 @@ pub fn parse_change(
     if !reset {
         cursor.symbol('=')?;
         let (at, text) = (cursor.at(), cursor.quantity("a value in quotes")?);
-        value = normal_value(setting, text.trim())
-            .map_err(|why| AdminError::new("22023", why).with_position(at))?;
+        value = normal_value(setting, text.trim()).map_err(|why| SqlError::invalid_value(why).at(at))?;
     }
     Ok(Some(Arc::new(SetArchive { owner: owner(), setting, value })))
 }
@@ -120,7 +118,7 @@ impl AdminStatement for SetArchive {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, backups) = source::current(session, self.setting.name()).await?;
         let (tag, before) = self.policy(&map)?;
         if self.setting == ArchiveSetting::Address && ![NONE, ""].contains(&self.value.as_str()) {
@@ -136,7 +134,7 @@ impl AdminStatement for SetArchive {
 }
 
 impl SetArchive {
-    fn policy<'m>(&self, map: &'m PartitionMap) -> Result<(&'static str, ArchivePolicy<'m>), AdminError> {
+    fn policy<'m>(&self, map: &'m PartitionMap) -> Result<(&'static str, ArchivePolicy<'m>), SqlError> {
         Ok(match &self.owner {
             ArchiveOwner::Cluster => ("ALTER CLUSTER", map.policy_over(None, None)),
             ArchiveOwner::Server(name) => {
@@ -157,15 +155,14 @@ async fn check_store(
     map: &PartitionMap,
     backups: &Backups,
     address: &str,
-) -> Result<(), AdminError> {
+) -> Result<(), SqlError> {
     let is_directory =
         address.parse::<StoreAddress>().is_ok_and(|address| matches!(address.kind, StoreKind::Directory(_)));
     let hint = match is_directory {
         true => "The directory must exist, and be the same shared one on every node.",
         false => "Check the address, that the bucket exists, and the credentials on every node.",
     };
-    let refusal =
-        |what: String| AdminError::new("58030", format!("the store cannot be used {what}")).with_hint(hint);
+    let refusal = |what: String| SqlError::io(format!("the store cannot be used {what}")).hint(hint);
     let (me, usable) = (session.context.node(), session.context.usable_nodes());
     let others = usable.iter().copied().filter(|node| *node != me).collect();
     let probed = backups.probe(address, others).await;
@@ -229,7 +226,7 @@ impl AdminStatement for ShowArchive {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, mut rows) = (session.fresh_map().await, Vec::new());
         let mut add = |server: Option<&str>, database: Option<&str>, facts: &Facts| {
             for setting in ArchiveSetting::ALL {

@@ -1,14 +1,13 @@
 //! `SHOW BACKUPS`: each database's archive, from the map and the primaries' nodes. It asks no store.
 
 use super::source;
-use crate::error::AdminError;
 use crate::result::{Column, ResultRow, StatementResult, float, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::{StatementSpec, lookup};
 use crate::timestamp::iso8601;
 use quorate_backup::ArchiveStatus;
 use quorate_model::backups::{ArchiveLife, ArchiveRecord, LogGap};
-use quorate_model::{Database, PartitionMap, Phase};
+use quorate_model::{Database, PartitionMap, Phase, SqlError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -54,7 +53,7 @@ impl AdminStatement for ShowBackups {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let is_meant = |server: &str, name: &str| {
             self.0.as_ref().is_none_or(|meant| (&*meant.server, &*meant.database) == (server, name))

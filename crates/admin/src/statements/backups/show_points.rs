@@ -2,14 +2,13 @@
 
 use super::point::{at_ms, shown};
 use super::source::{self, ForeignArchive};
-use crate::error::AdminError;
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, ResultRow, ResultValue, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::{StatementSpec, lookup};
 use quorate_backup::{ArchiveSource, Backups, SourceBranch, windows};
-use quorate_model::PartitionMap;
 use quorate_model::backups::NamedPoint;
+use quorate_model::{PartitionMap, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -61,7 +60,7 @@ impl AdminStatement for ShowPoints {
         COLUMNS
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, backups, mut rows) = (session.fresh_map().await, source::backups(session)?, Vec::new());
         let sources = match &self.foreign {
             Some(foreign) => self.in_store(session, &backups, foreign).await?,
@@ -85,7 +84,7 @@ impl ShowPoints {
         &self,
         map: &PartitionMap,
         backups: &Backups,
-    ) -> Result<Vec<(ArchiveSource, Vec<NamedPoint>)>, AdminError> {
+    ) -> Result<Vec<(ArchiveSource, Vec<NamedPoint>)>, SqlError> {
         let mut records = Vec::from_iter(map.backups.all().filter(|record| !record.is_deleting()));
         if let Some(name) = &self.name {
             let database = map.database_named(&name.server, &name.database);
@@ -118,7 +117,7 @@ impl ShowPoints {
         session: &StatementContext,
         backups: &Backups,
         foreign: &ForeignArchive,
-    ) -> Result<Vec<(ArchiveSource, Vec<NamedPoint>)>, AdminError> {
+    ) -> Result<Vec<(ArchiveSource, Vec<NamedPoint>)>, SqlError> {
         let (named, mut sources) =
             (self.name.as_ref().map(|name| (&*name.server, &*name.database)), Vec::new());
         for (folder, found) in backups.discover(&foreign.address, named, foreign.key.as_ref()).await? {

@@ -1,7 +1,6 @@
 //! What the statements about backups share: the release that they need, archives by name, and their errors.
 
 use super::point::FORMS;
-use crate::error::AdminError;
 use crate::fleet;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::statement::StatementContext;
@@ -12,7 +11,7 @@ use quorate_archive::store::address::StoreAddress;
 use quorate_backup::{Backups, SourceError};
 use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
 use quorate_model::unstored_end::UnstoredEnd;
-use quorate_model::{Database, DatabaseId, PartitionMap, Release};
+use quorate_model::{Database, DatabaseId, PartitionMap, Release, SqlError};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,19 +19,18 @@ use std::time::Duration;
 pub async fn current(
     session: &StatementContext,
     statement: &str,
-) -> Result<(Arc<PartitionMap>, Backups), AdminError> {
+) -> Result<(Arc<PartitionMap>, Backups), SqlError> {
     let map = session.current_map().await?;
     fleet::require(&map, Release::V0_8, statement)?;
     Ok((map, backups(session)?))
 }
 
-pub fn backups(session: &StatementContext) -> Result<Backups, AdminError> {
-    let starting =
-        || AdminError::new("57P03", "this node is starting").with_hint("Try again, or ask another node.");
+pub fn backups(session: &StatementContext) -> Result<Backups, SqlError> {
+    let starting = || SqlError::unavailable("this node is starting").hint("Try again, or ask another node.");
     session.context.backups().ok_or_else(starting)
 }
 
-pub fn written<'m>(map: &'m PartitionMap, database: &Database) -> Result<&'m ArchiveRecord, AdminError> {
+pub fn written<'m>(map: &'m PartitionMap, database: &Database) -> Result<&'m ArchiveRecord, SqlError> {
     map.backups.written(database.id).ok_or_else(|| no_archive(&map.full_name(database)))
 }
 
@@ -76,9 +74,9 @@ pub async fn warn_of_unstored(session: &StatementContext, logs: Vec<UnstoredLog>
     }
 }
 
-pub fn no_archive(name: &str) -> AdminError {
-    AdminError::new("55000", format!("{name} has no archive"))
-        .with_hint("ALTER CLUSTER SET archive gives every database one. SHOW BACKUPS lists those that exist.")
+pub fn no_archive(name: &str) -> SqlError {
+    SqlError::wrong_state(format!("{name} has no archive"))
+        .hint("ALTER CLUSTER SET archive gives every database one. SHOW BACKUPS lists those that exist.")
 }
 
 /// The archives of dropped databases that had this name, the latest first.
@@ -113,10 +111,9 @@ pub fn is_dropped(map: &PartitionMap, record: &ArchiveRecord) -> bool {
         .is_none_or(|database| database.phase == quorate_model::Phase::Dropping)
 }
 
-pub fn read_address(cursor: &mut TokenCursor<'_>) -> Result<String, AdminError> {
+pub fn read_address(cursor: &mut TokenCursor<'_>) -> Result<String, SqlError> {
     let (at, text) = (cursor.at(), cursor.text("the archive's address, in quotes")?);
-    text.parse::<StoreAddress>()
-        .map_err(|error| AdminError::new("22023", error.to_string()).with_position(at))?;
+    text.parse::<StoreAddress>().map_err(|error| SqlError::invalid_value(error.to_string()).at(at))?;
     Ok(text.trim().to_owned())
 }
 
@@ -135,7 +132,7 @@ impl fmt::Debug for ForeignArchive {
 
 impl ForeignArchive {
     /// Reads what follows `FROM`.
-    pub fn read(cursor: &mut TokenCursor<'_>) -> Result<ForeignArchive, AdminError> {
+    pub fn read(cursor: &mut TokenCursor<'_>) -> Result<ForeignArchive, SqlError> {
         cursor.keyword("ARCHIVE")?;
         let mut archive = ForeignArchive { address: read_address(cursor)?, folder: None, key: None };
         while archive.read_option(cursor)? {}
@@ -143,16 +140,14 @@ impl ForeignArchive {
     }
 
     /// False if none comes next.
-    pub fn read_option(&mut self, cursor: &mut TokenCursor<'_>) -> Result<bool, AdminError> {
+    pub fn read_option(&mut self, cursor: &mut TokenCursor<'_>) -> Result<bool, SqlError> {
         if cursor.accept("FOLDER") {
             self.folder = Some(cursor.text("a folder of SHOW RESTORE POINTS, in quotes")?);
         } else if cursor.accept("RECOVERY") {
             cursor.keyword("KEY")?;
             let (at, text) = (cursor.at(), cursor.text("the content of the key's file, in quotes")?);
             let hint = "Give the content of the key's file. In psql: \\set key `cat FILE`, and then RECOVERY KEY :'key'.";
-            let refusal = |error: ArchiveError| {
-                AdminError::new("22023", error.to_string()).with_position(at).with_hint(hint)
-            };
+            let refusal = |error: ArchiveError| SqlError::invalid_value(error.to_string()).at(at).hint(hint);
             self.key = Some(Keyring::parse(&text).map_err(refusal)?);
         } else {
             return Ok(false);
@@ -161,23 +156,24 @@ impl ForeignArchive {
     }
 }
 
-impl From<ArchiveError> for AdminError {
-    fn from(error: ArchiveError) -> AdminError {
+impl From<ArchiveError> for SqlError {
+    fn from(error: ArchiveError) -> SqlError {
         let (code, hint) = match error {
-            ArchiveError::NoKey(_) => {
-                ("22023", "RECOVERY KEY must be the secret half of a key that archive_recovery_key named.")
-            }
+            ArchiveError::NoKey(_) => (
+                SqlError::INVALID_VALUE,
+                "RECOVERY KEY must be the secret half of a key that archive_recovery_key named.",
+            ),
             ArchiveError::Missing(_) | ArchiveError::Damaged { .. } => {
-                ("58030", "Choose another point of SHOW RESTORE POINTS.")
+                (SqlError::IO, "Choose another point of SHOW RESTORE POINTS.")
             }
-            _ => ("58030", "Check the address, the store and this node's credentials."),
+            _ => (SqlError::IO, "Check the address, the store and this node's credentials."),
         };
-        AdminError::new(code, error.to_string()).with_hint(hint)
+        SqlError::new(code, error.to_string()).hint(hint)
     }
 }
 
-impl From<SourceError> for AdminError {
-    fn from(error: SourceError) -> AdminError {
+impl From<SourceError> for SqlError {
+    fn from(error: SourceError) -> SqlError {
         let hint = match &error {
             SourceError::Archive(_) => "",
             SourceError::Refused(PlanRefusal::UnknownName) => {
@@ -190,7 +186,7 @@ impl From<SourceError> for AdminError {
         };
         match error {
             SourceError::Archive(error) => error.into(),
-            SourceError::Refused(refusal) => AdminError::new("55000", refusal.to_string()).with_hint(hint),
+            SourceError::Refused(refusal) => SqlError::wrong_state(refusal.to_string()).hint(hint),
         }
     }
 }

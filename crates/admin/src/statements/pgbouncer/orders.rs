@@ -1,13 +1,12 @@
 //! `PAUSE`, `RESUME` and `RECONNECT`.
 
 use super::session_control;
-use crate::error::AdminError;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::language::lexer::AdminToken;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::statements::{StatementSpec, lookup};
-use quorate_model::DatabaseId;
+use quorate_model::{DatabaseId, SqlError};
 use quorate_proxy::SessionControl;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +51,7 @@ struct OrderProxy {
     name: Option<DatabaseName>,
 }
 
-fn parse(cursor: &mut TokenCursor<'_>, order: ProxyOrder) -> Result<Arc<dyn AdminStatement>, AdminError> {
+fn parse(cursor: &mut TokenCursor<'_>, order: ProxyOrder) -> Result<Arc<dyn AdminStatement>, SqlError> {
     let name = match cursor.peek().map(|lexeme| &lexeme.token) {
         None => None,
         // To PgBouncer's tools, the name that SHOW DATABASES gives is one word.
@@ -73,7 +72,7 @@ impl AdminStatement for OrderProxy {
         &[]
     }
 
-    async fn run(&self, session: &StatementContext) -> Result<StatementResult, AdminError> {
+    async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (control, map) = (session_control(session)?, session.context.map());
         let database =
             self.name.as_ref().map(|name| lookup::database(&map, name)).transpose()?.map(|found| found.id);
@@ -101,7 +100,7 @@ async fn pause(
     session: &StatementContext,
     control: &SessionControl,
     database: Option<DatabaseId>,
-) -> Result<(), AdminError> {
+) -> Result<(), SqlError> {
     let mut unfinished = UnfinishedPause(control, control.pause_here(database).then_some(database));
     // The clients that have given their servers up must not run out of patience first.
     let (began, limit) = (Instant::now(), Duration::from_secs(session.context.config().timings.hold_s) / 2);
@@ -109,7 +108,7 @@ async fn pause(
         sleep(LOOK_INTERVAL).await;
         if !control.pauses_here().contains(&database) {
             unfinished.1 = None;
-            return Err(AdminError::new("55000", "nothing is paused: another session has ended the pause"));
+            return Err(SqlError::wrong_state("nothing is paused: another session has ended the pause"));
         }
         let concerned =
             control.counts_here().into_iter().filter(|(id, _)| database.is_none_or(|one| one == *id));
@@ -123,7 +122,7 @@ async fn pause(
                 "nothing is paused: after {} s, clients still have server connections ({left})",
                 limit.as_secs()
             );
-            return Err(AdminError::new("55006", message).with_hint(
+            return Err(SqlError::in_use( message).hint(
                 "They are in a transaction, or have state that no other server could take. SHOW SERVERS lists them.",
             ));
         }
@@ -132,15 +131,16 @@ async fn pause(
     }
 }
 
-fn resume(control: &SessionControl, database: Option<DatabaseId>) -> Result<(), AdminError> {
+fn resume(control: &SessionControl, database: Option<DatabaseId>) -> Result<(), SqlError> {
     let pauses = control.pauses_here();
     if database.is_some() && pauses.contains(&None) {
-        return Err(AdminError::new("55000", "all databases are paused")
-            .with_hint("RESUME without a name ends that."));
+        return Err(
+            SqlError::wrong_state("all databases are paused").hint("RESUME without a name ends that.")
+        );
     }
     let ended = pauses.into_iter().filter(|pause| database.is_none() || *pause == database);
     match ended.filter(|pause| control.resume_here(*pause)).count() {
-        0 => Err(AdminError::new("55000", "there is no such pause at this node")),
+        0 => Err(SqlError::wrong_state("there is no such pause at this node")),
         _ => Ok(()),
     }
 }

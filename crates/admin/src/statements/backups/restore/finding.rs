@@ -1,15 +1,14 @@
 //! Finds the archive and the exact point that a restore means. It never settles for another.
 
 use super::syntax::{RestoreGoal, RestoreOrigin, RestoreRequest};
-use crate::error::AdminError;
 use crate::statement::StatementContext;
 use crate::statements::backups::point::{at_ms, shown};
 use crate::statements::backups::source::{self, ForeignArchive};
 use crate::statements::lookup;
 use quorate_archive::planner::{PlanRefusal, RestoreTarget};
 use quorate_backup::{ArchiveSource, Backups, DatabaseDescription, FoundRestore, SourceError};
-use quorate_model::PartitionMap;
 use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
+use quorate_model::{PartitionMap, SqlError};
 use std::collections::BTreeSet;
 
 pub struct FoundSource {
@@ -23,7 +22,7 @@ pub async fn find(
     session: &StatementContext,
     (map, backups): (&PartitionMap, &Backups),
     request: &RestoreRequest,
-) -> Result<FoundSource, AdminError> {
+) -> Result<FoundSource, SqlError> {
     let target = request.point.target(session.context.now_ms());
     if let RestoreOrigin::Foreign(foreign) = &request.origin {
         let restore =
@@ -101,18 +100,17 @@ fn archives_meant(
     map: &PartitionMap,
     request: &RestoreRequest,
     target: &RestoreTarget,
-) -> Result<Vec<ArchiveId>, AdminError> {
+) -> Result<Vec<ArchiveId>, SqlError> {
     let (name, mut dropped) = (&request.name, source::of_dropped(map, &request.name));
     let mut records = Vec::new();
     if let RestoreOrigin::Dropped(id) = &request.origin {
         dropped.retain(|record| id.as_ref().is_none_or(|id| *id == record.id.database.to_string()));
         if dropped.is_empty() {
             let id = id.as_ref().map(|id| format!(" with the id {id}")).unwrap_or_default();
-            return Err(AdminError::new(
-                "3D000",
-                format!("no archive of a dropped database \"{name}\"{id} is kept"),
-            )
-            .with_hint(
+            return Err(SqlError::unknown_database(format!(
+                "no archive of a dropped database \"{name}\"{id} is kept"
+            ))
+            .hint(
                 "SHOW BACKUPS lists those that are. Of another cluster, use RESTORE DATABASE … FROM ARCHIVE.",
             ));
         }
@@ -125,8 +123,8 @@ fn archives_meant(
             {
                 error
             }
-            true => error.with_hint("For a database of another cluster, add FROM ARCHIVE with its address."),
-            false => error.with_hint(format!("It was dropped. RESTORE DROPPED DATABASE {name} restores it.")),
+            true => error.hint("For a database of another cluster, add FROM ARCHIVE with its address."),
+            false => error.hint(format!("It was dropped. RESTORE DROPPED DATABASE {name} restores it.")),
         })?;
         records = source::of_database(map, database);
         // A position or the latest means nothing in another database. A time or a name may be from before a restore.
@@ -155,9 +153,8 @@ fn archives_meant(
         };
         if is_undone && records.iter().all(is_of_other_times) {
             let message = format!("at that time {name} was the result of a restore that has been undone");
-            return Err(AdminError::new("55000", message).with_hint(
-                "If that result was undropped, restore it by its new name. SHOW BACKUPS lists all.",
-            ));
+            return Err(SqlError::wrong_state(message)
+                .hint("If that result was undropped, restore it by its new name. SHOW BACKUPS lists all."));
         }
     }
     if records.is_empty() {
@@ -172,7 +169,7 @@ async fn foreign_sources(
     request: &RestoreRequest,
     foreign: &ForeignArchive,
     target: &RestoreTarget,
-) -> Result<Vec<ArchiveSource>, AdminError> {
+) -> Result<Vec<ArchiveSource>, SqlError> {
     let (name, mut sources, mut clusters) = (&request.name, Vec::new(), BTreeSet::new());
     let found = backups
         .discover(&foreign.address, Some((&name.server, &name.database)), foreign.key.as_ref())
@@ -192,15 +189,16 @@ async fn foreign_sources(
     }
     let hint = "SHOW RESTORE POINTS FROM ARCHIVE lists what the store holds.";
     if count == 0 {
-        return Err(AdminError::new("3D000", format!("the store holds no such archive of \"{name}\""))
-            .with_hint(hint));
+        return Err(
+            SqlError::unknown_database(format!("the store holds no such archive of \"{name}\"")).hint(hint)
+        );
     }
     // One without a base backup may be the successor of the others.
     let has_unknown_end =
         *target == RestoreTarget::Latest && sources.iter().any(|(until, _)| until.is_none());
     if clusters.len() > 1 || count > 1 && (has_unknown_end || matches!(target, RestoreTarget::Lsn(_))) {
         let message = format!("the store holds several databases \"{name}\": {folders}");
-        return Err(AdminError::new("55000", message).with_hint(format!("Choose one with FOLDER. {hint}")));
+        return Err(SqlError::wrong_state(message).hint(format!("Choose one with FOLDER. {hint}")));
     }
     sources.sort_by_key(|(until, _)| std::cmp::Reverse(*until));
     Ok(sources.into_iter().map(|(_, source)| source).collect())

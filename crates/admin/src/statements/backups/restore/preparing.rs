@@ -2,7 +2,6 @@
 
 use super::finding::{self, FoundSource};
 use super::syntax::{RestoreGoal, RestoreOrigin, RestoreRequest};
-use crate::error::AdminError;
 use crate::statement::StatementContext;
 use crate::statements::backups::point::shown;
 use crate::statements::backups::source;
@@ -15,7 +14,7 @@ use quorate_model::needs::NEEDS;
 use quorate_model::objective::FACT_PREFIX;
 use quorate_model::operation::may_force_recover;
 use quorate_model::tenants::{BY_TENANT, IS_NEW, SERVER_DATABASE};
-use quorate_model::{CommandError, Database, Facts, NodeId, PartitionMap, postgres};
+use quorate_model::{CommandError, Database, Facts, NodeId, PartitionMap, SqlError, postgres};
 
 pub struct PreparedRestore {
     pub command: NewRestore,
@@ -25,7 +24,7 @@ pub struct PreparedRestore {
 pub async fn prepare(
     session: &StatementContext,
     request: &RestoreRequest,
-) -> Result<PreparedRestore, AdminError> {
+) -> Result<PreparedRestore, SqlError> {
     let (map, backups) = source::current(session, "RESTORE").await?;
     let (target, replaced) = (request.target(), replaced_by(&map, request)?);
     let source = finding::find(session, (&map, &backups), request).await?;
@@ -39,11 +38,10 @@ pub async fn prepare(
     }
     if let Some(server) = server.filter(|server| server.admin != about.server.admin) {
         let (name, theirs, ours) = (&server.name, &about.server.admin, &server.admin);
-        return Err(AdminError::new(
-            "55000",
-            format!("the data belongs to the admin login \"{theirs}\", and server \"{name}\" has \"{ours}\""),
-        )
-        .with_hint(format!(
+        return Err(SqlError::wrong_state(format!(
+            "the data belongs to the admin login \"{theirs}\", and server \"{name}\" has \"{ours}\""
+        ))
+        .hint(format!(
             "Restore it TO a server with that login: CREATE SERVER other ADMIN {theirs} PASSWORD '…'."
         )));
     }
@@ -110,14 +108,13 @@ pub async fn prepare(
 fn replaced_by<'m>(
     map: &'m PartitionMap,
     request: &RestoreRequest,
-) -> Result<Option<&'m Database>, AdminError> {
+) -> Result<Option<&'m Database>, SqlError> {
     let (name, target) = (&request.name, request.target());
     if (name.database == SERVER_DATABASE) != (target.database == SERVER_DATABASE) {
-        return Err(AdminError::new(
-            "0A000",
-            format!("only a database \"{SERVER_DATABASE}\" can be restored as one, and only as one"),
-        )
-        .with_hint("Restore it IN PLACE, or TO that of another server with the same admin login."));
+        return Err(SqlError::not_supported(format!(
+            "only a database \"{SERVER_DATABASE}\" can be restored as one, and only as one"
+        ))
+        .hint("Restore it IN PLACE, or TO that of another server with the same admin login."));
     }
     let holder = map.database_named(&target.server, &target.database);
     match (&request.goal, holder) {
@@ -125,21 +122,20 @@ fn replaced_by<'m>(
         (RestoreGoal::Recovery, _) => {
             let database = lookup::database(map, target)?;
             let refusal =
-                |why| AdminError::from(CommandError::WrongPhase(format!("database \"{target}\": {why}")));
+                |why| SqlError::from(CommandError::WrongPhase(format!("database \"{target}\": {why}")));
             may_force_recover(database, true).map_err(refusal).map(|()| Some(database))
         }
         (_, None) => Ok(None),
         (goal, Some(holder)) => {
-            let error = AdminError::from(CommandError::AlreadyExists(format!("database \"{target}\"")));
+            let error = SqlError::from(CommandError::AlreadyExists(format!("database \"{target}\"")));
             let is_unnamed = *goal == RestoreGoal::Unnamed || !matches!(request.origin, RestoreOrigin::Named);
             Err(match holder.operation.filter(|_| holder.phase == quorate_model::Phase::Dropping) {
                 Some(dropping) => {
-                    error.with_hint(format!("It is being dropped. WAIT OPERATION {dropping}, and try again."))
+                    error.hint(format!("It is being dropped. WAIT OPERATION {dropping}, and try again."))
                 }
-                None if is_unnamed => error.with_hint(
-                    "Give the result another name with TO, or replace that database with IN PLACE.",
-                ),
-                None => error.with_hint("Choose another name."),
+                None if is_unnamed => error
+                    .hint("Give the result another name with TO, or replace that database with IN PLACE."),
+                None => error.hint("Choose another name."),
             })
         }
     }
@@ -151,7 +147,7 @@ async fn check_no_copy_is_ahead(
     map: &PartitionMap,
     database: &Database,
     source: &FoundSource,
-) -> Result<(), AdminError> {
+) -> Result<(), SqlError> {
     let reports = session.context.reports().await;
     let mut usable =
         reports.iter().filter(|report| database.members().contains(&report.replica) && report.is_healthy());
@@ -161,7 +157,7 @@ async fn check_no_copy_is_ahead(
         "{} on {node} reaches {}, and the archive only {}",
         ahead.replica, ahead.flush_lsn, source.restore.end
     );
-    Err(AdminError::new("55000", message).with_hint(format!(
+    Err(SqlError::wrong_state( message).hint(format!(
         "FORCE RECOVER DATABASE {name} ACCEPT DATA LOSS loses less. To use the archive anyway: RESTORE DATABASE {name} IN PLACE."
     )))
 }
@@ -172,7 +168,7 @@ async fn place(
     request: &RestoreRequest,
     source: &FoundSource,
     facts: &mut Facts,
-) -> Result<Vec<NodeId>, AdminError> {
+) -> Result<Vec<NodeId>, SqlError> {
     let (found, name) = (&source.restore, request.target().clone());
     let objective = facts
         .iter()
@@ -181,11 +177,11 @@ async fn place(
     let needs = facts.get(NEEDS).into_iter().flat_map(|all| all.split(',')).map(str::to_owned).collect();
     let bytes = found.base_bytes + found.end.since(found.plan.log.start);
     let special = SpecialNeeds { needs, template: None, restored: Some((found.major, bytes)) };
-    let (nodes, first) = statement.place(session, map, &special).await.map_err(|error| match error.code {
-        "0A000" => {
+    let (nodes, first) = statement.place(session, map, &special).await.map_err(|error| match &*error.code {
+        SqlError::NOT_SUPPORTED => {
             let (major, size) = (found.major, Size(bytes));
-            AdminError::new("53000", format!("{} needs three nodes in different fault domains, each with PostgreSQL {major} and room for {size}", statement.name))
-                .with_hint("SHOW NODES lists their majors and disks. The limit of a disk is disk_limit_percent.")
+            SqlError::no_resources( format!("{} needs three nodes in different fault domains, each with PostgreSQL {major} and room for {size}", statement.name))
+                .hint("SHOW NODES lists their majors and disks. The limit of a disk is disk_limit_percent.")
         }
         _ => error,
     })?;

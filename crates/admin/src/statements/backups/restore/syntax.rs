@@ -1,10 +1,10 @@
 //! Reads the forms of a restore.
 
-use crate::error::AdminError;
 use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::statements::backups::point::RestorePoint;
 use crate::statements::backups::source::ForeignArchive;
 use quorate_archive::planner::RestoreTarget;
+use quorate_model::SqlError;
 
 #[derive(Debug)]
 pub enum RestoreOrigin {
@@ -36,7 +36,7 @@ pub struct RestoreRequest {
 
 impl RestoreRequest {
     /// Reads from the database's name on. The clauses may come in any order, each once.
-    pub fn read(cursor: &mut TokenCursor<'_>, is_dropped: bool) -> Result<RestoreRequest, AdminError> {
+    pub fn read(cursor: &mut TokenCursor<'_>, is_dropped: bool) -> Result<RestoreRequest, SqlError> {
         let (name, mut point, mut key) = (cursor.database()?, None, None);
         let mut origin = if is_dropped { RestoreOrigin::Dropped(None) } else { RestoreOrigin::Named };
         let mut goal = RestoreGoal::Unnamed;
@@ -55,8 +55,8 @@ impl RestoreRequest {
                 key = cursor.key()?;
                 // The map and the audit would keep it.
                 if key.as_ref().is_some_and(|key| key.to_uppercase().contains("AGE-SECRET-KEY-")) {
-                    return Err(AdminError::new("22023", "KEY names an operation, and this is a secret key")
-                        .with_hint("Write RECOVERY KEY."));
+                    return Err(SqlError::invalid_value("KEY names an operation, and this is a secret key")
+                        .hint("Write RECOVERY KEY."));
                 }
             } else if let RestoreOrigin::Foreign(archive) = &mut origin
                 && archive.read_option(cursor)?
