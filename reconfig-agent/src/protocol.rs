@@ -3,7 +3,7 @@
 use crate::decide::rollout::{CapacityReport, CapacityReports};
 use crate::decide::{Order, OrderError, OrderReply};
 use quorate_model::{
-    Capacity, CapacityGoal, DiskReport, Epoch, NodeId, PartitionMap, Release, ReplicaId, ReplicaReport,
+    Capacity, CapacityGoal, DiskReport, Epoch, NodeId, PartitionMap, ReplicaId, ReplicaReport,
 };
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -101,14 +101,9 @@ pub async fn collect_reports(peers: &dyn PeerNetwork, deadline: Duration) -> Vec
     all
 }
 
-/// The disks of each node of 0.2 or later that answers in time.
-pub async fn ask_disks(
-    peers: &dyn PeerNetwork,
-    map: &PartitionMap,
-    deadline: Duration,
-) -> BTreeMap<NodeId, Vec<DiskReport>> {
-    let nodes = peers.nodes().into_iter().filter(|node| map.understands(*node, Release::V0_2)).collect();
-    let responses = broadcast(peers, nodes, AgentRequest::Disks, deadline).await;
+/// The disks of each node that answers in time.
+pub async fn ask_disks(peers: &dyn PeerNetwork, deadline: Duration) -> BTreeMap<NodeId, Vec<DiskReport>> {
+    let responses = broadcast(peers, peers.nodes(), AgentRequest::Disks, deadline).await;
     responses
         .filter_map(|(node, response)| match response {
             AgentResponse::Disks(disks) => Some((node, disks)),
@@ -117,13 +112,13 @@ pub async fn ask_disks(
         .collect()
 }
 
-/// The settings of the replicas on each node of 0.3 or later that answers in time.
+/// The settings of the replicas on each node that answers in time.
 pub async fn ask_capacities(
     peers: &dyn PeerNetwork,
     map: &PartitionMap,
     deadline: Duration,
 ) -> CapacityReports {
-    let nodes = map.nodes.keys().copied().filter(|node| map.understands(*node, Release::V0_3)).collect();
+    let nodes = map.nodes.keys().copied().collect();
     let mut all = CapacityReports::new();
     for (_, response) in broadcast(peers, nodes, AgentRequest::Capacities, deadline).await {
         if let AgentResponse::Capacities(reports) = response {

@@ -29,8 +29,10 @@ const REQUEST_OVERHEAD: usize = 1 + 10 + 5 + 3;
 pub trait LeaseAgent: Send + Sync + 'static {
     /// The voters to ask, for each primary on this node.
     fn wants(&self) -> Vec<LeaseTargets>;
-    /// Whether that node understands requests that name a replica. Release 0.1 does not.
-    fn knows_replicas(&self, node: NodeId) -> bool;
+    /// Whether requests to that node name a replica. Release 0.8 sends the other form to nodes that are not in its map.
+    fn knows_replicas(&self, _: NodeId) -> bool {
+        true
+    }
     /// Requester: replica `by` granted a lease that ends at `until` on this node's clock.
     fn granted(&self, database: DatabaseId, epoch: Epoch, by: ReplicaId, until: BootTime);
     /// Granter: must record the promise before returning true. `until` is on this node's clock. Without

@@ -3,7 +3,7 @@
 use crate::inspection::{Examination, Vitals};
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::Size;
-use quorate_model::{NodeId, PartitionMap, Release};
+use quorate_model::{NodeId, PartitionMap};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -64,18 +64,10 @@ fn warning(name: &'static str, hint: &'static str) -> Check {
 
 pub fn judge(map: &PartitionMap, found: &NodeFindings) -> Vec<CheckResult> {
     let silent = map.nodes.values().filter(|node| !found.examinations.contains_key(&node.id));
-    let (silent, older): (Vec<_>, Vec<_>) = silent.partition(|node| map.understands(node.id, Release::V0_7));
-    let mut nodes = failed("nodes", "Start it. The other checks leave it out.").judge(
-        format!("all {} answer", map.nodes.len() - older.len()),
-        silent.iter().map(|node| format!("{} does not answer", node.name)).collect(),
+    let nodes = failed("nodes", "Start it. The other checks leave it out.").judge(
+        format!("all {} answer", map.nodes.len()),
+        silent.map(|node| format!("{} does not answer", node.name)).collect(),
     );
-    if !older.is_empty() {
-        let faults =
-            older.iter().map(|node| format!("{} runs a release before 0.7, and is not checked", node.name));
-        nodes.extend(
-            warning("nodes", "SHOW NODES tells whether it runs.").judge(String::new(), faults.collect()),
-        );
-    }
     let warnings = map.nodes.values().flat_map(|node| {
         crate::walls::warnings(map, node.id).into_iter().map(|text| format!("{}: {text}", node.name))
     });
@@ -247,9 +239,5 @@ mod tests {
             "postgres: 15.2 on n1",
         ];
         assert_eq!(faults(&found), expected);
-
-        assert!(map.apply(Command::RegisterNode(NodeRecord::sample(n3))).is_ok());
-        let older = judge(&map, &found).into_iter().find(|row| row.detail.starts_with("n3"));
-        assert_eq!(older.map(|row| row.result), Some("warning"));
     }
 }

@@ -60,11 +60,11 @@ pub trait AdminContext: Send + Sync + 'static {
     fn raft_role(&self, node: NodeId) -> String;
     /// Reports a node to the coordinator as suspected.
     async fn suspect(&self, node: NodeId) -> Result<(), SqlError>;
-    /// Passes an order to a node of 0.6 or later.
+    /// Passes an order to a node.
     async fn order_restart(&self, node: NodeId, order: RestartOrder) -> Result<ProgramStatus, SqlError>;
     /// This node's file.
     fn config(&self) -> &Config;
-    /// `None` if the node does not answer in time, or runs a version before 0.7.
+    /// `None` if the node does not answer in time.
     async fn inspect(&self, node: NodeId, inspection: Inspection) -> Option<Inspected>;
     /// Arms a failpoint in this process. Fails unless failpoints are enabled.
     fn failpoint(&self, name: &str, action: &str) -> Result<(), String>;

@@ -6,7 +6,7 @@ use crate::inspection::{Inspected, Inspection};
 use quorate_fleet::{Layout, Observations};
 use quorate_governor::exchange::ThrottleReport;
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap, Release, SqlError};
+use quorate_model::{DiskReport, DrainGoal, NodeId, PartitionMap};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_throttle::Resource;
 use std::collections::BTreeMap;
@@ -52,18 +52,6 @@ pub async fn inspect_all<T>(
     let ask = |node: NodeId| async move { Some((node, context.inspect(node, inspection).await?)) };
     let answers = futures::future::join_all(map.nodes.keys().copied().map(ask)).await;
     answers.into_iter().flatten().filter_map(|(node, answer)| Some((node, read(answer)?))).collect()
-}
-
-pub fn require_release(map: &PartitionMap, statement: &str) -> Result<(), SqlError> {
-    require(map, Release::V0_6, statement)
-}
-
-pub fn require(map: &PartitionMap, release: Release, statement: &str) -> Result<(), SqlError> {
-    if map.all_understand(release) {
-        return Ok(());
-    }
-    Err(SqlError::wrong_state(format!("{statement} needs release {release} or later on every node"))
-        .hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
 }
 
 /// For the column of `SHOW NODES`.

@@ -6,7 +6,7 @@ use super::permission::one_line;
 use super::result::{ResultValue, StatementResult};
 use super::statement::OPERATION_COLUMNS;
 use quorate_model::access::{MAX_ORDERS, OrderOutcome, OrderRecord};
-use quorate_model::{AccessCommand, Command, OperationId, Release, SqlError};
+use quorate_model::{AccessCommand, Command, OperationId, SqlError};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -59,11 +59,7 @@ impl Journal {
         let command = Command::Access(AccessCommand::RecordOrder(record));
         let recording = async move {
             let _place = place;
-            let is_understood = || {
-                Some(context.map())
-                    .is_some_and(|map| !map.nodes.is_empty() && map.all_understand(Release::V0_7))
-            };
-            while is_understood() && context.propose(command.clone()).await.is_err() {
+            while !context.map().nodes.is_empty() && context.propose(command.clone()).await.is_err() {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         };

@@ -2,27 +2,13 @@
 
 use super::context::AdminContext;
 use quorate_fleet::Layout;
-use quorate_model::{Database, DrainGoal, NodeId, PartitionMap, Release, SqlError};
+use quorate_model::{Database, DrainGoal, NodeId, PartitionMap, SqlError};
 use quorate_reconfig_agent::decide::handover::ReportsByNode;
 use quorate_reconfig_agent::decide::removal::last_safe_copy;
 use std::collections::BTreeSet;
 
 /// Databases that a message names before it only counts the rest.
 const MAX_NAMED: usize = 5;
-
-/// Refuses while a node could not read the commands of 0.4. `except` is never going to read the map again.
-pub fn check_release(map: &PartitionMap, except: Option<NodeId>) -> Result<(), SqlError> {
-    let is_old =
-        |id: NodeId| Some(id) != except && !map.is_leaving(id) && !map.understands(id, Release::V0_4);
-    match map.nodes.values().find(|node| is_old(node.id)) {
-        Some(old) => Err(SqlError::wrong_state(format!(
-            "{} runs release {}, and this needs 0.4",
-            old.name, old.version
-        ))
-        .hint("Upgrade every node first; SHOW NODES shows their versions.")),
-        None => Ok(()),
-    }
-}
 
 /// Refuses a removal that would lose data or could not end. Returns warnings if redundancy will suffer.
 pub async fn check_removal(
@@ -38,7 +24,6 @@ pub async fn check_removal(
         Err(SqlError::wrong_state(format!("{name} cannot be removed: {why}")).hint(hint))
     };
     let runs = attendance.answering.contains(&node);
-    check_release(map, Some(node).filter(|_| !runs))?;
     check_copies(map, node, &reports)?;
     let stays = |other: &&NodeId| **other != node && !map.is_leaving(**other);
     let voters: BTreeSet<NodeId> = attendance.voters.iter().filter(stays).copied().collect();

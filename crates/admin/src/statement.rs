@@ -5,7 +5,7 @@ use super::fleet;
 use super::result::{Column, StatementResult};
 use quorate_fleet::Layout;
 use quorate_model::postgres::CollationMismatch;
-use quorate_model::{Command, CommandResult, OperationId, OperatorRole, PartitionMap, Release, SqlError};
+use quorate_model::{Command, CommandResult, OperationId, OperatorRole, PartitionMap, SqlError};
 use quorate_partition_map::MapError;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -65,12 +65,6 @@ impl StatementContext {
             return Err(self.explain(MapError::NoLeader).await);
         }
         Ok(self.context.map())
-    }
-
-    /// [`StatementContext::current_map`] for a statement that release 0.6 cannot store.
-    pub async fn map_of_0_7(&self, statement: &str) -> Result<Arc<PartitionMap>, SqlError> {
-        let map = self.current_map().await?;
-        fleet::require(&map, Release::V0_7, statement).map(|()| map)
     }
 
     /// Whether a majority has confirmed this node's map just now.

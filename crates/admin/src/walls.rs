@@ -1,14 +1,12 @@
 //! How well a node keeps tenants and strangers apart: the facts that it records, and what operators are told of them.
 
 use quorate_model::access::TLS_SETTING;
-use quorate_model::{Command, NodeId, PartitionMap, Release, TlsRule};
+use quorate_model::{Command, NodeId, PartitionMap, TlsRule};
 use quorate_reconfig_agent::instance::Version;
 use std::collections::BTreeSet;
 
 /// A number of users for logical servers, or the reason why all share one.
 pub const USERS_FACT: &str = "walls.users";
-/// Set if a restart would give the servers their users.
-pub const USERS_AT_RESTART: &str = "shared until the node restarts";
 pub const FAULTY_POSTGRES_FACT: &str = "walls.faulty_postgres";
 /// Set if the client or the admin port listens beyond loopback.
 pub const EXPOSED_FACT: &str = "walls.exposed";
@@ -28,17 +26,6 @@ pub fn faulty_postgres(installed: impl Iterator<Item = Version>) -> String {
     Vec::from_iter(installed.filter_map(describe)).join("; ")
 }
 
-/// By `quorate upgrade`, or by hand while another node runs it. This node may not have recorded its own version yet.
-pub fn may_go_back_to_0_6(map: &PartitionMap, node: NodeId) -> bool {
-    map.held_release().is_some_and(|held| held < Release::V0_7)
-        || map.nodes.keys().any(|other| *other != node && !map.understands(*other, Release::V0_7))
-        || map
-            .roster
-            .joining
-            .iter()
-            .any(|(other, joining)| *other != node && Release::of(&joining.record.version) < Release::V0_7)
-}
-
 pub fn new_cluster_tls() -> Command {
     Command::SetClusterSettings([(TLS_SETTING.to_owned(), TlsRule::Remote.name().to_owned())].into())
 }
@@ -47,8 +34,8 @@ fn rule_of_file(map: &PartitionMap, node: NodeId) -> Option<TlsRule> {
     map.node_fact(node, TLS_SETTING).and_then(TlsRule::named)
 }
 
-pub fn tls_rule(map: &PartitionMap, node: NodeId) -> Option<TlsRule> {
-    map.understands(node, Release::V0_7).then(|| map.tls_rule(rule_of_file(map, node), None))
+pub fn tls_rule(map: &PartitionMap, node: NodeId) -> TlsRule {
+    map.tls_rule(rule_of_file(map, node), None)
 }
 
 pub fn users(map: &PartitionMap, node: NodeId) -> Option<String> {
@@ -74,19 +61,6 @@ pub fn warnings(map: &PartitionMap, node: NodeId) -> Vec<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_last_node_of_an_upgrade_by_hand_cannot_go_back() {
-        let mut map = PartitionMap::default();
-        for (id, version) in [(NodeId(1), "0.7.0"), (NodeId(2), "0.6.0")] {
-            let record = quorate_model::NodeRecord {
-                version: version.to_owned(),
-                ..quorate_model::NodeRecord::sample(id)
-            };
-            assert!(map.apply(Command::RegisterNode(record)).is_ok());
-        }
-        assert_eq!([1, 2].map(|id| may_go_back_to_0_6(&map, NodeId(id))), [true, false]);
-    }
 
     #[test]
     fn an_old_cluster_is_warned_until_it_has_a_rule() {

@@ -5,7 +5,7 @@ use crate::shipper::Shipper;
 use crate::{figures, primary};
 use quorate_clock::unix_ms;
 use quorate_model::disk::replica_disk;
-use quorate_model::{Database, Lsn, PartitionMap, Phase, Release};
+use quorate_model::{Database, Lsn, PartitionMap, Phase};
 use quorate_reconfig_agent::instance::{Instance, PROOF_DIRECTORY, PostmasterState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +38,7 @@ pub async fn supervise(node: Arc<BackupNode>) {
         let is_archived = |database: &Database| {
             map.archive_policy(database).address.is_some() || map.backups.of(database.id).next().is_some()
         };
-        for instance in node.parts.agent.instances().into_iter().filter(|_| map.all_understand(Release::V0_8))
-        {
+        for instance in node.parts.agent.instances() {
             let (id, mut replicas) = (instance.replica(), node.replicas.lock());
             if !replicas.contains_key(&id) && served(&map, &instance).is_some_and(is_archived) {
                 let kept =

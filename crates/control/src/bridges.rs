@@ -23,7 +23,7 @@ impl MapAccess for MapBridge {
         self.0.watch()
     }
 
-    async fn is_led_by(&self, node: quorate_model::NodeId) -> bool {
+    async fn is_led_by(&self, node: NodeId) -> bool {
         self.0.is_led_by(node).await
     }
 
@@ -132,10 +132,6 @@ impl LeaseAgent for LeaseBridge {
     fn wants(&self) -> Vec<LeaseTargets> {
         let Some(agent) = self.0.get() else { return Vec::new() };
         agent.lease_targets()
-    }
-
-    fn knows_replicas(&self, node: NodeId) -> bool {
-        self.0.get().is_some_and(|agent| agent.knows_replicas(node))
     }
 
     fn granted(&self, database: DatabaseId, epoch: Epoch, by: ReplicaId, until: BootTime) {

@@ -5,7 +5,7 @@ use crate::layout::Layout;
 use crate::observations::Observations;
 use crate::planner::{PlanScope, plan};
 use crate::settings::{FleetSetting, FleetSettings};
-use quorate_model::{Command, DatabaseId, FleetCommand, NodeId, PartitionMap, Release};
+use quorate_model::{Command, DatabaseId, FleetCommand, NodeId, PartitionMap};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often the nodes are asked while nothing is to do. Sooner if the quiet time is shorter.
@@ -99,8 +99,7 @@ impl FleetKeeper {
         let may_plan = steps.is_empty()
             && map.fleet.plan.is_empty()
             && elapsed_ms - self.stirred_ms >= quiet_ms(&settings)
-            && !layout.is_copying()
-            && map.all_understand(Release::V0_6);
+            && !layout.is_copying();
         if !may_plan {
             return steps.into_iter().map(|(_, command)| (log_line(map, &command), command)).collect();
         }

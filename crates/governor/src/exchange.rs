@@ -4,7 +4,7 @@ use super::board::Board;
 use super::records::Condition;
 use bytes::Bytes;
 use quorate_clock::unix_ms;
-use quorate_model::{DatabaseId, NodeId, PartitionMap, Release};
+use quorate_model::{DatabaseId, NodeId, PartitionMap};
 use quorate_throttle::{Mode, Resource, Verdict};
 use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -88,11 +88,10 @@ pub async fn ask(
     with_databases: bool,
     deadline: Duration,
 ) -> BTreeMap<NodeId, ThrottleReport> {
-    let calls =
-        map.nodes.keys().filter(|node| map.understands(**node, Release::V0_5)).map(|node| async move {
-            let request = encode(&ThrottleRequest::Report { with_databases });
-            Some((*node, decode(&peers.call(*node, Service::Throttle, request, deadline).await.ok()?).ok()?))
-        });
+    let calls = map.nodes.keys().map(|node| async move {
+        let request = encode(&ThrottleRequest::Report { with_databases });
+        Some((*node, decode(&peers.call(*node, Service::Throttle, request, deadline).await.ok()?).ok()?))
+    });
     futures::future::join_all(calls).await.into_iter().flatten().collect()
 }
 
@@ -115,9 +114,7 @@ impl VerdictSender {
         {
             let primary =
                 map.databases.get(&database).and_then(|record| record.node_of(record.current.primary));
-            if let Some(node) =
-                primary.filter(|node| *node != board.node && map.understands(*node, Release::V0_5))
-            {
+            if let Some(node) = primary.filter(|node| *node != board.node) {
                 all.entry(node).or_default().push((database, verdict));
             }
         }

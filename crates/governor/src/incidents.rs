@@ -3,7 +3,7 @@
 use super::board::{Board, TenantView};
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use quorate_clock::unix_ms;
-use quorate_model::{Command, DatabaseId, Epoch, Event, EventKind, Release};
+use quorate_model::{Command, DatabaseId, Epoch, Event, EventKind};
 use quorate_partition_map::MapHandle;
 use quorate_throttle::{Level, Mode, Resource, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +70,7 @@ pub async fn record(board: Arc<Board>, map: MapHandle) {
                 events.extend(event(&board, key.0, old, EventKind::Unthrottled));
             }
         }
-        events.truncate(if map.last_known().all_understand(Release::V0_5) { MAX_EVENTS } else { 0 });
+        events.truncate(MAX_EVENTS);
         // Without a majority a proposal takes seconds, and the metrics must go on.
         if !events.is_empty() && proposal.as_ref().is_none_or(|proposal| proposal.is_finished()) {
             let (map, batch) = (map.clone(), Command::Batch(std::mem::take(&mut events)));

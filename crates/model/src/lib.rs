@@ -50,7 +50,7 @@ pub use objective::{Objective, ObjectiveOwner, Objectives, Term, Unit};
 pub use operation::{Operation, OperationKind, OperationState, OperationStep};
 pub use position::{HistoryEntry, Position, Relation};
 pub use queries::{capacity, needs, postgres, promises, unstored_end, upgrade};
-pub use release::Release;
+pub use release::{Feature, Release};
 pub use replication::DatabaseTable;
 pub use replication::{configuration, database, epoch, lease, lsn, operation, position, report};
 pub use report::{GateReport, InstanceRole, ReplicaReport, RunState};

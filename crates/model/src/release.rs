@@ -1,10 +1,42 @@
-//! The release that each node runs.
+//! Releases, and the features that depend on them.
 //!
-//! Two consecutive releases form one cluster during a rolling upgrade. A new message or command is used only
-//! once all its readers run the new release. Each daemon records its version when it registers.
+//! Two consecutive releases form one cluster during a rolling upgrade, and an older peer is refused. So only what the
+//! current release adds needs a check: it is used once the map [supports](PartitionMap::supports) its [`Feature`].
 
 use crate::map::{MAX_DATABASES, MAX_DATABASES_BEFORE_0_6};
-use crate::{NodeId, PartitionMap};
+use crate::{PartitionMap, SqlError};
+
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident: $major:literal, $minor:literal, replayed: $is_replayed:literal;)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Feature {
+            pub fn release(self) -> Release {
+                match self {
+                    $(Feature::$name => Release { major: $major, minor: $minor },)*
+                }
+            }
+        }
+
+        $(const _: () = assert!(
+            $is_replayed || $major == Release::CURRENT.major && $minor == Release::CURRENT.minor,
+            concat!("every peer has ", stringify!($name), ": delete the feature and its checks"),
+        );)*
+    };
+}
+
+// A feature is replayed if `PartitionMap::apply` checks it. Those stay, because stored logs must give the same map.
+features! {
+    /// `FORCE RECOVER` of a database whose elected primary waits for its voters.
+    RecoveryWhilePromoting: 0, 3, replayed: true;
+    /// More than [`MAX_DATABASES_BEFORE_0_6`] databases.
+    ManyDatabases: 0, 6, replayed: true;
+    /// Snapshots of named sections.
+    SnapshotSections: 0, 9, replayed: false;
+}
 
 /// The part of a version that determines protocol support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,22 +46,9 @@ pub struct Release {
 }
 
 impl Release {
-    /// Lease requests name a replica as well as its node.
-    pub const V0_2: Release = Release { major: 0, minor: 2 };
-    /// The map holds cluster settings, and facts of nodes and databases.
-    pub const V0_3: Release = Release { major: 0, minor: 3 };
-    /// Nodes join with tokens, announce their addresses and can be removed.
-    pub const V0_4: Release = Release { major: 0, minor: 4 };
-    /// The map holds objectives, and nodes tell each other whom they throttle.
-    pub const V0_5: Release = Release { major: 0, minor: 5 };
-    /// The map holds drains, plans and availability, and nodes restart on an order.
-    pub const V0_6: Release = Release { major: 0, minor: 6 };
-    /// The map holds operators, their orders, roles and dropped databases. Nodes list and end sessions, and tenants
-    /// create databases.
-    pub const V0_7: Release = Release { major: 0, minor: 7 };
-
-    /// The map holds archives and restores.
-    pub const V0_8: Release = Release { major: 0, minor: 8 };
+    pub const CURRENT: Release = Release { major: 0, minor: 9 };
+    /// The oldest release that may run beside the current one.
+    pub const PREVIOUS: Release = Release { major: 0, minor: 8 };
 
     /// Parses a version such as `0.2.1`. An invalid version counts as the oldest.
     pub fn of(version: &str) -> Release {
@@ -52,22 +71,28 @@ impl PartitionMap {
             return Some(MAX_DATABASES);
         }
         // A node of release 0.5 would refuse what the others accept.
-        (held >= MAX_DATABASES_BEFORE_0_6 && !self.all_understand(Release::V0_6))
+        (held >= MAX_DATABASES_BEFORE_0_6 && !self.supports(Feature::ManyDatabases))
             .then_some(MAX_DATABASES_BEFORE_0_6)
     }
 
-    /// Whether a node runs at least this release. False for a node that never registered.
-    pub fn understands(&self, node: NodeId, release: Release) -> bool {
-        self.nodes.get(&node).is_some_and(|record| Release::of(&record.version) >= release)
+    /// Whether every node has the feature, and none may be rolled back to a release without it.
+    pub fn supports(&self, feature: Feature) -> bool {
+        let release = feature.release();
+        // A node that has joined reads the log when it starts. Releases before 0.6 did not count it, and must agree.
+        let joining = self.roster.joining.values().filter(|_| feature != Feature::RecoveryWhilePromoting);
+        let mut records = self.nodes.values().chain(joining.map(|node| &node.record));
+        self.held_release().is_none_or(|held| held >= release)
+            && records.all(|record| Release::of(&record.version) >= release)
     }
 
-    /// Whether all nodes run at least this release and none may go back, so that its new commands may be proposed.
-    pub fn all_understand(&self, release: Release) -> bool {
-        // A node that has joined reads the log when it starts. Earlier releases did not count it, and must agree.
-        let joining =
-            self.roster.joining.values().map(|node| &node.record).filter(|_| release >= Release::V0_6);
-        self.held_release().is_none_or(|held| held >= release)
-            && self.nodes.values().chain(joining).all(|record| Release::of(&record.version) >= release)
+    /// Refuses `what` until the map supports its feature.
+    pub fn require(&self, feature: Option<Feature>, what: &str) -> Result<(), SqlError> {
+        let Some(missing) = feature.filter(|feature| !self.supports(*feature)) else { return Ok(()) };
+        Err(SqlError::wrong_state(format!(
+            "{what} needs release {} or later on every node",
+            missing.release()
+        ))
+        .hint("SHOW UPGRADE lists the versions, and a release that is held. Finish the upgrade first."))
     }
 }
 
@@ -78,8 +103,12 @@ mod tests {
     #[test]
     fn versions_are_compared_by_number() {
         assert!(Release::of("0.10.0") > Release::of("0.2.9"));
-        assert!(Release::of("0.2.0-rc1") >= Release::V0_2);
-        assert!(Release::of("0.1.0") < Release::V0_2);
-        assert!(Release::of("unknown") < Release::V0_2);
+        assert_eq!(Release::of("0.8.0-rc1"), Release { major: 0, minor: 8 });
+        assert!(Release::of("unknown") < Release::of("0.1.0"));
+    }
+
+    #[test]
+    fn the_current_release_is_that_of_the_package() {
+        assert_eq!(Release::of(env!("CARGO_PKG_VERSION")), Release::CURRENT);
     }
 }

@@ -8,7 +8,7 @@ use crate::voters::{self, RaftMember, VoterChange};
 use crate::wire::MapRequest;
 use openraft::{ChangeMembers, EmptyNode};
 use parking_lot::Mutex;
-use quorate_model::{ClusterId, Command, NodeId, PartitionMap, Release};
+use quorate_model::{ClusterId, Command, NodeId, PartitionMap};
 use quorate_transport::{PeerNetwork, Service, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -189,10 +189,10 @@ impl MembershipManager {
         is_out
     }
 
-    /// Whether the cluster has no id yet and every node supports ids.
+    /// Whether the cluster has nodes and no id yet.
     fn needs_cluster_id(&self) -> bool {
         let map = self.map.borrow();
-        map.cluster.is_none() && !map.nodes.is_empty() && map.all_understand(Release::V0_2)
+        map.cluster.is_none() && !map.nodes.is_empty()
     }
 
     async fn assign_cluster_id(&self) {

@@ -6,7 +6,7 @@ use crate::errors::Outcome;
 use crate::orders::OrderRun;
 use crate::requests::{PATIENCE, TenancyRequest};
 use quorate_model::tenants::SERVER_DATABASE;
-use quorate_model::{DatabaseId, Release, ServerId, SqlError};
+use quorate_model::{DatabaseId, ServerId, SqlError};
 use quorate_proxy::route::Target;
 use quorate_proxy::sql::server::{DatabaseOrder, OrderSyntaxError};
 use quorate_proxy::{ServerAgent, ServerAnswer};
@@ -85,9 +85,6 @@ impl ServerAgent for TenancyAgent {
     }
 
     async fn spread(&self, by: Target, mentioned: Vec<String>) -> ServerAnswer {
-        if !self.tenancy.map().all_understand(Release::V0_7) {
-            return ServerAnswer::default();
-        }
         self.run(|tenancy| async move { spread(&tenancy, by, mentioned).await }).await.into()
     }
 }

@@ -4,7 +4,7 @@ use crate::context::{Signature, Tenancy};
 use crate::look::{LookReason, look};
 use crate::requests::is_in_service;
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
-use quorate_model::{Database, DatabaseId, DatabaseTable, PartitionMap, Release, ServerId};
+use quorate_model::{Database, DatabaseId, DatabaseTable, PartitionMap, ServerId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub async fn run(tenancy: Arc<Tenancy>) {
         );
         schedules.retain(|id, schedule| here.contains_key(id) || schedule.is_running);
         tenancy.looks.lock().retain(|id, state| here.contains_key(id) || Arc::strong_count(state) > 1);
-        for (&id, database) in here.iter().filter(|_| map.all_understand(Release::V0_7)) {
+        for (&id, database) in &here {
             let is_new = map.database_fact(id, IS_NEW).is_some();
             let not_before = (!is_new).then(|| Instant::now() + AFTER_ELECTION);
             let schedule = schedules.entry(id).or_insert(Schedule { not_before, ..Schedule::default() });

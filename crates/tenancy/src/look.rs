@@ -5,7 +5,7 @@ use crate::errors::{Outcome, from_driver, from_json};
 use crate::{equipment, listing, passwords, roles};
 use quorate_model::needs::{self, NEEDS};
 use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW, SERVER_DATABASE};
-use quorate_model::{Command, DatabaseId, Facts, PartitionMap, Release, SqlError};
+use quorate_model::{Command, DatabaseId, Facts, PartitionMap, SqlError};
 use quorate_proxy::{Gate, GateConnection};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,8 +52,8 @@ pub async fn look(tenancy: &Tenancy, id: DatabaseId, reason: LookReason) -> Resu
     let (is_routine, is_session) =
         (matches!(reason, LookReason::Routine), matches!(reason, LookReason::Session(_)));
     let map = if is_routine { tenancy.map() } else { tenancy.current_map().await? };
-    let database = map.databases.get(&id).filter(|_| map.all_understand(Release::V0_7));
-    let database = database.ok_or_else(|| SqlError::unavailable("the database is unknown here"))?;
+    let database =
+        map.databases.get(&id).ok_or_else(|| SqlError::unavailable("the database is unknown here"))?;
     let admin = map.servers.get(&database.server).map_or("", |server| &server.admin);
     if database.is_read_only() {
         return Err(SqlError::unavailable(format!("database \"{}\" is read-only", database.name)));

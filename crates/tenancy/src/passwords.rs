@@ -7,7 +7,7 @@ use crate::context::Tenancy;
 use futures::StreamExt;
 use quorate_model::access::Verifier;
 use quorate_model::tenants::{HAS_KNOWN_PASSWORD, IS_NEW};
-use quorate_model::{AccessCommand, Command, DatabaseId, Facts, Release};
+use quorate_model::{AccessCommand, Command, DatabaseId, Facts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub async fn run(tenancy: Arc<Tenancy>) {
         let here = Vec::from_iter(map.databases.on_node(node).filter(|d| d.primary_node() == Some(node)));
         let known = std::mem::take(&mut looks);
         let mut steps = Vec::new();
-        for database in here.into_iter().filter(|_| map.all_understand(Release::V0_7)) {
+        for database in here {
             let is_due = known.get(&database.id).copied().unwrap_or(true)
                 || is_round
                 || grown.contains(&database.server)

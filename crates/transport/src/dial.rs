@@ -38,6 +38,7 @@ pub(crate) async fn dial(
         .connect(name, ReadAhead::new(tcp))
         .await
         .map_err(|e| unreachable("proving identities", &e))?;
+    identity.check_release(node, tls.get_ref().1.alpn_protocol()).map_err(CallError::Unreachable)?;
     let mut stream = TlsStream::Client(tls);
     write_frame(&mut stream, &preface.encode()).await.map_err(|e| unreachable("the preface", &e))?;
     // Under TLS 1.3 a client learns only from the first bytes it reads whether its certificate was accepted.

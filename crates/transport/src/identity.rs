@@ -4,7 +4,7 @@ use crate::certificate::{CertificateFacts, fingerprint, node_name};
 use crate::verify::{AnyNode, AnyTime, ENROLMENT_ALPN, provider};
 use parking_lot::Mutex;
 use quorate_model::roster::Fingerprint;
-use quorate_model::{ClusterId, NodeId};
+use quorate_model::{ClusterId, NodeId, Release};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
@@ -24,6 +24,8 @@ pub struct Identity {
     credentials: Mutex<Arc<NodeCredentials>>,
     /// The node's cluster, once known.
     cluster: OnceLock<ClusterId>,
+    /// The release that the map has recorded for a node.
+    pub(crate) recorded_release: OnceLock<Box<dyn Fn(NodeId) -> Option<Release> + Send + Sync>>,
 }
 
 /// What one reading of the files gave.
@@ -64,7 +66,34 @@ impl Identity {
     /// Loads what [`crate::authority::Authority::issue`] wrote into `dir`, and checks that it is this node's.
     pub fn load(node: NodeId, dir: &Path) -> Result<Arc<Identity>, IdentityError> {
         let credentials = Mutex::new(Arc::new(NodeCredentials::load(node, dir)?));
-        Ok(Arc::new(Identity { node, dir: dir.to_owned(), credentials, cluster: OnceLock::new() }))
+        let (cluster, recorded_release) = Default::default();
+        Ok(Arc::new(Identity { node, dir: dir.to_owned(), credentials, cluster, recorded_release }))
+    }
+
+    /// Refuses a peer that is two releases older. If it names its releases by ALPN, the TLS handshake has done that.
+    /// Those before 0.9 name none, so the map's record decides.
+    pub(crate) fn check_release(&self, peer: NodeId, protocol: Option<&[u8]>) -> Result<(), String> {
+        let (current, previous) = (Release::CURRENT, Release::PREVIOUS);
+        match self.recorded_release.get().map(|of| of(peer)) {
+            _ if protocol.is_some() => Ok(()),
+            None => Err("this node has not read its map yet".to_owned()),
+            Some(Some(release)) if release < previous => Err(format!(
+                "{peer} runs release {release}, which cannot share a cluster with {current}; hint: upgrade every node \
+                to {previous} first"
+            )),
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Replaces the protocols of a new identity, to play another release.
+    #[cfg(test)]
+    pub(crate) fn offer(&self, protocols: &[&str]) -> Option<()> {
+        let (mut credentials, protocols) =
+            (self.credentials.lock(), protocols.iter().map(|name| name.as_bytes().to_vec()));
+        let NodeCredentials { client, server, .. } = Arc::get_mut(&mut credentials)?;
+        Arc::get_mut(client)?.alpn_protocols = protocols.clone().collect();
+        Arc::get_mut(server)?.alpn_protocols = protocols.collect();
+        Some(())
     }
 
     /// Reads the files again, for new connections. Returns whether a certificate has changed; after an error the
@@ -148,13 +177,15 @@ impl NodeCredentials {
         let keys = authorities.iter().filter_map(|der| CertificateFacts::of(der));
         let mut hashes = keys.map(|authority| fingerprint(&authority.public_key));
         let signer = hashes.find(|hash| AnyNode::Pinned(*hash).check(&all[0], &all[1..]).is_ok());
+        let mut client =
+            client.with_root_certificates(roots).with_client_auth_cert(chain.clone(), key.clone_key())?;
+        let mut server = server.with_client_cert_verifier(verifier.build()?).with_single_cert(chain, key)?;
+        let releases =
+            [Release::CURRENT, Release::PREVIOUS].map(|release| format!("quorate/{release}").into_bytes());
+        (client.alpn_protocols, server.alpn_protocols) = (releases.to_vec(), releases.to_vec());
         Ok(NodeCredentials {
-            client: Arc::new(
-                client.with_root_certificates(roots).with_client_auth_cert(chain.clone(), key.clone_key())?,
-            ),
-            server: Arc::new(
-                server.with_client_cert_verifier(verifier.build()?).with_single_cert(chain, key)?,
-            ),
+            client: Arc::new(client),
+            server: Arc::new(server),
             enrolment_client: Arc::new(enrolment_client),
             enrolment_server: Arc::new(enrolment_server),
             certificate,

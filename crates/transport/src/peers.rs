@@ -13,7 +13,7 @@ use crate::{CallError, Handler, PeerStream, RpcError, Service, StreamHandler, St
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use quorate_model::{ClusterId, NodeId};
+use quorate_model::{ClusterId, NodeId, Release};
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
@@ -102,6 +102,11 @@ impl Peers {
     /// a node that was away follow a leader that has joined meanwhile.
     pub fn admit_only(&self, is_member: impl Fn(NodeId) -> bool + Send + Sync + 'static) {
         let _ = self.is_member.set(Box::new(is_member));
+    }
+
+    /// Tells the release that the map has recorded for a node. Until then, peers before 0.9 are refused.
+    pub fn read_releases(&self, recorded: impl Fn(NodeId) -> Option<Release> + Send + Sync + 'static) {
+        let _ = self.context.identity.recorded_release.set(Box::new(recorded));
     }
 
     /// See [`Peers::admit_only`].

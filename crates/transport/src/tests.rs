@@ -104,6 +104,34 @@ async fn pair() -> (Node, Node, TempDir) {
 }
 
 #[tokio::test]
+async fn a_peer_two_releases_away_is_refused_in_both_directions() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::create(dir.path()).unwrap();
+    for (protocols, recorded, is_served) in [
+        (&[][..], "0.8.0", true),
+        (&[], "0.7.3", false),
+        // Upgraded, and not registered again yet.
+        (&["quorate/0.9", "quorate/0.8"], "0.1.0", true),
+        (&["quorate/0.10", "quorate/0.9"], "0.9.0", true),
+        (&["quorate/0.11", "quorate/0.10"], "0.9.0", false),
+    ] {
+        let other = identity(&authority, N2, dir.path());
+        other.offer(protocols).unwrap();
+        let (one, two) = (Node::start(identity(&authority, N1, dir.path())).await, Node::start(other).await);
+        one.peers.read_releases(move |_| Some(quorate_model::Release::of(recorded)));
+        two.peers.read_releases(|_| None);
+        one.peers.set_address(N2, two.address.clone());
+        two.peers.set_address(N1, one.address.clone());
+        for answer in [one.ask(N2, b"hello").await, two.ask(N1, b"hello").await] {
+            assert_eq!(answer.is_ok(), is_served, "{protocols:?}, {recorded}: {answer:?}");
+            if recorded == "0.7.3" {
+                assert!(answer.unwrap_err().to_string().contains("n2 runs release 0.7"));
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_call_is_answered_and_the_caller_is_known() {
     let (one, _two, _dir) = pair().await;
     assert_eq!(one.ask(N2, b"hello").await.unwrap(), &b"n1:hello"[..]);

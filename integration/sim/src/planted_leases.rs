@@ -4,7 +4,7 @@ use crate::conditions::PlantedBug;
 use crate::pg::instance::SimNodeContext;
 use quorate_clock::BootTime;
 use quorate_control::bridges::LeaseBridge;
-use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Phase, ReplicaId};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, PartitionMap, Phase, ReplicaId};
 use quorate_proxy::Gates;
 use quorate_ring::LeaseAgent;
 use std::sync::Arc;
@@ -45,10 +45,6 @@ impl PlantedLeases {
 impl LeaseAgent for PlantedLeases {
     fn wants(&self) -> Vec<LeaseTargets> {
         self.real.wants()
-    }
-
-    fn knows_replicas(&self, node: NodeId) -> bool {
-        self.real.knows_replicas(node)
     }
 
     fn granted(&self, database: DatabaseId, epoch: Epoch, by: ReplicaId, until: BootTime) {

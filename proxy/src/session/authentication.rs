@@ -16,7 +16,7 @@ use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::scram::ScramVerifier;
 use quorate_model::roles::PASSWORD;
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
-use quorate_model::{DatabaseId, PartitionMap, Release, ServerId, SqlError};
+use quorate_model::{DatabaseId, PartitionMap, ServerId, SqlError};
 use rustls::pki_types::UnixTime;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -98,7 +98,7 @@ async fn make_server_database(
 ) -> Result<Option<ServerId>, LoginFailure> {
     let map = shared.map.borrow().clone();
     let is_asked = startup.database.contains(SERVER_DATABASE) && !startup.replication;
-    let agent = shared.server_agent.get().filter(|_| is_asked && map.all_understand(Release::V0_7));
+    let agent = shared.server_agent.get().filter(|_| is_asked);
     let Some(agent) = agent else { return Ok(None) };
     let host = visitor.channel.host.as_deref().and_then(|host| server_of_host(&map, host));
     let Err(RouteError::NotYetMade { server, user }) = route(&map, &startup.user, &startup.database, host)

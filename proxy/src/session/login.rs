@@ -23,8 +23,8 @@ use crate::rpc::{ProxyRequest, ProxyResponse};
 use crate::session_facts::SessionFacts;
 use crate::session_handle::SessionHandle;
 use quorate_clock::{boot_now, unix_ms};
+use quorate_model::SqlError;
 use quorate_model::map::MAX_NAME;
-use quorate_model::{Release, SqlError};
 use quorate_throttle::Verdict;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -255,17 +255,7 @@ async fn count_at_gate(
     target: &Target,
     session: u64,
 ) -> Result<Option<Verdict>, SqlError> {
-    let question = |node| {
-        let (database, role, name) = (target.database, target.user.clone(), target.name.clone());
-        let map = shared.map.borrow();
-        if map.understands(node, Release::V0_7) {
-            ProxyRequest::Admit { database, session }
-        } else if map.understands(node, Release::V0_5) {
-            ProxyRequest::Login { database, role, name, session }
-        } else {
-            ProxyRequest::Role { database, role, name }
-        }
-    };
+    let question = |_| ProxyRequest::Admit { database: target.database, session };
     let read = |reply| match reply {
         ProxyResponse::Throttled(verdict) => Some(Some(verdict)),
         ProxyResponse::Done | ProxyResponse::Role(_) => Some(None),

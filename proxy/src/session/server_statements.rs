@@ -4,13 +4,11 @@ use super::{ClientSession, Flow};
 use crate::protocol::server_statements::ServerTask;
 use crate::server_agent::ServerAnswer;
 use crate::sql::server::{RewriteContext, ServerRewrite, rewrite};
-use quorate_model::Release;
 
 impl ClientSession {
     pub(super) fn examine_statement(&mut self) -> Flow {
         let (map, target) = (self.shared.map.borrow().clone(), &self.target);
-        let is_served = self.shared.server_agent.get().is_some() && map.all_understand(Release::V0_7);
-        let rewrites = is_served && !self.is_superuser();
+        let rewrites = self.shared.server_agent.get().is_some() && !self.is_superuser();
         let major = map.database_major(target.database);
         let lends_roles =
             map.databases.get(&target.database).is_some_and(|d| map.lends_roles(d, &target.user));

@@ -4,7 +4,7 @@
 use super::Agent;
 use super::replica::LocalReplica;
 use quorate_clock::{BootTime, boot_now, nanos};
-use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, Release, ReplicaId};
+use quorate_model::{DatabaseId, Epoch, LeaseTargets, NodeId, PartitionMap, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -34,11 +34,6 @@ impl Agent {
                 Some(LeaseTargets { database: replica.database, epoch, voters })
             })
             .collect()
-    }
-
-    /// Whether that node's daemon can be asked for the lease of a certain replica.
-    pub fn knows_replicas(&self, node: NodeId) -> bool {
-        self.map().understands(node, Release::V0_2)
     }
 
     /// A voter granted a lease that runs until `until` by this node's clock.

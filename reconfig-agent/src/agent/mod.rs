@@ -178,7 +178,7 @@ impl Handler for Agent {
         }
         let response = match request {
             AgentRequest::Ping => AgentResponse::Done,
-            AgentRequest::Reports => AgentResponse::Reports(self.for_node(from, self.answer_reports().await)),
+            AgentRequest::Reports => AgentResponse::Reports(self.answer_reports().await),
             AgentRequest::Disks => AgentResponse::Disks(self.disks()),
             AgentRequest::Capacities => AgentResponse::Capacities(self.capacities()),
             AgentRequest::ApplyCapacity(order) => {

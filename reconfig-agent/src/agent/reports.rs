@@ -6,8 +6,7 @@ use crate::instance::{Instance, PostmasterState};
 use crate::pacing::{news_among, push_interval};
 use crate::protocol::AgentRequest;
 use quorate_model::{
-    DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, Release, ReplicaId, ReplicaReport, RunState,
-    Timeline,
+    DatabaseId, GateReport, InstanceRole, Lsn, NodeId, Position, ReplicaId, ReplicaReport, RunState, Timeline,
 };
 use quorate_transport::{Service, encode};
 use std::sync::Arc;
@@ -117,18 +116,6 @@ impl Agent {
         report
     }
 
-    /// Converts reports to what the release of `node` understands.
-    pub(super) fn for_node(&self, node: NodeId, mut reports: Vec<ReplicaReport>) -> Vec<ReplicaReport> {
-        if !self.map().understands(node, Release::V0_2) {
-            for report in reports.iter_mut().filter(|r| matches!(r.run, RunState::Impaired(_))) {
-                // Release 0.1 could re-elect a hung primary in a loop.
-                let leads = report.role == InstanceRole::Primary;
-                report.run = if leads { RunState::Running } else { RunState::Hung };
-            }
-        }
-        reports
-    }
-
     /// Pushes reports to the coordinator. A lost report is superseded by the next.
     pub(super) async fn push(self) {
         let mut leader = self.0.leader.clone();
@@ -144,7 +131,7 @@ impl Agent {
                 changed = leader.changed() => if changed.is_err() { return } else { told = None },
                 () = self.0.stop.cancelled() => return,
             }
-            let to = leader.borrow().node.filter(|node| self.map().understands(*node, Release::V0_6));
+            let to = leader.borrow().node;
             let Some(to) = to else {
                 told = None;
                 self.push_now().await;
@@ -165,7 +152,7 @@ impl Agent {
         // A node whose copy of the map has failed knows no leader, and sends to all nodes.
         let told = leader.map_or_else(|| self.0.peers.nodes(), |leader| vec![leader]);
         let reports = self.reports();
-        let tell = |node| self.tell(node, AgentRequest::Push(self.for_node(node, reports.clone())));
+        let tell = |node| self.tell(node, AgentRequest::Push(reports.clone()));
         futures::future::join_all(told.into_iter().map(tell)).await;
     }
 

@@ -146,7 +146,7 @@ impl Actor {
                 recheck = Instant::now();
                 self.recheck();
                 if self.leading_since_ms.is_some() {
-                    self.nodes.ask_disks(self.watch.borrow().clone(), &self.peers, &self.inbox);
+                    self.nodes.ask_disks(&self.peers, &self.inbox);
                 }
             }
             self.follow_leadership();

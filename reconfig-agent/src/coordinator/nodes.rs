@@ -5,7 +5,7 @@ use super::inbox::CoordinatorEvent;
 use crate::decide::NodeDown;
 use crate::protocol::{AgentRequest, AgentResponse, ask_disks};
 use quorate_model::disk::replica_disk;
-use quorate_model::{DiskReport, NodeId, PartitionMap};
+use quorate_model::{DiskReport, NodeId};
 use quorate_transport::{PeerNetwork, Service, decode, encode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -122,19 +122,14 @@ impl NodeMonitor {
     }
 
     /// Polls the disks of all nodes, if that is due.
-    pub fn ask_disks(
-        &mut self,
-        map: Arc<PartitionMap>,
-        peers: &Arc<dyn PeerNetwork>,
-        inbox: &mpsc::Sender<CoordinatorEvent>,
-    ) {
+    pub fn ask_disks(&mut self, peers: &Arc<dyn PeerNetwork>, inbox: &mpsc::Sender<CoordinatorEvent>) {
         if self.disks_asked.is_some_and(|asked| asked.elapsed() < DISKS_EVERY) {
             return;
         }
         self.disks_asked = Some(Instant::now());
         let (peers, inbox) = (peers.clone(), inbox.clone());
         tokio::spawn(async move {
-            let reports = ask_disks(peers.as_ref(), &map, DISKS_DEADLINE).await;
+            let reports = ask_disks(peers.as_ref(), DISKS_DEADLINE).await;
             let disks =
                 reports.into_iter().filter_map(|(node, disks)| Some((node, replica_disk(&disks)?.clone())));
             // Fails only if the actor has stopped.

@@ -6,8 +6,8 @@ use super::ownership::{held_for, owned_operation};
 use super::progress::{TermProgress, Trigger};
 use super::view::ClusterView;
 use quorate_model::{
-    Configuration, Database, DatabaseChange, EventKind, NodeId, Operation, OperationKind, OperationState,
-    OperationStep, Phase, Position, Release, ReplicaId, ReplicaState,
+    Configuration, Database, DatabaseChange, EventKind, Feature, NodeId, Operation, OperationKind,
+    OperationState, OperationStep, Phase, Position, ReplicaId, ReplicaState,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ fn pending_recovery<'a>(
     let operation = owned_operation(view, database)?;
     let OperationKind::ForceRecover { candidate } = operation.kind else { return None };
     let is_pending = !matches!(operation.step, OperationStep::Recovering { .. }) && !database.is_read_only();
-    (is_pending && view.map.all_understand(Release::V0_3)).then_some((operation, candidate))
+    (is_pending && view.map.supports(Feature::RecoveryWhilePromoting)).then_some((operation, candidate))
 }
 
 /// Whether an operator has ordered that the primary of `elected` goes on without voters.

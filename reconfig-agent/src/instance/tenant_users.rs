@@ -39,14 +39,9 @@ impl TenantUsers {
             |user: &OsUser| directories.iter().try_for_each(|directory| user.check_reaches(directory));
         if let Some(Err(error)) = self.own.first().map(reaches) {
             tracing::warn!(%error, "the users {PREFIX}N cannot be used");
-            self.share();
+            self.own.clear();
         }
         self
-    }
-
-    /// Makes all servers share one user, as releases before 0.7 need it.
-    pub fn share(&mut self) {
-        self.own.clear();
     }
 
     pub fn count(&self) -> usize {

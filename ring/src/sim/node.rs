@@ -102,10 +102,6 @@ impl LeaseAgent for NoLeases {
         Vec::new()
     }
 
-    fn knows_replicas(&self, _: NodeId) -> bool {
-        true
-    }
-
     fn granted(&self, _: DatabaseId, _: Epoch, _: ReplicaId, _: BootTime) {}
 
     fn grant(&self, _: DatabaseId, _: Option<ReplicaId>, _: Epoch, _: BootTime) -> bool {

@@ -5,7 +5,7 @@ use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::backups::settings::ArchiveOwner;
-use quorate_model::{ClusterSetting, Release, SqlError};
+use quorate_model::{ClusterSetting, SqlError};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -65,10 +65,6 @@ impl AdminStatement for AlterCluster {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        if !session.fresh_map().await.all_understand(Release::V0_3) {
-            return Err(SqlError::wrong_state("ALTER CLUSTER needs release 0.3 or later on every node")
-                .hint("SHOW NODES lists the versions. Finish the upgrade first."));
-        }
         let what = match self.value {
             Some(value) => format!("alter cluster set {} = {value}", self.setting.name()),
             None => format!("alter cluster reset {}", self.setting.name()),

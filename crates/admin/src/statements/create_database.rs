@@ -9,7 +9,7 @@ use quorate_fleet::{NewDatabase, PlacementError, SpecialNeeds, Strictness};
 use quorate_model::objective::as_facts;
 use quorate_model::postgres::{self, CollationMismatch, TESTED_MAJORS};
 use quorate_model::tenants::{IS_NEW, SERVER_DATABASE};
-use quorate_model::{Command, Facts, NodeId, PartitionMap, Release, SqlError, TenantCommand, needs};
+use quorate_model::{Command, Facts, NodeId, PartitionMap, SqlError, TenantCommand, needs};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -52,20 +52,15 @@ impl AdminStatement for CreateDatabase {
         let facts = if self.objective.is_empty() {
             facts
         } else {
-            objective::require_release(&map)?;
             Some(facts.into_iter().flatten().chain(as_facts(&self.objective)).collect())
         };
         let (server, name) = (self.name.server.clone(), self.name.database.clone());
         let now_ms = session.context.now_ms();
-        let is_served = map.all_understand(Release::V0_7);
-        let is_new = || is_served.then(|| (IS_NEW.to_owned(), "yes".to_owned()));
-        let command = match facts.map(|facts: Facts| facts.into_iter().chain(is_new()).collect()) {
-            facts if is_served && name == SERVER_DATABASE => {
-                let facts = facts.unwrap_or_default();
-                Command::Tenant(TenantCommand::Create { server, name, placement, now_ms, facts })
-            }
-            Some(facts) => Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts },
-            None => Command::CreateDatabase { server, name, placement, now_ms },
+        let mut facts: Facts = facts.unwrap_or_default();
+        facts.insert(IS_NEW.to_owned(), "yes".to_owned());
+        let command = match name == SERVER_DATABASE {
+            true => Command::Tenant(TenantCommand::Create { server, name, placement, now_ms, facts }),
+            false => Command::CreateDatabaseWithFacts { server, name, placement, now_ms, facts },
         };
         let what = format!("create database {}", self.name);
         let applied = session.propose_once(&what, self.key.as_ref(), command).await?;
@@ -95,10 +90,9 @@ impl CreateDatabase {
         let unpromised = NewDatabase { strictness: Strictness::DiskOnly, ..promised.clone() };
         let anywhere = layout.place_anywhere(&promised).or_else(|_| layout.place_anywhere(&unpromised));
         let anywhere = anywhere.map_err(|error| self.no_place(error))?;
-        // During an upgrade from 0.2 the majors are unknown: the primary's node chooses one, and records it later.
+        // A node has not recorded its majors yet: the primary's node chooses one, and records it later.
         let usable = session.context.usable_nodes();
-        let is_unknown =
-            !map.all_understand(Release::V0_3) || usable.iter().any(|n| map.offered_majors(*n).is_none());
+        let is_unknown = usable.iter().any(|n| map.offered_majors(*n).is_none());
         if is_unknown && special.needs.is_empty() && special.template.is_none() && special.restored.is_none()
         {
             return Ok((anywhere, None));

@@ -2,7 +2,6 @@
 //! session.
 
 use super::{StatementSpec, lookup};
-use crate::fleet::require_release;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
@@ -125,7 +124,6 @@ impl AdminStatement for DrainNode {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, name) = (session.current_map().await?, &self.name);
         let node = lookup::node(&map, name)?.id;
-        require_release(&map, "DRAIN NODE")?;
         // A repetition follows the drain, and changes its deadline only if it names one.
         let is_repeated = map.drain_goal(node) == Some(self.goal);
         if !is_repeated {

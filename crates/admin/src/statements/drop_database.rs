@@ -4,7 +4,7 @@ use super::{StatementSpec, lookup};
 use crate::language::cursor::DatabaseName;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, OPERATION_COLUMNS, StatementContext};
-use quorate_model::{Command, Release, SqlError, TenantCommand};
+use quorate_model::{Command, SqlError, TenantCommand};
 use std::sync::Arc;
 
 pub const SPEC: StatementSpec = StatementSpec {
@@ -39,7 +39,7 @@ impl AdminStatement for DropDatabase {
         lookup::target(&map, &self.name, self.key.as_deref())?;
         let (server, name, now_ms) =
             (self.name.server.clone(), self.name.database.clone(), session.context.now_ms());
-        let is_kept = map.all_understand(Release::V0_7) && !self.purges;
+        let is_kept = !self.purges;
         let command = if is_kept {
             Command::Tenant(TenantCommand::Drop {
                 server,

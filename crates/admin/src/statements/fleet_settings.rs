@@ -5,7 +5,7 @@ use crate::language::cursor::TokenCursor;
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_fleet::{BALANCE_MODE, FleetSetting, FleetSettings};
-use quorate_model::{Command, Release, SqlError};
+use quorate_model::{Command, SqlError};
 use std::sync::Arc;
 
 pub const SHOW: StatementSpec = StatementSpec {
@@ -64,10 +64,6 @@ impl AdminStatement for AlterFleet {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, AlterFleet { name, value }) = (session.fresh_map().await, self);
-        // Release 0.5 keeps these settings without knowing them, so a limit can be raised during the upgrade.
-        if !map.all_understand(Release::V0_3) {
-            crate::fleet::require_release(&map, name)?;
-        }
         let command = Command::SetClusterSettings([((*name).to_owned(), value.clone())].into());
         session.propose(&format!("alter cluster set {name} = '{value}'"), command).await?;
         if *name == BALANCE_MODE && value != "automatic" && !map.fleet.plan.is_empty() {

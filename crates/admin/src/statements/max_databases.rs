@@ -5,7 +5,7 @@ use crate::fleet;
 use crate::language::cursor::TokenCursor;
 use crate::result::{Column, StatementResult};
 use crate::statement::{AdminStatement, StatementContext};
-use quorate_model::{Command, Release, SqlError, TenantCommand};
+use quorate_model::{Command, SqlError, TenantCommand};
 use std::sync::Arc;
 
 /// Parses what follows the option's name.
@@ -34,7 +34,6 @@ impl AdminStatement for SetMaxDatabases {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (map, server) = (session.current_map().await?, self.server.clone());
-        fleet::require(&map, Release::V0_7, "max_databases")?;
         lookup::server(&map, &server)?;
         let what = format!("alter server {server} max_databases");
         session

@@ -7,7 +7,7 @@ use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::capacity::RESERVED_CONNECTIONS;
 use quorate_model::objective::{TIER, UNLIMITED};
 use quorate_model::{
-    ClusterSetting, Command, Database, Facts, ObjectiveOwner, PartitionMap, PoolMode, Release, SqlError, Term,
+    ClusterSetting, Command, Database, Facts, ObjectiveOwner, PartitionMap, PoolMode, SqlError, Term,
 };
 use std::collections::BTreeSet;
 
@@ -78,14 +78,6 @@ fn list(
     Ok(values)
 }
 
-pub fn require_release(map: &PartitionMap) -> Result<(), SqlError> {
-    if map.all_understand(Release::V0_5) {
-        return Ok(());
-    }
-    Err(SqlError::wrong_state("objectives and tiers need release 0.5 or later on every node")
-        .hint("SHOW NODES lists the versions. Finish the upgrade first."))
-}
-
 #[derive(Debug)]
 pub struct SetObjective {
     pub owner: ObjectiveOwner,
@@ -100,7 +92,6 @@ impl AdminStatement for SetObjective {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let before = session.fresh_map().await;
-        require_release(&before)?;
         let (tag, name) = match &self.owner {
             ObjectiveOwner::Tier(name) => ("ALTER TIER", name.clone()),
             ObjectiveOwner::Server(name) => {

@@ -78,7 +78,7 @@ impl AdminStatement for OperatorChange {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (Self::Create(name, ..) | Self::Alter(name, ..) | Self::Drop(name)) = self;
-        let map = session.map_of_0_7("an operator").await?;
+        let map = session.current_map().await?;
         if *name == session.file_user && !map.access.operators.contains_key(name) {
             return Err(SqlError::invalid_name(format!("\"{name}\" is the login of this node's file"))
                 .hint("Its password is in admin.password_file, which is read at the start."));

@@ -52,7 +52,7 @@ impl AdminStatement for SetServerPassword {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let server = &self.server;
-        super::lookup::server(&*session.map_of_0_7("ALTER SERVER … PASSWORD").await?, server)?;
+        super::lookup::server(&*session.current_map().await?, server)?;
         let command =
             AccessCommand::SetPassword { server: server.clone(), verifier: self.password.verifier(session) };
         session.propose(&format!("alter server {server} password"), Command::Access(command)).await?;

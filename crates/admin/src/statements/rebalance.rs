@@ -1,7 +1,7 @@
 //! `REBALANCE` and the statements about its plan. The map's leader carries a plan out, so it goes on without the session.
 
 use super::{StatementSpec, lookup};
-use crate::fleet::{observe, require_release};
+use crate::fleet::observe;
 use crate::language::cursor::TokenCursor;
 use crate::plan_outcome::{PlanOutcome, goal_of};
 use crate::result::{Column, ResultRow, StatementResult, int, text};
@@ -105,7 +105,6 @@ impl AdminStatement for Rebalance {
         let map = session.current_map().await?;
         let scope = self.scope(&map)?;
         if !self.is_dry {
-            require_release(&map, "REBALANCE")?;
             if !map.fleet.plan.is_empty() {
                 let message = format!("{} steps of another plan are pending", map.fleet.plan.len());
                 let hint =

@@ -1,7 +1,7 @@
 //! `REMOVE NODE` and `CANCEL REMOVAL`. The map's leader carries a removal out, so it goes on without the session.
 
 use super::StatementSpec;
-use crate::removal::{check_release, check_removal, progress};
+use crate::removal::{check_removal, progress};
 use crate::result::{Column, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use quorate_model::{Command, CommandError, NodeId, Operation, OperationKind, PartitionMap, SqlError};
@@ -117,7 +117,6 @@ impl AdminStatement for CancelRemoval {
         // A node of an earlier release cannot read the entries since its removal began.
         let mut kept = PartitionMap::clone(&map);
         kept.roster.leaving.remove(&node);
-        check_release(&kept, None)?;
         session.propose(&format!("cancel removal of {}", self.name), Command::CancelRemoval(node)).await?;
         // It may as well be an operator's own move.
         let map = session.fresh_map().await;

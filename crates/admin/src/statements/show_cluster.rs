@@ -19,7 +19,7 @@ const COLUMNS: &[Column] = &[
     text("setting", "The setting's name."),
     int("value", "The cluster's value. NULL while the state is unset."),
     text("source", "altered if set by `ALTER CLUSTER`, otherwise initial."),
-    text("state", "applied, pending, failed, or unset until every node has started with 0.3 or later."),
+    text("state", "applied, pending, failed, or unset until every node has started."),
     int("pending", "Replicas not known to run with the value."),
     text("detail", "What the change is doing or waiting for, or why it failed."),
 ];
@@ -46,7 +46,7 @@ fn row(map: &PartitionMap, reports: &CapacityReports, setting: ClusterSetting) -
     let source = if map.altered_value(setting).is_some() { "altered" } else { "initial" };
     let (state, pending, detail) = match goal {
         Some(goal) => progress(map, reports, goal, setting),
-        None => ("unset", 0, Some("not every node has started with release 0.3 yet".to_owned())),
+        None => ("unset", 0, Some("not every node has started yet".to_owned())),
     };
     let value = goal.map(|goal| goal.values[setting]);
     vec![setting.name().into(), value.into(), source.into(), state.into(), pending.into(), detail.into()]

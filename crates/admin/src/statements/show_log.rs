@@ -6,7 +6,7 @@ use crate::language::cursor::{DatabaseName, TokenCursor};
 use crate::result::{Column, ResultRow, StatementResult, text};
 use crate::statement::{AdminStatement, StatementContext};
 use futures::StreamExt;
-use quorate_model::{NodeId, PartitionMap, Release, ReplicaId, SqlError};
+use quorate_model::{NodeId, PartitionMap, ReplicaId, SqlError};
 use std::sync::Arc;
 
 pub const LOG: StatementSpec = StatementSpec {
@@ -131,9 +131,7 @@ struct ShowFiles {
 }
 
 fn silence(map: &PartitionMap, node: NodeId) -> String {
-    let why =
-        if map.understands(node, Release::V0_7) { "does not answer" } else { "runs a release before 0.7" };
-    format!("{} {why}", map.name_of(node))
+    format!("{} does not answer", map.name_of(node))
 }
 
 #[async_trait::async_trait]

@@ -127,7 +127,7 @@ fn rows(
                 promises(map, node.id, promised.get(&node.id).copied().unwrap_or_default()).into(),
                 throttles.get(&node.id).and_then(|report| report.condition.busy.as_deref()).into(),
                 layout.and_then(|layout| fleet::drain_state(map, layout, node.id)).into(),
-                walls::tls_rule(map, node.id).map(|rule| rule.name()).into(),
+                walls::tls_rule(map, node.id).name().into(),
                 walls::users(map, node.id).into(),
                 Some(walls::warnings(map, node.id).join("; ")).filter(|text| !text.is_empty()).into(),
             ]

@@ -5,7 +5,7 @@ use crate::result::{Column, ResultRow, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
 use quorate_governor::exchange::ThrottleReport;
-use quorate_model::{Database, NodeId, PartitionMap, Release, SqlError, Term};
+use quorate_model::{Database, NodeId, PartitionMap, SqlError, Term};
 use quorate_throttle::{Resource, Verdict};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,10 +50,7 @@ impl AdminStatement for ShowThrottle {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
         let reports = session.context.throttles(true).await;
-        let silent = map
-            .nodes
-            .values()
-            .filter(|node| map.understands(node.id, Release::V0_5) && !reports.contains_key(&node.id));
+        let silent = map.nodes.values().filter(|node| !reports.contains_key(&node.id));
         let silent: Vec<&str> = silent.map(|node| node.name.as_str()).collect();
         if !silent.is_empty() {
             session

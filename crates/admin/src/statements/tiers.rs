@@ -64,7 +64,6 @@ impl AdminStatement for CreateTier {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let map = session.fresh_map().await;
-        objective::require_release(&map)?;
         let like = self
             .like
             .as_ref()
@@ -92,7 +91,6 @@ impl AdminStatement for DropTier {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        objective::require_release(&*session.fresh_map().await)?;
         session.propose(&format!("drop tier {}", self.0), Command::DropTier(self.0.clone())).await?;
         Ok(StatementResult::Done("DROP TIER"))
     }

@@ -32,7 +32,7 @@ impl AdminStatement for SetTlsRule {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let map = session.map_of_0_7("a rule for TLS").await?;
+        let map = session.current_map().await?;
         let (tag, command) = match self.server.clone() {
             Some(server) => {
                 lookup::server(&map, &server)?;

@@ -2,7 +2,6 @@
 
 use super::StatementSpec;
 use crate::language::cursor::TokenCursor;
-use crate::removal::check_release;
 use crate::result::{Column, StatementResult, int, text};
 use crate::statement::{AdminStatement, StatementContext};
 use crate::timestamp::iso8601;
@@ -72,7 +71,7 @@ impl AdminStatement for CreateToken {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        check_release(&*session.current_map().await?, None)?;
+        session.current_map().await?;
         let token = session.context.generate_token();
         let id = token_id(&token.hash());
         let command = token.record(self.valid, self.uses, &session.user, session.context.now_ms());

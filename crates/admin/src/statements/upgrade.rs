@@ -93,8 +93,10 @@ impl AdminStatement for UpgradeStep {
         match self {
             UpgradeStep::Show => {
                 let map = session.fresh_map().await;
-                let answers =
-                    join_all(map.nodes.values().map(|n| ask(session, n, RestartOrder::Inspect))).await;
+                let answers = join_all(
+                    map.nodes.values().map(|n| session.context.order_restart(n.id, RestartOrder::Inspect)),
+                )
+                .await;
                 return rows(
                     map.nodes.values().zip(answers).map(|(node, answer)| row(&map, node, answer)).collect(),
                 );
@@ -106,7 +108,11 @@ impl AdminStatement for UpgradeStep {
                 if !matches!(order, RestartOrder::Report | RestartOrder::Extend) {
                     tracing::info!(user = %session.user, node = node.name, ?order, "restart order");
                 }
-                return rows(vec![row(&map, node, Ok(ask(session, node, *order).await?))]);
+                return rows(vec![row(
+                    &map,
+                    node,
+                    Ok(session.context.order_restart(node.id, *order).await?),
+                )]);
             }
             UpgradeStep::Finish => {
                 finish(session).await?;
@@ -117,18 +123,6 @@ impl AdminStatement for UpgradeStep {
         }
         Ok(StatementResult::Done("UPGRADE"))
     }
-}
-
-async fn ask(
-    session: &StatementContext,
-    node: &NodeRecord,
-    order: RestartOrder,
-) -> Result<ProgramStatus, SqlError> {
-    if Release::of(&node.version) < Release::V0_6 {
-        return Err(SqlError::wrong_state(format!("{} takes no orders before release 0.6", node.name))
-            .hint("quorate upgrade restarts it with --restart-command."));
-    }
-    session.context.order_restart(node.id, order).await
 }
 
 /// The map, unless a command other than `own` has a claim.
@@ -159,7 +153,10 @@ async fn finish(session: &StatementContext) -> Result<(), SqlError> {
     let map = unclaimed(session, None).await?;
     let Some(held) = map.held_release() else { return Ok(()) };
     // A node on trial may yet go back, and would then not read the map.
-    let answers = join_all(map.nodes.values().map(|node| ask(session, node, RestartOrder::Inspect))).await;
+    let answers = join_all(
+        map.nodes.values().map(|node| session.context.order_restart(node.id, RestartOrder::Inspect)),
+    )
+    .await;
     for (node, answer) in map.nodes.values().zip(answers) {
         let installed =
             answer.as_ref().ok().and_then(|status| status.installed.as_ref()?.quorate.clone().ok());

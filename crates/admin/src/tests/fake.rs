@@ -47,7 +47,7 @@ impl FakeCluster {
                 client: port(6431),
                 admin: port(6531),
                 http: port(6731),
-                version: "0.1.0".to_owned(),
+                version: env!("CARGO_PKG_VERSION").to_owned(),
             };
             map.apply(Command::RegisterNode(record)).unwrap();
         }

@@ -104,20 +104,6 @@ async fn a_drain_is_refused_with_what_is_in_the_way() {
 }
 
 #[tokio::test]
-async fn an_earlier_release_gets_no_command_that_it_cannot_read() {
-    let (port, client) = lopsided("0.5.0").await;
-    for statement in ["REBALANCE", "DRAIN NODE n2 FOR RESTART"] {
-        assert!(refusal(&client, statement).await.contains("needs release 0.6"), "{statement}");
-    }
-    client
-        .batch_execute("REBALANCE DRY RUN; CAN STOP NODE n2; CANCEL REBALANCE; UNDRAIN NODE n2")
-        .await
-        .unwrap();
-    assert_eq!(column(&client, "EXPLAIN PLACEMENT s.d0", "rule").await.len(), 8);
-    assert_eq!(port.cluster.map().fleet, Fleet::default());
-}
-
-#[tokio::test]
 async fn a_plan_whose_steps_were_dropped_is_no_success() {
     let (port, client) = lopsided("0.6.0").await;
     client.batch_execute("REBALANCE").await.unwrap();

@@ -39,17 +39,6 @@ async fn the_map_keeps_a_token_without_its_secret_until_it_is_dropped() {
 }
 
 #[tokio::test]
-async fn an_earlier_release_blocks_both_unless_it_is_the_dead_node_to_remove() {
-    let (port, client) = upgraded(3).await;
-    for statement in ["CREATE TOKEN", "REMOVE NODE n2 NOWAIT", "REMOVE NODE n4 NOWAIT"] {
-        assert!(refusal(&client, statement).await.starts_with("55000 n4 runs release"), "{statement}");
-    }
-    port.cluster.usable.lock().remove(&NodeId(4));
-    client.batch_execute("REMOVE NODE n4 NOWAIT; CREATE TOKEN").await.unwrap();
-    assert!(refusal(&client, "CANCEL REMOVAL n4").await.starts_with("55000 n4 runs release"));
-}
-
-#[tokio::test]
 async fn a_removal_keeps_the_majority_and_the_key_of_the_authority() {
     let (port, client) = upgraded(4).await;
     assert!(refusal(&client, "REMOVE NODE n1 NOWAIT").await.contains("authority's key"));

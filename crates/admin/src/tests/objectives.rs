@@ -74,12 +74,6 @@ async fn mistakes_are_refused_with_their_cause() {
     ] {
         assert_eq!(refusal(&client, &format!("ALTER SERVER s SET ({values})")).await, expected);
     }
-    let (_port, client) = cluster("0.4.0").await;
-    for statement in
-        ["ALTER SERVER s SET (cpu = 1)", "CREATE DATABASE s.d SET (cpu = 1)", "CREATE TIER t", "DROP TIER t"]
-    {
-        assert!(refusal(&client, statement).await.starts_with("55000"), "{statement}");
-    }
 }
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 use crate::map::MAX_ENDED_OPERATIONS;
 use crate::operation::{MAX_KEY, may_force_recover};
 use crate::{
-    BackupCommand, Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, NodeId,
-    Operation, OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase, Release,
+    BackupCommand, Command, CommandError, CommandResult, Database, DatabaseChange, DatabaseId, Feature,
+    NodeId, Operation, OperationId, OperationKind, OperationState, OperationStep, PartitionMap, Phase,
     Replica, ReplicaId, ReplicaState, TenantCommand,
 };
 
@@ -265,7 +265,7 @@ impl PartitionMap {
     ) -> Result<CommandResult, CommandError> {
         let database = self.database(id)?;
         let target = self.full_name(database);
-        may_force_recover(database, self.all_understand(Release::V0_3))
+        may_force_recover(database, self.supports(Feature::RecoveryWhilePromoting))
             .map_err(|reason| CommandError::WrongPhase(format!("database \"{target}\": {reason}")))?;
         if let Some(node) = candidate {
             if !self.nodes.contains_key(&node) {

@@ -3,7 +3,7 @@
 //! In `cluster_settings`, `NAME` is what `ALTER CLUSTER` set and `initial.NAME` is the largest value that a node's
 //! configuration file has had. A node records its file's value as the fact `file.NAME`.
 
-use crate::{Command, Facts, NodeId, PartitionMap, Release};
+use crate::{Command, Facts, NodeId, PartitionMap};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::{Index, IndexMut, RangeInclusive};
@@ -139,7 +139,7 @@ impl PartitionMap {
         self.cluster_number(setting.name())
     }
 
-    /// `None` until every node has run 0.3 and recorded what its file says.
+    /// `None` until every node has recorded what its file says.
     pub fn capacity_goal(&self) -> Option<CapacityGoal> {
         let mut values = Capacity::default();
         for setting in ClusterSetting::ALL {
@@ -152,7 +152,7 @@ impl PartitionMap {
     /// The command that records the files' largest values, if one is due. A file never lowers a recorded value.
     pub fn adopt_file_values(&self) -> Option<Command> {
         let all_known = self.nodes.keys().all(|node| self.node_facts.contains_key(node));
-        if self.nodes.is_empty() || !all_known || !self.all_understand(Release::V0_3) {
+        if self.nodes.is_empty() || !all_known {
             return None;
         }
         let change = |setting: ClusterSetting| {

@@ -57,7 +57,7 @@ fn set(name: String, value: String) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{NodeId, NodeRecord};
+    use crate::{Feature, NodeId, NodeRecord};
 
     fn register(map: &mut PartitionMap, id: u64, version: &str) {
         let record = NodeRecord { version: version.to_owned(), ..NodeRecord::sample(NodeId(id)) };
@@ -67,14 +67,14 @@ mod tests {
     #[test]
     fn a_hold_outlasts_the_last_old_node() {
         let map = &mut PartitionMap::default();
-        register(map, 1, "0.6.0");
-        register(map, 2, "0.5.3");
+        register(map, 1, "0.9.0");
+        register(map, 2, "0.8.3");
         map.apply(map.hold_release().unwrap()).unwrap();
-        register(map, 2, "0.6.0");
+        register(map, 2, "0.9.0");
         assert_eq!(map.hold_release(), None, "a resumed upgrade keeps the older hold");
-        assert!(map.all_understand(Release::V0_5) && !map.all_understand(Release::V0_6));
+        assert!(map.supports(Feature::ManyDatabases) && !map.supports(Feature::SnapshotSections));
         map.apply(end_hold()).unwrap();
-        assert!(map.all_understand(Release::V0_6));
+        assert!(map.supports(Feature::SnapshotSections));
     }
 
     #[test]

@@ -92,7 +92,7 @@ impl AdminContext for AdminService {
     }
 
     async fn disks(&self) -> BTreeMap<NodeId, Vec<DiskReport>> {
-        ask_disks(self.peers.as_ref(), &self.map(), REPORTS_DEADLINE).await
+        ask_disks(self.peers.as_ref(), REPORTS_DEADLINE).await
     }
 
     async fn capacities(&self) -> CapacityReports {

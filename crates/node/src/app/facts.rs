@@ -4,7 +4,7 @@ use super::NodeSettings;
 use crate::config::Config;
 use crate::walls;
 use quorate_model::access::TLS_SETTING;
-use quorate_model::{Command, Facts, NodeId, PartitionMap, Release, TlsRule, needs};
+use quorate_model::{Command, Facts, NodeId, PartitionMap, TlsRule, needs};
 use quorate_partition_map::{MapError, MapHandle};
 use quorate_reconfig_agent::instance::{Postgres, TenantUsers};
 use std::sync::Arc;
@@ -35,16 +35,11 @@ pub(super) fn collect(config: &Config, plan: &NodeSettings, postgres: &Postgres)
     facts
 }
 
-/// Decides whether the servers get their own users in this run. Release 0.6 could not start on their files, so they wait
-/// for as long as this node may go back to it.
-pub(super) fn settle_users(map: &PartitionMap, node: NodeId, users: &mut TenantUsers, facts: &mut Facts) {
+/// Records how many users the logical servers have.
+pub(super) fn add_users(users: &TenantUsers, facts: &mut Facts) {
     let fact = match users.count() {
         _ if !rustix::process::geteuid().is_root() => walls::NOT_ROOT.to_owned(),
         0 => walls::NO_USERS.to_owned(),
-        _ if walls::may_go_back_to_0_6(map, node) => {
-            users.share();
-            walls::USERS_AT_RESTART.to_owned()
-        }
         count => count.to_string(),
     };
     if users.count() == 0 {
@@ -55,9 +50,7 @@ pub(super) fn settle_users(map: &PartitionMap, node: NodeId, users: &mut TenantU
 
 /// For a cluster that was set up by hand, as `quorate init` does it for others. One that has had a server is not new.
 pub(super) async fn require_tls_of_new_cluster(map: &MapHandle, stop: &CancellationToken) {
-    let is_due = |map: Arc<PartitionMap>| {
-        map.last_id == 0 && map.cluster_tls().is_none() && map.all_understand(Release::V0_7)
-    };
+    let is_due = |map: Arc<PartitionMap>| map.last_id == 0 && map.cluster_tls().is_none();
     while is_due(map.last_known())
         && !stop.is_cancelled()
         && map.propose(walls::new_cluster_tls()).await.is_err()
@@ -66,7 +59,7 @@ pub(super) async fn require_tls_of_new_cluster(map: &MapHandle, stop: &Cancellat
     }
 }
 
-/// Records the facts before it returns if every node runs 0.3, and otherwise in the background once they do.
+/// Records the facts before it returns.
 pub(super) async fn register(
     map: &MapHandle,
     node: NodeId,
@@ -74,16 +67,10 @@ pub(super) async fn register(
     postgres: Arc<Postgres>,
     stop: &CancellationToken,
 ) {
-    let understood = map.watch().borrow().all_understand(Release::V0_3);
     let mut with_facts = PartitionMap::clone(&map.last_known());
     with_facts.node_facts.insert(node, facts.clone());
     walls::warnings(&with_facts, node).into_iter().for_each(|warning| tracing::warn!("{warning}"));
-    let work = stop.clone().run_until_cancelled_owned(propose(map.clone(), node, facts.clone()));
-    if understood {
-        work.await;
-    } else {
-        tokio::spawn(work);
-    }
+    stop.run_until_cancelled(propose(map.clone(), node, facts.clone())).await;
     tokio::spawn(stop.clone().run_until_cancelled_owned(follow_offers(map.clone(), node, facts, postgres)));
 }
 
@@ -101,10 +88,8 @@ async fn follow_offers(map: MapHandle, node: NodeId, mut facts: Facts, postgres:
 }
 
 async fn propose(map: MapHandle, node: NodeId, mut facts: Facts) {
-    let mut watch = map.watch();
     loop {
-        let understood = watch.wait_for(|map| map.all_understand(Release::V0_3)).await.map(|map| map.clone());
-        if understood.ok().is_none_or(|map| map.node_facts.get(&node) == Some(&facts)) {
+        if map.watch().borrow().node_facts.get(&node) == Some(&facts) {
             return;
         }
         match map.propose(Command::SetNodeFacts { node, facts: facts.clone() }).await {

@@ -1,6 +1,6 @@
 //! Records the major and the collations of databases that were created before the map held them.
 
-use quorate_model::{Command, Database, NodeId, PartitionMap, Phase, Release};
+use quorate_model::{Command, Database, NodeId, PartitionMap, Phase};
 use quorate_partition_map::MapHandle;
 use quorate_reconfig_agent::agent::Agent;
 use quorate_reconfig_agent::instance::data_major;
@@ -13,8 +13,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) async fn record(handle: MapHandle, node: NodeId, agent: Agent) {
     let mut watch = handle.watch();
     loop {
-        let due =
-            watch.wait_for(|map| map.all_understand(Release::V0_3) && unrecorded(map, node).next().is_some());
+        let due = watch.wait_for(|map| unrecorded(map, node).next().is_some());
         let Ok(map) = due.await.map(|map| map.clone()) else { return };
         let reports = agent.reports();
         for database in unrecorded(&map, node).collect::<Vec<_>>() {

@@ -35,7 +35,7 @@ use crate::enrolment::service::EnrolmentService;
 use crate::governor::{self, Condition, GovernorParts};
 use quorate_backup::BackupParts;
 use quorate_clock::unix_ms;
-use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord, PartitionMap};
+use quorate_model::{ClusterSetting, Facts, NodeId, NodeRecord, PartitionMap, Release};
 use quorate_partition_map::{MapConfig, MapHandle};
 use quorate_proxy::{DoorRules, Gates, Proxy, ProxyConfig};
 use quorate_reconfig_agent::agent::{DiskMonitor, HostConfig, PostgresHost};
@@ -141,6 +141,11 @@ pub async fn open(
         ..MapConfig::new(node, plan.data_dir.join("map"), nodes)
     };
     let map = MapHandle::start(map_config, peers.clone()).await?;
+    let (known, stored) = (map.watch(), map.last_known());
+    peers.read_releases(move |node| {
+        let of = |map: &PartitionMap| map.nodes.get(&node).map(|record| Release::of(&record.version));
+        of(&known.borrow()).max(of(&stored))
+    });
     plan.disks.watch_map_fault(map.fault());
     directory
         .restore(StoredMembers::load(&plan.data_dir).of(config.cluster_id().or(map.last_known().cluster)));
@@ -189,12 +194,12 @@ pub async fn open(
 impl App {
     /// Waits for a majority, then starts the replicas and opens the client port. Cancelled by `stop`.
     pub async fn serve(&self, unserved: Unserved, stop: CancellationToken) -> anyhow::Result<Proxy> {
-        let Unserved { plan, postgres, mut users, mut facts, is_new, leases, ring_events } = unserved;
+        let Unserved { plan, postgres, users, mut facts, is_new, leases, ring_events } = unserved;
         let AdminService { node, map, ring, peers, serving, .. } = self.operator.as_ref();
         let node = *node;
         let gates = Gates::new();
         control::wait_for_map(map, &stop).await?;
-        facts::settle_users(&map.last_known(), node, &mut users, &mut facts);
+        facts::add_users(&users, &mut facts);
         let host_config = HostConfig {
             replicas_dir: no_links::resolved(plan.data_dir.join("replicas")),
             run_dir: plan.run_dir,

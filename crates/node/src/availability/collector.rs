@@ -5,7 +5,7 @@ use super::meter::InterruptionReport;
 use bytes::Bytes;
 use quorate_clock::unix_ms;
 use quorate_model::availability::AvailabilityCommand;
-use quorate_model::{Command, NodeId, Release};
+use quorate_model::{Command, NodeId};
 use quorate_partition_map::MapHandle;
 use quorate_transport::{Handler, Peers, RpcError, Service, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ pub async fn run(map: &MapHandle, peers: &Peers) {
         let known = map.last_known();
         let leads = map.leadership().borrow().is_me;
         if !known.availability.is_measured() {
-            if leads && known.all_understand(Release::V0_6) {
+            if leads {
                 propose(AvailabilityCommand::Begin { now_ms: unix_ms() }).await;
             }
         } else {

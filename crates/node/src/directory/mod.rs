@@ -9,7 +9,7 @@ use crate::address;
 use crate::config::Config;
 use book::{AddressBook, Announcement, NodeAddress};
 use parking_lot::Mutex;
-use quorate_model::{NodeId, PartitionMap, Release};
+use quorate_model::{NodeId, PartitionMap};
 use quorate_ring::Ring;
 use quorate_transport::Peers;
 use std::collections::BTreeMap;
@@ -150,7 +150,7 @@ impl Directory {
         }
         book.removed.iter().for_each(|node| self.peers.shut_out(*node));
         if let Some(ring) = &state.ring {
-            ring.set_all_relay(!state.map.nodes.is_empty() && state.map.all_understand(Release::V0_6));
+            ring.set_all_relay(!state.map.nodes.is_empty());
         }
         if let Some(ring) = state.ring.as_ref().filter(|_| located != state.in_ring) {
             ring.set_nodes(located.clone());

@@ -4,7 +4,7 @@
 use super::link::EnrolmentLink;
 use super::wire::{EnrolmentRequest, EnrolmentResponse};
 use crate::directory::stored::StoredMembers;
-use quorate_model::{NodeId, Release};
+use quorate_model::NodeId;
 use quorate_partition_map::MapHandle;
 use quorate_ring::Ring;
 use std::collections::BTreeMap;
@@ -94,7 +94,7 @@ impl Greeter {
 
     /// The addresses to greet, and how often.
     fn intervals(&self, contacts: &BTreeMap<String, Contact>) -> BTreeMap<String, Duration> {
-        let (directory, map) = (&self.link.directory, self.map.last_known());
+        let directory = &self.link.directory;
         let generation = directory.announcement().generation;
         let mut others = directory.addresses();
         others.remove(&self.link.identity.node());
@@ -103,9 +103,7 @@ impl Greeter {
         let mut intervals = BTreeMap::new();
         for (node, known) in others {
             let is_told = contacts.get(&known.address).is_some_and(|c| c.greeted == Some((node, generation)));
-            // An earlier release would log each greeting as a refused connection.
-            let is_old = map.nodes.contains_key(&node) && !map.understands(node, Release::V0_4);
-            let is_missing = self.ring.is_suspect(node) || (!is_told && !is_old);
+            let is_missing = self.ring.is_suspect(node) || !is_told;
             is_one_missing |= is_missing;
             let interval = intervals.entry(known.address).or_insert(calm);
             if is_missing {

@@ -158,7 +158,10 @@ async fn handshake(
             Preface::Stream(kind, _) if peers.stream_handler(*kind).is_none() => {
                 Err("this node does not take such streams (yet)".to_owned())
             }
-            _ => Ok((from, preface)),
+            _ => peers
+                .identity()
+                .check_release(from, stream.get_ref().1.alpn_protocol())
+                .map(|()| (from, preface)),
         },
     };
     match verdict {

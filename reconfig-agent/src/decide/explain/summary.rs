@@ -1,7 +1,7 @@
 //! The summary above the rows: what would happen, or what the database waits for.
 
 use super::FailoverQuery;
-use quorate_model::{GateReport, Phase, Release, ReplicaId};
+use quorate_model::{Feature, GateReport, Phase, ReplicaId};
 use std::collections::BTreeSet;
 
 pub(super) fn summarise(
@@ -63,7 +63,7 @@ fn can_recover_without_voters(question: &FailoverQuery<'_>) -> bool {
     let database = question.database;
     let responds = |voter| question.reports.get(voter).is_some_and(|report| report.run.is_responsive());
     matches!(database.phase, Phase::Promoting { .. })
-        && question.map.all_understand(Release::V0_3)
+        && question.map.supports(Feature::RecoveryWhilePromoting)
         && !database.is_read_only()
         && !database.current.voters.iter().any(responds)
 }

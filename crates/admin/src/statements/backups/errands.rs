@@ -63,9 +63,8 @@ const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
 async fn archive_of(
     session: &StatementContext,
     name: &DatabaseName,
-    statement: &str,
 ) -> Result<(ArchiveRecord, Backups), SqlError> {
-    let (map, backups) = source::current(session, statement).await?;
+    let (map, backups) = source::current(session).await?;
     let id = lookup::database(&map, name)?.id;
     let is_arranged = |map: &Arc<PartitionMap>| {
         let policy = map
@@ -97,7 +96,7 @@ impl AdminStatement for RunErrand {
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         let (RunErrand(name, kind), columns) = (self, self.columns());
         let tag = if *kind == ErrandKind::Base { "BACKUP DATABASE" } else { "VERIFY BACKUP" };
-        let (record, backups) = archive_of(session, name, tag).await?;
+        let (record, backups) = archive_of(session, name).await?;
         if *kind == ErrandKind::Base {
             // Without it, a restore only replays more.
             let _ = backups.checkpoint(record.id.database).await;
@@ -185,7 +184,7 @@ impl AdminStatement for CreatePoint {
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
         const TAG: &str = "CREATE RESTORE POINT";
-        let (record, backups) = archive_of(session, &self.database, TAG).await?;
+        let (record, backups) = archive_of(session, &self.database).await?;
         if let Some(known) = record.points.iter().find(|point| point.name == self.name) {
             let message =
                 format!("{} has a restore point of that name, from {}", self.database, iso8601(known.at_ms));

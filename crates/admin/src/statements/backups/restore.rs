@@ -185,7 +185,7 @@ impl AdminStatement for UndoRestore {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, name) = (super::source::current(session, "UNDO RESTORE").await?.0, &self.0);
+        let (map, name) = (super::source::current(session).await?.0, &self.0);
         let database = lookup::database(&map, name)?.id;
         let Some(former) =
             map.database_fact(database, REPLACED).and_then(|number| number.parse().ok()).map(DatabaseId)

@@ -119,7 +119,7 @@ impl AdminStatement for SetArchive {
     }
 
     async fn run(&self, session: &StatementContext) -> Result<StatementResult, SqlError> {
-        let (map, backups) = source::current(session, self.setting.name()).await?;
+        let (map, backups) = source::current(session).await?;
         let (tag, before) = self.policy(&map)?;
         if self.setting == ArchiveSetting::Address && ![NONE, ""].contains(&self.value.as_str()) {
             check_store(session, &map, &backups, &self.value).await?;

@@ -11,17 +11,13 @@ use quorate_archive::store::address::StoreAddress;
 use quorate_backup::{Backups, SourceError};
 use quorate_model::backups::{ArchiveId, ArchiveLife, ArchiveRecord};
 use quorate_model::unstored_end::UnstoredEnd;
-use quorate_model::{Database, DatabaseId, PartitionMap, Release, SqlError};
+use quorate_model::{Database, DatabaseId, PartitionMap, SqlError};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub async fn current(
-    session: &StatementContext,
-    statement: &str,
-) -> Result<(Arc<PartitionMap>, Backups), SqlError> {
+pub async fn current(session: &StatementContext) -> Result<(Arc<PartitionMap>, Backups), SqlError> {
     let map = session.current_map().await?;
-    fleet::require(&map, Release::V0_8, statement)?;
     Ok((map, backups(session)?))
 }
 

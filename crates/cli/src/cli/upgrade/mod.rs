@@ -14,7 +14,6 @@ use clap::Args;
 use futures::{StreamExt, stream};
 use plan::{UpgradeGoal, UpgradeNode};
 use port::{reason, until};
-use quorate_model::Release;
 use std::time::Duration;
 use steps::UpgradeRun;
 use tokio::signal::unix::{SignalKind, signal};
@@ -98,12 +97,6 @@ pub async fn run(args: UpgradeArgs) -> anyhow::Result<()> {
                 _ = terminate.recv() => return Err(interrupted()),
                 _ = interrupt.recv() => return Err(interrupted()),
             }
-            let nodes = run.port.rows("SHOW NODES").await.unwrap_or_default();
-            if nodes.iter().any(|row| row.get("users") == quorate_admin::walls::USERS_AT_RESTART) {
-                say(
-                    "next: \"quorate upgrade --postgres\" restarts the nodes once more, which gives each logical server a user of its own",
-                );
-            }
             format!("every node runs {version}")
         }
     };
@@ -144,11 +137,8 @@ async fn upgrade(run: &UpgradeRun<'_>) -> anyhow::Result<usize> {
 /// Everything that can be checked before a node stops. Returns all nodes, and the domains to take.
 async fn check(run: &UpgradeRun<'_>) -> anyhow::Result<(Vec<UpgradeNode>, Vec<Vec<UpgradeNode>>)> {
     let (port, hooks) = (&run.port, run.args.hooks.as_ref());
-    let mut programs = Vec::new();
-    if port.knows_upgrades().await? {
-        run.claim(false).await?;
-        programs = port.rows("SHOW UPGRADE").await?;
-    }
+    run.claim(false).await?;
+    let programs = port.rows("SHOW UPGRADE").await?;
     let node = |shown: ShownRow| {
         let programs = programs.iter().find(|row| row.node() == shown.node()).cloned().unwrap_or_default();
         UpgradeNode { shown, programs }
@@ -156,20 +146,9 @@ async fn check(run: &UpgradeRun<'_>) -> anyhow::Result<(Vec<UpgradeNode>, Vec<Ve
     let mut nodes = Vec::from_iter(port.rows("SHOW NODES").await?.into_iter().map(node));
     let members = nodes.iter().filter(|node| node.shown.get("membership") != "joining");
     let versions = members.map(UpgradeNode::version);
-    let understands = |version: &str| Release::of(version) >= Release::V0_6;
     if let UpgradeGoal::Version(to) = &run.goal {
-        plan::check_releases(to, versions.clone().chain(held(&nodes))).map_err(anyhow::Error::msg)?;
-        ensure!(
-            understands(to),
-            "this command upgrades to 0.6 or later; hint: restart the nodes one at a time"
-        );
+        plan::check_releases(to, versions.chain(held(&nodes))).map_err(anyhow::Error::msg)?;
     }
-    ensure!(
-        hooks.is_some() || versions.clone().all(understands),
-        "nodes before 0.6 take no order to restart; hint: upgrade them with --to, --version-command, \
-         --restart-command and --rollback-command"
-    );
-    run.drains.set(versions.chain(held(&nodes)).all(understands));
     if let Some(hooks) = hooks {
         ensure!(
             !nodes.iter().any(UpgradeNode::is_on_trial),

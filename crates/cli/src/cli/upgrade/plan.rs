@@ -30,12 +30,6 @@ impl UpgradeNode {
         self.shown.get("update_domain")
     }
 
-    /// Its instances get their own users at the next restart, since no upgrade holds an earlier release any more.
-    pub fn waits_for_users(&self) -> bool {
-        self.shown.get("users") == quorate_admin::walls::USERS_AT_RESTART
-            && self.programs.get("held").is_empty()
-    }
-
     /// An earlier command has restarted it, and was interrupted.
     pub fn is_on_trial(&self) -> bool {
         matches!(self.programs.get("state"), "on trial" | "restarting")
@@ -55,9 +49,7 @@ impl UpgradeGoal {
         let programs = &node.programs;
         match self {
             UpgradeGoal::Version(to) => node.version() == to && programs.get("runs_installed") != "false",
-            UpgradeGoal::Postgres => {
-                programs.get("postgres") == programs.get("postgres_installed") && !node.waits_for_users()
-            }
+            UpgradeGoal::Postgres => programs.get("postgres") == programs.get("postgres_installed"),
         }
     }
 

@@ -5,7 +5,6 @@ use crate::cli::client::{AdminConnection, ClientArgs};
 use crate::cli::exit::{self, ExitError};
 use crate::cli::output::{OutputTable, say};
 use anyhow::{Context, anyhow};
-use quorate_model::Release;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -53,16 +52,7 @@ impl UpgradePort<'_> {
         Ok(ShownCluster::new(nodes, databases, replicas))
     }
 
-    /// Whether the node that answers has the statements of an upgrade.
-    pub async fn knows_upgrades(&self) -> anyhow::Result<bool> {
-        Ok(self
-            .rows("SHOW VERSION")
-            .await?
-            .iter()
-            .any(|row| Release::of(row.get("version")) >= Release::V0_6))
-    }
-
-    /// The node that answers. No statement of 0.5 names it, but it is the one that gets no heartbeat from itself.
+    /// The node that answers. It is the one that gets no heartbeat from itself.
     pub async fn own_node(&self) -> anyhow::Result<String> {
         let ring = self.rows("SHOW RING").await?;
         let own =

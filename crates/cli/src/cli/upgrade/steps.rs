@@ -9,7 +9,6 @@ use anyhow::{Context, anyhow, ensure};
 use futures::future::join_all;
 use humantime::format_duration;
 use quorate_admin::language::quote;
-use quorate_model::Release;
 use quorate_model::upgrade::CLAIM_MS;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -26,8 +25,6 @@ pub struct UpgradeRun<'a> {
     pub args: &'a UpgradeArgs,
     pub port: UpgradePort<'a>,
     pub goal: UpgradeGoal,
-    /// Whether the cluster understands `DRAIN` throughout.
-    pub drains: Cell<bool>,
     id: String,
     has_claim: Cell<bool>,
     /// The nodes whose trials are being extended.
@@ -40,7 +37,6 @@ impl<'a> UpgradeRun<'a> {
             args,
             port: UpgradePort(&args.client),
             goal: args.to.clone().map_or(UpgradeGoal::Postgres, UpgradeGoal::Version),
-            drains: Cell::new(false),
             id: format!("{:016x}", rand::random::<u64>()),
             has_claim: Cell::new(false),
             vouched: RefCell::default(),
@@ -170,16 +166,9 @@ impl<'a> UpgradeRun<'a> {
         nodes.iter().try_for_each(check).map_err(anyhow::Error::msg)
     }
 
-    async fn check_stop(&self, node: &str) -> anyhow::Result<()> {
-        if self.port.knows_upgrades().await? {
-            return self.port.rows(&format!("CAN STOP NODE {}", quote::name(node))).await.map(drop);
-        }
-        self.port.cluster().await?.check_stop(node).map_err(anyhow::Error::msg)
-    }
-
     /// A node that an operator is emptying keeps that drain.
     fn is_to_drain(&self, node: &UpgradeNode) -> bool {
-        self.drains.get() && node.programs.get("drain") != "empty"
+        node.programs.get("drain") != "empty"
     }
 
     async fn prepare(&self, node: &UpgradeNode) -> anyhow::Result<()> {
@@ -188,17 +177,8 @@ impl<'a> UpgradeRun<'a> {
         let deadline = (2 * (limit + RESTART_LIMIT)).as_secs();
         let drain = format!("DRAIN NODE {} FOR RESTART DEADLINE '{deadline}s'", quote::name(name));
         until(&format!("{name} can stop"), limit.max(LEAST_PATIENCE), async || {
-            if self.port.knows_upgrades().await? {
-                self.claim(self.goal != UpgradeGoal::Postgres).await?;
-            } else {
-                let nodes = self.port.rows("SHOW NODES").await?;
-                let is_old = |row: &ShownRow| Release::of(row.get("version")) < Release::V0_6;
-                ensure!(
-                    nodes.iter().any(|row| row.node() != name && is_old(row)),
-                    "the last node of 0.5 needs a hold, so --url must begin with a node of 0.6"
-                );
-            }
-            self.check_stop(name).await?;
+            self.claim(self.goal != UpgradeGoal::Postgres).await?;
+            self.port.rows(&format!("CAN STOP NODE {}", quote::name(name))).await?;
             if self.is_to_drain(node) {
                 self.port.results(&drain, limit.max(LEAST_PATIENCE)).await?;
             }

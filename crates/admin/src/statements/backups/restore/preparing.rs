@@ -25,7 +25,7 @@ pub async fn prepare(
     session: &StatementContext,
     request: &RestoreRequest,
 ) -> Result<PreparedRestore, SqlError> {
-    let (map, backups) = source::current(session, "RESTORE").await?;
+    let (map, backups) = source::current(session).await?;
     let (target, replaced) = (request.target(), replaced_by(&map, request)?);
     let source = finding::find(session, (&map, &backups), request).await?;
     let (found, about) = (&source.restore, &source.description);
