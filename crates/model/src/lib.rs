@@ -13,6 +13,7 @@ pub mod availability;
 pub mod backups;
 pub mod command;
 pub mod event;
+mod extensible;
 pub mod facts;
 pub mod ids;
 pub mod map;
@@ -38,6 +39,7 @@ pub use database::{
 pub use disk::{DiskContent, DiskReport, DiskState};
 pub use epoch::Epoch;
 pub use event::{Event, EventKind, StepTime};
+pub use extensible::Extensible;
 pub use facts::Facts;
 pub use fleet::{Drain, DrainGoal, Fleet, FleetCommand, PlanStep, StepAction, StepReason};
 pub use ids::{ClusterId, DatabaseId, NodeId, OperationId, ReplicaId, ServerId};

@@ -10,7 +10,6 @@ use crate::{
     ClusterId, Database, DatabaseId, DatabaseTable, DrainGoal, Event, Facts, Fleet, NodeId, NodeRecord,
     Objectives, Operation, OperationId, Roster, Server, ServerId,
 };
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Events kept in the map, newest last.
@@ -36,7 +35,8 @@ pub const RESERVED_LOGINS: [&str; 4] = ["postgres", "quorate", "quorate_rewind",
 /// Databases that exist in every instance, and the admin database. See [`crate::tenants::SERVER_DATABASE`] for the first.
 pub const RESERVED_DATABASES: [&str; 4] = ["postgres", "template0", "template1", "quorate"];
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A new field is a new section of the snapshot, and holds [`crate::Extensible`] records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionMap {
     pub nodes: CopyOnWrite<BTreeMap<NodeId, NodeRecord>>,
     pub servers: CopyOnWrite<BTreeMap<ServerId, Server>>,
@@ -46,35 +46,18 @@ pub struct PartitionMap {
     /// The last id allocated. All kinds of id share this counter.
     pub last_id: u64,
     pub last_event: u64,
-    /// `None` while a node still runs 0.1. It is stored beside the serialised map, so that earlier releases
-    /// can read the map.
-    #[serde(skip)]
+    /// `None` until the first leader has chosen it.
     pub cluster: Option<ClusterId>,
-    /// Since 0.3, and stored beside the map like `cluster`, as are the facts below. See [`crate::facts`].
-    #[serde(skip)]
+    /// See [`crate::facts`], also for the next two.
     pub cluster_settings: Facts,
-    #[serde(skip)]
     pub node_facts: CopyOnWrite<BTreeMap<NodeId, Facts>>,
-    #[serde(skip)]
     pub database_facts: ChunkedMap<DatabaseId, Facts>,
-    /// Since 0.4, and stored beside the map too.
-    #[serde(skip)]
     pub roster: Roster,
-    /// Since 0.5, likewise.
-    #[serde(skip)]
     pub objectives: Objectives,
-    /// Since 0.6, likewise.
-    #[serde(skip)]
     pub fleet: Fleet,
-    #[serde(skip)]
     pub availability: Availability,
-    /// Since 0.7, likewise.
-    #[serde(skip)]
     pub access: CopyOnWrite<AccessBook>,
-    #[serde(skip)]
     pub tenants: TenantBook,
-    /// Since 0.8, likewise.
-    #[serde(skip)]
     pub backups: BackupBook,
 }
 
@@ -103,11 +86,6 @@ impl PartitionMap {
 
     pub fn database_fact(&self, database: DatabaseId, name: &str) -> Option<&str> {
         self.database_facts.get(&database)?.get(name).map(String::as_str)
-    }
-
-    /// Whether the map holds anything that release 0.2 cannot store.
-    pub fn has_facts(&self) -> bool {
-        !(self.cluster_settings.is_empty() && self.node_facts.is_empty() && self.database_facts.is_empty())
     }
 
     /// The operation that was begun with this key.

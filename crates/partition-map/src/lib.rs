@@ -22,6 +22,7 @@ mod config;
 mod contact;
 mod election;
 mod error;
+mod format;
 mod handle;
 mod members;
 mod network;

@@ -5,8 +5,7 @@ use crate::meters::{timed, weighed};
 use crate::world::{FleetWorld, Tally};
 use anyhow::ensure;
 use quorate_fleet::{Layout, Observations, PlanScope, plan};
-use quorate_model::shared::ChunkedMap;
-use quorate_model::{Command, DatabaseChange, DatabaseId, Facts, NodeId, PartitionMap, ReplicaState};
+use quorate_model::{Command, DatabaseChange, NodeId, PartitionMap, ReplicaState};
 use quorate_reconfig_agent::decide::Timers;
 use quorate_reconfig_agent::pacing::push_interval;
 use quorate_transport::{decode, encode};
@@ -125,10 +124,16 @@ fn plan_costs(map: &PartitionMap) -> PlanCosts {
 
 fn map_costs(map: &PartitionMap, memory_bytes: usize) -> anyhow::Result<MapCosts> {
     // What a snapshot holds of a fleet without tokens, tiers and plans.
-    let (bytes, encoding) = timed(|| encode(&(map, &map.database_facts, &map.node_facts)));
-    let (read, decoding) =
-        timed(|| decode::<(PartitionMap, ChunkedMap<DatabaseId, Facts>, ChunkedMap<NodeId, Facts>)>(&bytes));
-    ensure!(read?.0.databases == map.databases, "the map is read back as another");
+    let parts = (&map.nodes, &map.servers, &map.databases, &map.operations, &map.events);
+    let (bytes, encoding) = timed(|| encode(&(parts, &map.database_facts, &map.node_facts)));
+    let mut read = PartitionMap::default();
+    let (decoded, decoding) = timed(|| decode(&bytes));
+    (
+        (read.nodes, read.servers, read.databases, read.operations, read.events),
+        read.database_facts,
+        read.node_facts,
+    ) = decoded?;
+    ensure!(read.databases == map.databases, "the map is read back as another");
     let samples = Vec::from_iter(map.databases.values().step_by(map.databases.len().div_ceil(100)));
     let (applied, took) = timed(|| {
         samples.iter().try_for_each(|database| {

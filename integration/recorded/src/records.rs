@@ -58,6 +58,15 @@ impl Records {
         })
     }
 
+    /// An encoding that is no longer written.
+    pub fn decoder<T: Serialize + DeserializeOwned>(
+        self,
+        label: &str,
+        decode: impl Fn(&[u8]) -> Option<T>,
+    ) -> Records {
+        self.compare(label, Vec::new(), &|bytes| reading_of(&decode(bytes).ok_or("cannot be decoded")?))
+    }
+
     /// JSON names its fields itself. Their order may change, and optional ones may be added.
     pub fn json<T: Serialize + DeserializeOwned>(self, label: &str) -> Records {
         self.compare(label, invented::<T>(&|value| serde_json::to_vec(&value).ok()), &|bytes| {

@@ -2,7 +2,7 @@
 
 use super::contents::{DiskWrite, FORMAT, Log, StoreContents, StoredEntry, StoredSnapshot, decode, encode};
 use super::error::DiskError;
-use super::legacy;
+use super::redb2;
 use super::reserve::Reserve;
 use quorate_model::NodeId;
 use redb::backends::FileBackend;
@@ -42,7 +42,7 @@ impl MapFile {
         }
         match MapFile::at(path, node) {
             Err(DiskError::Older) => {
-                let loaded = legacy::read(path, node)?;
+                let loaded = redb2::read(path, node)?;
                 let disk = MapFile::rewrite(path, node, &loaded)?;
                 tracing::info!(%node, "converted the map's log to the current format");
                 Ok((disk, loaded))

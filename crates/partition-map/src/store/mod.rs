@@ -13,10 +13,10 @@
 mod contents;
 mod disk;
 mod error;
-mod legacy;
 mod log;
 mod machine;
 mod memory;
+mod redb2;
 mod reserve;
 mod writer;
 

@@ -1,8 +1,9 @@
 //! The map's messages, log and snapshots, as released.
 
-use crate::state::MapState;
+use crate::format::{current, legacy};
+use crate::state::{MapState, Recent};
 use crate::store::{PublishedMap, Store, StoreLocation};
-use crate::types::{LogId, ProposalResult, RaftEntry, Vote};
+use crate::types::{LogId, Membership, ProposalResult, RaftEntry, Vote};
 use crate::wire::{AppendReply, MapRequest, MapResponse, RaftRequest, SnapshotReply, VoteReply};
 use openraft::{EmptyNode, SnapshotMeta};
 use quorate_model::access::AccessBook;
@@ -11,20 +12,19 @@ use quorate_model::backups::BackupBook;
 use quorate_model::shared::{ChunkedMap, CopyOnWrite};
 use quorate_model::tenants::TenantBook;
 use quorate_model::{
-    ClusterId, Command, Database, DatabaseId, Event, Facts, Fleet, NodeId, Objectives, Operation,
-    PartitionMap, Roster,
+    ClusterId, Command, Database, DatabaseId, DatabaseTable, Event, Facts, Fleet, NodeId, NodeRecord,
+    Objectives, Operation, OperationId, PartitionMap, Roster, Server, ServerId,
 };
 use quorate_recorded::records;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::mem::swap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// A state, and the parts of its map that serde skips because snapshots hold them beside it. Formats after 9
-/// need a struct around this one, so that the earlier samples keep their meaning.
-#[derive(Default, Serialize, Deserialize)]
+/// The shape in which the samples describe a state. A later section needs a struct around this one, so that they keep
+/// their meaning.
+#[derive(Serialize, Deserialize)]
 struct Snapshot {
-    state: MapState,
+    state: FirstState,
     cluster: Option<ClusterId>,
     cluster_settings: Facts,
     node_facts: CopyOnWrite<BTreeMap<NodeId, Facts>>,
@@ -38,47 +38,46 @@ struct Snapshot {
     backups: BackupBook,
 }
 
-impl Snapshot {
-    /// Exchanges the parts that `format` holds with those of the state's map.
-    fn exchanged(mut self, format: u8) -> Snapshot {
-        // Without `..`, so that a new part does not compile until it is recorded.
-        let PartitionMap {
-            nodes: _,
-            servers: _,
-            databases: _,
-            operations: _,
-            events: _,
-            last_id: _,
-            last_event: _,
-            cluster,
-            cluster_settings,
-            node_facts,
-            database_facts,
-            roster,
-            objectives,
-            fleet,
-            availability,
-            access,
-            tenants,
-            backups,
-        } = Arc::make_mut(&mut self.state.map);
-        macro_rules! since {
-            ($($first:literal: $($part:ident),*;)*) => {
-                $(if format >= $first { $(swap($part, &mut self.$part);)* })*
-            };
-        }
-        since! {
-            3: cluster;
-            4: cluster_settings, node_facts, database_facts;
-            5: roster;
-            6: objectives;
-            7: fleet, availability;
-            8: access, tenants;
-            9: backups;
-        }
-        self
-    }
+#[derive(Serialize, Deserialize)]
+struct FirstState {
+    map: FirstMap,
+    recent: Recent,
+    last_applied: Option<LogId>,
+    membership: Membership,
 }
+
+#[derive(Serialize, Deserialize)]
+struct FirstMap {
+    nodes: CopyOnWrite<BTreeMap<NodeId, NodeRecord>>,
+    servers: CopyOnWrite<BTreeMap<ServerId, Server>>,
+    databases: DatabaseTable,
+    operations: BTreeMap<OperationId, Operation>,
+    events: VecDeque<Event>,
+    last_id: u64,
+    last_event: u64,
+}
+
+macro_rules! conversions {
+    ($($first:ident),*; $($later:ident),*) => {
+        fn state_of(Snapshot { state, $($later),* }: Snapshot) -> MapState {
+            let FirstState { map: FirstMap { $($first),* }, recent, last_applied, membership } = state;
+            MapState { map: Arc::new(PartitionMap { $($first,)* $($later),* }), recent, last_applied, membership }
+        }
+
+        fn decoded(bytes: &[u8]) -> Option<Snapshot> {
+            let MapState { map, recent, last_applied, membership } = MapState::decode(bytes).ok()?;
+            let PartitionMap { $($first,)* $($later),* } = Arc::unwrap_or_clone(map);
+            let state = FirstState { map: FirstMap { $($first),* }, recent, last_applied, membership };
+            Some(Snapshot { state, $($later),* })
+        }
+    };
+}
+
+conversions!(
+    nodes, servers, databases, operations, events, last_id, last_event;
+    cluster, cluster_settings, node_facts, database_facts, roster, objectives, fleet, availability, access, tenants,
+    backups
+);
 
 #[test]
 fn recorded_log_and_messages() {
@@ -107,26 +106,19 @@ fn recorded_snapshots() {
         .postcard::<Event>("event")
         .postcard::<Operation>("operation")
         .postcard::<Database>("database")
-        .postcard::<quorate_model::Server>("server")
+        .postcard::<Server>("server")
         .postcard::<Fleet>("fleet")
         .postcard::<Availability>("availability")
         .postcard::<AccessBook>("access")
         .postcard::<TenantBook>("tenants")
         .postcard::<BackupBook>("backups");
-    for format in 2..=9 {
-        records = records.codec(
-            &format!("snapshot of format {format}"),
-            |snapshot: Snapshot| {
-                snapshot.exchanged(format).state.encode().ok().filter(|bytes| bytes[0] == format)
-            },
-            |bytes| {
-                Some(
-                    Snapshot { state: MapState::decode(bytes).ok()?, ..Snapshot::default() }
-                        .exchanged(format),
-                )
-            },
-        );
+    for format in legacy::FIRST..legacy::LAST {
+        records = records.decoder(&format!("snapshot of format {format}"), decoded);
     }
+    records =
+        records.codec("snapshot of format 9", |snapshot| legacy::encode(&state_of(snapshot)).ok(), decoded);
+    records =
+        records.codec("snapshot of format 10", |snapshot| current::encode(&state_of(snapshot)).ok(), decoded);
     records.check();
 }
 

@@ -1,0 +1,28 @@
+//! The bytes of a snapshot. The first one names the format.
+
+pub(crate) mod current;
+pub(crate) mod legacy;
+
+use crate::state::MapState;
+use quorate_model::Feature;
+
+impl MapState {
+    /// In the previous release's format for as long as a node may run that release.
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
+        match !self.map.nodes.is_empty() && self.map.supports(Feature::SnapshotSections) {
+            true => current::encode(self),
+            false => legacy::encode(self),
+        }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<MapState, String> {
+        match bytes.split_first() {
+            Some((&current::FORMAT, rest)) => current::decode(rest),
+            Some((&format @ (legacy::FIRST..=legacy::LAST), rest)) => {
+                legacy::decode(format, rest).map_err(|error| error.to_string())
+            }
+            Some((other, _)) => Err(format!("a snapshot of format {other}, not {}", current::FORMAT)),
+            None => Err("an empty snapshot".to_owned()),
+        }
+    }
+}
